@@ -208,7 +208,7 @@ async fn no_room_for_the_leaders_snapshot() {
     let look = async || fs::read_to_string(&file).unwrap_or_default();
     let is_told = |log: &String| {
         log.lines()
-            .any(|line| line.contains("snapshot of the leader cannot be taken") && line.contains("the disk is full"))
+            .any(|line| line.contains("leader's snapshot cannot be installed") && line.contains("the disk is full"))
     };
     wait_until("it to say that it has no room", SOON, look, is_told).await;
     cluster.disk(&away).free();
@@ -261,7 +261,7 @@ async fn no_room_for_lines() {
     let folder = cluster.node("n4").data().join("logs").display().to_string();
     let is_told = |log: &String| {
         log.lines().any(|line| {
-            line.contains("lines of a child cannot be written and are lost; the child goes on")
+            line.contains("lines of a child cannot be written and are lost; the child keeps running")
                 && line.contains(&folder)
                 && line.contains("the disk is full: free space there")
         })

@@ -8,10 +8,10 @@ use crate::commands;
 use crate::context::Target;
 use crate::exit::Failure;
 
-/// Runs supervision trees on a cluster: processes that outlive crashes, nodes and leaders.
+/// Runs supervision trees on a cluster, and keeps their processes running when a process, a node or the leader fails.
 ///
-/// Exit codes: 0 done; 1 it was tried and failed; 2 usage, bad spec files included; 3 no cluster or no leader was reached; 4 the
-/// cluster refused it. `pando ask` has further ones, which `pando ask --help` tells.
+/// Exit codes: 0 success; 1 the operation failed; 2 wrong usage or a bad spec file; 3 no cluster or no leader was
+/// reached; 4 the cluster refused the request. `pando ask` has more exit codes: see `pando ask --help`.
 #[derive(Debug, Parser)]
 #[command(name = "pando", version, max_term_width = 110, disable_help_subcommand = true)]
 pub struct Arguments {
@@ -93,13 +93,14 @@ impl Arguments {
     }
 }
 
-/// What becomes of messages whose mailbox a change takes away; refused while there are any, where nothing is said.
+/// What happens to the messages of a mailbox that a change removes. Without a flag, the change is refused if there are
+/// any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Args)]
 pub struct Leaving {
-    /// Keep the messages of mailboxes that this takes away as dead letters
+    /// If this removes a mailbox, keep its messages as dead letters
     #[arg(long, conflicts_with = "purge")]
     dead_letter: bool,
-    /// Forget the messages and dead letters of mailboxes that this takes away
+    /// If this removes a mailbox, delete its messages and dead letters
     #[arg(long)]
     purge: bool,
 }
@@ -289,7 +290,10 @@ mod tests {
             ("pando scale shop/orders x", "expected how many workers, a whole number"),
             ("pando scale shop/orders 0", "expected 1 or more workers"),
             ("pando send shop/orders --lines - --skip x", "expected how many lines, a whole number"),
-            ("pando dead-letters redrive shop/orders --rate x", "expected how many a second, a whole number"),
+            (
+                "pando dead-letters redrive shop/orders --rate x",
+                "expected how many messages per second, a whole number",
+            ),
             ("pando dev --voters x", "expected 1, 3 or 5"),
         ] {
             let error = parse(line).map(|_| ()).unwrap_err().to_string();

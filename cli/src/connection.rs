@@ -33,13 +33,13 @@ const PROGRESS_AFTER: Duration = Duration::from_millis(500);
 /// The line of progress is renewed this often.
 const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 
-/// What every reading verb can be told.
+/// The flags of every command that only reads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Args)]
 pub struct Reading {
     /// How data is shown
     #[arg(long, value_enum, default_value_t)]
     pub output: Format,
-    /// Whatever the asked node knows, without asking for the leader
+    /// Show what the contacted node knows without asking the leader; the data may be out of date
     #[arg(long)]
     pub stale: bool,
 }
@@ -316,7 +316,7 @@ impl Connection {
 }
 
 fn another_question() -> Failure {
-    Failure::failed(anyhow!("the node answered another question than was asked: {VERSIONS}"))
+    Failure::failed(anyhow!("the node's answer does not match the request: {VERSIONS}"))
 }
 
 fn unexpected(reply: &Reply) -> Failure {
@@ -326,7 +326,7 @@ fn unexpected(reply: &Reply) -> Failure {
         Reply::Killed { .. } => "a signal",
         Reply::Transferred { .. } => "a transfer of leadership",
         Reply::MembersChanged(_) => "a change of members",
-        Reply::Written(_) => "what became of several changes",
+        Reply::Written(_) => "the outcomes of several changes",
     };
     Failure::failed(anyhow!("the node confirmed {got}, which was not asked for: {VERSIONS}"))
 }

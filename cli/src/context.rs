@@ -26,14 +26,14 @@ use crate::exit::Failure;
 /// The flags that say which cluster to speak to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub struct Target {
-    /// Nodes to ask: HOST:PORT, several with commas between them [env: PANDO_ENDPOINTS]
+    /// Nodes to contact: HOST:PORT, separated by commas [env: PANDO_ENDPOINTS]
     #[arg(long, alias = "endpoint", global = true, value_name = "HOST:PORT,..", value_delimiter = ',', value_parser = parse_endpoint)]
     #[arg(help_heading = "Cluster")]
     pub endpoints: Vec<String>,
-    /// Folder with the certificate and key to show [env: PANDO_IDENTITY]
+    /// Folder with the client's certificate and key [env: PANDO_IDENTITY]
     #[arg(long, global = true, value_name = "DIR", help_heading = "Cluster")]
     pub identity: Option<PathBuf>,
-    /// Named context of the context file [env: PANDO_CONTEXT]
+    /// Name of a context in the context file [env: PANDO_CONTEXT]
     #[arg(long, global = true, value_name = "NAME", help_heading = "Cluster")]
     pub context: Option<String>,
 }
@@ -147,7 +147,8 @@ impl Contexts {
         serde_json::from_str(&text).map_err(|error| {
             let file = file.display();
             Failure::usage(anyhow!(
-                "context file {file} is damaged ({error}): mend it or remove it; `pando dev` and `pando certs` write it anew"
+                "context file {file} is damaged ({error}): fix it or remove it; `pando dev` and `pando certs` write a \
+                 new one"
             ))
         })
     }
@@ -220,8 +221,8 @@ pub fn resolve(flags: &Target, environment: &Environment) -> Result<Context, Fai
         (Some(endpoints), Some(identity)) => Ok(Context { endpoints, identity, data }),
         (None, _) => Err(nothing_known(environment)),
         (Some(_), None) => Err(Failure::unreached(anyhow!(
-            "no identity is known, and nodes speak only to those who show a certificate: name a folder with --identity DIR or \
-             PANDO_IDENTITY; `pando certs` makes one"
+            "no identity is known, and nodes only accept clients with a certificate: name a folder with --identity \
+             DIR or PANDO_IDENTITY; `pando certs` makes one"
         ))),
     }
 }

@@ -48,15 +48,18 @@ pub async fn run(
         .await?;
         let why = match end {
             End::Finished if !follow => return Ok(()),
-            End::Finished => "the node ended it".into(),
+            End::Finished => "the node closed the stream".into(),
             End::Broke(error) if !follow || !may_pass(&error) || heard.elapsed() > PATIENCE => return Err(error.into()),
             End::Broke(error) => format!("{:#}", anyhow!(error)),
         };
         if heard.elapsed() > PATIENCE {
-            return Err(Failure::unreached(anyhow!("nothing to follow for {}: {why}", human::duration(PATIENCE))));
+            return Err(Failure::unreached(anyhow!(
+                "no node could be followed for {}: {why}",
+                human::duration(PATIENCE)
+            )));
         }
         if !std::mem::replace(&mut is_told, true) {
-            output::say("pando: the node that was followed went away; going on at another");
+            output::say("pando: lost the connection to the node; continuing with another node");
         }
         again = true;
         sleep(PAUSE).await;

@@ -92,7 +92,8 @@ pub async fn until_whole(
 pub fn whole(path: &Path, settled: &Settled) -> String {
     match settled.configured {
         0 => format!(
-            "{path} is stopped: nothing of it is to run; `pando tree {path}` shows what was stopped or has ended\n"
+            "{path} is stopped: nothing in it is meant to run; `pando tree {path}` shows what was stopped or has \
+             ended\n"
         ),
         configured => format!("{path} is whole: {} of {configured} ready\n", settled.ready),
     }
@@ -109,7 +110,7 @@ impl Steady {
     fn judge(&mut self, now: Instant, look: Look<Settled>) -> Look<Settled> {
         match look {
             Look::There(settled) if now - *self.since.get_or_insert(now) < self.hold => {
-                Look::NotYet(format!("{} of {} ready, since a moment", settled.ready, settled.configured))
+                Look::NotYet(format!("{} of {} ready, but only for a moment so far", settled.ready, settled.configured))
             }
             Look::There(settled) => Look::There(settled),
             other => {

@@ -80,7 +80,7 @@ pub struct Span(pub Duration);
 impl FromStr for Span {
     type Err = BadArguments;
     fn from_str(text: &str) -> Result<Self, BadArguments> {
-        let bad = || BadArguments(format!("{text:?} is no time span: 500ms, 3s or 2m is one"));
+        let bad = || BadArguments(format!("{text:?} is not a time span: expected something like 500ms, 3s or 2m"));
         let digits = text.bytes().take_while(u8::is_ascii_digit).count();
         let number: u32 = text[..digits].parse().map_err(|_| bad())?;
         let unit = match &text[digits..] {

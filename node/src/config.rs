@@ -16,7 +16,7 @@ use crate::traces::Collector;
 /// A lease lasts at least this many of the longest election, so that an election fits into it with room to spare.
 const ELECTIONS_IN_A_LEASE: u32 = 6;
 
-/// A node of a Pando cluster: runs children, and, where its name stands among the voters, takes part in Raft.
+/// Runs a node of a Pando cluster. Every node runs children. If the node is a voter, it also takes part in Raft.
 #[derive(Debug, Parser)]
 #[command(name = "pando-node run", bin_name = "pando-node run", version, max_term_width = 110)]
 pub struct Arguments {
@@ -32,36 +32,38 @@ pub struct Arguments {
     /// Address to listen on, UDP and TCP
     #[arg(long, env = "PANDO_NODE_LISTEN", default_value = "0.0.0.0:7400")]
     listen: SocketAddr,
-    /// host:port by which the other nodes reach this one
+    /// host:port at which the other nodes reach this one
     #[arg(long, env = "PANDO_NODE_ADVERTISE", value_name = "HOST:PORT", value_parser = address)]
     advertise: String,
-    /// The voters with which the cluster begins, the same on every node; where voters have changed since, those that there are
-    /// now: name=host:port
+    /// The initial voters, as name=host:port; the same on every node. If the voters have changed since the cluster was
+    /// created, list the current ones
     #[arg(long, env = "PANDO_NODE_VOTERS", value_delimiter = ',', required = true, value_name = "NAME=HOST:PORT", value_parser = voter)]
     voters: Vec<(NodeName, String)>,
-    /// Waits to be made a voter by `pando cluster members add`, and never begins a cluster; --voters names some that it can ask
+    /// Never create a cluster; wait to be added with `pando cluster members add`. --voters names existing voters to
+    /// contact
     #[arg(long, env = "PANDO_NODE_JOIN")]
     join: bool,
     /// A label of this node, for placement: key=value
     #[arg(long = "label", env = "PANDO_NODE_LABELS", value_delimiter = ',', value_name = "KEY=VALUE", value_parser = label)]
     labels: Vec<Label>,
-    /// Room for children
+    /// Capacity of this node, in slots; a child takes 1 slot unless its spec says otherwise
     #[arg(long, env = "PANDO_NODE_SLOTS", default_value_t = 100, value_parser = slots)]
     slots: u32,
-    /// Size of the Raft log of a voter, in MiB: a snapshot is taken whenever it has grown by as much, and older entries go
+    /// Size of a voter's Raft log, in MiB. Whenever the log has grown by this much, the voter takes a snapshot and
+    /// deletes older entries
     #[arg(long, env = "PANDO_NODE_LOG_SIZE", default_value_t = DEFAULT_LOG_BYTES >> 20, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
     log_size: u64,
-    /// Where /metrics, /healthz and /readyz are served, without TLS; "off" for nowhere
+    /// Address that serves /metrics, /healthz and /readyz, without TLS; "off" disables it
     #[arg(long, env = "PANDO_NODE_HTTP", default_value = "127.0.0.1:7480", value_name = "HOST:PORT")]
     http: String,
-    /// Where OpenTelemetry traces go: a collector that takes OTLP over HTTP, such as http://127.0.0.1:4318; in builds with
-    /// traces
+    /// URL of an OpenTelemetry collector that accepts OTLP over HTTP, such as http://127.0.0.1:4318. Needs a build with
+    /// the feature `traces`
     #[arg(long, env = "PANDO_NODE_OTLP", value_name = "URL")]
     otlp: Option<String>,
-    /// The share, 0 to 1, of messages that come without a traceparent header and are traced
+    /// Share of the messages without a traceparent header that are traced, from 0 to 1
     #[arg(long, env = "PANDO_NODE_OTLP_SHARE", default_value_t = 1.0, value_name = "SHARE", value_parser = share)]
     otlp_share: f64,
-    /// Ends when standard input is closed: for a parent that must not be outlived
+    /// Exit when standard input is closed, so that the node does not outlive its parent process
     #[arg(long, env = "PANDO_NODE_EXIT_WITH_STDIN", value_parser = FalseyValueParser::new())]
     exit_with_stdin: bool,
     #[command(flatten)]
@@ -71,10 +73,10 @@ pub struct Arguments {
 /// The times that belong together.
 #[derive(Debug, Args)]
 struct TimeArguments {
-    /// The network between the nodes; sets all times below
+    /// The kind of network between the nodes; sets the defaults of all times below
     #[arg(long, env = "PANDO_NODE_NETWORK", value_enum, default_value = "lan")]
     network: Network,
-    /// Between two Raft heartbeats, in milliseconds
+    /// Time between two Raft heartbeats, in milliseconds
     #[arg(long, env = "PANDO_NODE_HEARTBEAT", value_name = "MS", value_parser = milliseconds)]
     heartbeat: Option<u64>,
     /// Shortest election timeout, in milliseconds
@@ -83,10 +85,10 @@ struct TimeArguments {
     /// Longest election timeout, in milliseconds
     #[arg(long, env = "PANDO_NODE_ELECTION_MAX", value_name = "MS", value_parser = milliseconds)]
     election_max: Option<u64>,
-    /// Between two beats of a session, in milliseconds
+    /// Time between two lease renewals (beats) of a session, in milliseconds
     #[arg(long, env = "PANDO_NODE_BEAT", value_name = "MS", value_parser = milliseconds)]
     beat: Option<u64>,
-    /// How long children run without word from the cluster, in milliseconds
+    /// How long children keep running without contact to the cluster, in milliseconds
     #[arg(long, env = "PANDO_NODE_LEASE", value_name = "MS", value_parser = milliseconds)]
     lease: Option<u64>,
 }
@@ -96,7 +98,7 @@ struct TimeArguments {
 pub enum Network {
     /// One site: round trips of a few milliseconds.
     Lan,
-    /// Several sites: round trips of up to some hundred milliseconds.
+    /// Several sites: round trips of up to a few hundred milliseconds.
     Wan,
 }
 
@@ -218,7 +220,7 @@ pub enum ConfigError {
     #[error("{0}")]
     Times(String),
     /// The address for HTTP is none.
-    #[error("--http {0:?} is no address like 127.0.0.1:7480, nor \"off\"")]
+    #[error("--http {0:?} is neither an address like 127.0.0.1:7480 nor \"off\"")]
     Http(String),
     /// No room at all.
     #[error("--slots 0: a node without room runs nothing; leave the node out instead")]
@@ -340,7 +342,7 @@ fn voter(text: &str) -> Result<(NodeName, String), String> {
 fn address(text: &str) -> Result<String, String> {
     match text.rsplit_once(':') {
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(text.to_owned()),
-        _ => Err(format!("{text:?} is no host:port")),
+        _ => Err(format!("{text:?} is not host:port")),
     }
 }
 
@@ -411,13 +413,13 @@ mod tests {
         refused(&["--voters", "n1"], "looks like n1=10.0.0.1:7400");
         refused(&[THREE[0], THREE[1], "--lease", "1000"], "6 times the longest election");
         refused(&[THREE[0], THREE[1], "--election-min", "60"], "2 x heartbeat");
-        assert!(address("h1").unwrap_err().contains("no host:port"));
+        assert!(address("h1").unwrap_err().contains("not host:port"));
         refused(&[THREE[0], THREE[1], "--slots", "0"], "runs nothing");
         refused(&[THREE[0], THREE[1], "--log-size", "0"], "--log-size");
         refused(&[THREE[0], THREE[1], "--slots", "many"], "expected how many slots");
         refused(&[THREE[0], THREE[1], "--lease", "2s"], "expected milliseconds");
         refused(&[THREE[0], THREE[1], "--label", "zone"], "zone=a");
-        refused(&[THREE[0], THREE[1], "--http", "nowhere"], "no address");
+        refused(&[THREE[0], THREE[1], "--http", "nowhere"], "neither an address");
         refused(&[THREE[0], THREE[1], "--otlp-share", "2"], "a share from 0 to 1");
     }
 }

@@ -244,7 +244,7 @@ pub enum NotProposed {
     #[error("this node does not lead")]
     NotLeader,
     /// Leadership was lost on the way: it may or may not be applied.
-    #[error("leadership was lost on the way")]
+    #[error("leadership was lost during the request")]
     Unknown,
 }
 

@@ -61,8 +61,8 @@ impl Directory {
                 let file = folder.join(FILE);
                 tracing::warn!(
                     file = %file.display(), %error,
-                    "the known members cannot be read: going by --voters until the leader names them; where none of those is a \
-                     voter any more, start it with newer ones"
+                    "the known members cannot be read: using --voters until the leader sends the list; if none of \
+                     those nodes is still a voter, restart this node with the current voters"
                 );
             }
         }
@@ -131,7 +131,7 @@ impl Directory {
             let written = tokio::task::spawn_blocking(move || write(&folder, &members)).await;
             if let Ok(Err(error)) = written {
                 let todo = remedy(&error);
-                tracing::warn!(file = %file.display(), %error, todo, "the known members cannot be written down");
+                tracing::warn!(file = %file.display(), %error, todo, "the known members cannot be saved");
             }
         }
     }
@@ -157,7 +157,7 @@ fn read(folder: &Path) -> io::Result<Option<Members>> {
     // Of a damaged index all that the leader says could look old.
     let Some((bytes, checksum)) = bytes.split_last_chunk() else { return Err(io::Error::other("it is cut short")) };
     if crc32c::crc32c(bytes).to_le_bytes() != *checksum {
-        return Err(io::Error::other("it does not fit its checksum"));
+        return Err(io::Error::other("it does not match its checksum"));
     }
     codec::decode::<Members, FRAME_LIMIT>(bytes).map(Some).map_err(io::Error::other)
 }

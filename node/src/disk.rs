@@ -29,7 +29,7 @@ pub fn remedy(refused: &io::Error) -> &'static str {
         ReadOnlyFilesystem => {
             "the file system is read-only: the kernel's log (dmesg) says why; repair the disk, or replace it"
         }
-        PermissionDenied => "the node's user may not do that there: give it the folder",
-        _ => "check that the disk is there and whole, and who owns the folder",
+        PermissionDenied => "the node's user lacks permission: make that user the owner of the folder",
+        _ => "check that the disk is mounted and healthy, and who owns the folder",
     }
 }

@@ -83,7 +83,7 @@ fn holds_a_session(told: &Told) -> Response {
 
 async fn tree_ready(State(told): State<Arc<Told>>, Path(tree): Path<String>) -> Response {
     let Some((control, freshness)) = told.voting() else {
-        let why = format!("{} is no voter and holds no state: ask a voter\n", told.node);
+        let why = format!("{} is not a voter and holds no state: ask a voter\n", told.node);
         return (StatusCode::NOT_FOUND, why).into_response();
     };
     let ready = match confirmed(&told.node, &freshness.view().await) {

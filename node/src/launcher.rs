@@ -78,8 +78,8 @@ impl Launcher {
         }
         if let Some(signal) = self.ended.and_then(WaitStatus::terminating_signal) {
             say(&format!(
-                "pando-node launch: signal {signal} ended the node; its guard ends and reports what ran there, then the \
-                 container ends with {KILLED}, to be started again\n"
+                "pando-node launch: signal {signal} ended the node; its guard kills the children and reports that, \
+                 then the container exits with {KILLED} so that it is restarted\n"
             ));
         }
         let until = Instant::now() + GUARD_LIMIT;
@@ -88,7 +88,7 @@ impl Launcher {
             left = self.wait(Some(until.saturating_duration_since(Instant::now())));
         }
         if left {
-            say("pando-node launch: the guard did not end in time; what it left is killed\n");
+            say("pando-node launch: the guard did not end in time; killing the remaining processes\n");
             tree::kill_children(&BTreeSet::new());
         }
         self.ended.and_then(WaitStatus::exit_status).map_or(KILLED, |code| u8::try_from(code).unwrap_or(KILLED))

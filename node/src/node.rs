@@ -192,7 +192,8 @@ fn own_identity(config: &Config) -> Result<(IdentityFiles, Identity)> {
     let identity = Identity::from_files(&files).context("cannot use the identity of this node")?;
     if identity.role() != Role::Node || *identity.name() != config.name {
         bail!(
-            "the certificate in {} is for {} with the role {}, this node is {}: give it its own, as `pando certs --node {}` makes it",
+            "the certificate in {} is for {} with the role {}, but this node is {}: make its own certificate with \
+             `pando certs --node {}`",
             config.identity.display(),
             identity.name(),
             identity.role().as_str(),
@@ -208,7 +209,7 @@ fn own_identity(config: &Config) -> Result<(IdentityFiles, Identity)> {
 async fn take_folder(config: &Config) -> Result<(GuardLock, String)> {
     let data = config.data.clone();
     tokio::task::spawn_blocking(move || {
-        let lock = GuardLock::acquire(&data, LOCK_LIMIT).context("cannot take the data folder")?;
+        let lock = GuardLock::acquire(&data, LOCK_LIMIT).context("cannot lock the data folder")?;
         let mark = mark(&data).map_err(|error| {
             let advice = format!("cannot mark {}: {}, then start the node again", data.display(), remedy(&error));
             anyhow::Error::new(error).context(advice)
@@ -266,8 +267,12 @@ async fn report_loss(config: &Config, directory: &Directory, error: &anyhow::Err
             deliver(&configuration, session, "its guard was lost", &mut report_death)
         });
         match told.await {
-            Ok(Ok(reply)) => tracing::info!(%session, ?reply, "told the cluster that nothing of this session is left"),
-            Ok(Err(why)) => tracing::warn!(%session, why, "nobody could be told that nothing of this session is left"),
+            Ok(Ok(reply)) => {
+                tracing::info!(%session, ?reply, "told the cluster that no process of this session is left")
+            }
+            Ok(Err(why)) => {
+                tracing::warn!(%session, why, "could not tell the cluster that no process of this session is left")
+            }
             Err(error) => tracing::error!(%session, %error, "the obituary was cut short"),
         }
     }
@@ -351,10 +356,10 @@ async fn until_the_end(
             },
             why = told.order_to_go() => {
                 if told_at.is_some() {
-                    bail!("told to go twice ({why}): what still runs here is killed");
+                    bail!("second request to shut down ({why}): killing the remaining children");
                 }
                 told_at = Some(Moment::now());
-                tracing::info!(why, "told to go: leadership moves, children stop");
+                tracing::info!(why, "shutting down: moving leadership and stopping children");
                 if let Some(control) = &control {
                     hand_over(control).await;
                 }
@@ -370,7 +375,7 @@ async fn stay(told: &mut Told, voter: &mut Voter, since: Moment, lease: Duration
     tokio::select! {
         biased;
         why = voter.ended() => bail!("the control plane cannot go on: {why}"),
-        why = told.order_to_go() => bail!("told to go twice ({why}): other nodes that stop now may lose their majority"),
+        why = told.order_to_go() => bail!("second request to shut down ({why}): other nodes that stop now may lose their majority"),
         () = going::until_not_needed(&control, since, lease) => {}
     }
     // Leadership may have come back from others that go; not where nobody is left to take it.
@@ -453,7 +458,7 @@ async fn dispatch(mut streams: mpsc::Receiver<IncomingStream>, doors: Doors, sto
             },
         };
         if !may_open(stream.peer.role, stream.channel) {
-            tracing::warn!(peer = %stream.peer, channel = ?stream.channel, "refused: its role may not open this channel");
+            tracing::warn!(peer = %stream.peer, channel = ?stream.channel, "refused: the caller's role may not open this channel");
             continue;
         }
         match stream.channel {
@@ -461,7 +466,9 @@ async fn dispatch(mut streams: mpsc::Receiver<IncomingStream>, doors: Doors, sto
             Channel::Peer if doors.api.knows(&stream.peer.name) => {
                 _ = serving.spawn(doors.api.clone().serve_peer(stream));
             }
-            Channel::Peer => tracing::warn!(peer = %stream.peer, "refused: this node has no session and is no voter"),
+            Channel::Peer => {
+                tracing::warn!(peer = %stream.peer, "refused: the calling node has no session and is not a voter")
+            }
             Channel::Session | Channel::Lease | Channel::Mail => {
                 if let Some((control, keeper)) = doors.sessions.clone() {
                     _ = serving.spawn(sessions::serve(stream, control, keeper, stop.clone()));

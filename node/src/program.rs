@@ -14,7 +14,7 @@ const START_AGAIN: u8 = 70;
 const USAGE: u8 = 2;
 
 const HELP: &str = "\
-pando-node run --help       a node: its flags
+pando-node run --help       shows the flags for running a node
 pando-node launch -- …      PID 1 of a container: passes signals on, reaps, and waits for the guard of a dead node
 pando-node guard            started by the node itself
 ";

@@ -109,12 +109,12 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
     let looping = Family::<OfTree, Gauge>::default();
     registry.register(
         "restarts",
-        "Restarts that a budget paid for, by member and class of the ending that led to them",
+        "Restarts that counted against a restart budget, by member and class of cause",
         restarts.clone(),
     );
     registry.register(
         "endings",
-        "Endings of runs, restarted or not, and escalations of supervisors, by member and class of cause",
+        "Runs that ended (restarted or not) and escalations of supervisors, by member and class of cause",
         endings.clone(),
     );
     registry.register("children_alive", "Ready children at and below a supervisor", alive.clone());
@@ -126,7 +126,8 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
     );
     registry.register(
         "children_unreachable",
-        "Children of a tree that are kept on silent nodes: each waits for its node, or for an operator",
+        "Children of a tree with on_disconnect = keep whose node is unreachable. Each waits for its node or for an \
+         operator",
         unreachable.clone(),
     );
     registry.register(
@@ -170,13 +171,17 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
 
 fn of_cluster(registry: &mut Registry, cluster: &Cluster) {
     let losses = Family::<OfNode, Counter>::default();
-    registry.register("node_losses", "Sessions of a node that ended without its word", losses.clone());
+    registry.register(
+        "node_losses",
+        "Times that a node was lost: its session ended without an orderly shutdown",
+        losses.clone(),
+    );
     for row in report::nodes(cluster) {
         losses.get_or_create(&OfNode { node: row.name.to_string() }).inc_by(row.losses);
     }
     let time: Gauge = Gauge::default();
     time.set(i64::try_from(cluster.head.now.as_secs()).unwrap_or(i64::MAX));
-    registry.register_with_unit("cluster_time", "Time in which the cluster ran", Unit::Seconds, time);
+    registry.register_with_unit("cluster_time", "Total time that the cluster has been running", Unit::Seconds, time);
 }
 
 fn of_voter<R: AsyncRuntime>(registry: &mut Registry, panics: u64, leads: bool, view: &View<R>) {
@@ -184,7 +189,7 @@ fn of_voter<R: AsyncRuntime>(registry: &mut Registry, panics: u64, leads: bool, 
     rules.inc_by(panics);
     registry.register(
         "rule_panics",
-        "Commands left out because a rule panicked on them, on this node since it started: a bug",
+        "Commands that this node has skipped since it started because a rule panicked. Each one is a bug",
         rules,
     );
     let leading: Gauge = Gauge::default();
@@ -194,7 +199,8 @@ fn of_voter<R: AsyncRuntime>(registry: &mut Registry, panics: u64, leads: bool, 
     age.set(view.age().as_secs_f64());
     registry.register_with_unit(
         "view_age",
-        "Time for which no leader with a majority has confirmed what this node knows of the cluster; 0 while one does, else it tells nothing of it",
+        "Time since a leader with a majority last confirmed this node's view of the cluster; 0 while one does. The \
+         node reports cluster metrics only while this is 0",
         Unit::Seconds,
         age,
     );
@@ -214,10 +220,11 @@ fn of_node(registry: &mut Registry, Here { presence, lease, room, certificate_en
         for (name, help, bytes) in [
             (
                 "disk_free",
-                "Free on the disk of the data folder of this node: full, its log takes nothing and it ends",
+                "Free space on the disk that holds this node's data folder. If the disk is full, the node cannot \
+                 write its log and exits",
                 free,
             ),
-            ("disk_size", "Size of that disk", size),
+            ("disk_size", "Size of the disk that holds this node's data folder", size),
         ] {
             let gauge: Gauge = Gauge::default();
             gauge.set(i64::try_from(*bytes).unwrap_or(i64::MAX));
@@ -231,13 +238,15 @@ fn of_node(registry: &mut Registry, Here { presence, lease, room, certificate_en
     };
     seconds(
         "lease_length",
-        "How long children that are not kept run here without word from a leader: then they are killed",
+        "How long children run on this node without contact to a leader. After that they are killed, unless they have \
+         on_disconnect = keep",
         *lease,
     );
     if let Some(age) = presence.lease_age {
         seconds(
             "lease_age",
-            "The longest that this node waited of late, within a minute, for a leader to renew its lease: near its length that is nearly over",
+            "Longest time that this node waited for a lease renewal in the last minute. A value near the lease length \
+             means that the lease almost expired",
             age,
         );
     }

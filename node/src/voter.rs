@@ -69,8 +69,8 @@ impl Voter {
         for Cut { path, offset, bytes } in log.cuts() {
             tracing::warn!(
                 file = %path.display(), offset, bytes,
-                "the log ended inside a record, as a crash or a full disk leaves it: that end was cut; nobody counts on what was \
-                 there, and the leader sends what is missing, so there is nothing to do"
+                "the log ended inside a record, which happens after a crash or on a full disk: that end was cut; the \
+                 record was never acknowledged, and the leader sends any missing entries, so there is nothing to do"
             );
         }
         let log = log.noting(instruments.sync.clone());
@@ -82,7 +82,7 @@ impl Voter {
             Times { heartbeat: times.heartbeat, election_min: times.election_min, election_max: times.election_max };
         let raft_config = raft_config(credentials.now().cluster(), &raft_times)
             .validate()
-            .context("the times of raft do not fit together")?;
+            .context("the Raft timeouts are inconsistent")?;
         let network = Network::<Snapshot>::new(peers.clone(), Deadlines::of(times.heartbeat, times.election_max));
         let raft = NodeRaft::new(
             folder.raft_id(),
@@ -180,7 +180,7 @@ impl Voter {
         let (leading, raising) = (control.clone(), control.clone());
         let behind = async move || leading.leads_by_rules_below(rules.known).await;
         let propose = async move |version| {
-            tracing::info!(version, "every voter knows newer rules: they are raised");
+            tracing::info!(version, "every voter knows newer rules: switching the cluster to them");
             // Where it leads no more the next leader asks anew.
             _ = raising.propose(Command::RaiseRules(version)).await;
         };

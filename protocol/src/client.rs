@@ -80,7 +80,7 @@ impl Client {
     pub fn new(identity: Identity, endpoints: Vec<String>) -> Result<Self, ClientError> {
         if endpoints.is_empty() {
             let text =
-                "no endpoint is given: name at least one host:port with --endpoint, PANDO_ENDPOINTS or a context file";
+                "no endpoint is given: name at least one host:port with --endpoints, PANDO_ENDPOINTS or a context file";
             return Err(ClientError::Unusable(text.to_owned()));
         }
         if let Some(bad) = endpoints.iter().find(|endpoint| !has_port(endpoint)) {

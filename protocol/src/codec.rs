@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn a_container_cannot_claim_more_elements_than_there_are_bytes() {
         let error = decode::<Vec<u8>, 1024>(&[VERSION, 3, 1, 2]).unwrap_err().to_string();
-        assert!(error.contains("3 elements are claimed where 2 bytes are left"), "{error}");
+        assert!(error.contains("3 elements are claimed, but only 2 bytes are left"), "{error}");
         assert!(decode::<BTreeMap<u8, u8>, 1024>(&[VERSION, 3, 1, 2]).is_err());
     }
 

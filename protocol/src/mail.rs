@@ -68,7 +68,7 @@ impl Payload {
     /// # Errors
     /// A text that is no base64; in words.
     pub fn from_base64(text: &str) -> Result<Self, String> {
-        STANDARD.decode(text).map(Into::into).map_err(|error| format!("this is no base64: {error}"))
+        STANDARD.decode(text).map(Into::into).map_err(|error| format!("this is not base64: {error}"))
     }
 
     /// Whether there are none.

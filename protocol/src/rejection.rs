@@ -67,8 +67,8 @@ pub enum Rejection {
     },
     /// The caller's certificate does not allow this.
     #[error(
-        "this needs a certificate with the role {needed}, yours has the role {yours}{}: name another one with --context or \
-         --identity; `pando certs` makes them where the CA is kept",
+        "this needs a certificate with the role {needed}, but yours has the role {yours}{}: name another one with \
+         --context or --identity; `pando certs` makes certificates on the machine that has the CA",
         permission(.yours)
     )]
     Forbidden {
@@ -79,7 +79,8 @@ pub enum Rejection {
     },
     /// A retry came so late that the cluster no longer knows whether it was applied.
     #[error(
-        "too late to tell whether this was applied: replies are kept for 10 minutes, and the oldest for less while there are very many; look at the state before you send it again"
+        "too late to tell whether this was applied: replies are kept for 10 minutes, or less if there are very many; \
+         look at the state before you send it again"
     )]
     TooLateToTell,
     /// No leader could be reached in time; nothing is known to have been applied.
@@ -100,7 +101,7 @@ pub enum Rejection {
     #[error("session {0} of this node is over")]
     SessionOver(crate::ids::SessionId),
     /// An observation came out of order.
-    #[error("observation {got} came where {expected} was expected")]
+    #[error("got observation {got}, but expected {expected}")]
     OutOfOrder {
         /// The number that came.
         got: u64,
@@ -137,7 +138,7 @@ pub enum Rejection {
         why: String,
     },
     /// The member has no mailbox.
-    #[error("{path} has no mailbox{}: only workers with the key mailbox have one, `pando mailbox` lists them", did_you_mean(.nearest))]
+    #[error("{path} has no mailbox{}: only children with the key `mailbox` have one; `pando mailbox` lists them", did_you_mean(.nearest))]
     NoMailbox {
         /// The path that was asked for.
         path: Path,
@@ -164,8 +165,8 @@ pub enum Rejection {
     },
     /// The rules that the cluster goes by do not have this yet.
     #[error(
-        "{what} needs the rules of version {needed}, and the cluster goes by version {current}: it switches by itself once every \
-         voter runs a newer pando; `pando cluster members` shows the voters"
+        "{what} needs the rules of version {needed}, but the cluster uses version {current}: it switches by itself \
+         once every voter runs a newer pando; `pando cluster members` shows the voters"
     )]
     RulesTooOld {
         /// What was asked for.

@@ -20,7 +20,7 @@ async fn a_member_is_stopped_started_restarted_and_killed_and_each_verb_says_wha
     let applied = pando(&cluster, "apply t.toml --wait").with_code(0);
     assert_eq!(applied.stdout, "+ /t       added\n+ /t/stay  added\n/t is whole: 1 of 1 ready\n");
     let again = pando(&cluster, "apply t.toml").with_code(0);
-    assert_eq!(again.stdout, "/t is so already: nothing was changed\n");
+    assert_eq!(again.stdout, "/t already matches the spec: nothing was changed\n");
 
     assert_eq!(pando(&cluster, "stop t/stay").with_code(0).stdout, "x /t/stay  stopped\n");
     assert!(pando(&cluster, "stop t/stay").with_code(0).stdout.contains("stopped already"));
@@ -29,7 +29,7 @@ async fn a_member_is_stopped_started_restarted_and_killed_and_each_verb_says_wha
     assert!(refused.stderr.contains("has no process that runs now"), "{refused:#?}");
     // What an operator stopped is not missed.
     let stopped = pando(&cluster, "wait t").with_code(0).stdout;
-    assert!(stopped.starts_with("/t is stopped: nothing of it is to run"), "{stopped}");
+    assert!(stopped.starts_with("/t is stopped: nothing in it is meant to run"), "{stopped}");
 
     assert_eq!(pando(&cluster, "start t/stay").with_code(0).stdout, "> /t/stay  started\n");
     cluster.whole("/t").await;

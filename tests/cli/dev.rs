@@ -42,7 +42,7 @@ fn a_killed_dev_is_not_said_to_start_a_node() {
     let refused = || run(folder, "dev kill n1 --data my-grove");
     let refused = wait_until_blocking("the node to be known as dead", SOON, refused, |ran| ran.code == Some(4));
     assert!(refused.stderr.contains("no `pando dev` runs in this folder"), "{refused:#?}");
-    assert!(refused.stderr.contains("`pando dev --data my-grove` starts it"), "{refused:#?}");
+    assert!(refused.stderr.contains("`pando dev --data my-grove` starts this node"), "{refused:#?}");
     assert!(!refused.stderr.contains("dev start"), "{refused:#?}");
 }
 

@@ -72,7 +72,7 @@ async fn what_the_cluster_refuses_ends_with_4_and_what_is_wrong_in_itself_with_2
             ("tree --output yaml", "possible values: table, json"),
             ("tree --outptu json", "'--output'"),
             ("frobnicate", "unrecognized subcommand"),
-            ("kill /t/web SIGFOO", "is no signal"),
+            ("kill /t/web SIGFOO", "is not a signal"),
             ("delete t/web", "expected the name of a whole tree, like t"),
             ("wait /t --timeout soon", "is not a duration"),
             ("dev --voters 2", "expected 1, 3 or 5"),

@@ -110,7 +110,10 @@ async fn many_lines_are_sent_together_and_a_full_mailbox_takes_what_fits_and_say
     let refused = pando(&cluster, "send t/small more").with_code(4);
     assert!(refused.stderr.contains("nothing was taken in"), "{refused:#?}");
     let unsure = pando(&cluster, "mailbox purge t/small").with_code(2);
-    assert!(unsure.stderr.contains("forgets 1000 waiting messages of /t/small for good: say --yes"), "{unsure:#?}");
+    assert!(
+        unsure.stderr.contains("deletes 1000 waiting messages of /t/small for good: confirm with --yes"),
+        "{unsure:#?}"
+    );
     for enqueued in [2_000, 2_500] {
         let purged = pando(&cluster, "mailbox purge t/small --yes").with_code(0);
         assert_eq!(purged.stdout, "1000 waiting messages of /t/small purged\n");
@@ -127,12 +130,12 @@ async fn a_mailbox_is_paused_and_resumed_and_a_pool_scaled() {
         ("mailbox pause t/orders", "/t/orders is paused\n"),
         ("mailbox pause t/orders", "/t/orders is paused already\n"),
         ("scale t/orders 3", "+ /t/orders/2  added\n"),
-        ("scale t/orders 3", "/t/orders is of that size already: nothing was changed\n"),
+        ("scale t/orders 3", "/t/orders already has that size: nothing was changed\n"),
     ] {
         assert_eq!(pando(&cluster, line).with_code(0).stdout, said, "{line}");
     }
     let paused = pando(&cluster, "mailbox t/orders").with_code(0).stdout;
-    assert!(paused.contains("an operator paused it: `pando mailbox resume /t/orders` lets it flow"), "{paused}");
+    assert!(paused.contains("an operator paused it: `pando mailbox resume /t/orders` resumes it"), "{paused}");
     let resumed = pando(&cluster, "mailbox resume t/orders").with_code(0).stdout;
     assert_eq!(resumed, "/t/orders is resumed\n");
     assert_eq!(pando(&cluster, "mailbox resume t/orders").with_code(0).stdout, "/t/orders is not paused\n");
@@ -151,7 +154,7 @@ async fn what_no_mailbox_takes_is_refused_with_what_may_be_meant() {
         (2, "send t/orders --lines t.toml --id same", "would give every line the same id"),
         (2, "send t/orders --file nowhere", "nowhere cannot be read"),
         (2, "send t/orders", "required"),
-        (5, "ask t/orders hello --timeout 0s", "no reply to message #1 of /t/orders: none within 0 ms"),
+        (5, "ask t/orders hello --timeout 0s", "no reply to message #1 of /t/orders: none came within 0 ms"),
         (4, "mailbox nope", "there is no /nope"),
         (4, "mailbox show t", "/t has no mailbox of its own: `pando mailbox ls /t`"),
         (4, "mailbox pause t/orders/0", "did you mean /t/orders?"),
@@ -164,7 +167,7 @@ async fn what_no_mailbox_takes_is_refused_with_what_may_be_meant() {
         assert!(ran.stderr.contains(message), "{line}: {ran:#?}");
     }
     let none = pando(&cluster, "dead-letters redrive t/orders").with_code(0).stdout;
-    assert_eq!(none, "no dead letter of /t/orders is meant: nothing was changed\n");
+    assert_eq!(none, "no dead letter of /t/orders matches: nothing was changed\n");
 }
 
 #[tokio::test]
@@ -201,12 +204,12 @@ async fn what_a_spec_leaves_over_is_refused_or_kept_as_dead_letters_with_a_life_
     assert_eq!(redriven, "1 dead letter of /t/orders waits for a worker again\n");
     assert_eq!(ledger(&mailbox(&cluster, "t/orders")), [2, 0, 1, 1, 0, 0]);
     let again = pando(&cluster, "dead-letters redrive t/orders --id a --rate 1").with_code(0).stdout;
-    assert_eq!(again, "no dead letter of /t/orders is meant: nothing was changed\n");
+    assert_eq!(again, "no dead letter of /t/orders matches: nothing was changed\n");
 
     let unsure = pando(&cluster, "dead-letters purge t/orders --cause closed").with_code(2);
-    assert!(unsure.stderr.contains("forgets 1 dead letter of /t/orders for good"), "{unsure:#?}");
+    assert!(unsure.stderr.contains("deletes 1 dead letter of /t/orders for good"), "{unsure:#?}");
     let other = pando(&cluster, "dead-letters purge t/orders --cause rejected --yes").with_code(0).stdout;
-    assert_eq!(other, "no dead letter of /t/orders is meant: nothing was changed\n");
+    assert_eq!(other, "no dead letter of /t/orders matches: nothing was changed\n");
     let purged = pando(&cluster, "dead-letters purge t/orders --cause closed --yes").with_code(0).stdout;
     assert_eq!(purged, "1 dead letter of /t/orders purged\n");
     assert_eq!(ledger(&mailbox(&cluster, "t/orders")), [2, 0, 0, 1, 0, 1]);

@@ -117,12 +117,12 @@ async fn people_read_tables_and_sentences_on_standard_output() {
         ("status", "leader n1, 1 of 1 node up, 1 tree"),
         ("history /t/once", "exit code 3 after"),
         ("history /t/once", "│ last words"),
-        ("history /t/stay", "nothing of /t/stay has ended yet"),
+        ("history /t/stay", "no run of /t/stay has ended yet"),
         ("explain /t/once", "the budget of /t has 1 of 5 in 10 s spent; 5 crashes more, and /t escalates"),
         ("node ls", "n1    voter  up     2"),
         ("cluster status", "n1     leader"),
         ("events", "node_up"),
-        ("diff t.toml", "/t is so already"),
+        ("diff t.toml", "/t already matches the spec"),
         ("wait /t", "/t is whole: 2 of 2 ready"),
     ] {
         let ran = pando(&cluster, line).with_code(0);

@@ -127,7 +127,7 @@ async fn a_producer_sends_and_asks_and_does_nothing_else() {
         pando_as(&cluster, "till", node, "send /t/fed --lines t.toml").with_code(0);
         // Nobody answers, and that is all that is wrong.
         let asked = pando_as(&cluster, "till", node, "ask /t/fed hello --timeout 0s").with_code(5);
-        assert!(asked.stderr.contains("it stays in the mailbox"), "{asked:#?}");
+        assert!(asked.stderr.contains("the message stays in the mailbox"), "{asked:#?}");
         let before = pando(&cluster, "mailbox /t/fed --output json").with_code(0).json();
         for line in READING.iter().chain(&CHANGING) {
             let ran = pando_as(&cluster, "till", node, line).with_code(4);
@@ -144,7 +144,7 @@ async fn the_certificate_of_a_node_asks_nothing_before_that_node_has_joined() {
     cluster.issue("n9", Role::Node);
     for line in ["tree", "events --after 0", "logs /t/stay", "stop /t/stay", "cluster members remove n1"] {
         let ran = pando_as(&cluster, "n9", "n1", line).with_code(4);
-        assert!(ran.stderr.contains("n9 has not, as far as is known here"), "{line}: {ran:#?}");
+        assert!(ran.stderr.contains("n9 has not, as far as this node knows"), "{line}: {ran:#?}");
     }
     pando_as(&cluster, "n1/identity", "n1", "tree").with_code(0);
 }

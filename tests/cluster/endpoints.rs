@@ -88,7 +88,7 @@ async fn without_a_leader_a_change_ends_within_its_timeout_and_a_signal_is_no_re
     assert!(code == Some(3) && text.contains("no leader was reached within"), "{code:?} {text}");
     assert!(begun.elapsed() < Duration::from_secs(4), "{:?}: {text}", begun.elapsed());
     let (code, text) = said(&cluster.cli(&["kill", "/t/a"]));
-    assert!(code == Some(3) && text.contains("nobody can say where /t/a runs now"), "{code:?} {text}");
+    assert!(code == Some(3) && text.contains("it is not known where /t/a runs now"), "{code:?} {text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -101,7 +101,7 @@ async fn a_node_that_never_had_a_session_says_whom_to_ask_instead() {
     cluster.add_agent("n4", &voters, &[]);
     for line in ["tree --stale", "events", "restart /t/a"] {
         let (code, text) = said_by(&cluster, "n4", line);
-        let says = text.contains("n4 has had no session yet") && text.contains("ask one of them (n1, n2, n3)");
+        let says = text.contains("n4 has had no session yet") && text.contains("ask a voter directly (n1, n2, n3)");
         assert!(code == Some(3) && says, "{line}: {code:?} {text}");
     }
 }

@@ -181,7 +181,7 @@ async fn what_would_lose_the_majority_is_refused_with_what_to_do() {
         "`pando cluster members add n4 HOST:PORT` makes it a learner first",
     );
     let taken = cluster.address("n3").to_owned();
-    refused(&cluster, &format!("cluster members add n4 {taken}"), "is where n3 answers");
+    refused(&cluster, &format!("cluster members add n4 {taken}"), "is the address of n3");
     let free = pando_tests::cluster::free_address("127.0.0.1");
     refused(&cluster, &format!("cluster members add n4 {free}"), "start n4 with --join");
     add(&cluster, "n4");

@@ -116,8 +116,8 @@ async fn a_node_whose_list_of_members_is_damaged_says_so_and_hears_them_from_the
         let log = fs::read(cluster.node("n2").log()).expect("its log");
         let log = String::from_utf8_lossy(&log[usize::try_from(before).expect("its size")..]).into_owned();
         let said = log.lines().find(|line| line.contains("the known members cannot be read")).unwrap_or_default();
-        let todo = "where none of those is a voter any more, start it with newer ones";
-        for needed in [file.to_str().unwrap_or_default(), "going by --voters until the leader names them", todo] {
+        let todo = "if none of those nodes is still a voter, restart this node with the current voters";
+        for needed in [file.to_str().unwrap_or_default(), "using --voters until the leader sends the list", todo] {
             assert!(said.contains(needed), "{harm}: no {needed:?} in: {said}");
         }
     }

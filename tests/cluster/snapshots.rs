@@ -65,7 +65,7 @@ async fn a_voter_that_was_away_while_the_log_was_cut_catches_up_by_a_snapshot_an
     let look = async || paths_known_to(&client).await;
     wait_until("the voter that was away to know the newest tree", SOON, look, |paths| paths.contains(newest)).await;
     let told = fs::read_to_string(cluster.node(away).log()).expect("its log");
-    assert!(told.contains("a snapshot of the leader took the place of the state"), "it caught up by the log alone");
+    assert!(told.contains("replaced the state with a snapshot from the leader"), "it caught up by the log alone");
     cluster.all_up().await;
 
     let before = cluster.tree().await;

@@ -25,9 +25,9 @@ async fn over_a_slow_link_it_shows_and_acts_later_and_keys_work_meanwhile() {
     // What needs no answer of the cluster.
     for _ in 0..5 {
         top.press("?");
-        top.wait_for("the keys", SOON, |screen| screen.contains("Quitting ends nothing"));
+        top.wait_for("the keys", SOON, |screen| screen.contains("Quitting only closes this view"));
         top.press("q");
-        top.wait_for("no keys", SOON, |screen| !screen.contains("Quitting ends nothing"));
+        top.wait_for("no keys", SOON, |screen| !screen.contains("Quitting only closes this view"));
     }
     let before = cluster.row("/t/a").await;
     top.press("jry");

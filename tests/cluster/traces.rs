@@ -110,7 +110,7 @@ async fn a_collector_that_is_down_costs_nothing_but_its_traces_and_one_line() {
     let mut cluster = traced(&format!("http://{}", free_address("127.0.0.1"))).await;
     cluster.bring_up(&sleepers("name = 't'", &["a"])).await;
     let logs: Vec<PathBuf> = cluster.nodes().map(|node| node.log()).collect();
-    let said = || logs.iter().map(|log| lines_with("the collector takes no traces, and these are lost", log)).collect();
+    let said = || logs.iter().map(|log| lines_with("the collector takes no traces, so they are lost", log)).collect();
     let is_said = |said: &Vec<usize>| said.iter().any(|count| *count > 0);
     wait_until("a word on it", SOON, async || said(), is_said).await;
     cluster.bring_up(&sleepers("name = 'u'", &["a"])).await;

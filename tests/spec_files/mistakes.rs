@@ -256,7 +256,10 @@ fn attempts_without_end_need_a_delay_and_come_with_a_warning() {
     let warnings = toml(&format!("{CHILD}{delayed}")).unwrap().warnings();
     let [warning] = &warnings[..] else { panic!("{warnings:?}") };
     assert_eq!((warning.at.as_str(), warning.key.as_str()), ("/shop/web", "mailbox.max_attempts"));
-    assert!(warning.what.contains("kills one again and again, first 1s and at last 64s after"), "{warning:?}");
+    assert!(
+        warning.what.contains("kills a worker each time; the delay between attempts grows from 1s to 64s"),
+        "{warning:?}"
+    );
     let pool = toml(&format!("{CHILD}{delayed}\ncount = 2")).unwrap();
     assert_eq!(pool.warnings().len(), 1);
     assert_eq!(toml(&format!("{CHILD}mailbox = {{}}")).unwrap().warnings(), []);

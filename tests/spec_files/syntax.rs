@@ -33,7 +33,7 @@ fn broken_syntax_and_keys_given_twice_have_their_place() {
 fn broken_syntax_says_what_was_expected_and_what_was_found() {
     let first = |format, text: &str| spec_file::parse("-", format, text).unwrap_err().mistakes()[0].what.clone();
     for (text, expected, found) in [
-        ("{\"name\": shop}", "a value", "found `shop`; a text stands in double quotes"),
+        ("{\"name\": shop}", "a value", "found `shop`; put text in double quotes"),
         ("{\"name\": @}", "a value", "found `@`"),
         ("{\"name\": tru}", "a value", "found `tru`"),
         ("{\"name\": }", "a value", "found `}`"),
@@ -66,7 +66,7 @@ fn broken_syntax_says_what_was_expected_and_what_was_found() {
         ("a = = 2", "a value", "found another `=`"),
         ("a =", "a value", "found the end of the file"),
         ("a = \nb = 1", "a value", "found the end of the line"),
-        ("a = shop", "a value", "found `shop`; a text stands in quotes"),
+        ("a = shop", "a value", "found `shop`; put text in quotes"),
         ("a = 5s", "a value", "found `5s`"),
         ("a = ]", "a value", "found `]`"),
         ("a = { b = }", "a value", "found `}`"),

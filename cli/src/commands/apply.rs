@@ -19,7 +19,7 @@ use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::{differences, human, output, waiting};
 
-/// Makes a tree what a spec file says: starts, stops, adds and removes what differs
+/// Creates or updates a tree from a spec file: starts, stops, adds and removes children to match it
 #[derive(Debug, Args)]
 pub struct Apply {
     /// Spec file, TOML or JSON; `-` reads standard input
@@ -29,7 +29,7 @@ pub struct Apply {
     dry_run: bool,
     #[command(flatten)]
     leaving: Leaving,
-    /// Return when everything that should run is ready; fails when the tree fails
+    /// Wait until every child that should run is ready; fail if the tree fails
     #[arg(long)]
     wait: bool,
     /// How long --wait waits, from the start of the command
@@ -62,7 +62,7 @@ impl Apply {
             true => connection.change_within(change, self.timeout).await?,
             false => connection.change(change).await?,
         };
-        let same = format!("{root} is so already: nothing was changed");
+        let same = format!("{root} already matches the spec: nothing was changed");
         output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
         if !self.wait {
             return Ok(());
@@ -80,7 +80,7 @@ fn warn(spec: &TreeSpec) {
 }
 
 async fn show_difference(connection: &Connection, spec: TreeSpec) -> Result<(), Failure> {
-    let same = format!("{} is so already: apply would change nothing", Path::root(&spec.name));
+    let same = format!("{} already matches the spec: apply would change nothing", Path::root(&spec.name));
     let read = connection.diff(spec, Freshness::Linearizable).await?;
     output::emit(&differences::render(&read.value, &same, output::wants_colour()))?;
     Reading::default().judge(&read.view)

@@ -19,21 +19,21 @@ use crate::{arguments, human, output};
 
 /// Sends a message to a worker or pool, waits for the reply, and prints it
 ///
-/// Senders name a path and never a process: when the worker dies, another one gets the message, and its reply is printed. Asked again
-/// with the same --id, a message is not sent twice; its reply is kept for a minute.
+/// The message goes to a path, not to a process. If the worker dies, another worker gets the message and replies. If
+/// you ask again with the same --id, the message is not sent twice. Its reply is kept for a minute.
 ///
-/// Further exit codes: 5 no reply came in time, and the message is still in the mailbox; 6 it is a dead letter, or was purged; 7 with
-/// --fail-fast, an attempt ended without a reply.
+/// Further exit codes: 5 no reply came in time, and the message is still in the mailbox; 6 the message is a dead
+/// letter, or was purged; 7 with --fail-fast, an attempt ended without a reply.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("what").required(true))]
 pub struct Ask {
-    /// The worker or pool, whichever has the mailbox
+    /// The worker or pool that has the mailbox
     #[arg(value_parser = arguments::path)]
     path: Path,
     /// The message
     #[arg(group = "what")]
     text: Option<String>,
-    /// Send what is in this file; `-` is standard input
+    /// Send the contents of this file; `-` is standard input
     #[arg(long, group = "what")]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -41,8 +41,8 @@ pub struct Ask {
     /// How long to wait for the reply, from the start of the command
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = human::parse_duration)]
     timeout: Duration,
-    /// End when the first attempt fails or its worker dies; the message is tried again all the same. One that was only given back,
-    /// by a stop or a drain, does not count
+    /// Exit as soon as an attempt fails or its worker dies. The message is still retried. A message that is only given
+    /// back, because of a stop or a drain, does not count as a failure
     #[arg(long)]
     fail_fast: bool,
 }
@@ -127,10 +127,13 @@ impl Question {
     fn gives_up(&self, seen: &Seen) -> Failure {
         let waited = human::duration(self.timeout);
         if !seen.is_there {
-            let why = format!("no node of the cluster told what became of it within {waited}");
+            let why = format!("no node of the cluster reported its state within {waited}");
             return self.ends(Code::Unreached, &why);
         }
-        self.ends(Code::NoReply, &format!("none within {waited}, and it stays in the mailbox; {}", seen.in_words()))
+        self.ends(
+            Code::NoReply,
+            &format!("none came within {waited}, and the message stays in the mailbox; {}", seen.in_words()),
+        )
     }
 }
 
@@ -148,9 +151,9 @@ impl Seen {
         match (&self.last, self.attempts) {
             _ if !self.is_there => "no answer yet".into(),
             (Some(last), attempts) => {
-                format!("{} ended, the last so: {last}", human::count(u64::from(attempts), "attempt"))
+                format!("{} ended; the last one: {last}", human::count(u64::from(attempts), "attempt"))
             }
-            (None, _) => "no attempt at it has ended".into(),
+            (None, _) => "no attempt has ended yet".into(),
         }
     }
 }
@@ -163,8 +166,8 @@ fn print(reply: &Payload) -> Result<(), Failure> {
 }
 
 /// What is said of a message that nobody knows.
-const FORGOTTEN: &str = "the mailbox does not know it any more, or nobody asked for its reply when it was sent, or somebody else did; \
-                         replies are kept for a minute";
+const FORGOTTEN: &str = "the mailbox no longer knows the message, or it was sent without asking for a reply, or another client asked for \
+     the reply; replies are kept for a minute";
 /// Pause between the first two looks: a worker that is free answers within some milliseconds.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
 /// Pause between two looks in the long run: short beside what a person notices.
@@ -237,7 +240,7 @@ mod tests {
         assert_eq!(code, Some(Code::AttemptEnded));
         assert_eq!(
             text,
-            "no reply to message #17 of /shop/orders: 1 attempt ended, the last so: /shop/orders/0: exit code 1"
+            "no reply to message #17 of /shop/orders: 1 attempt ended; the last one: /shop/orders/0: exit code 1"
         );
         // The first attempt may have ended before anybody looked.
         assert_eq!(ask(vec![open(1)], second, true).await.unwrap_err().0, Some(Code::AttemptEnded));
@@ -246,6 +249,6 @@ mod tests {
         assert_eq!(ask(vec![Asked::Unknown], second, false).await.unwrap_err().0, Some(Code::Failed));
         let (code, text) = ask(vec![open(0)], Duration::ZERO, false).await.unwrap_err();
         assert_eq!(code, Some(Code::NoReply));
-        assert!(text.contains("stays in the mailbox; no attempt at it has ended"), "{text}");
+        assert!(text.contains("stays in the mailbox; no attempt has ended yet"), "{text}");
     }
 }

@@ -13,53 +13,54 @@ use crate::context::{Context, Contexts, Environment, Target};
 use crate::exit::Failure;
 use crate::output;
 
-/// Makes a cluster's CA and certificates: what is missing is made, what is there is kept
+/// Makes a cluster's CA and certificates; existing ones are kept
 ///
-/// With --endpoints (and --admin) it also writes a context, so that the next command needs no flags; it is named after the
-/// cluster, or as --context says.
+/// With --endpoints and --admin it also writes a context, so that later commands need no flags. The context is named
+/// after the cluster, unless --context gives another name.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Certs {
     #[command(subcommand)]
     verb: Option<CertsVerb>,
-    /// Folder of the CA; its key is worth the whole cluster
+    /// Folder of the CA. Anyone who has its key controls the whole cluster
     #[arg(long, value_name = "DIR", required = true)]
     ca: Option<PathBuf>,
-    /// Name of the cluster, which stands in every certificate
+    /// Name of the cluster; every certificate contains it
     #[arg(long, value_name = "NAME", default_value = "pando")]
     cluster: String,
-    /// A node to make a certificate for; repeatable. Default folder: NAME beside the CA's
+    /// A node to make a certificate for; repeatable. Default folder: NAME beside the CA's folder
     #[arg(long = "node", value_name = "NAME[=DIR]", value_parser = holder)]
     nodes: Vec<Holder>,
-    /// Make a certificate for an admin. Default folder: admin beside the CA's
+    /// Make a certificate for an admin. Default folder: admin beside the CA's folder
     #[arg(long, value_name = "DIR", num_args = 0..=1)]
     admin: Option<Option<PathBuf>>,
-    /// Somebody to make a certificate for that reads everything and changes nothing; repeatable
+    /// Make a certificate for a viewer, who can read everything but change nothing; repeatable
     #[arg(long = "viewer", value_name = "NAME[=DIR]", value_parser = holder)]
     viewers: Vec<Holder>,
-    /// A program to make a certificate for that only sends messages and asks for replies; repeatable
+    /// Make a certificate for a producer, which can only send messages and ask for replies; repeatable
     #[arg(long = "producer", value_name = "NAME[=DIR]", value_parser = holder)]
     producers: Vec<Holder>,
     #[command(flatten)]
     validity: Validity,
 }
 
-/// How long what is made is valid.
+/// How long new certificates are valid.
 #[derive(Debug, Clone, Copy, Args)]
 struct Validity {
-    /// How many days a certificate that is made is valid
+    /// How many days new certificates are valid
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
 }
 
 #[derive(Debug, Subcommand)]
 enum CertsVerb {
-    /// Makes new certificates and keys for those who hold one, by the same CA; running nodes take them over by themselves
+    /// Replaces existing certificates and keys with new ones from the same CA; running nodes load them without a
+    /// restart
     Renew {
         /// Folder of the CA
         #[arg(long, value_name = "DIR")]
         ca: PathBuf,
-        /// Folders with a certificate of this CA; default: all that lie beside the CA's folder, or in it
+        /// Folders with a certificate from this CA; default: all such folders beside or inside the CA's folder
         #[arg(value_name = "DIR")]
         folders: Vec<PathBuf>,
         #[command(flatten)]
@@ -90,7 +91,7 @@ impl Certs {
     fn make(self, ca: &Path, target: &Target) -> Result<(), Failure> {
         if !target.endpoints.is_empty() && self.admin.is_none() {
             return Err(Failure::usage(anyhow!(
-                "--endpoints writes a context, and a context needs an identity to show: add --admin"
+                "--endpoints writes a context, and a context needs an identity: add --admin"
             )));
         }
         let had_authority = ca.join("ca.pem").exists();

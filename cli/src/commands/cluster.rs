@@ -14,7 +14,7 @@ use crate::exit::Failure;
 use crate::human;
 use crate::output::{self, Cell, Format, Style, Table};
 
-/// The voters of the cluster and their leader
+/// Shows and changes the cluster's voters and its leader
 #[derive(Debug, Args)]
 pub struct Cluster {
     #[command(subcommand)]
@@ -30,11 +30,11 @@ enum ClusterVerb {
     },
     /// Moves leadership
     Transfer {
-        /// The voter that should lead; default: the one whose log is furthest
+        /// The voter that should lead; default: the one with the most recent log
         #[arg(value_name = "NODE")]
         to: Option<NodeName>,
     },
-    /// Shows and changes who takes part in Raft
+    /// Shows and changes the members of the Raft group
     Members(members::Members),
 }
 

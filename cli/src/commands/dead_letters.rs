@@ -16,7 +16,7 @@ use crate::exit::Failure;
 use crate::output::{self, Format};
 use crate::{arguments, human};
 
-/// Messages that were set aside: looks at them, gives them a new life, or forgets them
+/// Lists, shows, redrives or purges dead letters: messages that were set aside
 #[derive(Debug, Args)]
 pub struct DeadLetters {
     #[command(subcommand)]
@@ -46,7 +46,7 @@ enum Verb {
     Purge(moves::Purge),
 }
 
-/// Which dead letters are meant: those of a mailbox of which all that is said is true.
+/// Selects the dead letters of a mailbox that match all given filters.
 #[derive(Debug, Clone, Args)]
 struct Which {
     /// The worker or pool
@@ -55,16 +55,16 @@ struct Which {
     /// Only the message with this id; repeatable
     #[arg(long = "id", value_name = "ID")]
     ids: Vec<String>,
-    /// Only those that died so: attempts, node_losses, rejected or closed
+    /// Only dead letters with this cause: attempts, node_losses, rejected or closed
     #[arg(long, value_parser = cause)]
     cause: Option<DeathKind>,
-    /// Only those whose last attempt was by this worker
+    /// Only dead letters whose last attempt was by this worker
     #[arg(long, value_name = "PATH", value_parser = arguments::path)]
     worker: Option<Path>,
-    /// Only those that have been dead for so long
+    /// Only dead letters that have been dead for at least this long
     #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]
     older_than: Option<Duration>,
-    /// Only those with this text in why they died, in an error, or in what a worker wrote last
+    /// Only dead letters with this text in their reason, in an error, or in a worker's last output
     #[arg(long)]
     text: Option<String>,
 }

@@ -16,7 +16,7 @@ use crate::exit::Failure;
 use crate::waiting::{self, Look};
 use crate::{human, output};
 
-/// Stops everything in a tree, then forgets it
+/// Stops everything in a tree, then deletes the tree
 #[derive(Debug, Args)]
 pub struct Delete {
     /// Name of the tree

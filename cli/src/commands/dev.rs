@@ -29,8 +29,8 @@ use crate::exit::Failure;
 
 /// Runs a whole cluster on this machine until Ctrl-C
 ///
-/// Up to 2 nodes one votes, from 3 on three do (--voters 5: five); all others are agents, which run children only. Ports,
-/// certificates and data are kept in one folder and used again by the next run.
+/// A cluster of 1 or 2 nodes has one voter. A larger one has three, or five with --voters 5. All other nodes are
+/// agents, which only run children. Ports, certificates and data are kept in one folder and used again by the next run.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Dev {
@@ -126,6 +126,6 @@ const MOST_NODES: u64 = 32;
 fn voters(text: &str) -> Result<u8, String> {
     match text.parse() {
         Ok(voters @ (1 | 3 | 5)) => Ok(voters),
-        _ => Err(format!("{text:?}: expected 1, 3 or 5, so that a majority is never half")),
+        _ => Err(format!("{text:?}: expected 1, 3 or 5, because an even number of voters can split in half")),
     }
 }

@@ -28,7 +28,7 @@ impl Diff {
     /// The file is wrong, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let spec = read_spec(&self.file)?;
-        let same = format!("{} is so already: apply would change nothing", Path::root(&spec.name));
+        let same = format!("{} already matches the spec: apply would change nothing", Path::root(&spec.name));
         let read = with(target, async |connection| connection.diff(spec, self.reading.freshness()).await).await?;
         match self.reading.output {
             Format::Table => output::emit(&differences::render(&read.value, &same, output::wants_colour()))?,

@@ -15,13 +15,13 @@ use crate::{arguments, following, human, output};
 /// Shows what happened in the cluster, the oldest first; times are UTC
 #[derive(Debug, Args)]
 pub struct Events {
-    /// Go on with new ones as they happen
+    /// Keep printing new events as they happen
     #[arg(long, short)]
     follow: bool,
     /// Only events after the one with this number
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = event_number)]
     after: u64,
-    /// How data is shown; JSON is one object a line
+    /// How data is shown; JSON is one object per line
     #[arg(long, value_enum, default_value_t)]
     output: Format,
 }

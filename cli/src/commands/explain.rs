@@ -14,7 +14,7 @@ use crate::exit::Failure;
 use crate::output::{self, Format, Style};
 use crate::{arguments, human};
 
-/// Tells why a member is as it is, what happens next, and when it gives up
+/// Explains the state of a tree, supervisor or child, what happens next, and when it gives up
 #[derive(Debug, Args)]
 pub struct Explain {
     /// Tree, supervisor or child
@@ -87,7 +87,7 @@ fn headline(row: &TreeRow, colour: bool) -> String {
 }
 
 fn last_ending(last: Option<&CauseChain>, colour: bool) -> String {
-    let Some(chain) = last else { return heading("nothing of it has ended yet", colour) };
+    let Some(chain) = last else { return heading("no run has ended yet", colour) };
     let mut text = heading("what ended last", colour);
     for (depth, cause) in chain.levels.iter().enumerate() {
         let indent = "  ".repeat(depth + 1);
@@ -242,7 +242,7 @@ what ended last
   next      a crash is restarted after 50 to 100 ms
   gives up  5 more crashes within 10 s escalate to /shop
 
-nothing of it has ended yet
+no run has ended yet
 
 1 crash counts against the restart budget now, the oldest first
   /shop/web: exit code 1 after 12 ms [crash], incarnation 6 on n2

@@ -10,7 +10,7 @@ use crate::exit::Failure;
 use crate::output::{self, Format, Table};
 use crate::{arguments, human};
 
-/// Shows how the runs of a member ended, the oldest first; equal endings are one line with a count
+/// Shows how the runs of a supervisor or child ended, the oldest first; equal endings share one line with a count
 #[derive(Debug, Args)]
 pub struct History {
     /// Tree, supervisor or child
@@ -41,7 +41,7 @@ const STDERR_LINES: usize = 3;
 
 fn render(path: &Path, rows: &[HistoryRow], now: u64, colour: bool) -> String {
     if rows.is_empty() {
-        return format!("nothing of {path} has ended yet\n");
+        return format!("no run of {path} has ended yet\n");
     }
     let mut table = Table::new(["INCARNATION", "NODE", "ENDED", "COUNT", "CAUSE", "PAID BY", "DECISION"]);
     for row in rows {

@@ -9,7 +9,7 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::{arguments, output};
 
-/// Sends a signal to the process that runs at a path; what it does then counts as its own doing
+/// Sends a signal to a child's process; if the process then exits, that counts as its own exit or crash
 #[derive(Debug, Args)]
 pub struct Kill {
     /// The child
@@ -38,6 +38,6 @@ impl Kill {
 fn signal(text: &str) -> Result<Signal, String> {
     Signal::named(text).ok_or_else(|| {
         let names: Vec<&str> = Signal::names().collect();
-        format!("{text:?} is no signal: expected a number from 1 to 64 or one of {}", names.join(", "))
+        format!("{text:?} is not a signal: expected a number from 1 to 64 or one of {}", names.join(", "))
     })
 }

@@ -19,13 +19,13 @@ pub struct Logs {
     /// The child
     #[arg(value_parser = arguments::path)]
     path: Path,
-    /// Go on with new lines as they are written
+    /// Keep printing new lines as they are written
     #[arg(long, short)]
     follow: bool,
-    /// The last so many lines of each node
+    /// Show only this many of the newest lines from each node
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = lines)]
     tail: u32,
-    /// How data is shown; JSON is one object a line
+    /// How data is shown; JSON is one object per line
     #[arg(long, value_enum, default_value_t)]
     output: Format,
 }

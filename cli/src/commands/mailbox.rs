@@ -13,9 +13,10 @@ use crate::exit::Failure;
 use crate::output::{self, Format};
 use crate::{arguments, human};
 
-/// Shows mailboxes: what waits, what is worked on and by whom, and what became of the rest
+/// Shows mailboxes: waiting messages, messages that workers hold, and what became of the rest
 ///
-/// `pando mailbox` lists all of them; with the path of a worker or pool it shows one, with any other path those below it.
+/// `pando mailbox` lists all mailboxes. With the path of a worker or pool, it shows that mailbox. With any other path,
+/// it lists the mailboxes below that path.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Mailbox {
@@ -27,7 +28,7 @@ pub struct Mailbox {
 
 #[derive(Debug, Args)]
 struct Look {
-    /// A worker or pool, or what it lies below
+    /// A worker or pool, or a supervisor above it
     #[arg(value_parser = arguments::path)]
     path: Option<Path>,
     #[command(flatten)]
@@ -43,7 +44,7 @@ struct One {
 
 #[derive(Debug, Subcommand)]
 enum MailboxVerb {
-    /// Lists the mailboxes at and below a path, or all
+    /// Lists all mailboxes, or those at and below a path
     Ls(Look),
     /// Shows one mailbox with its ledger and its workers
     Show {
@@ -52,15 +53,15 @@ enum MailboxVerb {
         #[command(flatten)]
         reading: Reading,
     },
-    /// Hands nothing out any more, until it is resumed; what workers hold they may finish
+    /// Stops handing out messages until the mailbox is resumed; workers may finish the messages they hold
     Pause(One),
-    /// Hands out of a paused mailbox again
+    /// Lets a paused mailbox hand out messages again
     Resume(One),
-    /// Forgets the messages that wait for workers; dead letters and what workers hold stay
+    /// Deletes the waiting messages; dead letters and messages that workers hold are kept
     Purge {
         #[command(flatten)]
         one: One,
-        /// Do it: what is forgotten is gone
+        /// Confirm the purge; it cannot be undone
         #[arg(long)]
         yes: bool,
     },
@@ -143,5 +144,5 @@ async fn purge(connection: &Connection, path: Path, is_sure: bool) -> Result<(),
     let read = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?;
     let waiting = read.value.iter().filter(|row| row.path == path).map(|row| row.waiting).sum();
     let what = human::count(waiting, "waiting message");
-    Err(Failure::usage(anyhow!("this forgets {what} of {path} for good: say --yes to do it; nothing was changed")))
+    Err(Failure::usage(anyhow!("this deletes {what} of {path} for good: confirm with --yes; nothing was changed")))
 }

@@ -8,12 +8,12 @@ use clap_mangen::Man;
 use crate::exit::Failure;
 use crate::output;
 
-/// Prints the manual page of pando, or writes a page for every verb into a folder
+/// Prints the manual page of pando, or writes a page for every command into a folder
 ///
 /// To read one: pando man ~/.local/share/man/man1, then man pando-apply.
 #[derive(Debug, Args)]
 pub struct Manual {
-    /// Folder for the pages of all verbs, such as ~/.local/share/man/man1; made if missing
+    /// Folder for the pages of all commands, such as ~/.local/share/man/man1; made if missing
     #[arg(value_name = "DIR")]
     folder: Option<PathBuf>,
 }

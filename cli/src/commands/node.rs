@@ -13,7 +13,7 @@ mod drain;
 mod remove;
 mod undrain;
 
-/// The nodes of the cluster
+/// Lists, drains and removes nodes
 #[derive(Debug, Args)]
 pub struct Node {
     #[command(subcommand)]
@@ -22,7 +22,7 @@ pub struct Node {
 
 #[derive(Debug, Subcommand)]
 enum NodeVerb {
-    /// Lists the nodes with what they carry
+    /// Lists the nodes with their state and load
     Ls {
         #[command(flatten)]
         reading: Reading,

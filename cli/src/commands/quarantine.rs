@@ -8,9 +8,11 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::{arguments, differences};
 
-/// Stops a member that is dangerous to start, such as one that takes its nodes down, and shows it as quarantined
+/// Stops a supervisor or child that is dangerous to start, such as one that takes nodes down, and marks it as
+/// quarantined
 ///
-/// `pando tree` and `pando explain` say so, and `explain` shows how many nodes were lost under it. `pando start` ends it.
+/// `pando tree` and `pando explain` show the mark. `pando explain` also shows how many nodes were lost while it ran on
+/// them. `pando start` ends the quarantine.
 #[derive(Debug, Args)]
 pub struct Quarantine {
     /// Tree, supervisor or child

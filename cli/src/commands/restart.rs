@@ -8,7 +8,7 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::{arguments, differences};
 
-/// Stops and starts a member, with an empty budget and base backoff; clears a failed tree
+/// Restarts a tree, supervisor or child, and resets its restart budget and backoff; also clears a failed tree
 #[derive(Debug, Args)]
 pub struct Restart {
     /// Tree, supervisor or child

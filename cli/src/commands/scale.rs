@@ -8,10 +8,10 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::{arguments, differences};
 
-/// Gives a pool another number of workers, until its spec is applied again
+/// Changes the number of workers in a pool, until its spec is applied again
 #[derive(Debug, Args)]
 pub struct Scale {
-    /// A child with the key count
+    /// The pool: a child whose spec has the key `count`
     #[arg(value_parser = arguments::path)]
     pool: Path,
     /// How many workers
@@ -26,7 +26,7 @@ impl Scale {
     /// The cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { pool, count } = self;
-        let same = format!("{pool} is of that size already: nothing was changed");
+        let same = format!("{pool} already has that size: nothing was changed");
         differences::make(target, Change::Scale { pool, count }, &same).await
     }
 }

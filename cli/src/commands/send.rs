@@ -25,20 +25,21 @@ use crate::exit::Failure;
 use crate::output::{self, Format};
 use crate::{arguments, human};
 
-/// Sends messages to a worker or pool; a majority has each on disk when this returns
+/// Sends messages to a worker or pool, and returns once a majority of the voters has them on disk
 ///
-/// Full means refused, and never dropped. A message with --id is taken in once, however often it is sent: as long as it is known, and
-/// ten minutes after it is done or purged.
+/// A full mailbox refuses new messages; it never drops any. A message with --id is accepted only once, however often it
+/// is sent. The mailbox remembers the id while it has the message, and for ten minutes after the message is done or
+/// purged.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("what").required(true))]
 pub struct Send {
-    /// The worker or pool, whichever has the mailbox
+    /// The worker or pool that has the mailbox
     #[arg(value_parser = arguments::path)]
     path: Path,
     /// The message
     #[arg(group = "what")]
     text: Option<String>,
-    /// Send what is in this file as one message; `-` is standard input
+    /// Send the contents of this file as one message; `-` is standard input
     #[arg(long, group = "what")]
     file: Option<PathBuf>,
     /// Send each line of this file as a message, many at a time; `-` is standard input
@@ -47,7 +48,7 @@ pub struct Send {
     /// With --lines: leave out the first N lines, which were sent before
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with_all = ["text", "file"], value_parser = line_count)]
     skip: u64,
-    /// With --lines: one batch after the other, so that the mailbox has the lines in their order
+    /// With --lines: send one batch at a time, so that the lines reach the mailbox in order
     #[arg(long, conflicts_with_all = ["text", "file"])]
     in_order: bool,
     #[command(flatten)]

@@ -8,7 +8,7 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::{arguments, differences};
 
-/// Lets a stopped member run again
+/// Starts a tree, supervisor or child that was stopped
 #[derive(Debug, Args)]
 pub struct Start {
     /// Tree, supervisor or child

@@ -12,7 +12,7 @@ use crate::exit::Failure;
 use crate::output::{self, Cell, Format, Style, Table};
 use crate::{commands, human};
 
-/// Shows the cluster in a glance: the leader, the nodes, the trees with their verdicts
+/// Shows the cluster at a glance: the leader, the nodes, the trees with their verdicts
 #[derive(Debug, Args)]
 pub struct Status {
     #[command(flatten)]

@@ -8,7 +8,7 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::{arguments, differences};
 
-/// Stops a member until it is started again, whatever restarts meanwhile
+/// Stops a tree, supervisor or child until `pando start`, even if its supervisor or node restarts
 #[derive(Debug, Args)]
 pub struct Stop {
     /// Tree, supervisor or child

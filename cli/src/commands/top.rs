@@ -31,15 +31,16 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::{arguments, terminal};
 
-/// Shows the cluster live, in the whole terminal: trees, mailboxes, nodes and events, with keys to look closer and to act
+/// Shows trees, mailboxes, nodes and events live on one screen, with keys to inspect and control them
 ///
-/// `?` shows the keys; `q` quits, and everything runs on. Needs a terminal: elsewhere `pando tree --watch` shows the trees.
+/// `?` shows the keys. `q` quits and leaves the trees running. This command needs a terminal; without one, use `pando
+/// tree --watch`.
 #[derive(Debug, Args)]
 pub struct Top {
     /// Only the trees and mailboxes at and below this path
     #[arg(value_parser = arguments::path)]
     path: Option<Path>,
-    /// Whatever the asked node knows, without asking for the leader
+    /// Show what the contacted node knows without asking the leader; the data may be out of date
     #[arg(long)]
     stale: bool,
 }
@@ -53,8 +54,8 @@ impl Top {
         let Self { path, stale } = self;
         if !terminal::can_be_drawn_on() {
             return Err(Failure::usage(anyhow!(
-                "pando top draws on a terminal, and standard output is none (or TERM is dumb): use `pando tree --watch`, `pando \
-                 events --follow` or `--output json` of the other verbs instead"
+                "pando top needs a terminal, but standard output is not one (or TERM is dumb): use `pando tree \
+                 --watch`, `pando events --follow` or another command with `--output json` instead"
             )));
         }
         let freshness = if stale { Freshness::Stale } else { Freshness::Linearizable };

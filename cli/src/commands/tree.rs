@@ -16,10 +16,10 @@ use crate::{arguments, output};
 pub use rows::tests;
 pub use rows::{HEADINGS, cells, mailbox_depth, render, state_name, stems, verdict_name};
 
-/// Shows the trees: what runs, where, since when, and how that is judged
+/// Shows the trees, with the state, node, uptime and health of each child
 #[derive(Debug, Args)]
 pub struct Tree {
-    /// Only what lies at and below this path
+    /// Only the members at and below this path
     #[arg(value_parser = arguments::path)]
     path: Option<Path>,
     /// Redraw in place as things happen, until Ctrl-C

@@ -12,9 +12,9 @@ use crate::exit::Failure;
 use crate::output::Format;
 use crate::{arguments, human, output, waiting};
 
-/// Waits until everything at and below a path that should run is ready
+/// Waits until every child that should run at or below a path is ready
 ///
-/// Exits with 0 when it is, and with 1 when the tree fails (the causes are printed) or the time is over.
+/// Exits with 0 once they are ready. Exits with 1 if the tree fails (the causes are printed) or the timeout expires.
 #[derive(Debug, Args)]
 pub struct Wait {
     /// Tree, supervisor or child

@@ -34,11 +34,14 @@ const ERROR_LINES: usize = 20;
 /// Most bytes of a line of standard error that are kept.
 const ERROR_LINE: u64 = 1 << 10;
 
-/// Works for a mailbox by running a command for each message; for the command of a child whose spec has a mailbox
+/// Runs a command for each message of a mailbox; use it as the `command` of a child that has a mailbox
 ///
-/// The command gets the payload on standard input. Its standard output is the reply. Exit code 0: done; 65: rejected, set aside at
-/// once; 75 and any other: failed, with the last lines of standard error, and tried again as the mailbox says. In its environment
-/// are PANDO_MESSAGE_ID, PANDO_ATTEMPT, PANDO_LIFE, and each header as PANDO_HEADER_NAME.
+/// The command gets the payload on standard input. Its standard output is the reply. Its environment has
+/// PANDO_MESSAGE_ID, PANDO_ATTEMPT, PANDO_LIFE, and each header as PANDO_HEADER_NAME.
+///
+/// Exit code 0 means that the message is done. 65 rejects it, and it becomes a dead letter at once. 75 and any other
+/// code mean that the attempt failed: the last lines of standard error are recorded, and the message is retried
+/// according to the mailbox's settings.
 #[derive(Debug, Args)]
 pub struct Work {
     /// How many messages are worked on at once
@@ -58,7 +61,7 @@ impl Work {
         let Self { concurrency, command } = self;
         // No message is to pay for a command that is missing.
         if !command.first().is_some_and(|program| is_program(program)) {
-            return Err(Ended::usage(anyhow!("there is no program {:?} that may be run", command.first())));
+            return Err(Ended::usage(anyhow!("there is no program {:?} that is executable", command.first())));
         }
         let worker = Worker::connect().await.map_err(ended)?;
         let worker = worker.starts(true).prefetch(concurrency).concurrency(concurrency as usize);

@@ -30,7 +30,7 @@ fn main() -> ExitCode {
     let task = task(Arguments::of_this_process()).unwrap_or_else(|mistake| refuse("shop-feed", &mistake, USAGE));
     let Task { name, .. } = &task;
     if !signals::catch_user_signal() {
-        complain(format_args!("{name}: SIGUSR1 cannot be caught and would end this without a word"));
+        complain(format_args!("{name}: SIGUSR1 cannot be caught and would end this process without a message"));
         return ExitCode::FAILURE;
     }
     let folder = env::current_dir().unwrap_or_default();

@@ -22,9 +22,9 @@ use pando_examples::{complain, http, say};
 
 const USAGE: &str = "shop-load [--silence SPAN] [--gaps N] [--within SPAN] HOST:PORT...
   asks shop-web at every address of every HOST:PORT (http://HOST:PORT/ is fine too) each 20 ms and prints the gaps
-  between its answers: always when another run answers, for one run from --silence (100ms) on
+  between its answers: every gap between two runs, and gaps of at least --silence (100ms) within one run
   --gaps N     ends with code 0 after N gaps
-  --within S   ends with code 1 after S without the wished number of gaps; the default is to go on for ever
+  --within S   ends with code 1 if it has not seen N gaps after S; by default it runs for ever
   ends with code 3 when two copies of the child answer";
 /// Between two questions to one address.
 const PACE: Duration = Duration::from_millis(20);

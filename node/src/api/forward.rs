@@ -84,7 +84,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
             };
             match tried {
                 Tried::Answered(Err(Rejection::Unknown)) => {
-                    (was_sent, last_seen) = (true, "leadership was lost on the way".into());
+                    (was_sent, last_seen) = (true, "leadership was lost during the request".into());
                 }
                 Tried::Answered(answer) => return Forwarded::Answered(answer),
                 Tried::Lost(why) => (was_sent, last_seen) = (true, why),

@@ -37,7 +37,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
             // What the last known state says of it may be long past, and so may where it runs.
             no_leader(
                 asked.elapsed(),
-                &format!("nobody can say where {path} runs now: by the last known state it {why}"),
+                &format!("it is not known where {path} runs now: in the last known state it {why}"),
             )
         };
         let is_supervisor = row.as_ref().is_some_and(|row| row.kind == Kind::Supervisor);

@@ -53,8 +53,11 @@ pub(super) fn may_ask(peer: &PeerName, call: &Call) -> Result<(), Rejection> {
     if is_allowed {
         let another = asks_as(call).into_iter().find(|name| **name != peer.name && role != Role::Node);
         return another.map_or(Ok(()), |name| {
-            let why =
-                format!("a reply is for whoever asked, and this asks as {name} with the certificate of {}", peer.name);
+            let why = format!(
+                "only the client that asked may get a reply, but this request asks as {name} with the certificate \
+                     of {}",
+                peer.name
+            );
             Err(Rejection::BadRequest(why))
         });
     }
@@ -87,7 +90,7 @@ fn asker(write: &Write) -> Option<&NodeName> {
 
 /// What a node is told whose certificate is good, and of which the cluster knows nothing: it never had a session, or was removed.
 pub(super) fn stranger(node: &NodeName) -> Rejection {
-    let needed = format!("admin, or node once that node has joined ({node} has not, as far as is known here)");
+    let needed = format!("admin, or node once that node has joined ({node} has not, as far as this node knows)");
     Rejection::Forbidden { needed, yours: Role::Node.as_str().to_owned() }
 }
 
@@ -184,7 +187,7 @@ mod tests {
     #[test]
     fn a_producer_is_told_what_it_may_and_what_is_needed_instead() {
         let text = may(Role::Producer, &look()).unwrap_err().to_string();
-        assert!(text.contains("role viewer or admin, yours has the role producer"), "{text}");
+        assert!(text.contains("role viewer or admin, but yours has the role producer"), "{text}");
         assert!(text.contains("only put messages into mailboxes") && text.contains("--identity"), "{text}");
         for call in operations() {
             assert!(may(Role::Producer, &call).is_err(), "{call:?}");

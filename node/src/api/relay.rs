@@ -68,7 +68,7 @@ impl NodeApi {
         match (best, call) {
             (Some(poor), _) => say(&mut stream.writer, poor, begun.elapsed()).await,
             (None, Call::Logs { path, tail, follow }) => {
-                let note = "no voter answers this node: only what it wrote itself is shown";
+                let note = "no voter answers this node: only the lines written on this node are shown";
                 _ = stream.writer.send(&Item::Note(note.into())).await;
                 self.stream_logs(path, tail, follow, stream).await;
             }
@@ -79,7 +79,7 @@ impl NodeApi {
     /// Answers another node, which asks the other voters itself: what was passed on is not passed on again, so that it never
     /// goes in a circle.
     pub(super) async fn newcomer(&self, call: Call, stream: IncomingStream) {
-        let why = format!("{} holds no state of the cluster, or none that is kept up", self.own);
+        let why = format!("{} holds no state of the cluster, or its state is no longer updated", self.own);
         refuse(&call, no_leader(Duration::ZERO, &why), stream).await;
     }
 
@@ -133,7 +133,10 @@ impl NodeApi {
         let (own, tried) = (&self.own, others.join(", "));
         let why = match is_stranger {
             true => {
-                format!("{own} has had no session yet, so the voters take nothing from it: ask one of them ({tried})")
+                format!(
+                    "{own} has had no session yet, so the voters do not accept its requests: ask a voter directly \
+                     ({tried})"
+                )
             }
             false => format!("no voter answers {own} (tried {tried})"),
         };

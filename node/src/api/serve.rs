@@ -31,7 +31,7 @@ impl NodeApi {
             Err(_) => return,
         };
         if let Err(refused) = may_ask(&stream.peer, &call) {
-            tracing::info!(peer = %stream.peer, "refused: its certificate does not allow this");
+            tracing::info!(peer = %stream.peer, "refused: the caller's certificate does not allow this");
             return refuse(&call, refused, stream).await;
         }
         if !self.holds_state() {
@@ -40,7 +40,7 @@ impl NodeApi {
             return if is_relayed { self.newcomer(call, stream).await } else { self.relay(call, stream).await };
         }
         if let Some(node) = stream.peer.node().filter(|node| !self.knows(node)).cloned() {
-            tracing::info!(peer = %stream.peer, "refused: this node has no session and is no member");
+            tracing::info!(peer = %stream.peer, "refused: the calling node has no session and is not a member");
             return refuse(&call, stranger(&node), stream).await;
         }
         match call {
@@ -83,7 +83,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
             Call::Transfer { to } => self.transfer(to).await,
             Call::Members(change) => self.change_members(change).await,
             Call::Events { .. } | Call::Logs { .. } => {
-                Err(Rejection::BadRequest("a stream where one answer was asked".into()))
+                Err(Rejection::BadRequest("this request returns a stream, but a single answer was expected".into()))
             }
         }
     }

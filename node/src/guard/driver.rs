@@ -342,8 +342,8 @@ impl Driver {
                 // The others would fare no better.
                 Err(why) => {
                     return Err(format!(
-                        "the death of {} under {session} could not be reported ({why}); the cluster waits for its lease, or \
-                         for the node where it kept something",
+                        "the death of {} under {session} could not be reported ({why}); the cluster waits for its \
+                         lease to end; children with on_disconnect = \"keep\" wait for the node to return",
                         configuration.node
                     ));
                 }

@@ -21,8 +21,9 @@ const RETRY: Duration = Duration::from_millis(5);
 pub enum LockError {
     /// Somebody holds it.
     #[error(
-        "the data folder {} is in use (its {LOCK_FILE} was held for {waited:?}): another node runs on it, or the guard of a \
-         dead one still ends its children; stop that one, or give this node a data folder of its own",
+        "the data folder {} is in use (its {LOCK_FILE} was held for {waited:?}): another node runs on it, or the \
+         guard of a dead node is still killing its children; stop the other node, or give this node a data folder of \
+         its own",
         data.display()
     )]
     Held {

@@ -50,7 +50,7 @@ pub const FENCE_MARGIN: Duration = Duration::from_millis(150);
 /// reported.
 pub fn main(report: &mut Report<'_>) -> ! {
     let guarded = take_socket().and_then(driver::Driver::new).map_err(|error| {
-        format!("{error}; this command is not for people: the node starts its guard with a socket as standard input")
+        format!("{error}; this command is internal: the node starts its guard with a socket as standard input")
     });
     match guarded.and_then(|driver| driver.run(report)) {
         Ok(()) => std::process::exit(0),

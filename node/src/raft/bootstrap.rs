@@ -96,10 +96,13 @@ pub fn decide(own: &NodeName, configured: &Configured, said: &BTreeMap<NodeName,
             None => return Decision::Wait(format!("voter {name} was not asked yet")),
         };
         if introduction.name != *name {
-            return Decision::Wait(format!("at {address} voter {name} is expected, {} answers", introduction.name));
+            return Decision::Wait(format!(
+                "expected voter {name} at {address}, but {} answers there",
+                introduction.name
+            ));
         }
         if introduction.initialised {
-            return Decision::Wait(format!("the cluster exists, voter {name} knows it: waiting for its leader"));
+            return Decision::Wait(format!("the cluster exists, according to voter {name}: waiting for its leader"));
         }
         let voter = Voter { name: Some(name.clone()), address: address.clone() };
         if members.insert(introduction.raft_id, voter).is_some() {
@@ -148,7 +151,7 @@ pub async fn bootstrap<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
             Decision::Initialise(members) => initialise(raft, members).await?,
             Decision::Wait(why) => {
                 if why != told {
-                    info!(why, "the cluster is not there yet");
+                    info!(why, "the cluster does not exist yet");
                     told = why;
                 }
                 R::sleep(PAUSE).await;

@@ -153,7 +153,7 @@ async fn take_over<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
     info!(leader = %closed.name, "taking over");
     match raft.handle_transfer_leader(TransferLeaderRequest::new(closed.vote, own, None)).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => info!(%error, "somebody else took over"),
+        Ok(Err(error)) => info!(%error, "another node took over"),
         Err(error) => warn!(%error, "Raft has stopped"),
     }
 }

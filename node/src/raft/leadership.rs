@@ -187,7 +187,7 @@ fn report<R: AsyncRuntime>(before: &Leadership<R>, now: &Leadership<R>) {
         }
     }
     match (before.votes, now.votes) {
-        (true, false) => tracing::info!("this node is no voter: it runs children, and passes on what it is asked"),
+        (true, false) => tracing::info!("this node is not a voter: it runs children and forwards requests"),
         (false, true) => tracing::info!("this node is a voter"),
         (true, true) | (false, false) => {}
     }

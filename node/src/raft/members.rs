@@ -190,11 +190,12 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
     /// Asks a node that is to be added who it is.
     async fn reach(&self, change: &MemberChange, now: &Assembly) -> Result<(RaftId, Voter), NotChanged> {
         let MemberChange::Add { name, address } = change else {
-            return Err(NotChanged::Refused("only what is added is reached".into()));
+            return Err(NotChanged::Refused("only a node that is being added can be contacted".into()));
         };
         let met = meet(&self.neighbours, name, address).await.map_err(|error| {
             NotChanged::Refused(format!(
-                "it was not reached ({error}): start {name} with --join and --advertise {address}, and look that it runs"
+                "it was not reached ({error}): start {name} with --join and --advertise {address}, and check that it \
+                 runs"
             ))
         })?;
         let Introduction { raft_id, initialised, rules, .. } = met;
@@ -230,7 +231,7 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
         let same = Precondition::LastMembershipLogId { last_membership_log_id: entry };
         let written: Written<R> = R::timeout(WRITE, self.raft.change_membership_if(change, retain, [same]))
             .await
-            .map_err(|_| NotChanged::Unknown(format!("no majority has it after {WRITE:?}")))?;
+            .map_err(|_| NotChanged::Unknown(format!("a majority has not stored the change after {WRITE:?}")))?;
         match written {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(NotChanged::NotLeader),
@@ -345,8 +346,8 @@ fn report(name: &NodeName, actual: &Introduction, now: &Assembly) {
     if let Err(why) = now.ensure_known(*rules) {
         warn!(%name, raft_id, why, "a member answers under another Raft id, and is not replaced");
     } else if *initialised {
-        warn!(%name, raft_id, "a member answers with data that is not of this membership: it stays out; move its data folder \
-              away and start it again");
+        warn!(%name, raft_id, "a member answers with data from another membership and is kept out; move its data folder away and start \
+             it again");
     } else {
         warn!(%name, raft_id, "a member has lost its data and comes back under another Raft id: it will be replaced");
     }

@@ -46,7 +46,9 @@ pub(super) async fn introduce(
 ) -> io::Result<Introduction> {
     match neighbours.question(name, address, Request::WhoAreYou).await? {
         Answer::IAm(introduction) => Ok(introduction),
-        other => Err(io::Error::new(io::ErrorKind::InvalidData, format!("an answer to another question: {other:?}"))),
+        other => {
+            Err(io::Error::new(io::ErrorKind::InvalidData, format!("the answer does not match the request: {other:?}")))
+        }
     }
 }
 

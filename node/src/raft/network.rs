@@ -479,7 +479,7 @@ fn unreachable(error: &io::Error) -> RpcError {
 }
 
 fn misunderstood(answer: &Answer) -> RpcError {
-    RPCError::Network(NetworkError::new(&AnyError::error(format!("an answer to another question: {answer:?}"))))
+    RPCError::Network(NetworkError::new(&AnyError::error(format!("the answer does not match the request: {answer:?}"))))
 }
 
 fn stalled(limit: Duration) -> io::Error {

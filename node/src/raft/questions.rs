@@ -138,7 +138,7 @@ fn choose(
 ) -> Result<VoterRow, NotChosen> {
     let others: Vec<_> = voters.iter().filter(|voter| voter.raft_id != own).collect();
     if others.is_empty() {
-        return Err(NotChosen::Never("there is no other voter: one alone always leads".into()));
+        return Err(NotChosen::Never("there is no other voter: a single voter always leads".into()));
     }
     let is_there = |voter: &VoterRow| voter.raft_id == own || answering.contains(&voter.raft_id);
     match to {
@@ -196,7 +196,7 @@ mod tests {
         let alone = [voter("n1", 1, 0)];
         assert_eq!(
             choose(&alone, 1, None, &BTreeSet::new()),
-            Err(NotChosen::Never("there is no other voter: one alone always leads".into()))
+            Err(NotChosen::Never("there is no other voter: a single voter always leads".into()))
         );
     }
 }

@@ -100,7 +100,7 @@ impl Sealed {
     pub fn decode(&self) -> Result<Batch, CodecError> {
         match codec::decode::<Written, ENTRY_LIMIT>(&self.bytes)? {
             Written::Batch(batch) => Ok(batch),
-            Written::Blank => Err(CodecError::Malformed("nothing where a batch was expected".into())),
+            Written::Blank => Err(CodecError::Malformed("expected a batch, found nothing".into())),
         }
     }
 }

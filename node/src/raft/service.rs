@@ -200,13 +200,13 @@ where
             Request::WhoAreYou => self.introduce(peer).await.map(Answer::IAm),
             Request::ClusterExists(members) => self.take_note(members, peer).await,
             Request::HaveYouTakenPart => self.has_taken_part(peer).map(Answer::TakenPart),
-            Request::Snapshot(_) => Err(senseless("a snapshot where a question was expected".to_owned())),
+            Request::Snapshot(_) => Err(senseless("expected a request, got a snapshot".to_owned())),
         }
     }
 
     async fn introduce(&self, peer: &PeerName) -> io::Result<Introduction> {
         if peer.node().is_none() {
-            return Err(refused(format!("{peer} is no node")));
+            return Err(refused(format!("{peer} is not a node")));
         }
         let initialised = self.raft.is_initialized().await.map_err(io::Error::other)?;
         Ok(Introduction { name: self.own.clone(), raft_id: *self.raft.node_id(), initialised, rules: self.rules })
@@ -214,7 +214,7 @@ where
 
     fn has_taken_part(&self, peer: &PeerName) -> io::Result<bool> {
         if peer.node().is_none() {
-            return Err(refused(format!("{peer} is no node")));
+            return Err(refused(format!("{peer} is not a node")));
         }
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -225,7 +225,7 @@ where
     /// Only an empty node takes anybody's word for who the members are: any other hears it from a leader that it can check.
     async fn take_note(&self, members: Members, peer: &PeerName) -> io::Result<Answer> {
         if peer.node().is_none() {
-            return Err(refused(format!("{peer} is no node")));
+            return Err(refused(format!("{peer} is not a node")));
         }
         self.evidence.note();
         if !self.raft.is_initialized().await.map_err(io::Error::other)? {
@@ -247,7 +247,7 @@ where
             Err(error) => {
                 // Told here too: it may be this node's disk that has no room for it, and only this node's operator can help.
                 let why = format!("{:#}", anyhow::Error::new(error));
-                tracing::warn!(%peer, why, "the snapshot of the leader cannot be taken; it sends it again");
+                tracing::warn!(%peer, why, "the leader's snapshot cannot be installed; the leader will send it again");
                 Progress::Failed(why)
             }
         };
@@ -315,7 +315,7 @@ fn check_sender(
     membership: &Membership,
     directory: &Directory,
 ) -> Result<(), String> {
-    let Some(name) = peer.node() else { return Err(format!("{peer} is no node")) };
+    let Some(name) = peer.node() else { return Err(format!("{peer} is not a node")) };
     match membership.get_node(&claimed) {
         Some(member) if member.name.as_ref() == Some(name) => Ok(()),
         Some(member) => {
@@ -323,7 +323,7 @@ fn check_sender(
             Err(format!("{peer} claims the Raft id {claimed}, which belongs to {known}"))
         }
         None if directory.knows(name) || membership.nodes().any(|(_, node)| node.name.as_ref() == Some(name)) => Ok(()),
-        None => Err(format!("{peer} is no voter of this cluster")),
+        None => Err(format!("{peer} is not a voter of this cluster")),
     }
 }
 

@@ -187,7 +187,7 @@ impl<R: AsyncRuntime> StateMachine<R> {
                 }
                 let due = result.events.iter().filter(|event| event.kind == EventKind::RulePanicked);
                 for event in due.clone() {
-                    tracing::error!(index = log_id.index, path = ?event.path, "what was due panicked and was left out");
+                    tracing::error!(index = log_id.index, path = ?event.path, "a timed action panicked and was left out");
                 }
                 self.panics += result.panics.len() as u64 + due.count() as u64;
                 // A stamp that is behind the state's time moves nothing, so what passed since the newest one still counts.
@@ -319,7 +319,7 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for StateMachine<R> {
             rules.check(snapshot.header().rules)?;
             let (header, cluster) = snapshot.read()?;
             if header.meta() != announced {
-                let what = format!("it ends at {:?}, announced was {:?}", header.applied, announced.last_log_id);
+                let what = format!("it ends at {:?}, but {:?} was announced", header.applied, announced.last_log_id);
                 return Err(StorageError::BadTransfer { offset: 0, place: "header".into(), what });
             }
             snapshots.adopt(&snapshot)?;
@@ -330,7 +330,7 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for StateMachine<R> {
         self.at = carried_over::<R>(self.cluster.head.now, self.at, cluster.head.now);
         (self.cluster, self.applied, self.membership) = (cluster, applied, Arc::new(membership));
         let index = self.applied.map(|applied| applied.index);
-        tracing::info!(index, "a snapshot of the leader took the place of the state");
+        tracing::info!(index, "replaced the state with a snapshot from the leader");
         self.publish();
         Ok(())
     }

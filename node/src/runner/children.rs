@@ -318,7 +318,7 @@ impl Children {
         self.order(runs::Order::Shutdown { grace, reply });
         // Dropped where the guard was lost: then all is gone too.
         if tokio::time::timeout(grace + SHUTDOWN_PATIENCE, &mut done).await.is_err() {
-            tracing::error!("the guard does not end: it is killed with everything that runs here");
+            tracing::error!("the guard does not exit: killing it and all children on this node");
             self.kill_guard();
             let _ = done.await;
         }

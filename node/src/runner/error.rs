@@ -12,13 +12,13 @@ use crate::disk::remedy;
 #[derive(Debug, thiserror::Error)]
 pub enum RunnerError {
     /// The guard died, and nothing that it ran is left.
-    #[error("the guard has died: nobody could fence what ran here, and all of it was killed")]
+    #[error("the guard has died: the children on this node could no longer be fenced, so all of them were killed")]
     GuardLost {
         /// The sessions that are known to be over by that.
         over: Vec<SessionId>,
     },
     /// The guard did not do its duty. It was killed, and nothing that it ran is left.
-    #[error("{silence}, so that nobody fenced what ran here: all of it was killed")]
+    #[error("{silence}, so the children on this node were not fenced: all of them were killed")]
     GuardSilent {
         /// What was wrong with it.
         silence: Silence,
@@ -27,8 +27,8 @@ pub enum RunnerError {
     },
     /// What the guard ran could not be killed in time.
     #[error(
-        "{0}, and what it ran may still run: look for processes with PANDO_SESSION in their environment, and kill them \
-         before you start this node again"
+        "{0}, and its children may still run: look for processes with PANDO_SESSION in their environment, and kill \
+         them before you start this node again"
     )]
     NotCleanedUp(Silence),
     /// The session could not be written down before anything starts under it.
@@ -61,6 +61,6 @@ pub enum Silence {
     #[error("the guard has not answered for {0:?}")]
     Unanswered(Duration),
     /// The lease is over, and it did not say that it killed.
-    #[error("the guard did not say that it killed what ran under a lease that has ended")]
+    #[error("the guard did not confirm that it killed the children of an expired lease")]
     Unfenced,
 }

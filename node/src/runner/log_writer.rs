@@ -174,7 +174,7 @@ impl Files {
                 let (folder, todo) = (log_folder(&self.data, &batch.path), remedy(&error));
                 tracing::warn!(
                     path = %batch.path, folder = %folder.display(), %error, todo,
-                    "lines of a child cannot be written and are lost; the child goes on"
+                    "lines of a child cannot be written and are lost; the child keeps running"
                 );
             }
             self.lost.insert(batch.path.clone(), now_lost);

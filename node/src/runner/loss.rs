@@ -38,7 +38,7 @@ pub fn clean_up(data: &Path, mark: &str, reapers: &[u32]) -> Result<GuardLock, L
         }
     };
     let found = sweep(mark)?;
-    tracing::warn!(found, "swept what the guard left");
+    tracing::warn!(found, "cleaned up the processes that the guard left");
     wait_for_adopted(reapers);
     Ok(lock)
 }

@@ -63,7 +63,7 @@ impl Outbox {
     /// Queues a word that is small by its kind.
     pub fn say(&mut self, word: &ToGuard) {
         if let Err(error) = self.push(word, Vec::new()) {
-            tracing::error!(?word, error, "a word for the guard cannot be written");
+            tracing::error!(?word, error, "a message for the guard cannot be written");
         }
     }
 

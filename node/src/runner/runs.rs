@@ -297,8 +297,8 @@ impl Runs {
         let cleaned = tokio::task::spawn_blocking(move || loss::clean_up(&data, &mark, &reapers)).await;
         match cleaned {
             Ok(Ok(lock)) => self.lock = Some(lock),
-            Ok(Err(error)) => tracing::error!(%error, "what the guard left could not be removed"),
-            Err(error) => tracing::error!(%error, "the removal of what the guard left was cut short"),
+            Ok(Err(error)) => tracing::error!(%error, "the processes that the guard left could not be removed"),
+            Err(error) => tracing::error!(%error, "the removal of the processes that the guard left was cut short"),
         }
         self.table.abandon();
         // Nobody listens where the node is on its way out already.

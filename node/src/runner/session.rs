@@ -214,7 +214,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         loop {
             if self.has_left() {
                 if let Some(Err(error)) = self.left_under.map(|session| self.record.stop(session)) {
-                    tracing::warn!(%error, "it cannot be noted that all was stopped: it may count as lost");
+                    tracing::warn!(%error, "cannot record that all children were stopped: the cluster may count this node as lost");
                 }
                 return Ok(());
             }

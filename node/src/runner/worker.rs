@@ -184,7 +184,7 @@ impl Attendant {
                 // One connection a run: the socket goes with the wait for it.
                 Input::Connected(Ok(stream)) => self.connection = Connection::Open(stream),
                 Input::Connected(Err(error)) => {
-                    tracing::warn!(incarnation = %self.incarnation, %error, "a worker cannot be let in");
+                    tracing::warn!(incarnation = %self.incarnation, %error, "cannot accept the connection of a worker");
                     self.close();
                 }
                 Input::Ready if self.desk.is_held_up() => {}

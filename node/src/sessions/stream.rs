@@ -69,7 +69,7 @@ pub async fn serve<R: AsyncRuntime>(
         () = stop.cancelled() => {}
         () = attending => {}
         error = read(reader, hear) => tracing::debug!(%node, error, "a runner's stream ended"),
-        error = write::<R>(writer, said) => tracing::warn!(%node, error, "a runner cannot be told what it needs"),
+        error = write::<R>(writer, said) => tracing::warn!(%node, error, "cannot send an update to a runner"),
     }
 }
 
@@ -93,12 +93,12 @@ pub(crate) async fn write<R: AsyncRuntime>(mut writer: FrameWriter, mut said: mp
             Some(word) => word,
             None if frames.is_empty() => match said.recv().await {
                 Some(word) => word,
-                None => return "nobody speaks any more".into(),
+                None => return "the sending task has ended".into(),
             },
             None => match R::timeout(WRITE_LIMIT, writer.send_frames(&std::mem::take(&mut frames))).await {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => return io::Error::from(error).to_string(),
-                Err(_) => return format!("it took nothing for {WRITE_LIMIT:?}"),
+                Err(_) => return format!("the runner read nothing for {WRITE_LIMIT:?}"),
             },
         };
         match codec::frame(&word) {

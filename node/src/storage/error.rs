@@ -7,9 +7,9 @@ use crate::disk::remedy;
 
 /// What to do about a data folder that cannot be used. Which copy of it is the newest nobody can tell, and an older one would
 /// have forgotten what it promised.
-pub(super) const START_EMPTY: &str = "move the data folder away, all but the certificate, and start the node again under the \
-    same name and address: it begins empty, and the leader takes it in where most voters are up; never restore an older copy \
-    of a voter while the others go on (a cluster of one voter has no others: restore its newest copy)";
+pub(super) const START_EMPTY: &str = "move the data folder away but keep the certificate, and start the node again under the same name and address. \
+     The node starts empty, and the leader adds it again if a majority of the voters is up; never restore an older \
+     copy of a voter while the other voters keep running (if this is the only voter, restore its newest copy)";
 
 /// Why the log or a snapshot cannot be used. Whoever meets it stops the node: nothing here is tried again.
 #[derive(Debug, thiserror::Error)]
@@ -65,8 +65,8 @@ pub enum StorageError {
     TooLarge(String),
     /// It was written in a format that this build does not know.
     #[error(
-        "{} is of {what}, which this build of pando-node does not know; nothing was changed. Start the newer version of \
-         pando-node that ran here. Where none ever ran here the file is damaged",
+        "{} uses {what}, which this build of pando-node does not know; nothing was changed. Start the newer version \
+         of pando-node that ran here. If no newer version ever ran here, the file is damaged",
         .path.display()
     )]
     NewerFormat {
@@ -77,8 +77,8 @@ pub enum StorageError {
     },
     /// The state is under rules that this build does not know.
     #[error(
-        "the state is under rules of version {found}, this build knows them up to {known}; nothing was changed. Start the \
-         newer version of pando-node that ran here"
+        "the state uses rules of version {found}, but this build only knows versions up to {known}; nothing was \
+         changed. Start the newer version of pando-node that ran here"
     )]
     NewerRules {
         /// The version that the state is under.

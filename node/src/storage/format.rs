@@ -97,7 +97,7 @@ pub fn decode_payload(bytes: &Bytes) -> Result<Payload, CodecError> {
 pub fn newer_codec(error: &CodecError) -> Option<String> {
     match error {
         CodecError::Version { found: Some(found) } if *found > codec::VERSION => {
-            Some(format!("codec version {found}, after {}", codec::VERSION))
+            Some(format!("codec version {found} (newer than {})", codec::VERSION))
         }
         CodecError::Version { .. }
         | CodecError::TooLarge { .. }

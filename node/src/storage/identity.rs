@@ -59,8 +59,8 @@ pub enum IdentityError {
     },
     /// The folder is of a newer format.
     #[error(
-        "{} is of format {found}, this build of pando-node knows them up to {FORMAT}; nothing was changed. Start the newer \
-         version of pando-node that ran here",
+        "{} uses format {found}, but this build of pando-node only knows formats up to {FORMAT}; nothing was changed. \
+         Start the newer version of pando-node that ran here",
         .folder.display()
     )]
     Newer {
@@ -82,7 +82,8 @@ pub enum IdentityError {
     },
     /// There is a log or a snapshot, but no `node.id`.
     #[error(
-        "{} holds {trace:?} but no {IDENTITY}: without the id it was written under it cannot be used; {START_EMPTY}",
+        "{} holds {trace:?} but no {IDENTITY}: the data cannot be used without the id of the node that wrote it; \
+         {START_EMPTY}",
         .folder.display()
     )]
     Lost {
@@ -95,7 +96,7 @@ pub enum IdentityError {
     #[error("{} is in use by another node process: stop that one first, or give this one a folder of its own", .0.display())]
     InUse(PathBuf),
     /// A cluster name that cannot stand in a line of its own.
-    #[error("{0:?} is no name for a cluster: use 1 to 63 characters without control characters")]
+    #[error("{0:?} is not a valid name for a cluster: use 1 to 63 characters without control characters")]
     BadClusterName(String),
     /// The operating system refused.
     #[error("cannot {doing} {}: {}, then start the node again", .path.display(), remedy(.source))]
@@ -195,10 +196,10 @@ impl Identity {
             let rest = line.strip_prefix(key).and_then(|rest| rest.strip_prefix(' '));
             rest.map(str::to_owned).ok_or_else(|| format!("a line does not begin with {key:?}"))
         };
-        let raft_id = after(raft_id, "raft-id")?.parse().map_err(|e| format!("its Raft id is no number: {e}"))?;
+        let raft_id = after(raft_id, "raft-id")?.parse().map_err(|e| format!("its Raft id is not a number: {e}"))?;
         let identity = Self { cluster: after(cluster, "cluster")?, node: after(node, "node")?, raft_id };
         // Compared as a whole, so that no byte is left out of the checksum.
-        if identity.text() == text { Ok(identity) } else { Err("it does not fit its checksum".into()) }
+        if identity.text() == text { Ok(identity) } else { Err("it does not match its checksum".into()) }
     }
 }
 
@@ -238,7 +239,7 @@ fn lock(folder: &Path, file: &Path) -> Result<File, IdentityError> {
 fn read_identity(path: &Path) -> Result<Identity, IdentityError> {
     let bytes = fs::read(path).map_err(failed("read", path))?;
     let damaged = |what: String| IdentityError::Damaged { path: path.to_owned(), what };
-    let text = String::from_utf8(bytes).map_err(|_| damaged("it is no text".into()))?;
+    let text = String::from_utf8(bytes).map_err(|_| damaged("it is not text".into()))?;
     if let Some(found) = format(&text).filter(|found| *found > FORMAT) {
         return Err(IdentityError::Newer { folder: path.parent().unwrap_or(path).to_owned(), found });
     }
@@ -264,7 +265,10 @@ mod tests {
         let text = format!("{body}checksum {:08x}\n", crc32c::crc32c(body.as_bytes()));
         fs::write(folder.path().join(IDENTITY), &text).unwrap();
         let refused = open(folder.path(), "shop", "n1").unwrap_err().to_string();
-        assert!(refused.contains("is of format 2, this build of pando-node knows them up to 1"), "{refused}");
+        assert!(
+            refused.contains("uses format 2, but this build of pando-node only knows formats up to 1"),
+            "{refused}"
+        );
         assert!(refused.contains("nothing was changed. Start the newer version"), "{refused}");
         assert_eq!(fs::read_to_string(folder.path().join(IDENTITY)).unwrap(), text);
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);

@@ -109,11 +109,11 @@ impl Decode for RecordedPayload {
         input.read_exact(&mut head)?;
         let (length, checksum) = head.split_at(4);
         if crc32c::crc32c(length).to_le_bytes() != *checksum {
-            return Err(invalid("the length of a payload does not fit its checksum".into()));
+            return Err(invalid("the length of a payload does not match its checksum".into()));
         }
         let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
         if length > ENTRY_LIMIT {
-            return Err(invalid(format!("a payload of {length} bytes, at most {ENTRY_LIMIT} are written")));
+            return Err(invalid(format!("a payload of {length} bytes, but the limit is {ENTRY_LIMIT}")));
         }
         let mut bytes = vec![0; length];
         input.read_exact(&mut bytes)?;
@@ -149,7 +149,7 @@ fn read_checked<const N: usize>(mut input: impl Read, mark: u8, what: &str) -> i
     if crc32c::crc32c(&bytes).to_le_bytes() == checksum {
         Ok(bytes)
     } else {
-        Err(invalid(format!("{what} does not fit its checksum")))
+        Err(invalid(format!("{what} does not match its checksum")))
     }
 }
 

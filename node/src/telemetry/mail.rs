@@ -42,16 +42,18 @@ type SecondsTotal = Family<OfMailbox, Counter<f64, AtomicU64>>;
 /// Registers the metrics of every mailbox.
 pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
     let gauges: [Metric<Mailbox>; 6] = [
-        ("mailbox_waiting", "Messages that wait for a worker, those in a delay included", Mailbox::waiting),
+        ("mailbox_waiting", "Messages that wait for a worker, including delayed ones", Mailbox::waiting),
         ("mailbox_in_flight", "Messages that workers hold", Mailbox::in_flight),
-        ("mailbox_undecided", "Waiting messages that wait for the verdict on a worker", |mailbox| {
+        ("mailbox_undecided", "Messages that are held back until a worker is known to be well or sick", |mailbox| {
             mailbox.queues.undecided.len() as u64
         }),
-        ("mailbox_messages_limit", "The bound of messages, dead letters included: max_messages", |mailbox| {
-            u64::from(mailbox.spec.max_messages)
-        }),
-        ("mailbox_paused", "1 while an operator has it paused", |mailbox| u64::from(mailbox.paused)),
-        ("mailbox_sick_workers", "Workers that are taken for sick: alert on it", |mailbox| {
+        (
+            "mailbox_messages_limit",
+            "Limit on the number of messages, including dead letters (max_messages)",
+            |mailbox| u64::from(mailbox.spec.max_messages),
+        ),
+        ("mailbox_paused", "1 while an operator has paused the mailbox", |mailbox| u64::from(mailbox.paused)),
+        ("mailbox_sick_workers", "Workers that are considered sick: alert on it", |mailbox| {
             mailbox.workers.values().filter(|worker| worker.sick).count() as u64
         }),
     ];
@@ -60,22 +62,27 @@ pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
     }
     let bytes: [Metric<Mailbox>; 2] = [
         ("mailbox", "Bytes that count against max_bytes, dead letters included", |mailbox| mailbox.bytes),
-        ("mailbox_limit", "The bound of bytes: max_bytes", |mailbox| mailbox.spec.max_bytes),
+        ("mailbox_limit", "Limit on the bytes in the mailbox (max_bytes)", |mailbox| mailbox.spec.max_bytes),
     ];
     for (name, help, value) in bytes {
         registry.register_with_unit(name, help, Unit::Bytes, now(cluster, value));
     }
     let counters: [Metric<Ledger>; 6] = [
-        ("mailbox_enqueued", "Messages taken in", |ledger| ledger.enqueued),
+        ("mailbox_enqueued", "Messages that the mailbox accepted", |ledger| ledger.enqueued),
         ("mailbox_done", "Messages handled", |ledger| ledger.done),
         ("mailbox_purged", "Messages that operators purged", |ledger| ledger.purged),
         ("mailbox_hand_outs", "Messages handed to workers", |ledger| ledger.handed),
         (
             "mailbox_ids_forgotten",
-            "Ids of messages that were forgotten within ten minutes of their end, for want of room",
+            "Message ids that were forgotten for lack of room less than ten minutes after their message was done or \
+             purged",
             |ledger| ledger.ids_forgotten,
         ),
-        ("mailbox_redeliveries", "Hand-outs beyond the first of each life of a message", |ledger| ledger.redelivered),
+        (
+            "mailbox_redeliveries",
+            "Repeated deliveries of messages. The first delivery after a redrive does not count",
+            |ledger| ledger.redelivered,
+        ),
     ];
     for (name, help, value) in counters {
         let family = Counters::default();
@@ -104,7 +111,7 @@ fn deaths(registry: &mut Registry, cluster: &Cluster) {
     registry.register("mailbox_dead_letters", "Dead letters that are kept, by cause", dead.clone());
     registry.register(
         "mailbox_deaths",
-        "Messages that were set aside as dead letters, by cause: alert on its rise",
+        "Messages that were set aside as dead letters, by cause: alert when it rises",
         died.clone(),
     );
     for (path, mailbox) in &cluster.mail {
@@ -131,7 +138,7 @@ fn attempts(registry: &mut Registry, cluster: &Cluster) {
     let family = Family::<OfPayer, Counter>::default();
     registry.register(
         "mailbox_failed_attempts",
-        "Attempts at messages that ended in anything but success, by who paid, each once; undecided ones are not counted yet",
+        "Attempts that did not succeed, by who was charged. Each attempt counts once, as soon as that is decided",
         family.clone(),
     );
     for (path, mailbox) in &cluster.mail {
@@ -146,20 +153,22 @@ fn times(registry: &mut Registry, cluster: &Cluster) {
     let oldest = Seconds::default();
     registry.register_with_unit(
         "mailbox_oldest_age",
-        "Cluster time since the oldest waiting message was taken in; 0 where none waits",
+        "Cluster time since the oldest waiting message was accepted; 0 if no message waits",
         Unit::Seconds,
         oldest.clone(),
     );
     let (waited, worked) = (SecondsTotal::default(), SecondsTotal::default());
     registry.register_with_unit(
         "mailbox_hand_out_latency",
-        "Sum over the first hand-outs of messages of the cluster time since they were taken in: divide its rise by that of hand-outs less redeliveries",
+        "Total cluster time from accepting messages to their first hand-out. For the mean, divide its rate by the \
+         rate of hand-outs minus redeliveries",
         Unit::Seconds,
         waited.clone(),
     );
     registry.register_with_unit(
         "mailbox_settlement_latency",
-        "Sum over messages done of the cluster time since they were handed out: divide its rise by that of done",
+        "Total cluster time from handing messages out until they were done. For the mean, divide its rate by the rate \
+         of done messages",
         Unit::Seconds,
         worked.clone(),
     );

@@ -10,10 +10,14 @@ use crate::control::Control;
 pub(super) fn of_work<R: AsyncRuntime>(registry: &mut Registry, control: &Control<R>) {
     let instruments = &control.instruments;
     let durations = [
-        ("commit", "From handing an entry to Raft to its outcome, on the node that leads", &instruments.commit),
-        ("log_sync", "From an append to the log to the end of the fsync that covers it", &instruments.sync),
-        ("apply", "Applying all commands of an entry to the state", &instruments.apply),
-        ("snapshot", "Writing and verifying a snapshot, beside all other work", &instruments.snapshot),
+        (
+            "commit",
+            "Time from proposing an entry to Raft until its outcome is known, on the leader",
+            &instruments.commit,
+        ),
+        ("log_sync", "Time from an append to the log to the end of the fsync that covers it", &instruments.sync),
+        ("apply", "Time to apply all commands of an entry to the state", &instruments.apply),
+        ("snapshot", "Time to write and verify a snapshot in the background", &instruments.snapshot),
     ];
     for (name, help, durations) in durations {
         registry.register_with_unit(name, help, Unit::Seconds, durations.histogram());
@@ -29,14 +33,14 @@ pub(super) fn of_work<R: AsyncRuntime>(registry: &mut Registry, control: &Contro
     let term = control.leadership.borrow().term;
     gauge("raft_term", "The term of Raft that this voter knows: it rises with each election", None, term);
     let (waiting, mail) = control.waiting();
-    gauge("proposals_waiting", "Commands that wait for the proposer, messages aside", None, waiting);
+    gauge("proposals_waiting", "Commands that wait for the proposer, not counting messages", None, waiting);
     gauge(
         "mail_on_its_way",
-        "Bytes of messages, and of what is said of them, on their way into the log: at most 8 MiB",
+        "Bytes of messages and of reports about them that are waiting to enter the log; at most 8 MiB",
         Some(Unit::Bytes),
         mail,
     );
     let kept = *control.kept.borrow();
-    gauge("log", "The log of Raft on disk, as of the last second", Some(Unit::Bytes), kept.log);
-    gauge("last_snapshot", "The newest snapshot on disk", Some(Unit::Bytes), kept.snapshot);
+    gauge("log", "Size of the Raft log on disk, updated every second", Some(Unit::Bytes), kept.log);
+    gauge("last_snapshot", "Size of the newest snapshot on disk", Some(Unit::Bytes), kept.snapshot);
 }

@@ -49,7 +49,7 @@ impl Exporter {
             .with_endpoint(endpoint)
             .with_timeout(ANSWER_LIMIT)
             .build()
-            .map_err(|error| format!("--otlp {url:?}: {error}; it looks like http://127.0.0.1:4318"))?;
+            .map_err(|error| format!("--otlp {url:?}: {error}; expected a URL like http://127.0.0.1:4318"))?;
         let batches = BatchConfigBuilder::default()
             .with_max_queue_size(WAITING)
             .with_max_export_batch_size(BATCH)
@@ -111,7 +111,8 @@ impl opentelemetry_sdk::trace::SpanExporter for Patient {
                     let spans = std::mem::take(&mut failing.lost);
                     tracing::warn!(
                         collector = self.url, spans, %error,
-                        "the collector takes no traces, and these are lost: see that it runs and takes OTLP over HTTP there; all else goes on"
+                        "the collector takes no traces, so they are lost: check that it runs and accepts OTLP over \
+                         HTTP at this address; nothing else is affected"
                     );
                     failing.said = Some(Instant::now());
                 }

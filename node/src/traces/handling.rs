@@ -76,7 +76,7 @@ impl Handling {
         while let Some(entry) = self.held.first_entry() {
             let hand = *entry.key();
             let was_started = !entry.get().marks.is_empty();
-            let error = was_started.then(|| "the run of the worker ended while it worked on this".to_owned());
+            let error = was_started.then(|| "the worker ended while it was handling this message".to_owned());
             self.end(hand, if was_started { "ended" } else { "not_started" }, error);
         }
     }

@@ -58,11 +58,14 @@ enum Seen {
 enum Unfit {
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("they are for {found}, this is {own}: put back what `pando certs renew` makes for this node")]
+    #[error(
+        "the files are for {found}, but this is {own}: replace them with the files that `pando certs renew` \
+         makes for this node"
+    )]
     OtherHolder { found: PeerName, own: PeerName },
     #[error(
-        "another CA made them, whose certificates the other nodes do not accept: put back those of the former CA; to change the \
-         CA stop all nodes, replace the files of all, start them"
+        "another CA made the files, and the other nodes do not accept its certificates: put back the files of the \
+         former CA; to change the CA, stop all nodes, replace the files on each, and start them again"
     )]
     OtherAuthority,
 }
@@ -113,14 +116,14 @@ impl Renewal {
                 Seen::Same => {}
                 Seen::Renewed => {
                     let days = self.days_left();
-                    info!(%folder, days, "the certificate of this node was renewed, and is shown from now on");
+                    info!(%folder, days, "the certificate of this node was renewed, and is used from now on");
                 }
                 Seen::Trouble { why, is_news: true } => warn!(
                     %folder, why,
-                    "new certificate files cannot be used: the former ones are shown until these are mended; a restart of this \
-                     node would fail"
+                    "new certificate files cannot be used: the node keeps its former certificate until they are \
+                     fixed; a restart of this node would fail"
                 ),
-                Seen::Trouble { why, is_news: false } => debug!(%folder, why, "certificate files do not fit"),
+                Seen::Trouble { why, is_news: false } => debug!(%folder, why, "certificate files do not match"),
             }
         }
     }
@@ -170,15 +173,15 @@ impl Renewal {
         match self.left() {
             None => error!(
                 %folder,
-                "the certificate of this node has expired: nobody accepts a new connection with it; `pando certs renew` makes a \
-                 new one, which is taken over without a restart"
+                "the certificate of this node has expired: nobody accepts a new connection with it; `pando certs \
+                 renew` makes a new one, which the node loads without a restart"
             ),
             Some(left) if left < WARNED_BEFORE => {
                 let days = left.as_secs() / DAY.as_secs();
                 warn!(
                     %folder, days,
-                    "the certificate of this node expires soon: `pando certs renew` makes a new one, which is taken over without \
-                     a restart"
+                    "the certificate of this node expires soon: `pando certs renew` makes a new one, which the node \
+                     loads without a restart"
                 );
             }
             Some(_) => return,
@@ -268,7 +271,7 @@ mod tests {
             other => panic!("{other:?}"),
         };
         for (file, broken, because) in [
-            (KEY_FILE, &other_key[..], "does not fit the certificate"),
+            (KEY_FILE, &other_key[..], "does not match the certificate"),
             (CERTIFICATE_FILE, &certificate[..certificate.len() / 2], "no certificate in PEM"),
         ] {
             fs::write(folder.join(file), broken).unwrap();
@@ -294,7 +297,10 @@ mod tests {
         let (_, credentials, mut renewal) = n1(&cluster);
         let why = |seen| format!("{seen:?}");
         let neighbour = why(renewal.look(read(&cluster.folder("n2", Role::Node))));
-        assert!(neighbour.contains("they are for node n2") && neighbour.contains("this is node n1"), "{neighbour}");
+        assert!(
+            neighbour.contains("the files are for node n2") && neighbour.contains("this is node n1"),
+            "{neighbour}"
+        );
         let elsewhere = tempfile::tempdir().unwrap();
         let own = elsewhere.path().join("n1");
         Authority::create_or_load(elsewhere.path(), "grove")
@@ -302,6 +308,6 @@ mod tests {
             .issue(credentials.now().name(), Role::Node, &own)
             .unwrap();
         let foreign = why(renewal.look(read(&own)));
-        assert!(foreign.contains("another CA made them"), "{foreign}");
+        assert!(foreign.contains("another CA made the files"), "{foreign}");
     }
 }

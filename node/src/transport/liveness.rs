@@ -119,7 +119,7 @@ async fn connection(socket: TcpStream, identity: Identity, obituaries: mpsc::Sen
 async fn accept(identity: &Identity, socket: TcpStream) -> io::Result<server::TlsStream<TcpStream>> {
     let begun = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
     let offered = begun.client_hello().alpn().map(|versions| versions.map(String::from_utf8_lossy).collect::<Vec<_>>());
-    let offered = offered.map_or_else(|| "none that it names".into(), |versions| versions.join(", "));
+    let offered = offered.map_or_else(|| "an unnamed version".into(), |versions| versions.join(", "));
     begun.into_stream(tls::server(identity)).await.map_err(|error| {
         let worded = tls::in_words(error);
         if worded.kind() == io::ErrorKind::PermissionDenied { unwelcome(tls::versions_meet(&offered)) } else { worded }
@@ -143,12 +143,12 @@ async fn take(obituary: Obituary, peer: &NodeName, obituaries: &mpsc::Sender<Not
 fn verified(stream: &server::TlsStream<TcpStream>, cluster: &str) -> io::Result<NodeName> {
     let (_, session) = stream.get_ref();
     if !tls::is_our_protocol(session.alpn_protocol()) {
-        return Err(unwelcome(tls::versions_meet("none that it names")));
+        return Err(unwelcome(tls::versions_meet("an unnamed version")));
     }
     let chain = session.peer_certificates().unwrap_or_default();
     let peer = PeerName::from_certificates(chain).map_err(|nameless| unwelcome(nameless.to_string()))?;
     if peer.cluster != cluster || peer.role != Role::Node {
-        return Err(unwelcome(format!("{peer} has no business here: this is for nodes of cluster {cluster}")));
+        return Err(unwelcome(format!("{peer} is refused: only nodes of cluster {cluster} may connect here")));
     }
     Ok(peer.name)
 }
@@ -427,7 +427,10 @@ mod tests {
             TlsConnector::from(Arc::new(newer)).connect(server_name, TcpStream::connect(address).await?).await
         })
         .await;
-        assert!(accepted.contains("who connects speaks pando/2, who accepts pando/1; run the same"), "{accepted}");
+        assert!(
+            accepted.contains("the connecting side speaks pando/2, the accepting side speaks pando/1; run the same"),
+            "{accepted}"
+        );
 
         let mut newer = (*tls::server(&far)).clone();
         newer.alpn_protocols = vec![b"pando/2".to_vec()];

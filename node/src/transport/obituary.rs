@@ -41,7 +41,7 @@ pub fn send(
 }
 
 fn connect(address: &str, end: Instant) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, format!("{address} has no address"));
+    let mut last = io::Error::new(io::ErrorKind::NotFound, format!("{address} does not resolve to an address"));
     let peers: Vec<_> = address.to_socket_addrs()?.collect();
     for (turn, peer) in peers.iter().enumerate() {
         let share = left(end)? / u32::try_from(peers.len() - turn).unwrap_or(u32::MAX);

@@ -134,7 +134,7 @@ async fn hand_on(
     let channel = match timeout(FIRST_BYTE, reader.channel()).await {
         Ok(Ok(channel)) => channel,
         Ok(Err(error)) => return debug!(%peer, %error, "a stream was refused"),
-        Err(_) => return debug!(%peer, "a stream said nothing"),
+        Err(_) => return debug!(%peer, "a stream sent no request"),
     };
     let stream = IncomingStream { peer, channel, reader, writer, connection };
     tokio::select! {
@@ -222,7 +222,12 @@ mod tests {
         let closed = timeout(LIMIT, connection.closed()).await.unwrap();
         let told = quic::describe(&closed);
         assert!(quic::is_refusal(&closed), "{closed}");
-        assert!(told.contains("who connects speaks pando/2, who accepts pando/1; run the same version"), "{told}");
+        assert!(
+            told.contains(
+                "the connecting side speaks pando/2, the accepting side speaks pando/1; run the same version"
+            ),
+            "{told}"
+        );
         let unheard_of = dial("pando/200").await.unwrap_err().to_string();
         assert!(unheard_of.contains("another version of the protocol than pando/1: run the same"), "{unheard_of}");
         assert!(node.streams.try_recv().is_err());

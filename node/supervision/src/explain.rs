@@ -106,7 +106,7 @@ fn now_sentence(cluster: &Cluster, path: &Path, member: &Member) -> String {
     match &member.body {
         Body::Process(process) => match &process.phase {
             ProcessPhase::Down(reason) => down_sentence(cluster, path, *reason),
-            ProcessPhase::Pending(_) => "is to run and has no place yet".into(),
+            ProcessPhase::Pending(_) => "should run but is not placed on a node yet".into(),
             ProcessPhase::Assigned(run) if cluster.is_unreachable(run) => unreachable_sentence(cluster, run),
             ProcessPhase::Assigned(run) => run_sentence(run, now),
         },
@@ -117,14 +117,14 @@ fn now_sentence(cluster: &Cluster, path: &Path, member: &Member) -> String {
                 let since = human(now.saturating_sub(*since));
                 match group {
                     Group::Settled => format!("has been up for {since}"),
-                    Group::TakingDown { .. } => format!("has been up for {since} and restarts its group"),
+                    Group::TakingDown { .. } => format!("has been up for {since} and is restarting its group"),
                     Group::Pending { .. } => {
                         format!("has been up for {since}; its group is down and waits to start again")
                     }
-                    Group::Starting => format!("has been up for {since} and starts its children in order"),
+                    Group::Starting => format!("has been up for {since} and is starting its children in order"),
                 }
             }
-            SupervisorPhase::Stopping { .. } => "stops its children, the last started first".into(),
+            SupervisorPhase::Stopping { .. } => "is stopping its children in reverse start order".into(),
             SupervisorPhase::Failed(cause) => format!("has failed: {cause}"),
         },
     }
@@ -163,7 +163,7 @@ fn down_sentence(cluster: &Cluster, path: &Path, reason: DownReason) -> String {
         }
         DownReason::Held => "is stopped by an operator".into(),
         DownReason::Finished => "has ended and is not restarted".into(),
-        DownReason::Rule => "was stopped by a rule of its on_exit".into(),
+        DownReason::Rule => "was stopped by one of its on_exit rules".into(),
         DownReason::Supervisor => match path.parent() {
             Some(parent) if cluster.supervisor(&parent).is_some_and(Supervisor::is_up) => {
                 format!("is down until its turn: {parent} starts its children in order")
@@ -241,7 +241,7 @@ fn next_of_down(cluster: &Cluster, path: &Path, member: &Member) -> String {
             format!("nothing by itself; `pando restart {above}` starts it{}", also_held(path, member))
         }
         Some((above, _)) => match also_held(path, member).as_str() {
-            "" => format!("waits for {above}, which decides what happens to all below it"),
+            "" => format!("waits for {above}, which decides what happens to everything below it"),
             _ => format!("nothing, until `pando start {path}`"),
         },
         None if member.held => format!("nothing, until `pando start {path}`"),
@@ -286,7 +286,7 @@ fn gives_up(cluster: &Cluster, path: &Path, member: &Member) -> String {
         }
         Body::Process(process) => match process.spec.intensity {
             Some(own) => {
-                let then = format!("that is one crash on the budget of {parent}");
+                let then = format!("that counts as one crash against the budget of {parent}");
                 spent(cluster, &process.window, own, "its own budget", then)
             }
             None => {

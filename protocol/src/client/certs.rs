@@ -51,7 +51,7 @@ pub enum Issued {
 #[derive(Debug, thiserror::Error)]
 pub enum CertsError {
     /// The name does not fit into a certificate.
-    #[error("{0:?} cannot stand in a certificate: use 1 to 63 of a-z, 0-9 and -, not beginning or ending with -")]
+    #[error("{0:?} cannot be used in a certificate: use 1 to 63 of a-z, 0-9 and -, not beginning or ending with -")]
     BadName(String),
     /// One of the CA's two files is there and the other is not.
     #[error(
@@ -81,7 +81,7 @@ pub enum CertsError {
         asked: String,
     },
     /// The CA's key is not the one in its certificate.
-    #[error("the key in {} does not fit the CA in {}: bring the right pair back", .key.display(), .certificate.display())]
+    #[error("the key in {} does not match the CA in {}: bring the right pair back", .key.display(), .certificate.display())]
     AuthorityKeyDoesNotFit {
         /// The key's file.
         key: PathBuf,
@@ -90,8 +90,8 @@ pub enum CertsError {
     },
     /// A file of the CA holds something else than it should.
     #[error(
-        "{} holds no {expected} in PEM, and this one has no other source: restore it from a copy; or remove {} and {} for a new CA, \
-         which costs new certificates for every node and admin, and a restart of every node",
+        "{} holds no {expected} in PEM, and it cannot be made again: restore it from a copy; or remove {} and {} to \
+         make a new CA, which needs new certificates for every node and admin, and a restart of every node",
         .file.display(), .certificate.display(), .key.display()
     )]
     DamagedAuthority {

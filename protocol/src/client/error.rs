@@ -19,7 +19,7 @@ pub enum ClientError {
     #[error(transparent)]
     Refused(#[from] Rejection),
     /// A node answered with something that this version does not understand.
-    #[error("the node at {endpoint} answered with what this version does not understand: {why}")]
+    #[error("the node at {endpoint} sent an answer that this version does not understand: {why}")]
     Protocol {
         /// The node's endpoint.
         endpoint: String,
@@ -34,7 +34,8 @@ pub enum ClientError {
     Unusable(String),
     /// No reply came in time; a read or a signal, whose repetition is up to the caller.
     #[error(
-        "no reply from {endpoint} within {limit:.1?}: the node or its way to the leader hangs; try again or another node"
+        "no reply from {endpoint} within {limit:.1?}: the node or its connection to the leader hangs; try again or \
+         another node"
     )]
     TimedOut {
         /// Who was asked.
@@ -47,8 +48,8 @@ pub enum ClientError {
 /// Where each endpoint answered and only the certificates do not belong together, the endpoints are not what to look at.
 fn advice(tried: &[(String, String)]) -> &'static str {
     if !tried.is_empty() && tried.iter().all(|(_, why)| quic::is_of_certificates(why)) {
-        "show a certificate that the CA of this cluster made: check --identity or PANDO_IDENTITY, or choose its context with \
-         --context or PANDO_CONTEXT"
+        "use a certificate that the CA of this cluster made: check --identity or PANDO_IDENTITY, or choose its \
+         context with --context or PANDO_CONTEXT"
     } else {
         "check that it runs, and the endpoints in --endpoints, PANDO_ENDPOINTS or the context file"
     }

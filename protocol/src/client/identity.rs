@@ -181,7 +181,7 @@ pub enum IdentityError {
     },
     /// The key belongs to another certificate.
     #[error(
-        "the key in {} does not fit the certificate in {}: take both from one run of `pando certs`",
+        "the key in {} does not match the certificate in {}: take both from one run of `pando certs`",
         .key.display(), .certificate.display()
     )]
     KeyDoesNotFit {

@@ -74,7 +74,9 @@ impl Pending {
     /// As [`Producer::send`].
     pub async fn outcome(self) -> Result<Receipt, Arc<ClientError>> {
         self.0.await.unwrap_or_else(|_| {
-            Err(Arc::new(ClientError::Unusable("the runtime of this producer has ended: it is not known".into())))
+            Err(Arc::new(ClientError::Unusable(
+                "the runtime of this producer has ended: it is not known whether the message was sent".into(),
+            )))
         })
     }
 }

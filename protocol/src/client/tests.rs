@@ -292,7 +292,10 @@ async fn a_node_that_answers_other_versions_in_words_is_quoted_to_whoever_asked(
         endpoint.wait_idle().await;
     });
     let text = client(folder.path(), &[&address]).call(read(), LIMIT).await.unwrap_err().to_string();
-    assert!(text.contains("who connects speaks pando/7, who accepts pando/1; run the same version"), "{text}");
+    assert!(
+        text.contains("the connecting side speaks pando/7, the accepting side speaks pando/1; run the same version"),
+        "{text}"
+    );
     refusing.await.unwrap();
 }
 

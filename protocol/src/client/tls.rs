@@ -43,8 +43,8 @@ pub fn is_our_protocol(agreed: Option<&[u8]>) -> bool {
 pub fn versions_meet(theirs: &str) -> String {
     let ours = String::from_utf8_lossy(ALPN);
     format!(
-        "two versions of the protocol meet: who connects speaks {theirs}, who accepts {ours}; run the same version of pando \
-         on both, of a cluster on all nodes"
+        "the protocol versions differ: the connecting side speaks {theirs}, the accepting side speaks {ours}; run the \
+         same version of pando on both sides, and on all nodes of a cluster"
     )
 }
 

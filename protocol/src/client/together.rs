@@ -208,7 +208,7 @@ impl Client {
     }
 
     fn given_up(&self) -> Failure {
-        let why = "whoever sent it along with others gave up".to_owned();
+        let why = "the request was part of a batch whose sender gave up".to_owned();
         Failure::Lost { endpoint: self.next_endpoint().to_owned(), why, may_be_done: true }
     }
 }

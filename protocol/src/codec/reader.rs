@@ -76,7 +76,7 @@ impl<'de, C: Config> Source<'de, C> {
         let remaining = self.remaining();
         if length > remaining {
             return Err(DecodeError::custom(format_args!(
-                "{length} elements are claimed where {remaining} bytes are left"
+                "{length} elements are claimed, but only {remaining} bytes are left"
             )));
         }
         Ok(length)
@@ -146,7 +146,7 @@ impl<'de, C: Config> Deserializer<'de> for &mut Source<'de, C> {
         match u8::decode(&mut self.decoder)? {
             0 => visitor.visit_none(),
             1 => visitor.visit_some(self),
-            other => Err(DecodeError::custom(format_args!("{other} where 0 or 1 says whether a value follows"))),
+            other => Err(DecodeError::custom(format_args!("expected 0 or 1 to mark an optional value, found {other}"))),
         }
     }
 

@@ -71,8 +71,8 @@ fn warn(at: &Path, spec: &SupervisorSpec, warnings: &mut Vec<SpecMistake>) {
             let first = Written(mailbox.retry_after(1));
             let longest = Written(mailbox.retry_after(u32::MAX));
             let what = format!(
-                "\"unlimited\": a message that always kills its worker kills one again and again, first {first} and at last \
-                 {longest} after the time before, until it is purged"
+                "\"unlimited\": a message that always kills its worker is retried until it is purged, and kills a \
+                 worker each time; the delay between attempts grows from {first} to {longest}"
             );
             warnings.push(SpecMistake { at: path, key: "mailbox.max_attempts".into(), what });
         }

@@ -51,7 +51,7 @@ pub enum WorkerError {
         source: io::Error,
     },
     /// The node says what no node says.
-    #[error("the node says what this worker does not understand: {0}")]
+    #[error("the node sent a line that this worker does not understand: {0}")]
     Misunderstood(String),
     /// The node could not take a line of this worker.
     #[error("the node refused a line of this worker: {0}")]

@@ -387,7 +387,7 @@ mod tests {
             (r#"{"type":"done","id":"a","ids":["b"]}"#, "both \"id\" and \"ids\""),
             (r#"{"type":"done","ids":["a","b"],"reply":"x"}"#, "expected one id"),
             (r#"{"type":"done","id":"a","reply":"x","reply_base64":"eA=="}"#, "both \"reply\""),
-            (r#"{"type":"done","id":"a","reply_base64":"?"}"#, "no base64"),
+            (r#"{"type":"done","id":"a","reply_base64":"?"}"#, "not base64"),
             (&long, "at most 1048576"),
             (r#"{"type":"stop"}"#, "unknown type"),
         ] {

@@ -22,20 +22,20 @@ pub struct Members {
 
 #[derive(Debug, Subcommand)]
 enum Change {
-    /// Makes a node that was started with --join a learner
+    /// Adds a node as a learner; the node must have been started with --join
     Add {
         /// The node, as in its certificate
         name: NodeName,
-        /// Where the others reach it: its --advertise
+        /// The address at which other nodes reach it (its --advertise)
         #[arg(value_name = "HOST:PORT", value_parser = parse_endpoint)]
         address: String,
     },
-    /// Makes a learner that has caught up a voter
+    /// Promotes a learner to voter; the learner must have caught up
     Promote {
         /// The learner
         name: NodeName,
     },
-    /// Takes a voter or learner out; its node goes on running children
+    /// Removes a voter or learner; its node keeps running children
     Remove {
         /// The voter or learner
         name: NodeName,
@@ -82,7 +82,7 @@ async fn show(target: &Target, reading: Reading) -> Result<(), Failure> {
 
 fn render(rows: &[MemberRow], colour: bool) -> String {
     if rows.is_empty() {
-        return "no members are known: the cluster has not begun yet\n".into();
+        return "no members are known: the cluster has not been initialised yet\n".into();
     }
     let mut table = Table::new(["MEMBER", "ROLE", "BEHIND", "ANSWERS", "ADDRESS", "RAFT ID"]);
     for row in rows {
@@ -128,11 +128,10 @@ fn outcome(change: &MemberChange, changed: &MembersChanged, goes_on: bool) -> St
              {name}` makes it a voter\n"
         ),
         MemberChange::Promote(_) => format!("{name} is a voter{already}; {}\n", endurance(&voters)),
-        MemberChange::Remove(_) if !changed => format!("{name} is no member, so there was nothing to do\n"),
+        MemberChange::Remove(_) if !changed => format!("{name} is not a member, so there was nothing to do\n"),
         MemberChange::Remove(_) => format!(
-            "{name} is no member any more{}; {}\n\
-             take it out of --voters and of the endpoints of clients\n",
-            if goes_on { " and goes on as an agent" } else { "" },
+            "{name} is no longer a member{}; {}\nremove it from --voters and from the endpoints of clients\n",
+            if goes_on { " and keeps running as an agent" } else { "" },
             endurance(&voters)
         ),
     }
@@ -146,9 +145,9 @@ fn endurance(voters: &[&MemberRow]) -> String {
     let may_die = (count - silent.len()).saturating_sub(count / 2 + 1);
     let survive = if count == 1 { "1 voter survives".to_owned() } else { format!("{count} voters survive") };
     if !silent.is_empty() {
-        return format!("{survive} the loss of {may_die} more; without an answer now: {}", silent.join(", "));
+        return format!("{survive} the loss of {may_die} more; not answering now: {}", silent.join(", "));
     }
-    let more = if count.is_multiple_of(2) { ", as with one voter fewer: an odd number is better" } else { "" };
+    let more = if count.is_multiple_of(2) { ", the same as with one voter fewer: an odd number is better" } else { "" };
     format!("{survive} the loss of {may_die}{more}")
 }
 
@@ -176,7 +175,7 @@ n2      voter    90       no       n2:7400  77
 n3      learner  unknown  unknown  n3:7400  77
 ";
         assert_eq!(render(&members(), false), expected);
-        assert!(render(&[], false).contains("not begun yet"));
+        assert!(render(&[], false).contains("not been initialised yet"));
     }
 
     #[test]
@@ -187,11 +186,11 @@ n3      learner  unknown  unknown  n3:7400  77
         assert!(say(add.clone(), true).contains("n3 is a learner; once it has caught up"));
         assert!(say(add, false).contains("is a learner already"));
         let promoted = say(MemberChange::Promote(name.clone()), true);
-        assert_eq!(promoted, "n2 is a voter; 2 voters survive the loss of 0 more; without an answer now: n2\n");
-        assert!(say(MemberChange::Remove(name.clone()), true).contains("goes on as an agent"));
+        assert_eq!(promoted, "n2 is a voter; 2 voters survive the loss of 0 more; not answering now: n2\n");
+        assert!(say(MemberChange::Remove(name.clone()), true).contains("keeps running as an agent"));
         assert!(say(MemberChange::Remove(name.clone()), false).contains("nothing to do"));
         let gone = outcome(&MemberChange::Remove(name), &MembersChanged { changed: true, members: members() }, false);
-        assert!(gone.starts_with("n2 is no member any more; "), "{gone}");
+        assert!(gone.starts_with("n2 is no longer a member; "), "{gone}");
     }
 
     #[test]
@@ -203,10 +202,13 @@ n3      learner  unknown  unknown  n3:7400  77
             endurance(&voters.iter().collect::<Vec<_>>())
         };
         assert_eq!(endurance(1, 0), "1 voter survives the loss of 0");
-        assert_eq!(endurance(2, 0), "2 voters survive the loss of 0, as with one voter fewer: an odd number is better");
+        assert_eq!(
+            endurance(2, 0),
+            "2 voters survive the loss of 0, the same as with one voter fewer: an odd number is better"
+        );
         assert_eq!(endurance(5, 0), "5 voters survive the loss of 2");
-        assert_eq!(endurance(3, 1), "3 voters survive the loss of 0 more; without an answer now: n1");
-        assert_eq!(endurance(5, 1), "5 voters survive the loss of 1 more; without an answer now: n1");
-        assert_eq!(endurance(5, 3), "5 voters survive the loss of 0 more; without an answer now: n1, n2, n3");
+        assert_eq!(endurance(3, 1), "3 voters survive the loss of 0 more; not answering now: n1");
+        assert_eq!(endurance(5, 1), "5 voters survive the loss of 1 more; not answering now: n1");
+        assert_eq!(endurance(5, 3), "5 voters survive the loss of 0 more; not answering now: n1, n2, n3");
     }
 }

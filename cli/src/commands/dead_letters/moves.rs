@@ -16,32 +16,33 @@ use crate::exit::Failure;
 use crate::terminal::Progress;
 use crate::{arguments, human, output};
 
-/// Gives dead letters a new life: the same ids, attempts from zero, what happened before is kept
+/// Puts dead letters back into their mailbox
 ///
-/// Without a filter all dead letters of the mailbox are meant.
+/// Each message starts a new life: it keeps its id and its history, and its attempts count from zero. Without a filter,
+/// all dead letters of the mailbox are redriven.
 #[derive(Debug, Args)]
 pub struct Redrive {
     #[command(flatten)]
     which: Which,
-    /// So many a second; default: all at once
+    /// Messages per second; default: all at once
     #[arg(long, value_name = "N", value_parser = rate)]
     rate: Option<u32>,
-    /// Show which are meant, and change nothing
+    /// Show the matching dead letters, and change nothing
     #[arg(long)]
     dry_run: bool,
 }
 
-/// Forgets dead letters for good
+/// Deletes dead letters for good
 ///
-/// Without a filter all dead letters of the mailbox are meant.
+/// Without a filter, all dead letters of the mailbox are deleted.
 #[derive(Debug, Args)]
 pub struct Purge {
     #[command(flatten)]
     which: Which,
-    /// Show which are meant, and change nothing
+    /// Show the matching dead letters, and change nothing
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Do it: what is forgotten is gone
+    /// Confirm the purge; it cannot be undone
     #[arg(long)]
     yes: bool,
 }
@@ -88,7 +89,8 @@ impl Purge {
                 let some = connection.dead_letters(path, &which.letters(), 0, false, Freshness::Linearizable).await?;
                 let what = human::count(some.value.total, "dead letter");
                 return Err(Failure::usage(anyhow!(
-                    "this forgets {what} of {path} for good: look with --dry-run, say --yes to do it; nothing was changed"
+                    "this deletes {what} of {path} for good: preview with --dry-run, or confirm with --yes; nothing \
+                     was changed"
                 )));
             }
             let purge = |letters| Change::PurgeDead { from: path.clone(), letters };
@@ -108,7 +110,7 @@ async fn show(connection: &Connection, which: &Which, word: &str) -> Result<(), 
 }
 
 fn nothing(path: &Path) -> String {
-    format!("no dead letter of {path} is meant: nothing was changed\n")
+    format!("no dead letter of {path} matches: nothing was changed\n")
 }
 
 /// Dead letters, as many at a time as one answer names: no entry of the log takes long, however many there are.
@@ -147,8 +149,8 @@ impl Moving<'_> {
 }
 
 fn rate(text: &str) -> Result<u32, String> {
-    match arguments::number(text, "how many a second")? {
-        0 => Err("expected 1 or more a second".into()),
+    match arguments::number(text, "how many messages per second")? {
+        0 => Err("expected 1 or more messages per second".into()),
         rate => Ok(rate),
     }
 }

@@ -46,7 +46,7 @@ pub fn one(letter: &DeadLetterRow, now: u64, colour: bool) -> String {
     }
     text.push_str(&payload(letter, *bytes, colour));
     if attempts.is_empty() {
-        return text + "\nno attempt at it was made\n";
+        return text + "\nno attempt was made\n";
     }
     text.push_str(&format!("\n{}\n", Style::Dim.paint("attempts, the oldest first", colour)));
     for attempt in attempts {
@@ -54,7 +54,9 @@ pub fn one(letter: &DeadLetterRow, now: u64, colour: bool) -> String {
     }
     if letter.attempts_left_out > 0 {
         let left_out = human::count(u64::from(letter.attempts_left_out), "attempt");
-        text.push_str(&format!("  {left_out} more, between the first and the newest of a life, are not kept\n"));
+        text.push_str(&format!(
+            "  {left_out} not shown: only the first and the newest attempts of each life are kept\n"
+        ));
     }
     text
 }
@@ -188,7 +190,7 @@ attempts, the oldest first
         let many = DeadLetterRow { attempts_left_out: 7, ..letter() };
         assert!(
             one(&many, 42_012, false)
-                .ends_with("\n  7 attempts more, between the first and the newest of a life, are not kept\n")
+                .ends_with("\n  7 attempts not shown: only the first and the newest attempts of each life are kept\n")
         );
         let bytes = DeadLetterRow { payload: String::new(), payload_base64: Some("//8=".into()), bytes: 2, ..letter() };
         assert!(one(&bytes, 42_012, false).contains("base64, 2 bytes\n  │ //8=\n"));

@@ -83,7 +83,8 @@ impl Grove {
         for port in [node.port, node.http] {
             if !layout::is_free(port) {
                 return Err(Failure::failed(anyhow!(
-                    "{} cannot be started: port {port} on 127.0.0.1 is taken by another process; end that, or use another --data",
+                    "{} cannot be started: port {port} on 127.0.0.1 is taken by another process; stop that process, \
+                     or use another --data",
                     node.name
                 )));
             }
@@ -148,7 +149,7 @@ impl Grove {
         let deadline = Instant::now() + STOP_LIMIT;
         tokio::select! {
             biased;
-            () = hurry => output::say("pando: killing what still runs"),
+            () = hurry => output::say("pando: killing the remaining processes"),
             _ = timeout_at(deadline, self.until_none_runs()) => {}
         }
         for (name, process) in &self.running {
@@ -166,7 +167,7 @@ impl Grove {
             return Ok(());
         }
         let left: Vec<String> = left.iter().map(|pid| pid.as_raw_nonzero().to_string()).collect();
-        Err(Failure::failed(anyhow!("processes of the nodes are left and cannot be ended: {}", left.join(", "))))
+        Err(Failure::failed(anyhow!("some processes of the nodes could not be killed: {}", left.join(", "))))
     }
 
     async fn until_none_runs(&mut self) {

@@ -40,7 +40,7 @@ fn how_to_start(folder: &Path, name: &NodeName) -> String {
         return format!("`pando dev start {name}` starts it again");
     }
     let data = output::shell_word(&folder.display().to_string());
-    format!("no `pando dev` runs in this folder, and `pando dev --data {data}` starts it with all others")
+    format!("no `pando dev` runs in this folder; `pando dev --data {data}` starts this node and all the others")
 }
 
 /// Most seconds for the kernel to end a process.

@@ -118,7 +118,8 @@ impl Layout {
         let folder = folder.display();
         if wanted.voters.is_some_and(|wanted| wanted != voters) {
             return Err(Failure::usage(anyhow!(
-                "the cluster in {folder} has {voters} voters, and that stands in its log: leave --voters out, or use another --data"
+                "the cluster in {folder} has {voters} voters, as recorded in its log: leave --voters out, or use \
+                 another --data"
             )));
         }
         if wanted.nodes.is_some_and(|wanted| wanted < nodes) {
@@ -139,7 +140,7 @@ impl Layout {
         let layout: Self = serde_json::from_str(&text).map_err(|error| {
             let (file, folder) = (file.display(), folder.display());
             Failure::failed(anyhow!(
-                "{file} is damaged ({error}): mend it, or remove {folder} to begin with a new cluster"
+                "{file} is damaged ({error}): fix it, or remove {folder} to begin with a new cluster"
             ))
         })?;
         Ok(Some(layout))
@@ -156,7 +157,7 @@ fn voters_for(wanted: Wanted) -> Result<usize, Failure> {
     let nodes = wanted.nodes.unwrap_or(DEFAULT_NODES);
     let voters = wanted.voters.unwrap_or(if nodes < 3 { 1 } else { 3 });
     if voters > nodes {
-        return Err(Failure::usage(anyhow!("{voters} voters need as many nodes: add --nodes {voters}")));
+        return Err(Failure::usage(anyhow!("{voters} voters need at least {voters} nodes: add --nodes {voters}")));
     }
     Ok(voters)
 }
@@ -171,7 +172,8 @@ fn free_ports(count: usize, taken: &[u16]) -> io::Result<Vec<u16>> {
     if found.len() < count {
         let last = FIRST_PORT + PORTS - 1;
         let why = format!(
-            "fewer than {count} of the ports {FIRST_PORT} to {last} of 127.0.0.1 are free: end what holds them"
+            "fewer than {count} of the ports {FIRST_PORT} to {last} of 127.0.0.1 are free: stop the programs that use \
+             them"
         );
         return Err(io::Error::new(io::ErrorKind::AddrInUse, why));
     }

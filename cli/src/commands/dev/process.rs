@@ -48,7 +48,7 @@ impl Process {
         // A group of its own: Ctrl-C in the terminal reaches only us, and we stop the nodes in order.
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).process_group(0);
         let mut child = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
-        let pid = child.id().ok_or_else(|| anyhow!("{} ended before it had begun", node.name))?;
+        let pid = child.id().ok_or_else(|| anyhow!("{} exited right after it was started", node.name))?;
         let handle = open_handle(pid)?;
         let process = Self { pid, handle, log_start, _stdin: child.stdin.take() };
         Known::note(folder, &node.name, pid)?;
@@ -131,7 +131,7 @@ fn process_file(folder: &Path, node: &NodeName) -> PathBuf {
 }
 
 fn open_handle(pid: u32) -> anyhow::Result<OwnedFd> {
-    let id = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or_else(|| anyhow!("{pid} is no process id"))?;
+    let id = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or_else(|| anyhow!("{pid} is not a process id"))?;
     pidfd_open(id, PidfdFlags::empty()).with_context(|| format!("cannot open process {pid}"))
 }
 
@@ -147,7 +147,7 @@ fn start_time(pid: u32) -> io::Result<u64> {
     // The second field is the program's name in parentheses and may hold anything; the third follows the last of them.
     let after_name = stat.rsplit_once(')').map(|(_, rest)| rest).unwrap_or_default();
     let field = after_name.split_whitespace().nth(22 - 3).and_then(|field| field.parse().ok());
-    field.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no start time in it"))
+    field.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it contains no start time"))
 }
 
 /// How a process ended, in words.

@@ -43,7 +43,9 @@ pub async fn run(folder: &Path, wanted: Wanted, context_name: &str, environment:
     };
     // From here on nobody is let in, and whatever happened before, no process is left.
     drop(listener);
-    output::say("pando: stopping every node, children with their grace (at most 30 s); Ctrl-C again kills them");
+    output::say(
+        "pando: stopping every node; children get their grace period (at most 30 s); press Ctrl-C again to kill them",
+    );
     let stopped = grove.stop(stop.next()).await;
     if served.is_ok() && stopped.is_ok() {
         output::say("pando: stopped; nothing runs any more, and the data is kept for the next `pando dev`");
@@ -140,7 +142,8 @@ fn missing(layout: &Layout, nodes: &[NodeRow], voters: &[VoterRow]) -> Vec<(Node
         }
         let behind = voters.iter().find(|row| row.name == node.name)?.lag.filter(|lag| *lag > 0)?;
         Some(format!(
-            "is {behind} entries behind the leader: it still catches up, or its data is new and it waits to be let in"
+            "is {behind} entries behind the leader: it is still catching up, or its data is new and it waits to be \
+             added"
         ))
     };
     layout.nodes.iter().filter_map(|node| Some((node.name.clone(), why(node)?))).collect()

@@ -12,7 +12,7 @@ pub const HEADINGS: [&str; 10] =
 /// Mailboxes, one line each.
 pub fn list(rows: &[MailboxRow], colour: bool) -> String {
     if rows.is_empty() {
-        return "no mailboxes: a child with the key mailbox has one\n".into();
+        return "no mailboxes: add the key `mailbox` to a child to give it one\n".into();
     }
     let mut table = Table::new(HEADINGS);
     for row in rows {
@@ -75,8 +75,8 @@ fn sentences(row: &MailboxRow) -> Vec<(&'static str, String)> {
     sentences.push(("room", room));
     if row.ids_forgotten > 0 {
         let forgotten = human::count(row.ids_forgotten, "id");
-        let why = "a message that is sent again with one is handled again";
-        sentences.push(("ids", format!("{forgotten} forgotten within ten minutes, for want of room: {why}")));
+        let why = "a message that is sent again with such an id is handled again";
+        sentences.push(("ids", format!("{forgotten} forgotten within ten minutes, for lack of room: {why}")));
     }
     if let Some(why) = blocked(row) {
         sentences.push(("blocked", why));
@@ -145,7 +145,7 @@ fn blocked(row: &MailboxRow) -> Option<String> {
     if row.closed {
         return Some("its worker was taken out of the tree, and only dead letters are left".into());
     }
-    let paused = || format!("an operator paused it: `pando mailbox resume {}` lets it flow", row.path);
+    let paused = || format!("an operator paused it: `pando mailbox resume {}` resumes it", row.path);
     row.blocked.clone().or_else(|| row.paused.then(paused))
 }
 

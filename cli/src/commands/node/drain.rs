@@ -17,22 +17,22 @@ use crate::exit::Failure;
 use crate::waiting::Look;
 use crate::{human, output, waiting};
 
-/// Moves what runs on a node to other nodes, as these have room, and gives it no more work
+/// Moves a node's children to other nodes as soon as there is room, and gives the node no new work
 ///
-/// Returns when nothing runs there any more and all of it is ready elsewhere. Each child has its new place before it is asked to
-/// stop, so that whoever gives up half-way has lost nothing: `pando node undrain` takes it back. Temporary
-/// children end once nothing of their group is left there, since they are never started again. Nobody pays for a move.
+/// The command returns when the node is empty and the moved children are ready. Each child gets its new place before it
+/// is asked to stop, so it is safe to cancel a drain with `pando node undrain`. Temporary children are never restarted,
+/// so they end once the rest of their group has left the node. Moves do not count against restart budgets.
 #[derive(Debug, Args)]
 pub struct Drain {
     /// The node
     node: NodeName,
-    /// How long to wait until nothing runs there; the drain itself goes on after that
+    /// How long to wait for the node to be empty; the drain itself continues after that
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = human::parse_duration)]
     deadline: Duration,
-    /// Wait until it is done: so it is anyway, unless --no-wait says otherwise
+    /// Wait until the drain is done (the default)
     #[arg(long, overrides_with = "no_wait")]
     wait: bool,
-    /// Return as soon as it is written down
+    /// Return as soon as the cluster has recorded the drain
     #[arg(long)]
     no_wait: bool,
 }
@@ -49,7 +49,7 @@ impl Drain {
             let changed = connection.change(Change::Drain(node.clone())).await?;
             let moving: BTreeSet<Path> = changed.differences.into_iter().map(|difference| difference.path).collect();
             if no_wait {
-                let text = format!("{node} is being drained: {} children are to leave it\n", moving.len());
+                let text = format!("{node} is being drained: {} children will leave it\n", moving.len());
                 return output::emit(&text);
             }
             let what = format!("{node} to be empty");
@@ -76,8 +76,8 @@ impl fmt::Display for Moved {
         let shown: Vec<String> = self.down.iter().take(SHOWN).map(ToString::to_string).collect();
         match self.down.len().checked_sub(SHOWN) {
             _ if shown.is_empty() => Ok(()),
-            None | Some(0) => write!(f, "; ended or stopped, and not to run: {}", shown.join(", ")),
-            Some(more) => write!(f, "; ended or stopped, and not to run: {} and {more} more", shown.join(", ")),
+            None | Some(0) => write!(f, "; ended or stopped, so not restarted: {}", shown.join(", ")),
+            Some(more) => write!(f, "; ended or stopped, so not restarted: {} and {more} more", shown.join(", ")),
         }
     }
 }
@@ -224,7 +224,7 @@ mod tests {
         ];
         assert_eq!(
             judged(0, &["/t/a", "/t/once", "/u/x", "/t/deleted"], &rows),
-            Ok("1 moved children are ready; ended or stopped, and not to run: /t/once, /u/x".into())
+            Ok("1 moved children are ready; ended or stopped, so not restarted: /t/once, /u/x".into())
         );
     }
 
@@ -236,7 +236,7 @@ mod tests {
         assert_eq!(judged(0, &["/t/pool/x"], &rows), Err("0 children still run there; /t/pool/x: it moves".into()));
         assert_eq!(
             judged(0, &["/t/pool/x"], &[supervisor("/t", State::Failed), child]),
-            Ok("0 moved children are ready; ended or stopped, and not to run: /t/pool/x".into())
+            Ok("0 moved children are ready; ended or stopped, so not restarted: /t/pool/x".into())
         );
     }
 }

@@ -11,14 +11,15 @@ use crate::output;
 
 /// Forgets a node that is gone for good
 ///
-/// Refused while its session is not known to be over. A voter is also taken out of the voters, with `pando cluster members remove`. A
-/// node that comes back is listed again.
+/// This is refused until the node's session is known to be over. If the node is a voter, also remove it with `pando
+/// cluster members remove`. A node that comes back is listed again.
 #[derive(Debug, Args)]
 pub struct Remove {
     /// The node
     node: NodeName,
-    /// The machine is known to be gone: what is kept there (`on_disconnect = "keep"`) counts as ended, and starts elsewhere.
-    /// Refused while a lease of it may run. Said of a machine that runs, two copies run
+    /// Declare that the machine is gone. Its children with `on_disconnect = "keep"` count as ended and start on other
+    /// nodes. This is refused while the node may still hold a lease. If the machine is in fact still running, two
+    /// copies of these children will run
     #[arg(long)]
     dead: bool,
 }

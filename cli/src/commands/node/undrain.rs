@@ -9,7 +9,7 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::output;
 
-/// Gives a drained node work again; what has not left it yet stays, and nothing moves back
+/// Lets a drained node take work again; children that have not left it yet stay, and none move back
 #[derive(Debug, Args)]
 pub struct Undrain {
     /// The node

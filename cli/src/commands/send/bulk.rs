@@ -116,7 +116,7 @@ impl<'c> Sending<'c> {
         match failure.rejection() {
             Some(Rejection::BadMessage { index, why }) => {
                 let line = batch.first + index;
-                Failure::refused(anyhow::anyhow!("line {line} is refused with those beside it: {why}"))
+                Failure::refused(anyhow::anyhow!("line {line} is refused, and so is the rest of its batch: {why}"))
             }
             Some(Rejection::Unknown) => {
                 self.taken.add_unsure(batch.first, batch.last());

@@ -142,8 +142,10 @@ fn read(file: &FilePath, mut source: impl BufRead, skip: u64, maker: &Maker, out
     for number in 1.. {
         let line = match next_line(&mut source) {
             Ok(Some(line)) if line.len() > MAX_PAYLOAD => {
-                let too_long =
-                    anyhow!("line {number} of {} has more than the {MAX_PAYLOAD} bytes of a message", what::name(file));
+                let too_long = anyhow!(
+                    "line {number} of {} has more than the {MAX_PAYLOAD} bytes that a message may have",
+                    what::name(file)
+                );
                 Err(Failure::usage(too_long))
             }
             Ok(Some(_)) if number <= skip => continue,

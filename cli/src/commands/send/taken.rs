@@ -60,7 +60,7 @@ impl Taken {
         };
         let unsure = match self.unsure.as_slice() {
             [] => String::new(),
-            unsure => format!("; {} may be in it or not", ranges(unsure)),
+            unsure => format!("; {} may or may not be in it", ranges(unsure)),
         };
         failure.context(format!("{far}{unsure}; {}", self.next_step(skipped)))
     }
@@ -69,12 +69,12 @@ impl Taken {
         let whole = match self.lines.as_slice() {
             [] => skipped,
             [(first, last)] if *first == skipped + 1 => *last,
-            _ => return "what is missing must be sent for itself".into(),
+            _ => return "send the missing lines separately".into(),
         };
-        let again = "send them again if twice is better than never (with --id nothing is sent twice)";
+        let again = "send them again if a duplicate is better than a lost message (with --id nothing is sent twice)";
         match (self.unsure.is_empty(), whole) {
-            (true, 0) => "begin again once that is mended".into(),
-            (true, whole) => format!("go on with --skip {whole}"),
+            (true, 0) => "fix the error and send again".into(),
+            (true, whole) => format!("continue with --skip {whole}"),
             (false, _) => again.into(),
         }
     }
@@ -103,7 +103,7 @@ fn ranges(ranges: &[(u64, u64)]) -> String {
     let mut each: Vec<String> = ranges.iter().map(|(first, last)| range(*first, *last)).collect();
     each.truncate(RANGES_SHOWN);
     let left = ranges.len() - each.len();
-    let more = if left == 0 { String::new() } else { format!(" and {left} ranges more") };
+    let more = if left == 0 { String::new() } else { format!(" and {left} more ranges") };
     format!("lines {}{more}", each.join(", "))
 }
 
@@ -132,19 +132,22 @@ mod tests {
             taken.add(first, last, 10, 0);
         }
         assert_eq!((taken.lines.as_slice(), taken.accepted), ([(1, 40)].as_slice(), 40));
-        assert_eq!(told(&taken, 0), "the mailbox of /shop/orders has lines 1 to 40; go on with --skip 40: it is full");
+        assert_eq!(
+            told(&taken, 0),
+            "the mailbox of /shop/orders has lines 1 to 40; continue with --skip 40: it is full"
+        );
     }
 
     #[test]
     fn a_gap_and_an_unknown_outcome_are_said() {
         let mut taken = Taken::default();
-        assert_eq!(told(&taken, 0), "nothing was sent to /shop/orders; begin again once that is mended: it is full");
-        assert_eq!(told(&taken, 7), "nothing was sent to /shop/orders; go on with --skip 7: it is full");
+        assert_eq!(told(&taken, 0), "nothing was sent to /shop/orders; fix the error and send again: it is full");
+        assert_eq!(told(&taken, 7), "nothing was sent to /shop/orders; continue with --skip 7: it is full");
         taken.add(8, 10, 3, 0);
-        assert!(told(&taken, 7).contains("go on with --skip 10"));
+        assert!(told(&taken, 7).contains("continue with --skip 10"));
         taken.add_unsure(11, 12);
         assert!(
-            told(&taken, 7).contains("lines 11 to 12 may be in it or not; send them again if"),
+            told(&taken, 7).contains("lines 11 to 12 may or may not be in it; send them again if"),
             "{}",
             told(&taken, 7)
         );

@@ -11,13 +11,14 @@ use pando_protocol::mail::{Headers, MAX_HEADERS, MAX_PAYLOAD, NewMessage, Payloa
 
 use crate::exit::Failure;
 
-/// What stands beside the payload of a message.
+/// The id and headers of a message.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub struct Labels {
-    /// Your own name for the message, by which it is told apart. With --lines, `{}` in it becomes the number of the line
+    /// Your own id for the message, used to detect duplicates. With --lines, `{}` in the id is replaced by the line
+    /// number
     #[arg(long)]
     pub id: Option<String>,
-    /// A header: a small text beside the payload; repeatable
+    /// A header: a short text that is sent with the payload; repeatable
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
     pub headers: Vec<(String, String)>,
 }
@@ -45,7 +46,7 @@ impl Labels {
         for (name, value) in &self.headers {
             if headers.insert(name.clone(), value.clone()).is_some() {
                 return Err(Failure::usage(anyhow!(
-                    "the header {name} is given twice: a message has each at most once"
+                    "the header {name} is given twice: each header may appear only once"
                 )));
             }
         }

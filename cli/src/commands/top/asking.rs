@@ -164,7 +164,7 @@ async fn follow(connection: &Connection, path: Path, news: &mpsc::Sender<News>) 
                     Ok(Some(Item::Note(note))) => News::LogRemark(path.clone(), note),
                     Ok(Some(Item::Event(_))) => continue,
                     Ok(Some(Item::Failed(why))) => break words(why.into()),
-                    Ok(None) => break "the node ended it; going on at another".into(),
+                    Ok(None) => break "the node closed the stream; trying another node".into(),
                     Err(error) => break words(error.into()),
                 };
                 if news.send(told).await.is_err() {

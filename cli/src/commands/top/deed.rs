@@ -51,7 +51,7 @@ impl Deed {
             Self::Restart(path) => format!("{path} is restarting"),
             Self::Drain(node) => {
                 let children = human::children(differences);
-                format!("{node} is being drained: {children} to leave it; its state says when it is drained")
+                format!("{node} is being drained: {children} to leave it; its state shows when the drain is done")
             }
             Self::Undrain(node) => format!("{node} takes work again"),
         }
@@ -81,7 +81,7 @@ fn draining(node: &NodeName, nodes: &[NodeRow]) -> String {
     let there = nodes.iter().find(|row| row.name == *node).map_or(0, |row| row.children);
     let children = human::children(there as usize);
     format!(
-        "{children} of {node} move to other nodes as these have room, each with its new place before it is asked to stop; \
-         temporary ones end. {node} gets no more work until it is undrained (u)."
+        "{children} of {node} move to other nodes as soon as there is room. Each child gets its new place before it \
+         is asked to stop. Temporary children end. {node} gets no more work until it is undrained (u)."
     )
 }

@@ -111,11 +111,11 @@ impl Model {
             KeyCode::Char('?') => self.open(Overlay::Help),
             KeyCode::Char('/') => self.is_typing = true,
             KeyCode::Enter | KeyCode::Char('e') => self.look_closer(),
-            KeyCode::Char('l') => match self.chosen_path("a node has no log of its own here") {
+            KeyCode::Char('l') => match self.chosen_path("the log of a node cannot be shown here") {
                 Ok(path) => self.open(Overlay::Logs { path, lines: Default::default(), remark: None }),
                 Err(why) => self.notice = Some(why),
             },
-            KeyCode::Char('r') => match self.chosen_path("a node is not restarted from here") {
+            KeyCode::Char('r') => match self.chosen_path("a node cannot be restarted from here") {
                 Ok(path) => self.open(Overlay::Question(Deed::Restart(path))),
                 Err(why) => self.notice = Some(why),
             },
@@ -163,7 +163,7 @@ impl Model {
     /// One thing is asked for at a time: over a slow link nobody is to ask twice without knowing.
     fn ask_for(&mut self, deed: Deed) -> Option<Wish> {
         if let Some(doing) = &self.doing {
-            self.notice = Some(format!("{} has no answer yet; then ask again", doing.command()));
+            self.notice = Some(format!("{} has no answer yet; try again when it has one", doing.command()));
             return None;
         }
         self.doing = Some(deed.clone());
@@ -178,13 +178,13 @@ impl Model {
             Pane::Events => self.events.chosen().and_then(|row| row.path.as_ref()),
             Pane::Nodes => return Err(format!("{not_of_nodes}: choose a member in the tree (Tab)")),
         };
-        path.cloned().ok_or_else(|| "this line is about no member: choose one in the tree (Tab)".into())
+        path.cloned().ok_or_else(|| "this line is not about a member: choose one in the tree (Tab)".into())
     }
 
     fn chosen_node(&self) -> Result<NodeName, String> {
         match (self.pane, self.nodes.chosen()) {
             (Pane::Nodes, Some(row)) => Ok(row.name.clone()),
-            _ => Err("choose a node first, in the pane of the nodes (Tab)".into()),
+            _ => Err("choose a node first, in the Nodes pane (Tab)".into()),
         }
     }
 

@@ -258,7 +258,7 @@ impl Model {
             let mut text = format!("no answer for {}", human::duration(quiet));
             match from {
                 Some(from) => text.push_str(&format!(" from {from}, trying {}", self.trying)),
-                None => text.push_str(&format!(" from {}, which is asked still", self.trying)),
+                None => text.push_str(&format!(" from {}, still trying", self.trying)),
             }
             if let Some(why) = &self.trouble {
                 text.push_str(&format!(": {why}"));

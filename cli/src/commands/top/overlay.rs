@@ -122,7 +122,7 @@ impl Sheet {
             Overlay::Explain(_, None) => "asking …".into(),
             Overlay::Explain(_, Some(Ok(explanation))) => explain::render(explanation, false),
             Overlay::Explain(_, Some(Err(why))) => why.clone(),
-            Overlay::Logs { lines, .. } if lines.is_empty() => "nothing was written, or nothing has come yet".into(),
+            Overlay::Logs { lines, .. } if lines.is_empty() => "no output was written, or none has arrived yet".into(),
             Overlay::Logs { lines, .. } => {
                 let mut text = String::new();
                 lines.iter().for_each(|line| text.push_str(line));
@@ -153,7 +153,7 @@ fn what_runs_on(node: &NodeName, model: &Model) -> String {
         (true, None) => format!("nothing runs on {node}"),
         (true, Some(root)) => format!("nothing of {root} runs on {node}"),
         (false, None) => format!("what runs there:\n\n{text}"),
-        (false, Some(root)) => format!("what runs there of {root}:\n\n{text}"),
+        (false, Some(root)) => format!("children of {root} on this node:\n\n{text}"),
     }
 }
 
@@ -161,13 +161,13 @@ const HELP: &str = "\
 Tab, Shift-Tab      another pane
 j k, arrows         choose a line; Page Up, Page Down, Home (g), End (G) go further
 h, left, right      in the tree: fold and unfold what lies below (also Space)
-Enter, e            explain the member; of a mailbox its ledger and workers, of a node what runs there
-l                   what the member writes, as it is written
-r                   restart the member, after a question
-d                   drain the node, after a question
+Enter, e            explain a member, show a mailbox's ledger and workers, or list a node's children
+l                   follow the member's output
+r                   restart the member (asks first)
+d                   drain the node (asks first)
 u                   undrain the node
-/                   show only what mentions a text; Enter ends the typing, Esc takes it away
-?                   this
+/                   filter by a text; Enter confirms the filter, Esc clears it
+?                   show this help
 q, Esc              close what is open, or quit; Ctrl-C quits at once
 
-Quitting ends nothing but the picture: the trees run on.";
+Quitting only closes this view: the trees keep running.";

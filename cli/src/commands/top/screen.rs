@@ -134,7 +134,7 @@ struct Signals {
 impl Signals {
     fn new() -> Result<Self, Failure> {
         let listen =
-            |kind| signal(kind).map_err(|error| Failure::failed(anyhow!(error).context("no signal can be heard")));
+            |kind| signal(kind).map_err(|error| Failure::failed(anyhow!(error).context("cannot listen for signals")));
         let all = [listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?, listen(SignalKind::hangup())?];
         Ok(Self { all })
     }

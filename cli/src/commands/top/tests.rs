@@ -459,7 +459,7 @@ fn before_the_first_answer_the_screen_says_who_is_asked() {
     assert!(screen.contains("nothing seen yet") && screen.contains("no answer yet"), "{screen}");
     story.hear(News::Tree(story.silent()));
     story.passes(Duration::from_secs(5));
-    let said = "no answer for 5.0 s from 10.0.0.1:7400, which is asked still: no node was reached";
+    let said = "no answer for 5.0 s from 10.0.0.1:7400, still trying: no node was reached";
     assert!(story.screen(120, 24).starts_with(said), "{}", story.screen(120, 24));
 }
 

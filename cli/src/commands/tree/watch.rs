@@ -169,7 +169,7 @@ impl Screen {
             let time = Style::Dim.paint(&human::time_of_day(event.at), colour);
             drawing.push_str(&format!("{time}  {}\n", event.text));
         }
-        drawing + &Style::Dim.paint("Ctrl-C ends this; the trees run on", colour) + "\n"
+        drawing + &Style::Dim.paint("Ctrl-C quits; the trees keep running", colour) + "\n"
     }
 }
 

@@ -62,7 +62,7 @@ pub fn judge(change: &MemberChange, now: &Assembly) -> Step {
         MemberChange::Add { name, address } => {
             if let Some(other) = now.members.iter().find(|m| m.address == *address && m.name != *name) {
                 return Step::Refuse(format!(
-                    "{address} is where {} answers: give {name} an address of its own",
+                    "{address} is the address of {}: give {name} an address of its own",
                     other.name
                 ));
             }
@@ -77,7 +77,7 @@ pub fn judge(change: &MemberChange, now: &Assembly) -> Step {
         }
         MemberChange::Promote(name) => match (voter, learner) {
             (None, None) => Step::Refuse(format!(
-                "it is no member: `pando cluster members add {name} HOST:PORT` makes it a learner first"
+                "it is not a member: `pando cluster members add {name} HOST:PORT` makes it a learner first"
             )),
             (Some(_), None) => Step::Done,
             (old, Some(new)) => match may_vote(now, new, old.map(|old| old.raft_id)) {
@@ -155,7 +155,7 @@ fn may_vote(now: &Assembly, new: &MemberRow, instead_of: Option<RaftId>) -> Resu
     }
     after.insert(new.raft_id);
     if after.len() > MOST_VOTERS {
-        return Err(format!("there are {MOST_VOTERS} voters already, which are the most: remove one first"));
+        return Err(format!("there are {MOST_VOTERS} voters already, which is the maximum: remove one first"));
     }
     if new.answers != Some(true) {
         return Err(format!("it does not answer at {}: start it, or remove it", new.address));
@@ -196,7 +196,8 @@ fn ensure_majority(now: &Assembly, voters: &BTreeSet<RaftId>) -> Result<(), Stri
     let silent: Vec<_> = silent.iter().map(|member| member.name.to_string()).collect();
     let silent = silent.join(", ");
     Err(format!(
-        "of the {} voters that there would be, {there} answer, and {needed} are needed: start {silent}, or remove {silent} first",
+        "after this change there would be {} voters, of which {there} answer, but {needed} are needed: start \
+         {silent}, or remove {silent} first",
         voters.len()
     ))
 }
@@ -212,8 +213,8 @@ impl Assembly {
             return Ok(());
         }
         Err(format!(
-            "its program knows the rules up to version {known}, and the cluster goes by version {}: start it with the program \
-             that the voters run",
+            "its program knows the rules up to version {known}, but the cluster uses version {}: start it with the \
+             program that the voters run",
             self.rules
         ))
     }
@@ -284,7 +285,7 @@ mod tests {
     #[test]
     fn a_new_member_is_reached_first_and_two_never_share_a_name_or_an_address() {
         assert_eq!(judge(&add("n4", "n4:1"), &assembly(three())), Step::Reach);
-        refused(&add("n4", "n3:1"), three(), "is where n3 answers");
+        refused(&add("n4", "n3:1"), three(), "is the address of n3");
         refused(&add("n3", "n4:1"), three(), "is a member already, at n3:1");
     }
 
@@ -303,7 +304,7 @@ mod tests {
         // Two of four would be there: the new one could not even commit that it votes.
         let mut cut = with(learner());
         (cut[1], cut[2]) = (silent("n2", 2, MemberRole::Voter), silent("n3", 3, MemberRole::Voter));
-        refused(&promote("n4"), cut, "of the 4 voters that there would be, 2 answer, and 3 are needed: start n2, n3");
+        refused(&promote("n4"), cut, "there would be 4 voters, of which 2 answer, but 3 are needed: start n2, n3");
     }
 
     #[test]
@@ -315,7 +316,7 @@ mod tests {
         refused(
             &remove("n3"),
             with_dead.clone(),
-            "of the 2 voters that there would be, 1 answer, and 2 are needed: start n2",
+            "there would be 2 voters, of which 1 answer, but 2 are needed: start n2",
         );
         assert_eq!(judge(&remove("n2"), &assembly(with_dead)), Step::Demote(2), "the dead one itself may go");
         refused(&remove("n1"), vec![member("n1", 1, MemberRole::Voter)], "the only voter");
@@ -363,7 +364,7 @@ mod tests {
             match judge(&promote("n4"), &now) {
                 Step::Vote { .. } => assert!(may, "{known}"),
                 Step::Refuse(why) => {
-                    let expected = "knows the rules up to version 1, and the cluster goes by version 2: start it with";
+                    let expected = "knows the rules up to version 1, but the cluster uses version 2: start it with";
                     assert!(!may && why.contains(expected), "{why}");
                 }
                 other => panic!("{other:?}"),

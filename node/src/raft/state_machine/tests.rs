@@ -280,7 +280,10 @@ async fn a_log_that_raises_the_rules_beyond_what_this_build_knows_is_refused_bef
     let before = contents(killed.path());
     let log = LogStore::open(&killed.path().join("log"), &LogOptions::default()).unwrap();
     let refused = log.ensure_known_rules(None, 1).unwrap_err().to_string();
-    assert!(refused.contains("the state is under rules of version 2, this build knows them up to 1"), "{refused}");
+    assert!(
+        refused.contains("the state uses rules of version 2, but this build only knows versions up to 1"),
+        "{refused}"
+    );
     assert!(refused.contains("nothing was changed. Start the newer version of pando-node that ran here"), "{refused}");
     assert_eq!(contents(killed.path()), before);
     assert!(log.ensure_known_rules(None, 2).is_ok());

@@ -97,7 +97,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             // Never begun, also when it is granted once more.
             (asking.nonce, asking.first) = ((self.dice)(), None);
         }
-        tracing::info!(session = %id, "a session was granted too late, or to a node that goes: it is not begun");
+        tracing::info!(session = %id, "a session was granted too late or during shutdown: the node does not use it");
         self.voters.say(&RunnerWord::Observe { session: id, number: 1, observation: Observation::Left });
     }
 }

@@ -74,7 +74,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         tracing::warn!(
             is_unheard,
             is_unanswered,
-            "what runs here is stopped all at once: nobody leads that, or it took too long"
+            "stopping all children at once: no leader coordinates the shutdown, or it took too long"
         );
         for (path, incarnation, state) in session.runs.alive() {
             if state == Local::Running {

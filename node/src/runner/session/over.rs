@@ -22,7 +22,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     pub(super) fn end_lease(&mut self) {
         let Standing::Held(session) = &self.standing else { return };
         if session.lease.is_over(self.processes.now()) {
-            tracing::warn!(session = %session.id, "the lease has ended: what runs under this session is being killed");
+            tracing::warn!(session = %session.id, "the lease has ended: killing the children of this session");
             self.session_over();
         }
     }

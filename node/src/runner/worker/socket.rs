@@ -54,7 +54,7 @@ impl SocketFolder {
 fn claim(path: &Path) -> io::Result<()> {
     let found = fs::symlink_metadata(path)?;
     if !found.is_dir() || found.uid() != rustix::process::geteuid().as_raw() {
-        let what = format!("{} is there and not a folder of this user: remove it", path.display());
+        let what = format!("{} exists but is not a folder owned by this user: remove it", path.display());
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, what));
     }
     fs::set_permissions(path, fs::Permissions::from_mode(0o700))?;

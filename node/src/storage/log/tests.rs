@@ -317,7 +317,7 @@ async fn a_log_whose_newest_entry_is_of_a_newer_format_is_refused_in_words_and_s
     let before = fs::read(&path).unwrap();
     let refused = open(folder.path()).unwrap_err().to_string();
     let expected =
-        format!("{} is of codec version 2, after 1, since its entry 1 at the latest", folder.path().display());
+        format!("{} uses codec version 2 (newer than 1), since its entry 1 at the latest", folder.path().display());
     assert!(refused.starts_with(&expected), "{refused}");
     assert!(refused.contains("nothing was changed. Start the newer version of pando-node that ran here"), "{refused}");
     assert_eq!(fs::read(&path).unwrap(), before);

@@ -222,12 +222,12 @@ impl<I: Read> Reader<I> {
         reader.fill(&mut magic)?;
         if magic[..MAGIC_VERSION] == MAGIC[..MAGIC_VERSION] && is_newer(magic[MAGIC_VERSION]) {
             let [found, known] = [magic, MAGIC].map(|magic| char::from(magic[MAGIC_VERSION]));
-            return Err(ReadError::Newer(format!("snapshot format {found}, after {known}")));
+            return Err(ReadError::Newer(format!("snapshot format {found} (newer than {known})")));
         }
         if magic != MAGIC {
-            return Err(
-                reader.damage(format!("it begins with {magic:?}, expected {MAGIC:?}: no snapshot of this version"))
-            );
+            return Err(reader.damage(format!(
+                "it begins with {magic:?}, expected {MAGIC:?}: this is not a snapshot of this version"
+            )));
         }
         reader.offset = reader.read;
         let body = reader.block()?;
@@ -274,7 +274,7 @@ impl<I: Read> Reader<I> {
     fn finish(&mut self, body: &[u8]) -> Result<(), ReadError> {
         let footer: Footer = self.value(FOOTER, body)?;
         if footer != self.seen {
-            return Err(self.damage(format!("the footer counts {footer:?}, read were {:?}", self.seen)));
+            return Err(self.damage(format!("the footer counts {footer:?}, but {:?} were read", self.seen)));
         }
         self.next_block();
         match self.input.read(&mut [0]) {
@@ -294,7 +294,7 @@ impl<I: Read> Reader<I> {
         };
         let length = u32::from_le_bytes(*length) as usize;
         let Some(bytes) = rest.get(..length) else {
-            return Err(self.damage(format!("a part of {length} bytes where {} are left", rest.len())));
+            return Err(self.damage(format!("a part claims {length} bytes, but only {} are left", rest.len())));
         };
         let part = codec::decode::<Part, SECTION_LIMIT>(bytes);
         self.position += LENGTH_BYTES + length;
@@ -307,17 +307,17 @@ impl<I: Read> Reader<I> {
         self.fill(&mut length)?;
         self.fill(&mut check)?;
         if checksum(self.number, &length) != check {
-            return Err(self.damage("its length does not fit its checksum".into()));
+            return Err(self.damage("its length does not match its checksum".into()));
         }
         let length = u32::from_le_bytes(length) as usize;
         if length > BLOCK_LIMIT {
-            return Err(self.damage(format!("{length} bytes, at most {BLOCK_LIMIT} are written")));
+            return Err(self.damage(format!("{length} bytes, but the limit is {BLOCK_LIMIT}")));
         }
         let mut body = vec![0; length];
         self.fill(&mut body)?;
         self.fill(&mut check)?;
         if checksum(self.number, &body) != check {
-            return Err(self.damage("it does not fit its checksum".into()));
+            return Err(self.damage("it does not match its checksum".into()));
         }
         Ok(body)
     }

@@ -175,8 +175,7 @@ impl SnapshotReceiver {
                 Err(StorageError::BadTransfer { offset, place, what })
             }
             Err(StorageError::NewerFormat { what, .. }) => {
-                let what =
-                    format!("it is of {what}, which this build does not know: run the leader's version here too");
+                let what = format!("it uses {what}, which this build does not know: run the leader's version here too");
                 Err(StorageError::BadTransfer { offset: 0, place: "beginning".into(), what })
             }
             Err(other) => Err(other),

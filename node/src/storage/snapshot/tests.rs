@@ -175,10 +175,10 @@ fn a_snapshot_of_a_newer_format_is_refused_in_words_and_the_folder_stays_as_it_i
     body[1] = pando_protocol::codec::VERSION + 1;
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&0u64.to_le_bytes()), &body).to_le_bytes();
     let codec = [&good[..16], &body, &checksum, &good[16 + length + 4..]].concat();
-    for (bytes, what) in [(magic, "snapshot format 2, after 1"), (codec, "codec version 2, after 1")] {
+    for (bytes, what) in [(magic, "snapshot format 2 (newer than 1)"), (codec, "codec version 2 (newer than 1)")] {
         fs::write(file(folder.path()), &bytes).unwrap();
         let refused = SnapshotStore::open(folder.path()).unwrap_err().to_string();
-        assert!(refused.contains(&format!("snapshot is of {what}, which this build")), "{refused}");
+        assert!(refused.contains(&format!("snapshot uses {what}, which this build")), "{refused}");
         assert!(
             refused.contains("nothing was changed. Start the newer version of pando-node that ran here"),
             "{refused}"
@@ -188,6 +188,6 @@ fn a_snapshot_of_a_newer_format_is_refused_in_words_and_the_folder_stays_as_it_i
         let mut receiving = SnapshotStore::in_memory().receive().unwrap();
         receiving.push(&bytes).unwrap();
         let refused = receiving.finish().unwrap_err().to_string();
-        assert!(refused.contains(&format!("it is of {what}, which this build")), "{refused}");
+        assert!(refused.contains(&format!("it uses {what}, which this build")), "{refused}");
     }
 }

@@ -82,6 +82,6 @@ fn misplaced(text: &str, at: usize) -> String {
     };
     let word = found(text, at);
     let is_word = word.starts_with('`') && word.chars().nth(1).is_some_and(char::is_alphabetic);
-    let quotes = if is_word { "; a text stands in double quotes" } else { "" };
+    let quotes = if is_word { "; put text in double quotes" } else { "" };
     format!("expected {expected}, found {word}{quotes}")
 }

@@ -88,7 +88,7 @@ fn unquoted(text: &str, span: &Span, found: &str) -> String {
         None | Some("") => format!("expected {VALUE}, found {found}"),
         Some(word) => {
             let word = super::super::document::shortened(word);
-            format!("expected {VALUE}, found `{word}`; a text stands in quotes, and of several values each is in [ ]")
+            format!("expected {VALUE}, found `{word}`; put text in quotes, and a list of values in [ ]")
         }
     }
 }

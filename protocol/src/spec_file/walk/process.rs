@@ -124,7 +124,7 @@ impl Reader<'_> {
                 Some(Ready::Notify { within })
             }
             (Some(_), Some(notify)) => {
-                self.refuse(&notify.key_span, "both exec and notify: a child is ready by one of them");
+                self.refuse(&notify.key_span, "both exec and notify: choose one way to tell that the child is ready");
                 None
             }
             (None, None) => {

@@ -25,7 +25,7 @@ const NODES: [u8; 10] = [0, 1, 0, 2, 3, 5, 7, 4, 8, 6];
 const SESSION: usize = 7;
 
 const NO_TREES: &str = "no trees yet: `pando apply FILE` starts one";
-const NO_MAILBOXES: &str = "no mailboxes: a child with the key mailbox has one";
+const NO_MAILBOXES: &str = "no mailboxes: add the key `mailbox` to a child to give it one";
 const NO_NODES: &str = "no node has joined yet";
 
 /// Draws a pane.
@@ -102,7 +102,7 @@ fn none<T: Row>(list: &List<T>, there_are_none: &'static str) -> &'static str {
     match (list.is_known(), list.rows().is_empty()) {
         (false, _) => "no answer yet",
         (true, true) => there_are_none,
-        (true, false) => "none mentions what is looked for: Esc shows everything",
+        (true, false) => "nothing matches the filter: Esc shows everything",
     }
 }
 
