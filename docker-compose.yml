@@ -1,21 +1,22 @@
-# A grove of five nodes: three voters (n1 n2 n3), which hold the one log, and two agents (n4 n5), which only run children.
+# A cluster of five nodes. Three voters (n1 n2 n3) hold the Raft log. Two agents (n4 n5) only run children.
 # Works with docker-compose 1.29 and with Compose v2.
 #
 #   docker-compose up -d --build
 #   docker-compose exec n1 pando apply examples/shop.toml --wait
 #   docker-compose exec n1 pando tree
 #   docker-compose exec n2 examples/kill-node.sh
-#                              kills the node process: its guard reports that all it ran is gone, failover at once
-#   docker-compose kill n2     kills the whole container: nobody is left to report, so the cluster waits until n2's lease
-#                              (2 s) and a margin are over before it starts elsewhere what ran there
-#   docker-compose start n2    Docker does not restart what `kill` and `stop` ended
-#   docker-compose down -v     everything away, with all data
+#                              kills the node process; its guard reports that the children are gone, so they move to
+#                              other nodes at once
+#   docker-compose kill n2     kills the whole container; no guard is left to report, so the children move only after
+#                              n2's lease (2 s) and a margin have passed
+#   docker-compose start n2    starts it again; Docker does not restart a container after `kill` or `stop`
+#   docker-compose down -v     removes the containers and all data
 #
-# Keys: `certs` makes the cluster's CA in a volume of its own, which no node sees, and gives each node its identity in that
-# node's own volume. Beside it lies an *admin* identity, so that `docker-compose exec n1 pando ...` works. What that means:
-# whoever may use Docker here, and every child that a node runs (children run as the node's user), is an administrator of
-# this cluster. That is fine for trying it. For more, remove `--admin` below, make one with `pando certs --admin` where the
-# operators are, and take PANDO_IDENTITY out of the image's environment.
+# Keys: the service `certs` makes the cluster's CA in a volume that no node sees. It puts each node's identity into that
+# node's volume, together with an *admin* identity, so that `docker-compose exec n1 pando ...` works. As a result,
+# everyone who may use Docker here is an administrator of this cluster. So is every child, because children run as the
+# node's user. That is fine for a trial. For real use, remove `--admin` below, make an identity for the operators with
+# `pando certs --admin`, and remove PANDO_IDENTITY from the image's environment.
 
 x-environment: &environment
   PANDO_NODE_VOTERS: n1=n1:7400,n2=n2:7400,n3=n3:7400
@@ -26,7 +27,7 @@ x-environment: &environment
   PANDO_ENDPOINTS: n1:7400,n2:7400,n3:7400,n4:7400,n5:7400
 
 x-node: &node
-  # Built once, for `certs`; the same name from a registry is never meant.
+  # The image is built once, by the service `certs`. It is never meant to come from a registry.
   image: pando
   pull_policy: never
   depends_on:
@@ -34,19 +35,18 @@ x-node: &node
       condition: service_completed_successfully
   networks:
     grove:
-      # One name for all nodes: examples/shop.toml finds its web child behind it, wherever that runs.
+      # All nodes share this name, so examples/shop.toml finds its web child on any of them.
       aliases: [grove]
   # A node that cannot write its log, or whose node process died, exits with 70, and the container starts again.
   restart: unless-stopped
-  # Longer than the 30 s that children get to stop in when their node is told to go.
+  # Longer than the 30 s that children have to stop when their node shuts down.
   stop_grace_period: 45s
   pids_limit: 4096
   cap_drop: [ALL]
   # Without it a child could start a setuid program and so leave the reach of the guard.
   security_opt: ["no-new-privileges:true"]
   healthcheck:
-    # Whether this node answers. Not /readyz: that fails with every failed tree, and a failed tree is no reason to think
-    # ill of a node.
+    # Checks that this node answers. /readyz is not used: it fails if any tree has failed, even on a healthy node.
     test:
       - CMD
       - bash
@@ -64,8 +64,8 @@ x-node: &node
     options: {max-size: 10m, max-file: "3"}
 
 services:
-  # Runs once and ends. Root, because fresh volumes belong to root, and each node's is to belong to the node's user. May run
-  # again: what exists is kept.
+  # Runs once and exits. It runs as root, because new volumes belong to root and must be handed to the node's user. It
+  # is safe to run it again: existing files are kept.
   certs:
     image: pando
     pull_policy: never
@@ -74,7 +74,7 @@ services:
     network_mode: none
     restart: "no"
     environment:
-      # `pando certs` notes the cluster for the next command on this machine, and this one is gone in a moment.
+      # `pando certs` writes a context for later commands. This container exits at once, so it does not need one.
       PANDO_HOME: /tmp/pando
     entrypoint: ["/bin/sh", "-euc"]
     command:

@@ -15,7 +15,7 @@ wait_for() {
     pando mailbox "poison/$1" --output json | grep -q "\"$2\": $3," && return
     sleep 0.2
   done
-  echo "run.sh: poison/$1 has not $3 messages $2 within a minute; pando mailbox poison/$1 says what it waits for" >&2
+  echo "run.sh: poison/$1 did not reach $3 messages $2 within a minute; pando mailbox poison/$1 says what it waits for" >&2
   exit 1
 }
 for pool in once thrice endless; do wait_for $pool done 97; done

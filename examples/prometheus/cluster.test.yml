@@ -18,7 +18,7 @@ tests:
         exp_alerts:
           - exp_labels: { tree: shop, severity: critical }
             exp_annotations:
-              summary: "tree shop has failed: its last budget is spent, and nothing of it runs"
+              summary: "tree shop has failed: the restart budget of its root is spent, and none of its children runs"
               todo: "pando explain /shop says why; pando restart /shop starts it afresh"
       - eval_time: 5m
         alertname: PandoTreeFailed
@@ -157,8 +157,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: "5 children crashed within five minutes: a dependency of them is down, or a deploy is bad"
-              todo: "pando events tells in which order; the first one is nearest to the cause"
+              summary: "5 children crashed within five minutes: a shared dependency is down, or a deploy is bad"
+              todo: "pando events shows the order; the first crash is closest to the cause"
   # A budget is spent; that of a root is told as a failed tree.
   - interval: 1m
     input_series:
@@ -213,8 +213,8 @@ tests:
         exp_alerts:
           - exp_labels: { tree: shop, severity: warning }
             exp_annotations:
-              summary: "1 children of tree shop are kept on a node that is silent, and nothing replaces them"
-              todo: "bring the node back; only where its machine is known to be gone: pando node remove NODE --dead"
+              summary: "1 children of tree shop may still run on an unreachable node (on_disconnect = keep) and are not replaced"
+              todo: "bring the node back; only if you know that its machine is gone, run pando node remove NODE --dead"
       - eval_time: 4m
         alertname: PandoUnreachableChildren
         exp_alerts: []
@@ -253,8 +253,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: n4, severity: critical }
             exp_annotations:
-              summary: "n4 runs and holds no session: nothing runs on it"
-              todo: "pando status and the log of the node say why: no leader, no way to the voters, or a lost guard"
+              summary: "n4 is up but holds no session, so it runs no children"
+              todo: "pando status and the log of the node say why: no leader, no connection to the voters, or a lost guard"
       - eval_time: 6m
         alertname: PandoNoSession
         exp_alerts: []
@@ -278,8 +278,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: n4, severity: warning }
             exp_annotations:
-              summary: "the lease of n4 is renewed late: at its end the children there are killed"
-              todo: "the node, the leader or the network between is overloaded: look at CPU, at pando_commit_seconds, at loss of packets"
+              summary: "the lease of n4 is renewed late: if it expires, the children on that node are killed"
+              todo: "the node, the leader or the network between them is overloaded: check CPU, pando_commit_seconds and packet loss"
       - eval_time: 10m
         alertname: PandoLeaseAge
         exp_alerts: []
@@ -299,7 +299,7 @@ tests:
         exp_alerts:
           - exp_labels: { instance: n1, severity: critical }
             exp_annotations:
-              summary: "the disk of n1 is nearly full: a voter that cannot write its log ends"
+              summary: "the disk of n1 is nearly full: a voter that cannot write its log exits"
               todo: "free space, or move the data folder to a larger disk"
       - eval_time: 9m
         alertname: PandoDiskFilling
@@ -341,8 +341,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: n2, severity: warning }
             exp_annotations:
-              summary: "the certificate of n2 expires within 30 days: without it nobody talks to the node"
-              todo: "pando certs renew; the node takes it over without a restart"
+              summary: "the certificate of n2 expires within 30 days: after that, nobody can connect to the node"
+              todo: "pando certs renew; the node loads the new certificate without a restart"
   # No leader for a moment, and for longer.
   - interval: 1m
     input_series:
@@ -357,7 +357,7 @@ tests:
         exp_alerts:
           - exp_labels: { instance: n1, severity: critical }
             exp_annotations:
-              summary: "n1 has heard of no leader with a majority: nothing can be changed, and children stop with their leases"
+              summary: "n1 has heard of no leader with a majority: nothing can be changed, and children stop when their leases expire"
               todo: "pando cluster status --stale and pando node ls: start the voters that are missing"
       - eval_time: 6m
         alertname: PandoNoMajority
@@ -379,7 +379,7 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "leaders change again and again: 6 terms in ten minutes"
-              todo: "a voter is overloaded or its network loses packets: look at pando_log_sync_seconds and CPU of the voters; far apart they need pando-node run --network wan"
+              todo: "a voter is overloaded or its network loses packets: look at pando_log_sync_seconds and CPU of the voters; if the voters are far apart, use pando-node run --network wan"
   # A rule panics.
   - interval: 1m
     input_series:

@@ -1,8 +1,8 @@
-# Alerts on trees, nodes and the cluster itself, for Prometheus. Take it in with rule_files; tried with promtool in cluster.test.yml.
+# Prometheus alerts for trees, nodes and the cluster. Load this file with rule_files. Its tests are in cluster.test.yml.
 #
-# Every voter that is in touch with a leader tells the same of the cluster, so "max by" folds what several say. One that is cut off
-# tells nothing of it. Clusters that share a Prometheus are told apart by "job", or by a label "cluster": give each its own.
-# The dashboard goes by "job".
+# All voters that are in contact with a leader report the same cluster metrics, so the rules merge them with "max by". A
+# voter that is cut off reports no cluster metrics. If several clusters share a Prometheus, give each its own "job" or
+# "cluster" label. The dashboard uses "job".
 groups:
   - name: pando-trees
     rules:
@@ -10,10 +10,10 @@ groups:
         expr: max by (cluster, job, tree) (pando_tree_failed) == 1
         labels: { severity: critical }
         annotations:
-          summary: "tree {{ $labels.tree }} has failed: its last budget is spent, and nothing of it runs"
+          summary: "tree {{ $labels.tree }} has failed: the restart budget of its root is spent, and none of its children runs"
           todo: "pando explain /{{ $labels.tree }} says why; pando restart /{{ $labels.tree }} starts it afresh"
       - alert: PandoChildrenMissing
-        # Of whole trees only: what a supervisor lacks, the tree above it lacks too.
+        # Only roots are checked: a child that is missing below a supervisor is also missing from its tree.
         expr: max by (cluster, job, path) (pando_children_alive{path!~"/.*/.*"}) < max by (cluster, job, path) (pando_children_configured{path!~"/.*/.*"})
         for: 1m
         labels: { severity: warning }
@@ -21,8 +21,8 @@ groups:
           summary: "{{ $labels.path }} has had fewer ready children than it should for a minute"
           todo: "pando tree {{ $labels.path }} shows which; pando explain PATH says what each waits for"
       - alert: PandoRestartRate
-        # Whatever the cause: one that exits with 0 again and again does not do its work either. What an operator asks for, a drain
-        # and the loss of a node are not among them.
+        # All causes count, because a child that keeps exiting with 0 does not do its work either. The metric leaves out
+        # restarts caused by an operator, a drain or the loss of a node.
         expr: max by (cluster, job, path) (sum by (cluster, job, path, instance) (rate(pando_restarts_total[5m]))) * 60 > 1
         for: 3m
         labels: { severity: warning }
@@ -30,14 +30,14 @@ groups:
           summary: "{{ $labels.path }} is restarted more than once a minute"
           todo: "pando history {{ $labels.path }} and pando logs {{ $labels.path }}"
       - alert: PandoManyRestart
-        # One child that crashes is its own fault. Many at once have something in common.
+        # If many children crash at once, they probably have a common cause.
         expr: count by (cluster, job) (max by (cluster, job, path) (increase(pando_restarts_total{cause=~"crash|unhealthy|start_failed"}[5m])) > 0) >= 5
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} children crashed within five minutes: a dependency of them is down, or a deploy is bad"
-          todo: "pando events tells in which order; the first one is nearest to the cause"
+          summary: "{{ $value }} children crashed within five minutes: a shared dependency is down, or a deploy is bad"
+          todo: "pando events shows the order; the first crash is closest to the cause"
       - alert: PandoEscalated
-        # Below the root: what becomes of that one, PandoTreeFailed tells.
+        # Roots are left out, because PandoTreeFailed covers them.
         expr: max by (cluster, job, path) (increase(pando_endings_total{path=~"/.*/.*",cause="escalated"}[10m])) > 0
         labels: { severity: warning }
         annotations:
@@ -55,8 +55,8 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} children of tree {{ $labels.tree }} are kept on a node that is silent, and nothing replaces them"
-          todo: "bring the node back; only where its machine is known to be gone: pando node remove NODE --dead"
+          summary: "{{ $value }} children of tree {{ $labels.tree }} may still run on an unreachable node (on_disconnect = keep) and are not replaced"
+          todo: "bring the node back; only if you know that its machine is gone, run pando node remove NODE --dead"
   - name: pando-nodes
     rules:
       - alert: PandoNodeLost
@@ -70,21 +70,21 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} runs and holds no session: nothing runs on it"
-          todo: "pando status and the log of the node say why: no leader, no way to the voters, or a lost guard"
+          summary: "{{ $labels.instance }} is up but holds no session, so it runs no children"
+          todo: "pando status and the log of the node say why: no leader, no connection to the voters, or a lost guard"
       - alert: PandoLeaseAge
-        # A new leader may be found in half the length. The oldest that it was is told for a minute, so that no scrape misses it.
+        # An election can take half of the lease. The metric holds its peak for a minute, so no scrape misses it.
         expr: max_over_time(pando_lease_age_seconds[5m]) > 0.7 * pando_lease_length_seconds
         labels: { severity: warning }
         annotations:
-          summary: "the lease of {{ $labels.instance }} is renewed late: at its end the children there are killed"
-          todo: "the node, the leader or the network between is overloaded: look at CPU, at pando_commit_seconds, at loss of packets"
+          summary: "the lease of {{ $labels.instance }} is renewed late: if it expires, the children on that node are killed"
+          todo: "the node, the leader or the network between them is overloaded: check CPU, pando_commit_seconds and packet loss"
       - alert: PandoDiskFilling
         expr: pando_disk_free_bytes / pando_disk_size_bytes < 0.1
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "the disk of {{ $labels.instance }} is nearly full: a voter that cannot write its log ends"
+          summary: "the disk of {{ $labels.instance }} is nearly full: a voter that cannot write its log exits"
           todo: "free space, or move the data folder to a larger disk"
       - alert: PandoDiskSlow
         expr: histogram_quantile(0.99, sum by (cluster, job, le, instance) (rate(pando_log_sync_seconds_bucket[5m]))) > 0.2
@@ -97,8 +97,8 @@ groups:
         expr: pando_certificate_expires_seconds - time() < 30 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "the certificate of {{ $labels.instance }} expires within 30 days: without it nobody talks to the node"
-          todo: "pando certs renew; the node takes it over without a restart"
+          summary: "the certificate of {{ $labels.instance }} expires within 30 days: after that, nobody can connect to the node"
+          todo: "pando certs renew; the node loads the new certificate without a restart"
   - name: pando-cluster
     rules:
       - alert: PandoNoMajority
@@ -106,14 +106,14 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has heard of no leader with a majority: nothing can be changed, and children stop with their leases"
+          summary: "{{ $labels.instance }} has heard of no leader with a majority: nothing can be changed, and children stop when their leases expire"
           todo: "pando cluster status --stale and pando node ls: start the voters that are missing"
       - alert: PandoElections
         expr: max by (cluster, job) (delta(pando_raft_term[10m])) > 3
         labels: { severity: warning }
         annotations:
           summary: "leaders change again and again: {{ $value }} terms in ten minutes"
-          todo: "a voter is overloaded or its network loses packets: look at pando_log_sync_seconds and CPU of the voters; far apart they need pando-node run --network wan"
+          todo: "a voter is overloaded or its network loses packets: look at pando_log_sync_seconds and CPU of the voters; if the voters are far apart, use pando-node run --network wan"
       - alert: PandoRulePanic
         expr: increase(pando_rule_panics_total[1h]) > 0
         labels: { severity: critical }

@@ -20,7 +20,7 @@ tests:
             exp_annotations:
               summary: messages of /shop/orders were set aside (attempts)
               todo: >-
-                pando dead-letters ls /shop/orders says which and why; pando dead-letters redrive gives them another life
+                pando dead-letters ls /shop/orders says which and why; pando dead-letters redrive puts them back into the mailbox
       - eval_time: 20m
         alertname: PandoDeadLetters
         exp_alerts: []
@@ -65,7 +65,7 @@ tests:
         exp_alerts:
           - exp_labels: { mailbox: /shop/orders, severity: warning }
             exp_annotations:
-              summary: nothing is done of /shop/orders though messages wait
+              summary: no message of /shop/orders is being completed, although messages are waiting
               todo: pando mailbox /shop/orders says what it waits for
   # It fills up.
   - interval: 1m
@@ -83,5 +83,5 @@ tests:
         exp_alerts:
           - exp_labels: { mailbox: /shop/orders, severity: warning }
             exp_annotations:
-              summary: "/shop/orders holds more than 80 % of its bytes: once full, it refuses"
-              todo: more workers (pando scale), or purge dead letters (pando dead-letters purge)
+              summary: "/shop/orders holds more than 80 % of its max_bytes: once it is full, it refuses new messages"
+              todo: add workers (pando scale), or purge dead letters (pando dead-letters purge)

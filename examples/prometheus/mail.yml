@@ -1,5 +1,5 @@
-# Alerts on mailboxes, for Prometheus. Take it in with rule_files; tried with promtool in mail.test.yml. Clusters that share a Prometheus
-# are told apart by "job", or by a label "cluster": give each its own.
+# Prometheus alerts for mailboxes. Load this file with rule_files. Its tests are in mail.test.yml.
+# If several clusters share a Prometheus, give each its own "job" or "cluster" label.
 groups:
   - name: pando-mail
     rules:
@@ -8,7 +8,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "messages of {{ $labels.mailbox }} were set aside ({{ $labels.cause }})"
-          todo: "pando dead-letters ls {{ $labels.mailbox }} says which and why; pando dead-letters redrive gives them another life"
+          todo: "pando dead-letters ls {{ $labels.mailbox }} says which and why; pando dead-letters redrive puts them back into the mailbox"
       - alert: PandoSickWorker
         expr: max by (cluster, job, mailbox) (pando_mailbox_sick_workers) > 0
         for: 1m
@@ -21,12 +21,12 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "nothing is done of {{ $labels.mailbox }} though messages wait"
+          summary: "no message of {{ $labels.mailbox }} is being completed, although messages are waiting"
           todo: "pando mailbox {{ $labels.mailbox }} says what it waits for"
       - alert: PandoMailboxFilling
         expr: max by (cluster, job, mailbox) (pando_mailbox_bytes / pando_mailbox_limit_bytes) > 0.8
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.mailbox }} holds more than 80 % of its bytes: once full, it refuses"
-          todo: "more workers (pando scale), or purge dead letters (pando dead-letters purge)"
+          summary: "{{ $labels.mailbox }} holds more than 80 % of its max_bytes: once it is full, it refuses new messages"
+          todo: "add workers (pando scale), or purge dead letters (pando dead-letters purge)"
