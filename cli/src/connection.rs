@@ -12,6 +12,7 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::{
     Call, Change, Changed, Difference, Found, Freshness, MemberChange, MembersChanged, Query, Reply, Settled, ViewAge,
 };
+use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{Signal, TreeSpec};
 use pando_protocol::view::{ClusterRow, Explanation, HistoryRow, MemberRow, NodeRow, TreeRow};
 use tokio::time::{Instant, timeout};
@@ -151,6 +152,23 @@ impl Connection {
     pub async fn tree(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<TreeRow>>, Failure> {
         self.read(Query::Tree(at), freshness, |found| if let Found::Tree(rows) = found { Some(rows) } else { None })
             .await
+    }
+
+    /// The first row of each tree.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn roots(&self, freshness: Freshness) -> Result<Read<Vec<TreeRow>>, Failure> {
+        let take = |found| if let Found::Tree(rows) = found { Some(rows) } else { None };
+        match self.read(Query::Roots, freshness, take).await {
+            // A node of the first release does not know this query.
+            Err(failure) if matches!(failure.rejection(), Some(Rejection::BadRequest(_))) => {
+                let mut all = self.tree(None, freshness).await?;
+                all.value.retain(|row| row.path.depth() == 1);
+                Ok(all)
+            }
+            roots => roots,
+        }
     }
 
     /// Why a member is as it is.

@@ -16,7 +16,7 @@ pub enum Code {
     Failed = 1,
     /// The command line, a spec file or another input is wrong; nothing was tried.
     Usage = 2,
-    /// No cluster or no leader was reached.
+    /// No cluster or no leader was reached, or the node is busy.
     Unreached = 3,
     /// The cluster refused it.
     Refused = 4,
@@ -115,7 +115,7 @@ impl From<Rejection> for Failure {
     fn from(rejection: Rejection) -> Self {
         let code = match &rejection {
             Rejection::BadSpec { .. } => Code::Usage,
-            Rejection::NoLeader { .. } => Code::Unreached,
+            Rejection::NoLeader { .. } | Rejection::Busy { .. } => Code::Unreached,
             Rejection::Unknown | Rejection::Internal(_) => Code::Failed,
             Rejection::NoSuchPath { .. }
             | Rejection::NoSuchTree(_)

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
+use futures_util::FutureExt;
 use pando_protocol::client::ClientError;
 use pando_protocol::message::{Call, Item};
 use pando_protocol::rejection::Rejection;
@@ -14,6 +15,8 @@ use crate::{human, output};
 
 /// How long a broken stream is begun again before the command gives up: several elections.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// Items that have arrived together are printed together, up to so many bytes.
+const PRINTED_AT_ONCE: usize = 64 << 10;
 /// Pause before a broken stream is begun again.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -25,7 +28,7 @@ enum End {
     Broke(ClientError),
 }
 
-/// Hands every item of the stream to `take`. With `follow`, a stream that ends or breaks is begun again with what `call` says
+/// Prints the text that `take` makes of each item. With `follow`, a stream that ends or breaks is begun again with what `call` says
 /// then; `call` is told whether it is called again.
 ///
 /// # Errors
@@ -34,7 +37,7 @@ pub async fn run(
     connection: &Connection,
     follow: bool,
     mut call: impl FnMut(bool) -> Call,
-    mut take: impl FnMut(Item) -> Result<(), Failure>,
+    mut take: impl FnMut(Item) -> Result<String, Failure>,
 ) -> Result<(), Failure> {
     let mut heard = Instant::now();
     let mut again = false;
@@ -69,17 +72,28 @@ pub async fn run(
 async fn once(
     connection: &Connection,
     call: Call,
-    take: &mut impl FnMut(Item) -> Result<(), Failure>,
+    take: &mut impl FnMut(Item) -> Result<String, Failure>,
 ) -> Result<End, Failure> {
     let mut items = match connection.stream(call).await {
         Ok(items) => items,
         Err(error) => return Ok(End::Broke(error)),
     };
+    let mut text = String::new();
     loop {
-        match items.next().await {
+        let at_hand = if text.len() < PRINTED_AT_ONCE { items.next().now_or_never() } else { None };
+        if !text.is_empty() && !matches!(at_hand, Some(Ok(Some(Item::Log(_) | Item::Event(_))))) {
+            // Another thread waits for a slow reader such as a pager, so that this one keeps the connection alive.
+            let text = std::mem::take(&mut text);
+            tokio::task::spawn_blocking(move || output::emit(&text)).await.map_err(Failure::failed)??;
+        }
+        let item = match at_hand {
+            Some(item) => item,
+            None => items.next().await,
+        };
+        match item {
             Ok(Some(Item::Failed(rejection))) => return Ok(End::Broke(ClientError::Refused(rejection))),
             Ok(Some(Item::Note(note))) => output::say(format_args!("pando: {note}")),
-            Ok(Some(item)) => take(item)?,
+            Ok(Some(item)) => text += &take(item)?,
             Ok(None) => return Ok(End::Finished),
             Err(error) => return Ok(End::Broke(error)),
         }
@@ -90,7 +104,9 @@ async fn once(
 fn may_pass(error: &ClientError) -> bool {
     match error {
         ClientError::Unreachable { .. } | ClientError::TimedOut { .. } | ClientError::Protocol { .. } => true,
-        ClientError::Refused(rejection) => matches!(rejection, Rejection::NoLeader { .. } | Rejection::Unknown),
+        ClientError::Refused(rejection) => {
+            matches!(rejection, Rejection::NoLeader { .. } | Rejection::Busy { .. } | Rejection::Unknown)
+        }
         ClientError::Identity(_) | ClientError::Unusable(_) => false,
     }
 }

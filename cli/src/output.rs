@@ -50,8 +50,15 @@ pub fn emit_json(value: &impl Serialize) -> Result<(), Failure> {
 /// # Errors
 /// Standard output cannot be written.
 pub fn emit_json_line(value: &impl Serialize) -> Result<(), Failure> {
-    let text = serde_json::to_string(value).map_err(Failure::failed)?;
-    emit(&(text + "\n"))
+    emit(&json_line(value)?)
+}
+
+/// One value as a line of JSON.
+///
+/// # Errors
+/// The value has no form in JSON.
+pub fn json_line(value: &impl Serialize) -> Result<String, Failure> {
+    Ok(serde_json::to_string(value).map_err(Failure::failed)? + "\n")
 }
 
 /// Says something on standard error. That nobody can read it is no reason to stop.

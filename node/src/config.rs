@@ -53,6 +53,10 @@ pub struct Arguments {
     /// deletes older entries
     #[arg(long, env = "PANDO_NODE_LOG_SIZE", default_value_t = DEFAULT_LOG_BYTES >> 20, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
     log_size: u64,
+    /// Memory that the node process may use, such as 512MiB or 2GiB. The node also obeys its cgroup and ulimit. It refuses messages
+    /// before it reaches the limit
+    #[arg(long, env = "PANDO_NODE_MEMORY_LIMIT", value_name = "SIZE", value_parser = memory)]
+    memory_limit: Option<u64>,
     /// Address that serves /metrics, /healthz and /readyz, without TLS; "off" disables it
     #[arg(long, env = "PANDO_NODE_HTTP", default_value = "127.0.0.1:7480", value_name = "HOST:PORT")]
     http: String,
@@ -163,6 +167,8 @@ pub struct Config {
     pub slots: u32,
     /// The size of the Raft log, from which all bounds of log and snapshots follow. Default [`DEFAULT_LOG_BYTES`].
     pub log_bytes: u64,
+    /// The bytes of memory that it may use. With `None` only the limits of the system count.
+    pub memory_limit: Option<u64>,
     /// Where metrics and health are served; `None`: nowhere.
     pub http: Option<SocketAddr>,
     /// Where its traces go; `None`: none are made.
@@ -244,6 +250,7 @@ impl Arguments {
             labels,
             slots,
             log_size,
+            memory_limit,
             http,
             otlp,
             otlp_share,
@@ -287,6 +294,7 @@ impl Arguments {
             labels,
             slots,
             log_bytes: log_size << 20,
+            memory_limit,
             rules: pando_supervision::RULES,
             http,
             collector: otlp.map(|url| Collector { url, share: otlp_share }),
@@ -352,6 +360,22 @@ fn milliseconds(text: &str) -> Result<u64, String> {
 
 fn slots(text: &str) -> Result<u32, String> {
     text.parse().map_err(|_| "expected how many slots, a whole number such as 100".to_owned())
+}
+
+/// A size as Docker, systemd or Kubernetes write it. All units are powers of 1,024, and a bare number is MiB.
+fn memory(text: &str) -> Result<u64, String> {
+    let expected = || "expected a size from 96MiB to 1024GiB, such as 512MiB or 2GiB".to_owned();
+    let text = text.trim().to_ascii_lowercase();
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let shift = match unit {
+        "b" => 0,
+        "k" | "kb" | "ki" | "kib" => 10,
+        "" | "m" | "mb" | "mi" | "mib" => 20,
+        "g" | "gb" | "gi" | "gib" => 30,
+        _ => return Err(expected()),
+    };
+    let bytes = number.trim().parse::<f64>().map_err(|_| expected())? * f64::from(1 << shift);
+    Some(bytes as u64).filter(|bytes| (96 << 20..=1 << 40).contains(bytes)).ok_or_else(expected)
 }
 
 fn share(text: &str) -> Result<f64, String> {
@@ -421,5 +445,16 @@ mod tests {
         refused(&[THREE[0], THREE[1], "--label", "zone"], "zone=a");
         refused(&[THREE[0], THREE[1], "--http", "nowhere"], "neither an address");
         refused(&[THREE[0], THREE[1], "--otlp-share", "2"], "a share from 0 to 1");
+    }
+
+    #[test]
+    fn a_memory_limit_is_taken_as_people_write_it() {
+        for text in ["512", "512MiB", "512m", " 512 MB", "512Mi", "0.5G", "536870912B"] {
+            assert_eq!(memory(text), Ok(512 << 20), "{text}");
+        }
+        assert_eq!((memory("96"), memory("1024g")), (Ok(96 << 20), Ok(1 << 40)));
+        for text in ["", "95", "-1g", "much", "536870912", "5 apples"] {
+            assert!(memory(text).is_err(), "{text}");
+        }
     }
 }

@@ -161,7 +161,7 @@ pub struct ProofRequest {
 /// How soon a proof must be had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Urgency {
-    /// By the next regular heartbeat round, which serves all who wait: for beats.
+    /// By the next regular heartbeat round, which serves all who wait: for beats. Entries of this leader may not be applied yet.
     Regular,
     /// By a round of its own, now: for reads.
     Now,

@@ -10,6 +10,7 @@ use pando_protocol::ids::NodeName;
 use pando_supervision::Cluster;
 
 use crate::control::Control;
+use crate::freshness::Freshness;
 use crate::runner::{LAST_WORD_LIMIT, LEAVE_LIMIT};
 
 /// Others that were told in the same moment have this long to say so.
@@ -20,14 +21,40 @@ const STAY_LIMIT: Duration = LEAVE_LIMIT.saturating_add(LAST_WORD_LIMIT).saturat
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Returns when no other node needs this voter any more, which was told to go at `told`.
-pub async fn until_not_needed<R: AsyncRuntime>(control: &Control<R>, told: R::Instant, lease: Duration) {
+pub async fn until_not_needed<R: AsyncRuntime>(
+    control: &Control<R>,
+    freshness: &Freshness<R>,
+    told: R::Instant,
+    lease: Duration,
+) {
+    // Frequent questions show more exactly when the last leader went.
+    let asking = async {
+        loop {
+            freshness.view().await;
+            R::sleep(LOOK_EVERY).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = watch_need(control, freshness, told, lease) => {}
+        () = asking => {}
+    }
+}
+
+async fn watch_need<R: AsyncRuntime>(
+    control: &Control<R>,
+    freshness: &Freshness<R>,
+    told: R::Instant,
+    lease: Duration,
+) {
     let mut published = control.published.clone();
     loop {
         let without_since = control.leadership.borrow().without_since;
         let cluster = published.borrow_and_update().cluster.clone();
         let need = Need {
             since_told: told.elapsed(),
-            without_leader: without_since.map_or(Duration::ZERO, |since| since.elapsed()),
+            // Raft goes on naming the last leader on a voter that is left alone, so the age of the view counts too.
+            without_leader: without_since.map_or(Duration::ZERO, |since| since.elapsed()).max(freshness.seen().age()),
             lease,
         };
         if !need.of_others(&cluster, &control.own) {

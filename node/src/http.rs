@@ -15,15 +15,21 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use openraft::impls::TokioRuntime;
 use pando_protocol::ids::NodeName;
+use pando_protocol::message::Query;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use crate::api::reports;
 use crate::control::Control;
 use crate::freshness::{Freshness, View};
 use crate::local::LocalChildren;
+use crate::memory::Memory;
+use crate::read_queue::{Busy, ReadQueue};
 use crate::telemetry;
-use crate::threads::long_step;
 use crate::transport::Credentials;
+
+/// How long a scrape waits for others. Prometheus gives up after 10 s.
+pub const PATIENCE: Duration = Duration::from_secs(5);
 
 /// What is told.
 pub struct Told {
@@ -37,6 +43,10 @@ pub struct Told {
     pub lease: Duration,
     /// The certificate of this node.
     pub credentials: Credentials,
+    /// The memory of this node.
+    pub memory: Memory,
+    /// Scrapes and probes have a queue of their own, so that clients cannot crowd them out.
+    pub scrapes: ReadQueue,
 }
 
 /// Serves until `stop`.
@@ -54,6 +64,10 @@ pub async fn serve(listener: TcpListener, told: Told, stop: CancellationToken) {
 }
 
 impl Told {
+    fn busy(&self, Busy(why): Busy) -> String {
+        format!("{} is busy: {why}", self.node)
+    }
+
     /// The state, where it is kept up: not on an agent, nor on a node that is no voter yet or no more.
     fn voting(&self) -> Option<&(Control<TokioRuntime>, Freshness<TokioRuntime>)> {
         self.state.as_ref().filter(|(control, _)| control.votes())
@@ -87,7 +101,12 @@ async fn tree_ready(State(told): State<Arc<Told>>, Path(tree): Path<String>) -> 
         return (StatusCode::NOT_FOUND, why).into_response();
     };
     let ready = match confirmed(&told.node, &freshness.view().await) {
-        Ok(_) => long_step(|| telemetry::tree_ready(control, &tree)).await,
+        Ok(_) if is_large(control, &tree) => {
+            let control = control.clone();
+            let ready = told.scrapes.alone(move || telemetry::tree_ready(&control, &tree)).await;
+            ready.unwrap_or_else(|busy| Err(told.busy(busy)))
+        }
+        Ok(_) => telemetry::tree_ready(control, &tree),
         Err(why) => Err(why),
     };
     match ready {
@@ -96,19 +115,32 @@ async fn tree_ready(State(told): State<Arc<Told>>, Path(tree): Path<String>) -> 
     }
 }
 
+fn is_large(control: &Control<TokioRuntime>, tree: &str) -> bool {
+    format!("/{tree}").parse().is_ok_and(|root| reports::is_long(&control.cluster(), &Query::Settled(root)))
+}
+
 async fn metrics(State(told): State<Arc<Told>>) -> Response {
     let here = telemetry::Here {
         presence: told.children.presence(),
         lease: told.lease,
         room: told.children.room(),
         certificate_end: told.credentials.now().valid_until(),
+        memory: told.memory.clone(),
     };
     let text = match told.voting() {
         Some((control, freshness)) => {
             let view = freshness.view().await;
-            long_step(|| telemetry::metrics(Some((control, &view)), &here)).await
+            let control = control.clone();
+            let scrape = move || {
+                reports::ensure_memory(&control.cluster(), 8, &here.memory)?;
+                Ok(telemetry::metrics(Some((&control, &view)), &here).into())
+            };
+            match told.scrapes.shared(Vec::new(), scrape).await {
+                Ok(text) => text,
+                Err(busy) => return not_ready(&told.busy(busy)),
+            }
         }
-        None => telemetry::metrics::<TokioRuntime>(None, &here),
+        None => telemetry::metrics::<TokioRuntime>(None, &here).into(),
     };
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     ([(CONTENT_TYPE, kind)], text).into_response()

@@ -2,15 +2,16 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::LogLine;
 use pando_protocol::spec::Signal;
-use tokio::sync::mpsc;
 
 use crate::disk::{self, Room};
 pub use crate::runner::{Presence, Signalled};
 use crate::runner::{RunnerHandle, logs};
+use crate::threads::Pool;
 
 /// The children of this node. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -44,23 +45,42 @@ impl LocalChildren {
         self.runner.signal(path, signal).await
     }
 
-    /// The last `tail` lines that a child wrote here, the oldest first.
+    /// The last `tail` lines that a child wrote here, the oldest first. With `follow`, new lines come after them.
     ///
     /// # Errors
-    /// Where a log exists and cannot be read.
-    pub async fn tail(&self, path: Path, tail: u32) -> io::Result<Vec<LogLine>> {
+    /// A log exists and cannot be read.
+    pub async fn lines(&self, path: Path, tail: u32, follow: bool) -> io::Result<Lines> {
         let Self { node, data, .. } = self.clone();
-        let lines = usize::try_from(tail).unwrap_or(usize::MAX);
-        tokio::task::spawn_blocking(move || logs::tail(&data, &node, &path, lines)).await.map_err(io::Error::other)?
-    }
-
-    /// The last `tail` lines, then new ones as they are written, until the receiver is dropped.
-    ///
-    /// # Errors
-    /// Where a log exists and cannot be read.
-    pub async fn follow(&self, path: Path, tail: u32) -> io::Result<mpsc::Receiver<LogLine>> {
-        let Self { node, data, .. } = self.clone();
-        let lines = usize::try_from(tail).unwrap_or(usize::MAX);
-        tokio::task::spawn_blocking(move || logs::follow(&data, &node, &path, lines)).await.map_err(io::Error::other)?
+        let reader =
+            Pool::Read.blocking(move || logs::LogReader::open(&data, &node, &path, tail as usize, follow)).await?;
+        Ok(Lines { reader: Some(reader), follow })
     }
 }
+
+/// The lines of a child, which are read from disk as they are asked for.
+#[derive(Debug)]
+pub struct Lines {
+    reader: Option<logs::LogReader>,
+    follow: bool,
+}
+
+impl Lines {
+    /// The next block of lines, or `None` at the end. This is not cancel-safe.
+    ///
+    /// # Errors
+    /// The log cannot be read.
+    pub async fn next(&mut self) -> io::Result<Option<Vec<LogLine>>> {
+        while let Some(mut reader) = self.reader.take() {
+            let block;
+            (block, self.reader) = Pool::Read.blocking(move || (reader.next_block(), Some(reader))).await;
+            match block? {
+                None if self.follow => tokio::time::sleep(LOOK_EVERY).await,
+                block => return Ok(block),
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// How often a followed log is checked for new lines.
+const LOOK_EVERY: Duration = Duration::from_millis(50);

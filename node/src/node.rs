@@ -11,7 +11,6 @@ use openraft::{AsyncRuntime, Instant};
 use pando_protocol::client::identity::{Identity, IdentityFiles, Role};
 use pando_protocol::client::quic::{self, Tuning};
 use pando_protocol::ids::NodeName;
-use pando_protocol::message::Channel;
 use pando_protocol::session::{NodeRole, ObituaryReply};
 use rand::Rng;
 use tokio::io::AsyncReadExt;
@@ -21,32 +20,34 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{Api, NodeApi, may_open};
+use crate::api::Api;
 use crate::config::{Config, Network, Times};
 use crate::control::{Control, members_of};
 use crate::directory::Directory;
 use crate::disk::remedy;
+use crate::doors::Doors;
 use crate::freshness::Freshness;
 use crate::going;
 use crate::guard::words::{Configuration, VoterAddress};
 use crate::guard::{GuardLock, OBITUARY_LIMIT, ObituaryContext, deliver, mark, sweep};
 use crate::http;
 use crate::local::LocalChildren;
+use crate::memory::Memory;
+use crate::read_queue::ReadQueue;
 use crate::runner::children::{ChildEvent, Children, Options};
 use crate::runner::place::Place;
 use crate::runner::record::SessionRecord;
 use crate::runner::voters::connect;
 use crate::runner::{Facts, Feeds, Pace, Runner, RunnerError, RunnerHandle};
-use crate::sessions::{self, Keeper, KeeperHandle};
+use crate::sessions::Keeper;
 use crate::storage::identity::DataFolder;
+use crate::threads::Pool;
 use crate::traces::{self, Traces};
-use crate::transport::{self, Credentials, IncomingStream, Peers, liveness, server};
-use crate::voter::{NodeService, Voter};
+use crate::transport::{self, Credentials, Peers, liveness, server};
+use crate::voter::Voter;
 
 /// The guard and the reapers of a former node process of this folder have this long to be gone.
 const LOCK_LIMIT: Duration = Duration::from_secs(10);
-/// Streams that may wait to be dispatched.
-const STREAMS_WAITING: usize = 256;
 /// Obituaries that may wait.
 const OBITUARIES_WAITING: usize = 64;
 /// Leadership has this long to move away from a node that was told to go.
@@ -98,8 +99,10 @@ pub async fn run(config: Config) -> Result<()> {
 
     let directory = Directory::open(&config.data, config.voters.clone());
     tasks.spawn(directory.clone().keep(config.data.clone(), stop.clone()));
+    let memory = Memory::new(config.memory_limit);
+    tracing::info!(limit = %memory.reading(), "the memory of this node");
     let mut voter = match config.takes_part() {
-        true => Some(Voter::start(&config, &folder, &credentials, &peers, &directory, &stop).await?),
+        true => Some(Voter::start(&config, &folder, &credentials, &peers, &directory, &memory, &stop).await?),
         false => None,
     };
     let control = voter.as_ref().map(|voter| voter.control.clone());
@@ -113,7 +116,7 @@ pub async fn run(config: Config) -> Result<()> {
         tasks.spawn(liveness::serve(tcp, credentials.clone(), obituaries, stop.clone()));
     }
     if let Some(control) = control.clone().filter(|_| traces.is_on()) {
-        tasks.spawn(traces::follow(control, traces.clone(), cluster.clone(), stop.clone()));
+        tasks.spawn_on(traces::follow(control, traces.clone(), cluster.clone(), stop.clone()), &Pool::Work.handle());
     }
     let (children, events) = launch_children(&config, &directory, lock, mark, traces.clone()).await?;
     tasks.spawn(tell_guard(children.clone(), config.name.clone(), directory.clone(), stop.clone()));
@@ -131,9 +134,9 @@ pub async fn run(config: Config) -> Result<()> {
         children: local.clone(),
         traces: traces.clone(),
         leases: keeper.clone(),
+        memory: memory.clone(),
+        reads: Default::default(),
     });
-    let (incoming, streams) = mpsc::channel(STREAMS_WAITING);
-    tasks.spawn(server::serve(bound.endpoint.clone(), cluster, incoming, stop.clone()));
     if let Some((control, upkeep)) = control.clone().zip(upkeep) {
         tasks.spawn(api.clone().keep_fresh(control, upkeep, stop.clone()));
     }
@@ -141,17 +144,20 @@ pub async fn run(config: Config) -> Result<()> {
         api,
         service: voter.as_ref().map(|voter| voter.service.clone()),
         sessions: control.clone().zip(keeper),
+        stop: stop.clone(),
     };
-    tasks.spawn(dispatch(streams, doors, stop.clone()));
+    tasks.spawn(server::serve(bound.endpoint.clone(), cluster, Arc::new(doors), stop.clone()));
     if let Some(web) = web {
         let told = http::Told {
             node: config.name.clone(),
-            state: control.zip(freshness),
+            state: control.zip(freshness.clone()),
+            memory,
+            scrapes: ReadQueue::new(http::PATIENCE),
             children: local,
             lease: config.times.lease,
             credentials,
         };
-        tasks.spawn(http::serve(web, told, stop.clone()));
+        tasks.spawn_on(http::serve(web, told, stop.clone()), &Pool::Work.handle());
     }
 
     let mut told = Told::new(config.exit_with_stdin).context("cannot listen for signals")?;
@@ -162,8 +168,8 @@ pub async fn run(config: Config) -> Result<()> {
             let since = *since;
             children.shutdown(GUARD_LIMIT).await;
             // Only a vote is needed by others.
-            if let Some(voter) = voter.as_mut().filter(|voter| voter.control.votes()) {
-                ended = stay(&mut told, voter, since, config.times.lease).await.map(|()| since);
+            if let Some((voter, freshness)) = voter.as_mut().filter(|voter| voter.control.votes()).zip(freshness) {
+                ended = stay(&mut told, voter, &freshness, since, config.times.lease).await.map(|()| since);
             }
         }
         // While its own voter still runs: it may be the leader.
@@ -236,7 +242,7 @@ async fn launch_children(
     options.voters = voters_to_tell(&config.name, directory);
     options.obituary_limit = obituary_limit(&config.times);
     options.traces = traces;
-    Children::launch(options).await.context("cannot start the guard")
+    Pool::Lease.run(Children::launch(options)).await.context("cannot start the guard")
 }
 
 /// Tells the guard of each change of the voters, until `stop`.
@@ -339,7 +345,7 @@ async fn until_the_end(
     tasks: &mut JoinSet<()>,
     leave: CancellationToken,
 ) -> Result<Moment> {
-    let mut running = tokio::spawn(runner.run(feeds));
+    let mut running = Pool::Lease.handle().spawn(runner.run(feeds));
     let control = voter.as_ref().map(|voter| voter.control.clone());
     let mut fatal = std::pin::pin!(raft_ends(voter));
     let mut told_at = None;
@@ -370,13 +376,19 @@ async fn until_the_end(
 }
 
 /// Goes on as a voter while other nodes that were told to go need one, and leads them where nobody else can.
-async fn stay(told: &mut Told, voter: &mut Voter, since: Moment, lease: Duration) -> Result<()> {
+async fn stay(
+    told: &mut Told,
+    voter: &mut Voter,
+    freshness: &Freshness<TokioRuntime>,
+    since: Moment,
+    lease: Duration,
+) -> Result<()> {
     let control = voter.control.clone();
     tokio::select! {
         biased;
         why = voter.ended() => bail!("the control plane cannot go on: {why}"),
         why = told.order_to_go() => bail!("second request to shut down ({why}): other nodes that stop now may lose their majority"),
-        () = going::until_not_needed(&control, since, lease) => {}
+        () = going::until_not_needed(&control, freshness, since, lease) => {}
     }
     // Leadership may have come back from others that go; not where nobody is left to take it.
     let (cluster, stored) = {
@@ -435,58 +447,4 @@ async fn closed(stdin: &mut Option<tokio::io::Stdin>) {
     let mut ignored = [0; 64];
     while !matches!(input.read(&mut ignored).await, Ok(0) | Err(_)) {}
     *stdin = None;
-}
-
-/// Who serves which channel.
-struct Doors {
-    api: Arc<NodeApi>,
-    service: Option<NodeService>,
-    sessions: Option<(Control<TokioRuntime>, KeeperHandle<TokioRuntime>)>,
-}
-
-/// Hands each stream to whoever serves its channel, in a task of its own.
-async fn dispatch(mut streams: mpsc::Receiver<IncomingStream>, doors: Doors, stop: CancellationToken) {
-    let mut serving = JoinSet::new();
-    loop {
-        let stream = tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            Some(_) = serving.join_next() => continue,
-            stream = streams.recv() => match stream {
-                Some(stream) => stream,
-                None => return,
-            },
-        };
-        if !may_open(stream.peer.role, stream.channel) {
-            tracing::warn!(peer = %stream.peer, channel = ?stream.channel, "refused: the caller's role may not open this channel");
-            continue;
-        }
-        match stream.channel {
-            Channel::Client => _ = serving.spawn(doors.api.clone().serve_client(stream)),
-            Channel::Peer if doors.api.knows(&stream.peer.name) => {
-                _ = serving.spawn(doors.api.clone().serve_peer(stream));
-            }
-            Channel::Peer => {
-                tracing::warn!(peer = %stream.peer, "refused: the calling node has no session and is not a voter")
-            }
-            Channel::Session | Channel::Lease | Channel::Mail => {
-                if let Some((control, keeper)) = doors.sessions.clone() {
-                    _ = serving.spawn(sessions::serve(stream, control, keeper, stop.clone()));
-                }
-            }
-            Channel::RaftAppend | Channel::RaftCall => {
-                if let Some(service) = doors.service.clone() {
-                    serving.spawn(serve_raft(service, stream));
-                }
-            }
-        }
-    }
-}
-
-async fn serve_raft(service: NodeService, stream: IncomingStream) {
-    let (peer, is_append) = (stream.peer.clone(), stream.channel == Channel::RaftAppend);
-    let served = if is_append { service.serve_append(stream).await } else { service.serve_call(stream).await };
-    if let Err(error) = served {
-        tracing::debug!(%peer, %error, "a raft stream ended");
-    }
 }

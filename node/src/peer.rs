@@ -4,10 +4,11 @@ use std::io;
 use std::time::Duration;
 
 use pando_protocol::ids::{Incarnation, NodeName, Path};
-use pando_protocol::message::{Answer, Call, Channel, LogLine};
+use pando_protocol::message::{Answer, Call, Channel, LogLine, Query};
 use pando_protocol::spec::Signal;
 use serde::{Deserialize, Serialize};
 
+use crate::memory::capacity::Capacity;
 use crate::transport::{Lane, Peers};
 
 /// One request between nodes.
@@ -31,6 +32,8 @@ pub enum PeerCall {
         /// Whether to go on with new ones.
         follow: bool,
     },
+    /// Say how large a state you can hold. Nodes of the first release do not answer this.
+    Capacity,
 }
 
 /// The answer to a [`PeerCall`] with one answer.
@@ -51,6 +54,8 @@ pub enum PeerAnswer {
     NotSignalled(String),
     /// The node lost leadership, or gave up, on the way: the call may or may not have been acted on.
     Lost,
+    /// How large a state the node can hold.
+    Capacity(Capacity),
 }
 
 /// One item of a stream between nodes.
@@ -80,6 +85,8 @@ pub trait OtherNodes: Clone + Send + Sync + 'static {
 
 impl OtherNodes for Peers {
     async fn ask(&self, name: &NodeName, address: &str, call: &PeerCall, limit: Duration) -> io::Result<PeerAnswer> {
-        self.call(Lane::Call, Channel::Peer, name, address, call, limit).await
+        // Nodes ask these all the time. They are short, so they need no connection of their own that would have to be kept alive.
+        let is_routine = matches!(call, PeerCall::Capacity | PeerCall::Lead(Call::Read { query: Query::Cluster, .. }));
+        self.call(if is_routine { Lane::Session } else { Lane::Call }, Channel::Peer, name, address, call, limit).await
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Parser;
 
 use crate::config::{Arguments, Config};
-use crate::{guard, launcher, node, telemetry};
+use crate::{guard, launcher, node, telemetry, threads};
 
 /// Whoever supervises a node starts it again when it ends with this.
 const START_AGAIN: u8 = 70;
@@ -53,7 +53,7 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
         }
     };
     telemetry::start_logging();
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    let runtime = match threads::start() {
         Ok(runtime) => runtime,
         Err(error) => {
             tracing::error!(%error, "no runtime");

@@ -1,6 +1,7 @@
 //! Logs and metrics. Metrics are read off the replicated state when they are asked for, so that every voter tells the same.
 
 mod mail;
+mod strain;
 mod work;
 
 use std::fmt::Write as _;
@@ -24,6 +25,7 @@ use crate::control::Control;
 use crate::disk::Room;
 use crate::freshness::View;
 use crate::local::Presence;
+use crate::memory::Memory;
 
 /// What is logged unless `PANDO_LOG` says otherwise. openraft warns of each heartbeat that a voter misses, twenty a second for
 /// as long as it is down; that it is down is told once, with its name, when its session ends.
@@ -70,6 +72,8 @@ pub struct Here {
     pub room: Option<Room>,
     /// When its certificate expires.
     pub certificate_end: SystemTime,
+    /// Its memory.
+    pub memory: Memory,
 }
 
 /// The metrics of the cluster as this voter knows it, where it is one, and of this node, in the text format of OpenMetrics.
@@ -91,6 +95,7 @@ pub fn metrics<R: AsyncRuntime>(state: Option<(&Control<R>, &View<R>)>, here: &H
         work::of_work(&mut registry, control);
     }
     of_node(&mut registry, here);
+    strain::of_strain(&mut registry, here);
     let mut text = String::new();
     if encode(&mut text, &registry).is_err() {
         _ = writeln!(text, "# the metrics could not be written");
@@ -206,7 +211,7 @@ fn of_voter<R: AsyncRuntime>(registry: &mut Registry, panics: u64, leads: bool, 
     );
 }
 
-fn of_node(registry: &mut Registry, Here { presence, lease, room, certificate_end }: &Here) {
+fn of_node(registry: &mut Registry, Here { presence, lease, room, certificate_end, memory: _ }: &Here) {
     let expires: Gauge = Gauge::default();
     let end = certificate_end.duration_since(UNIX_EPOCH).unwrap_or_default();
     expires.set(i64::try_from(end.as_secs()).unwrap_or(i64::MAX));
@@ -321,7 +326,13 @@ mod tests {
 
     fn here() -> Here {
         let lease = Duration::from_secs(2);
-        Here { presence: Presence::default(), lease, room: None, certificate_end: UNIX_EPOCH }
+        Here {
+            presence: Presence::default(),
+            lease,
+            room: None,
+            certificate_end: UNIX_EPOCH,
+            memory: Memory::new(None),
+        }
     }
 
     /// `/t`, with the child `a`.

@@ -1,29 +1,127 @@
-//! How a step that takes long leaves its thread to the other tasks of a node: heartbeats and leases would wait behind it where no
-//! other thread is free, and a container may have but one.
+//! The threads of a node and their priorities. Work that grows with the data never runs on a thread that keeps leases alive.
+//!
+//! | thread | nice | what it does |
+//! | --- | --- | --- |
+//! | main | as started | the UDP socket, Raft's heartbeats, votes and replication, and the answers to beats |
+//! | `pando-lease` | as started | the runner: it sends beats, and passes renewals and orders to the guard |
+//! | `pando-work` | +2 | clients, the rules, sessions, workers and the output of children |
+//! | `pando-read` | +5 | large reports, metrics, and the reading of logs |
+//! | `pando-snapshot` | +10 | writes snapshots |
+//!
+//! Threads lower their own priority, because a container may not raise one. The steps are small on purpose: a thread that loses the
+//! processor while it holds a lock, the allocator's for example, must get it back soon. The guard is started from `pando-lease`, so
+//! children keep the priority with which the node was started.
+//!
+//! Unit tests and simulations do not call [`start`]. Every function here then uses the caller's own runtime.
 
-use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::Semaphore;
+use std::io;
+use std::panic::resume_unwind;
+use std::sync::OnceLock;
 
-/// Does a step that may wait for a disk, or take long, while another thread takes over the tasks of this one. That costs some
-/// microseconds. In place where there is no other thread to be had, as in a simulation.
+use rustix::process::{getpid, getpriority_process, setpriority_process};
+use rustix::thread::gettid;
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
+use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
+
+/// A kind of thread beside the main one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pool {
+    /// The thread that holds this node's lease.
+    Lease,
+    /// Threads for everything that somebody waits for.
+    Work,
+    /// Threads for reads that take long.
+    Read,
+}
+
+struct Pools {
+    lease: Handle,
+    work: Runtime,
+    read: Runtime,
+}
+
+static POOLS: OnceLock<Pools> = OnceLock::new();
+
+/// Starts all pools for the life of the process, and returns the runtime for the main thread.
+///
+/// # Errors
+/// The system refuses a thread or a file descriptor.
+pub fn start() -> io::Result<Runtime> {
+    crate::guard::sys::use_one_c_heap();
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let work = runtime(Builder::new_multi_thread().worker_threads(cores.min(MOST_WORKERS)), "pando-work", WORK)?;
+    let read = runtime(Builder::new_multi_thread().worker_threads(1), "pando-read", READ)?;
+    // The name and the priority are those of its helpers for blocking calls.
+    let urgent = || runtime(&mut Builder::new_current_thread(), "pando-work", WORK);
+    let leasing = urgent()?;
+    let lease = leasing.handle().clone();
+    std::thread::Builder::new()
+        .name("pando-lease".into())
+        .spawn(move || leasing.block_on(std::future::pending::<()>()))?;
+    _ = POOLS.set(Pools { lease, work, read });
+    urgent()
+}
+
+fn runtime(builder: &mut Builder, name: &str, nice: i32) -> io::Result<Runtime> {
+    builder.thread_name(name).on_thread_start(move || lower_priority(nice));
+    builder.max_blocking_threads(MOST_BLOCKING).enable_all().build()
+}
+
+impl Pool {
+    /// The runtime of this pool.
+    pub fn handle(self) -> Handle {
+        match (POOLS.get(), self) {
+            (None, _) => Handle::current(),
+            (Some(pools), Self::Lease) => pools.lease.clone(),
+            (Some(pools), Self::Work) => pools.work.handle().clone(),
+            (Some(pools), Self::Read) => pools.read.handle().clone(),
+        }
+    }
+
+    /// Runs a future in this pool and waits for it. If the caller gives up, the future is dropped. A panic is passed on.
+    pub async fn run<T: Send + 'static>(self, future: impl Future<Output = T> + Send + 'static) -> T {
+        if POOLS.get().is_none() { future.await } else { joined(self.handle().spawn(future)).await }
+    }
+
+    /// Does a step that blocks or takes long on a spare thread of this pool. A panic is passed on.
+    pub async fn blocking<T: Send + 'static>(self, step: impl FnOnce() -> T + Send + 'static) -> T {
+        joined(self.handle().spawn_blocking(step)).await
+    }
+}
+
+async fn joined<T>(task: JoinHandle<T>) -> T {
+    match AbortOnDropHandle::new(task).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(done) => done,
+        Err(Ok(panic)) => resume_unwind(panic),
+        // Only a runtime that shuts down cancels the task, and it drops the caller next.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
+/// Does a long step on this thread while another thread of the pool takes over its other tasks. That costs some microseconds.
 pub fn stand_aside<T>(step: impl FnOnce() -> T) -> T {
-    if has_threads() { tokio::task::block_in_place(step) } else { step() }
+    let has_threads = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if has_threads { tokio::task::block_in_place(step) } else { step() }
 }
 
-/// How many of the runtime's 512 threads reports may take at once: where all are taken, nobody runs the other tasks.
-const MOST_LONG_STEPS: usize = 64;
-
-/// Does a step that somebody asked for and that grows with the cluster, such as a report of a whole tree.
-pub async fn long_step<T>(step: impl FnOnce() -> T) -> T {
-    static TURNS: Semaphore = Semaphore::const_new(MOST_LONG_STEPS);
-    // Never closed.
-    let _turn = if has_threads() { TURNS.acquire().await.ok() } else { None };
-    stand_aside(step)
+/// Puts the calling thread so many nice levels below the main thread. If the system refuses that, the thread goes on as it is.
+pub fn lower_priority(by: i32) {
+    if let Ok(main) = getpriority_process(Some(getpid())) {
+        _ = setpriority_process(Some(gettid()), main + by);
+    }
 }
 
-fn has_threads() -> bool {
-    Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
-}
+/// The nice levels of [`Pool::Work`].
+pub const WORK: i32 = 2;
+/// The nice levels of [`Pool::Read`].
+const READ: i32 = 5;
+/// The nice levels of a snapshot. It still gets a tenth of a busy core, so that it ends and the log can be cut.
+pub const SNAPSHOT: i32 = 10;
+/// The rules run on one thread at a time, so more workers would only take memory.
+const MOST_WORKERS: usize = 16;
+/// Spare threads of each pool. Each takes 2 MiB of address space. Further blocking steps wait.
+const MOST_BLOCKING: usize = 8;
 
 #[cfg(test)]
 mod tests {
@@ -34,17 +132,12 @@ mod tests {
 
     #[test]
     fn other_tasks_of_the_only_thread_go_on_during_a_long_step() {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
+        let runtime = Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
         let (go_on, gone_on) = mpsc::channel();
         let step = runtime.spawn(async move {
             tokio::spawn(async move { go_on.send(()).expect("the step waits") });
-            long_step(move || gone_on.recv_timeout(Duration::from_secs(10))).await
+            stand_aside(move || gone_on.recv_timeout(Duration::from_secs(10)))
         });
         assert_eq!(runtime.block_on(step).expect("no panic"), Ok(()));
-    }
-
-    #[tokio::test]
-    async fn a_runtime_of_one_thread_does_a_long_step_in_place() {
-        assert_eq!(long_step(|| 1).await, 1);
     }
 }

@@ -11,9 +11,12 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
-use crate::control::{CHANGES_WAITING, Control, MailLane, PROOFS_WAITING, PROPOSALS_WAITING};
+use crate::control::{CHANGES_WAITING, Control, MailLane, PROOFS_WAITING, PROPOSALS_WAITING, members_of};
 use crate::directory::Directory;
 use crate::instruments::Instruments;
+use crate::memory::Memory;
+use crate::memory::capacity::Capacities;
+use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
 use crate::raft::config::{Times, raft_config};
 use crate::raft::fatal::reason;
 use crate::raft::network::{Deadlines, Network};
@@ -26,6 +29,7 @@ use crate::storage::identity::DataFolder;
 use crate::storage::log::{Cut, LogOptions, LogStore};
 use crate::storage::retention::{Limits, OnDisk, Retention};
 use crate::storage::snapshot::{Snapshot, SnapshotStore};
+use crate::threads::Pool;
 use crate::transport::{Credentials, Peers};
 
 /// Raft with the node's storage.
@@ -56,6 +60,7 @@ impl Voter {
         credentials: &Credentials,
         peers: &Peers,
         directory: &Directory,
+        memory: &Memory,
         stop: &CancellationToken,
     ) -> Result<Self> {
         let rules = Rules { known: config.rules, ..RULES };
@@ -64,8 +69,8 @@ impl Voter {
         let (machine, published, events) =
             StateMachine::open(snapshots.clone(), rules).context("cannot load the snapshot")?;
         let state_ended = machine.end();
-        let log =
-            LogStore::open(&folder.log(), &LogOptions::for_size(config.log_bytes)).context("cannot open the log")?;
+        let options = LogOptions::for_size(config.log_bytes).within_memory(memory.reading().usable);
+        let log = LogStore::open(&folder.log(), &options).context("cannot open the log")?;
         for Cut { path, offset, bytes } in log.cuts() {
             tracing::warn!(
                 file = %path.display(), offset, bytes,
@@ -117,6 +122,8 @@ impl Voter {
         let (fail, failed) = watch::channel(None);
         let own = folder.raft_id();
         let mut tasks = JoinSet::new();
+        let capacities = Capacities::new(config.name.clone(), memory.clone());
+        tasks.spawn(ask_capacities(capacities.clone(), control.clone(), peers.clone(), stop.clone()));
         let proposer = Proposer {
             raft: raft.clone(),
             published: published.clone(),
@@ -125,9 +132,10 @@ impl Voter {
             mail: mailed,
             wall,
             took: instruments.commit.clone(),
+            capacities,
             stop: stop.clone(),
         };
-        tasks.spawn(proposer.run());
+        tasks.spawn_on(proposer.run(), &Pool::Work.handle());
         // Between two heartbeats of a quiet leader nobody answers anything.
         let of_late = times.heartbeat * 2;
         tasks.spawn(leadership::prove(raft.clone(), asked, times.election_max, of_late, stop.clone()));
@@ -259,6 +267,25 @@ async fn watch_over(
     }
 }
 
+/// Asks the other members how much they can hold, while this node leads and until `stop`.
+async fn ask_capacities(capacities: Capacities, control: Control<TokioRuntime>, peers: Peers, stop: CancellationToken) {
+    let (control, peers) = (&control, &peers);
+    let members = || async move {
+        _ = control.leadership.clone().wait_for(|leadership| leadership.leads).await;
+        let members = members_of(&control.published.borrow().membership).into_iter().flat_map(|all| all.members);
+        members.map(|member| (member.name, member.address)).collect()
+    };
+    let ask = |name, address: String| async move {
+        match peers.ask(&name, &address, &PeerCall::Capacity, CAPACITY_LIMIT).await {
+            Ok(PeerAnswer::Capacity(capacity)) => Some(capacity),
+            _ => None,
+        }
+    };
+    stop.run_until_cancelled(capacities.keep(members, ask)).await;
+}
+
+/// A member has this long to say how much it can hold.
+const CAPACITY_LIMIT: Duration = Duration::from_secs(1);
 /// The rules of this build.
 const RULES: Rules =
     Rules { apply: pando_supervision::apply, version: |cluster| cluster.head.rules, known: pando_supervision::RULES };

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use quinn::{Connection, Endpoint};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 pub use self::error::ClientError;
 use self::frames::FrameError;
@@ -145,6 +145,15 @@ impl Client {
                     self.look_elsewhere();
                     continue;
                 }
+                Ok((index, busy @ Err(Rejection::Busy { .. }))) => {
+                    asked.insert(index);
+                    best = Some(busy);
+                    self.look_elsewhere();
+                    if asked.len() == self.endpoints.len() || begun.elapsed() >= ELSEWHERE_IF_BUSY {
+                        break;
+                    }
+                    continue;
+                }
                 Ok((_, answer)) => return Ok(answer?),
                 Err(failure) => failure,
             };
@@ -199,6 +208,7 @@ impl Client {
                     }
                     no_leader.into()
                 }
+                Ok(Err(busy @ Rejection::Busy { .. })) => busy.into(),
                 Ok(answer) => {
                     let reply = answer?;
                     numbered.is_known();
@@ -218,7 +228,10 @@ impl Client {
             if Instant::now() + PAUSE >= until {
                 return Err(if may_be_applied { Rejection::Unknown.into() } else { failure });
             }
-            self.look_elsewhere();
+            // All nodes pass changes on to the same leader, so another node is no help if this one is busy.
+            if !matches!(failure, ClientError::Refused(Rejection::Busy { .. })) {
+                self.look_elsewhere();
+            }
             sleep(PAUSE).await;
         }
     }
@@ -252,12 +265,17 @@ impl Client {
 
     /// Says goodbye and waits, at most 50 ms, until that is sent. To be called before the process ends.
     pub async fn close(&self) {
-        lock(&self.kept).connection = None;
-        if let Some(endpoint) = self.socket.get() {
-            endpoint.close((CloseCode::Done as u32).into(), b"done");
-            // Nothing of worth is lost when it takes longer: every reply was read before. Left alone the socket would wait for the answer
-            // to the goodbye, and for endpoints that never answered.
-            let _ = timeout(GOODBYE, endpoint.wait_idle()).await;
+        let open = lock(&self.kept).connection.take().filter(|(_, connection)| connection.close_reason().is_none());
+        let Some(endpoint) = self.socket.get() else { return };
+        let sent = |connection: &Connection| connection.stats().udp_tx.datagrams;
+        let before = open.map(|(_, connection)| (sent(&connection), connection));
+        endpoint.close((CloseCode::Done as u32).into(), b"done");
+        // Only the goodbye itself is waited for. The endpoint would not be idle until three round-trip timeouts later.
+        let Some((before, connection)) = before else { return };
+        let end = Instant::now() + GOODBYE;
+        tokio::task::yield_now().await;
+        while sent(&connection) == before && Instant::now() < end {
+            sleep(Duration::from_millis(1)).await;
         }
     }
 
@@ -267,7 +285,7 @@ impl Client {
         let endpoint = self.endpoints[index].clone();
         let answered = timeout_at(until, async {
             let mut reader = frames::ask(&connection, Channel::Client, call).await?;
-            reader.expect::<Answer>().await
+            reader.expect_answer::<Answer>().await
         });
         let failure = match answered.await {
             Ok(Ok(answer)) => return Ok((index, answer)),
@@ -326,7 +344,10 @@ impl Client {
             let (socket, endpoint, name) = (socket.clone(), self.endpoints[index].clone(), name.clone());
             let start = begun + STAGGER.saturating_mul(u32::try_from(turn).unwrap_or(u32::MAX));
             race.spawn(async move {
-                sleep_until(start.min(until)).await;
+                // Even a timer that is due takes a millisecond.
+                if turn > 0 {
+                    sleep_until(start.min(until)).await;
+                }
                 let limit = until.saturating_duration_since(Instant::now());
                 (index, quic::dial(&socket, &endpoint, &name, limit).await)
             });
@@ -375,6 +396,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 const STAGGER: Duration = Duration::from_millis(150);
 /// A node that found no leader has others asked after it for so long.
 const SECOND_OPINIONS: Duration = Duration::from_secs(5);
+/// If a node says within this time that it is busy, the client asks the next one.
+const ELSEWHERE_IF_BUSY: Duration = Duration::from_millis(100);
 /// An endpoint has this long to answer a dial where another one has given an answer, though a poor one.
 const SECOND_DIAL: Duration = Duration::from_secs(1);
 /// Most time for one attempt of a change: it may be repeated, so a node that hangs must not eat the whole limit.

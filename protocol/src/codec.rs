@@ -21,6 +21,8 @@ pub const VERSION: u8 = 1;
 pub const LENGTH_BYTES: usize = 4;
 /// Most bytes in the body of a frame between processes: a spec of 1 MiB with room around it.
 pub const FRAME_LIMIT: usize = 4 << 20;
+/// Most bytes in an answer that is sent in parts: the rows of 100,000 members with the longest paths fit.
+pub const ANSWER_LIMIT: usize = 256 << 20;
 /// Most bytes in one log entry on disk. A batch is cut well below it by the proposer.
 pub const ENTRY_LIMIT: usize = 16 << 20;
 /// Most bytes in one section of a snapshot file; sections aim for 1 MiB and may exceed it by one value.

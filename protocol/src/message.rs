@@ -2,7 +2,7 @@
 //!
 //! Which role may ask what is decided by the node that is asked, `pando-node`'s `api::permissions`.
 //!
-//! A client opens one stream for each request: one [`Call`] frame, then one [`Answer`] frame. [`Call::Events`] and
+//! A client opens one stream for each request: one [`Call`] frame, then one [`Answer`], in parts if it is long. [`Call::Events`] and
 //! [`Call::Logs`] answer with many frames, until the stream is finished.
 
 use std::time::Duration;
@@ -366,6 +366,8 @@ pub enum Query {
         /// Who asked, by the name in its certificate.
         by: NodeName,
     },
+    /// The first row of each tree: [`Found::Tree`]. Nodes of the first release answer with [`Rejection::BadRequest`].
+    Roots,
 }
 
 /// The answer to a [`Call`] with one answer.

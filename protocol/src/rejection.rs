@@ -176,6 +176,14 @@ pub enum Rejection {
         /// The version that holds.
         current: u32,
     },
+    /// The node has too much to do and did nothing. The same request may be sent again. This is never stored.
+    #[error("node {node} is busy: {why}; try again in a moment")]
+    Busy {
+        /// The node that refused.
+        node: NodeName,
+        /// What the node is short of.
+        why: String,
+    },
 }
 
 fn did_you_mean(path: &Option<Path>) -> String {

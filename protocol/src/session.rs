@@ -213,23 +213,25 @@ pub enum LeaderWord {
     },
     /// A part of what should run here, where one frame does not take all of it: the rest follows, and [`LeaderWord::Desired`] at last.
     Part(Desired),
+    /// How what should run differs from what was last sent on this stream. Runners of the first release never get this.
+    Changes(DesiredChanges),
 }
 
 impl LeaderWord {
     /// The same in two words; `None` where it cannot be cut.
-    pub fn halves(self) -> Option<[Self; 2]> {
-        let (mut first, is_last) = match self {
-            Self::Desired(desired) => (desired, true),
-            Self::Part(part) => (part, false),
-            _ => return None,
+    pub fn halves(mut self) -> Option<[Self; 2]> {
+        let (Self::Desired(whole) | Self::Part(whole) | Self::Changes(DesiredChanges { changed: whole, .. })) =
+            &mut self
+        else {
+            return None;
         };
-        let Desired { session, index, run, end } = &mut first;
+        let Desired { session, index, run, end } = whole;
         if run.len() + end.len() < 2 {
             return None;
         }
-        let (run, end) = (run.split_off(run.len() / 2), end.split_off(end.len().div_ceil(2)));
-        let rest = Desired { session: *session, index: *index, run, end };
-        Some([Self::Part(first), if is_last { Self::Desired(rest) } else { Self::Part(rest) }])
+        let (run, end) = (run.drain(..run.len() / 2).collect(), end.drain(..end.len().div_ceil(2)).collect());
+        let first = Desired { session: *session, index: *index, run, end };
+        Some([Self::Part(first), self])
     }
 }
 
@@ -281,6 +283,17 @@ impl Desired {
         end.append(&mut self.end);
         Self { run, end, ..self }
     }
+}
+
+/// The difference between two [`Desired`] states of one session.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DesiredChanges {
+    /// The log index of the older state.
+    pub since: u64,
+    /// The newer state, with only those runs that are new or have changed.
+    pub changed: Desired,
+    /// The runs that the newer state does not name any more.
+    pub gone: Vec<Incarnation>,
 }
 
 /// A run that should be.

@@ -38,11 +38,11 @@ impl Events {
         with(target, async |connection| {
             let call = |_| Call::Events { after: last.get(), last: None, follow };
             following::run(connection, follow, call, |item| {
-                let Item::Event(row) = item else { return Ok(()) };
+                let Item::Event(row) = item else { return Ok(String::new()) };
                 last.set(row.number);
                 match output {
-                    Format::Table => output::emit(&line(&row, colour)),
-                    Format::Json => output::emit_json_line(&row),
+                    Format::Table => Ok(line(&row, colour)),
+                    Format::Json => output::json_line(&row),
                 }
             })
             .await

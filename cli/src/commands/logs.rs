@@ -53,10 +53,10 @@ impl Logs {
             // Begun again, old lines would come twice; what was written between the two is in the files of its node.
             let call = |again| Call::Logs { path: path.clone(), tail: if again { 0 } else { tail }, follow };
             following::run(connection, follow, call, |item| {
-                let Item::Log(line) = item else { return Ok(()) };
+                let Item::Log(line) = item else { return Ok(String::new()) };
                 match output {
-                    Format::Table => output::emit(&text(&line, colour)),
-                    Format::Json => output::emit_json_line(&row(line)),
+                    Format::Table => Ok(text(&line, colour)),
+                    Format::Json => output::json_line(&row(line)),
                 }
             })
             .await

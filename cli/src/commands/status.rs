@@ -43,8 +43,7 @@ impl Status {
             // Where no leader was found, it need not be searched for twice more.
             let freshness = if cluster.view.confirmed { freshness } else { Freshness::Stale };
             let nodes = connection.nodes(freshness).await?;
-            let mut trees = connection.tree(None, freshness).await?;
-            trees.value.retain(|row| row.path.depth() == 1);
+            let trees = connection.roots(freshness).await?;
             let view = weakest([cluster.view, nodes.view, trees.view]);
             Ok(Glance { cluster: cluster.value, nodes: nodes.value, trees: trees.value, view })
         })

@@ -5,6 +5,8 @@ use std::time::Duration;
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{DeadLetterRow, Letters, MailboxRow, NewMessage, Sent};
 use pando_protocol::message::{Asked, Change, Found, Freshness, MailChanged, Query, Reply};
+use pando_protocol::rejection::Rejection;
+use tokio::time::{Instant, sleep};
 
 use super::{CALL_LIMIT, Connection, Read, SHORTEST_CALL, another_question, unexpected};
 use crate::exit::Failure;
@@ -43,7 +45,17 @@ impl Connection {
     ) -> Result<Read<SomeLetters>, Failure> {
         let (of, letters) = (of.clone(), letters.clone());
         let query = Query::DeadLetters { of, letters, after, limit: u32::MAX, whole };
-        self.read(query, freshness, some_letters).await
+        let end = Instant::now() + CALL_LIMIT;
+        loop {
+            let page = self.read(query.clone(), freshness, some_letters).await;
+            let is_busy =
+                page.as_ref().is_err_and(|failure| matches!(failure.rejection(), Some(Rejection::Busy { .. })));
+            // A command that is half done does not give up because one page was refused.
+            if !is_busy || after == 0 || Instant::now() >= end {
+                return page;
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
     }
 
     /// One dead letter with its payload.

@@ -86,6 +86,8 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
                 Tried::Answered(Err(Rejection::Unknown)) => {
                     (was_sent, last_seen) = (true, "leadership was lost during the request".into());
                 }
+                // *Busy* would say that nothing was done, but an earlier try may have been applied.
+                Tried::Answered(Err(Rejection::Busy { why, .. })) if was_sent => last_seen = why,
                 Tried::Answered(answer) => return Forwarded::Answered(answer),
                 Tried::Lost(why) => (was_sent, last_seen) = (true, why),
                 Tried::NotDone(why) => last_seen = why,

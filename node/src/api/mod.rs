@@ -11,26 +11,33 @@
 //! Decides nothing about supervision; the rules do.
 
 mod confirm;
+mod events;
 mod forward;
+mod logs;
+mod long_reads;
 mod members;
 mod operate;
 mod permissions;
 mod read;
 mod relay;
+pub mod reports;
 mod serve;
-mod streams;
 mod write;
 
 use openraft::AsyncRuntime;
 use openraft::impls::TokioRuntime;
 use pando_protocol::ids::NodeName;
+use pando_protocol::rejection::Rejection;
 
+pub use self::long_reads::LongReads;
 pub use self::permissions::may_open;
 use crate::control::Control;
 use crate::directory::Directory;
 use crate::freshness::Freshness;
 use crate::local::LocalChildren;
+use crate::memory::Memory;
 use crate::peer::OtherNodes;
+use crate::read_queue::Busy;
 use crate::sessions::KeeperHandle;
 use crate::traces::Traces;
 use crate::transport::Peers;
@@ -58,9 +65,17 @@ pub struct Api<R: AsyncRuntime, N> {
     pub traces: Traces,
     /// Who knows the leases while this node leads; `None` on an agent.
     pub leases: Option<KeeperHandle<R>>,
+    /// The memory for requests and answers.
+    pub memory: Memory,
+    /// The reads that take long.
+    pub reads: LongReads,
 }
 
 impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
+    fn busy(&self, Busy(why): Busy) -> Rejection {
+        Rejection::Busy { node: self.own.clone(), why }
+    }
+
     /// Whether this node answers from its own state: it is a voter, and has a membership applied. One that is no voter holds
     /// no state, or one that may be old for good. One that knows no members yet, because its folder is new or its log is not
     /// applied, has an empty state that says nothing of the cluster.

@@ -99,6 +99,7 @@ fn deed(call: &Call) -> Deed {
     match call {
         Call::Read { query, freshness: _ } => match query {
             Query::Tree(_)
+            | Query::Roots
             | Query::Explain(_)
             | Query::History(_)
             | Query::Nodes

@@ -3,19 +3,17 @@
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, Instant};
-use pando_protocol::ids::Path;
 use pando_protocol::message::{Answer, Call, Found, Freshness, Query, Reply, ViewAge};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::NodeRole;
 use pando_protocol::view::{ClusterRow, NodeRow};
-use pando_supervision::{Cluster, mail, report, trees};
+use pando_supervision::{Cluster, report};
 
-use super::Api;
 use super::forward::{Forwarded, Led};
 use super::write::no_leader;
+use super::{Api, reports};
 use crate::control::{Control, members_of};
 use crate::peer::OtherNodes;
-use crate::threads::long_step;
 
 /// A read that finds no leader in this time is answered from the local state.
 const READ_LIMIT: Duration = Duration::from_secs(2);
@@ -26,8 +24,13 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
         let Some(control) = &self.control else { return Err(no_leader(READ_LIMIT, "an agent holds no state")) };
         let asked = R::Instant::now();
         if freshness == Freshness::Linearizable {
-            let call = Call::Read { query: query.clone(), freshness };
-            if let Forwarded::Answered(answer) = self.to_leader(control, &call, READ_LIMIT, READ_LIMIT).await {
+            // A leader of the first release does not know this query. Only small clusters get here with it.
+            let is_roots = query == Query::Roots;
+            let call = Call::Read { query: if is_roots { Query::Tree(None) } else { query.clone() }, freshness };
+            if let Forwarded::Answered(mut answer) = self.to_leader(control, &call, READ_LIMIT, READ_LIMIT).await {
+                if is_roots && let Ok(Reply::Found { found: Found::Tree(rows), .. }) = &mut answer {
+                    rows.retain(|row| row.path.depth() == 1);
+                }
                 return answer;
             }
         }
@@ -55,36 +58,14 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     async fn find(&self, control: &Control<R>, query: Query) -> Result<Found, Rejection> {
         let cluster = as_of_now(control);
         Ok(match query {
-            Query::Tree(from) => {
-                if let Some(path) = &from {
-                    known(&cluster, path)?;
-                }
-                Found::Tree(long_step(|| report::tree(&cluster, from.as_ref())).await)
-            }
-            Query::Explain(path) => {
-                Found::Explanation(Box::new(long_step(|| existing(&cluster, &path, report::explain)).await?))
-            }
-            Query::History(path) => Found::History(existing(&cluster, &path, report::history)?),
-            Query::Settled(path) => Found::Settled(long_step(|| existing(&cluster, &path, report::settled)).await?),
             Query::Nodes => Found::Nodes(self.with_leases(with_roles(control, report::nodes(&cluster))).await),
             Query::Members => Found::Members(control.members().await),
-            Query::Mailboxes(from) => {
-                Found::Mailboxes(long_step(|| mail::report::mailboxes(&cluster, from.as_ref())).await?)
-            }
-            Query::DeadLetters { of, letters, after, limit, whole } => {
-                let page = mail::report::Page { after, limit, whole };
-                let (letters, total) = long_step(|| mail::report::dead_letters(&cluster, &of, &letters, page)).await?;
-                Found::DeadLetters { letters, total }
-            }
-            Query::DeadLetter { of, id } => {
-                Found::DeadLetters { letters: vec![mail::report::dead_letter(&cluster, &of, &id)?], total: 1 }
-            }
-            Query::Asked { of, number, by } => Found::Asked(mail::report::asked(&cluster, &of, number, &by)?),
-            Query::Diff(spec) => {
-                spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
-                Found::Differences(long_step(|| trees::differences(&cluster, &spec)).await?)
-            }
             Query::Cluster => Found::Cluster(self.cluster_row(control, &cluster).await),
+            query if reports::is_long(&cluster, &query) => {
+                let found = self.reads.queue.alone(move || reports::find(&cluster, query)).await;
+                found.map_err(|busy| self.busy(busy))??
+            }
+            query => reports::find(&cluster, query)?,
         })
     }
 
@@ -133,7 +114,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
 
 /// The state with its time carried on to now, as the next stamp would: uptimes and rates would stand still otherwise, since an
 /// idle cluster stamps only every 10 s. It stands still from when no leader is known.
-fn as_of_now<R: AsyncRuntime>(control: &Control<R>) -> Cluster {
+pub(super) fn as_of_now<R: AsyncRuntime>(control: &Control<R>) -> Cluster {
     let until = control.leadership.borrow().without_since.unwrap_or_else(Instant::now);
     // Not both at once: whoever holds one and waits for the other may wait for ever behind a writer.
     let (mut cluster, at) = {
@@ -153,16 +134,4 @@ fn with_roles<R: AsyncRuntime>(control: &Control<R>, mut rows: Vec<NodeRow>) -> 
         row.role = if votes { NodeRole::Voter } else { NodeRole::Agent };
     }
     rows
-}
-
-fn known(cluster: &Cluster, path: &Path) -> Result<(), Rejection> {
-    match cluster.member(path) {
-        Some(_) => Ok(()),
-        None => Err(Rejection::NoSuchPath { path: path.clone(), nearest: trees::nearest(cluster, path) }),
-    }
-}
-
-fn existing<T>(cluster: &Cluster, path: &Path, view: fn(&Cluster, &Path) -> Option<T>) -> Result<T, Rejection> {
-    known(cluster, path)?;
-    view(cluster, path).ok_or_else(|| Rejection::NoSuchPath { path: path.clone(), nearest: None })
 }

@@ -84,7 +84,11 @@ impl NodeApi {
     }
 
     async fn pass_on(&self, call: &Call, name: &NodeName, address: &str, stream: &mut IncomingStream) -> Passed {
-        let opened = self.peers.open(Lane::Call, Channel::Client, name, address, DIAL_LIMIT).await;
+        let may_be_long = matches!(call, Call::Read { .. } | Call::Events { .. } | Call::Logs { .. });
+        let opened = self
+            .peers
+            .open(if may_be_long { Lane::Bulk } else { Lane::Call }, Channel::Client, name, address, DIAL_LIMIT)
+            .await;
         let Ok((mut writer, mut reader)) = opened else { return Passed::Nothing };
         if writer.send(call).await.is_err() {
             return Passed::Nothing;
@@ -112,6 +116,11 @@ impl NodeApi {
                     // Nothing to tell is an answer of a stream: no such events, no lines.
                     Ok(None) if is_stream => return Passed::On,
                     Ok(None) | Err(_) if is_first && may_ask_another => return Passed::Nothing,
+                    // An orderly end would tell the client that it has all items.
+                    Err(_) if is_stream => {
+                        stream.writer.abandon();
+                        return Passed::On;
+                    }
                     // The client reads the end of the stream as a lost reply.
                     Ok(None) | Err(_) => return Passed::On,
                 },

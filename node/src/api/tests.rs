@@ -131,6 +131,8 @@ impl Grove {
             kept,
         };
         let api = Arc::new(Api {
+            memory: crate::memory::Memory::new(None),
+            reads: Default::default(),
             own: own.clone(),
             cluster: "grove".into(),
             control: Some(control),

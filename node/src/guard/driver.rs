@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::OpenOptions;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 use pando_protocol::ids::SessionId;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::buffer::spare_capacity;
+use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use rustix::process::{Pid, Resource, Rlimit, Signal};
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime};
 
@@ -40,6 +41,10 @@ pub struct Driver {
     signals: OwnedFd,
     timer: OwnedFd,
     reapers: BTreeMap<RunId, Reaper>,
+    /// Watches the sockets of all reapers, so that a round costs the same however many there are.
+    sockets: OwnedFd,
+    /// The run of each watched socket, by its descriptor.
+    watched: BTreeMap<u64, RunId>,
     /// What came with starts that are not forked yet.
     outputs: BTreeMap<RunId, Vec<OwnedFd>>,
     /// Words for the node. It holds a few for each run, so the runs bound it.
@@ -86,6 +91,8 @@ impl Driver {
             signals: sys::signal_descriptor(&[libc::SIGCHLD])?,
             timer,
             reapers: BTreeMap::new(),
+            sockets: epoll::create(epoll::CreateFlags::CLOEXEC)?,
+            watched: BTreeMap::new(),
             outputs: BTreeMap::new(),
             outgoing: VecDeque::new(),
             orphans: None,
@@ -121,19 +128,21 @@ impl Driver {
     /// Waits for a reason to go on, and says which reapers have something to say.
     fn wait(&self) -> Vec<RunId> {
         self.set_timer();
-        let mut watched = vec![PollFd::new(&self.signals, PollFlags::IN), PollFd::new(&self.timer, PollFlags::IN)];
+        let mut watched =
+            Vec::from([&self.sockets, &self.signals, &self.timer].map(|fd| PollFd::new(fd, PollFlags::IN)));
         if let Some(node) = &self.node {
             let interest = if self.outgoing.is_empty() { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT };
             watched.push(PollFd::new(node, interest));
         }
-        let first_reaper = watched.len();
-        let sockets = || self.reapers.iter().filter_map(|(run, reaper)| Some((*run, reaper.socket.as_ref()?)));
-        watched.extend(sockets().map(|(_, socket)| PollFd::new(socket, PollFlags::IN)));
         let pause = self.orphans.map(|rounds| if rounds < SHORT_ROUNDS { &FIRST_PAUSE } else { &LATER_PAUSE });
         // An interruption is a reason to look, like any other.
         let _ = poll(&mut watched, pause);
-        let spoke = sockets().zip(&watched[first_reaper..]).filter(|(_, watched)| !watched.revents().is_empty());
-        spoke.map(|((run, _), _)| run).collect()
+        if watched[0].revents().is_empty() {
+            return Vec::new();
+        }
+        let mut spoke: Vec<epoll::Event> = Vec::with_capacity(self.watched.len().max(1));
+        let _ = epoll::wait(&self.sockets, spare_capacity(&mut spoke), Some(&Timespec::default()));
+        spoke.into_iter().filter_map(|event| self.watched.get(&event.data.u64()).copied()).collect()
     }
 
     fn set_timer(&self) {
@@ -167,7 +176,12 @@ impl Driver {
                         heard.push((*run, word));
                     }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                    Ok(None) | Err(_) => reaper.socket = None,
+                    Ok(None) | Err(_) => {
+                        // Closing is not enough: a reaper that was just forked may still hold a copy.
+                        let _ = epoll::delete(&self.sockets, socket);
+                        self.watched.remove(&key_of(socket));
+                        reaper.socket = None;
+                    }
                 }
             }
         }
@@ -262,6 +276,7 @@ impl Driver {
         let output = self.outputs.remove(&order.run).unwrap_or_default();
         match self.try_fork(order, &output) {
             Ok(reaper) => {
+                self.watched.extend(reaper.socket.iter().map(|socket| (key_of(socket), order.run)));
                 self.reapers.insert(order.run, reaper);
             }
             Err(error) => self.step(Event::NoReaper(order.run, format!("cannot make its reaper: {error}"))),
@@ -272,6 +287,7 @@ impl Driver {
         let (ours, theirs) = socket::pair()?;
         // Without a lock there was no configuration, and nothing may run that nobody could prove gone.
         let lock = self.lock.as_ref().ok_or_else(|| io::Error::other("the guard has no lock"))?;
+        epoll::add(&self.sockets, &ours, epoll::EventData::new_u64(key_of(&ours)), epoll::EventFlags::IN)?;
         match sys::fork()? {
             Fork::Parent(pid) => Ok(Reaper { pid, main: None, socket: Some(ours), reaped: false }),
             Fork::Child => reaper::run(&Assignment {
@@ -351,6 +367,10 @@ impl Driver {
         }
         Ok(())
     }
+}
+
+fn key_of(socket: &OwnedFd) -> u64 {
+    socket.as_raw_fd().unsigned_abs().into()
 }
 
 /// Each run takes a descriptor. Returns the limit as it was, for the programs.

@@ -235,3 +235,13 @@ fn open_descriptors() -> Vec<RawFd> {
     let Ok(entries) = std::fs::read_dir("/proc/self/fd") else { return Vec::new() };
     entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
+
+/// Keeps the C library from reserving 64 MiB of address space for each thread, which would count against `ulimit -v`. The node's own
+/// memory comes from jemalloc.
+pub fn use_one_c_heap() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: this only sets a number in the C library, which takes its own lock for that.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+}

@@ -39,6 +39,8 @@ pub fn raft_config(cluster: &str, times: &Times) -> Config {
         max_in_snapshot_log_to_keep: u64::MAX,
         // Reads for replication are bounded by bytes; this only bounds the number of tiny entries.
         max_payload_entries: 1000,
+        // If this queue is full, Raft's core waits and answers no heartbeat. It only takes memory for what is in it.
+        state_machine_channel_size: Some(1 << 20),
         // Lets a majority that forms again after a split find a leader soon.
         quorum_loss_probe_interval: Some(election_max.saturating_mul(2)),
         ..Config::default()

@@ -251,6 +251,15 @@ async fn is_proven<R: AsyncRuntime>(raft: &Raft<R>, urgency: Urgency, limit: Dur
     let now = urgency == Urgency::Now;
     let option = LinearizerOption::new(Some(Duration::ZERO), now).with_wait_timeout(limit);
     match raft.get_read_linearizer(option).await {
+        // A beat does not wait for the rules. It is enough that this leader has applied everything of earlier leaders.
+        Ok(linearizer)
+            if !now
+                && linearizer
+                    .applied()
+                    .is_some_and(|applied| applied.leader_id == *linearizer.read_log_id().committed_leader_id()) =>
+        {
+            true
+        }
         Ok(linearizer) => linearizer.await_ready(raft).await.is_ok(),
         Err(error) => {
             tracing::debug!(%error, "leadership is not proven");

@@ -30,7 +30,7 @@ impl Neighbours for Peers {
     async fn question(&self, name: &NodeName, address: &str, request: Request) -> io::Result<Answer> {
         let envelope = Envelope { to: None, request };
         let answer: Result<Answer, String> =
-            self.call(Lane::Call, Channel::RaftCall, name, address, &envelope, LIMIT).await?;
+            self.call(Lane::Session, Channel::RaftCall, name, address, &envelope, LIMIT).await?;
         answer.map_err(io::Error::other)
     }
 }

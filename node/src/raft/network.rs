@@ -39,6 +39,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use self::electors::Electors;
 use super::types::{CommittedLeaderId, LogId, NodeTypes, RaftId, Vote, Voter};
 use super::wire::{self, Answer, AppendAnswer, Chunk, Envelope, Progress, Request, SnapshotHeader};
+use crate::threads::Pool;
 use crate::transport::peers::{Lane, Peers};
 
 /// A snapshot that can be sent.
@@ -351,7 +352,7 @@ impl<S: SnapshotSource> NetStreamAppend<NodeTypes> for Link<S> {
                     let answer = link.beat(&request).await.map_err(|error| unreachable(&error));
                     Some((answer, (link, input)))
                 })),
-                Lane::Raft | Lane::Session | Lane::Call => {
+                Lane::Raft | Lane::Session | Lane::Call | Lane::Bulk => {
                     let appending =
                         if self.electors.know(self.to) { self.search(input).await } else { self.append(input).await };
                     appending.map_err(|error| unreachable(&error))?
@@ -450,7 +451,9 @@ async fn send_chunks<S: SnapshotSource>(envelope: Envelope, snapshot: S, mut wri
     let mut taken = writer.send(&envelope).await.is_ok();
     let mut pieces = snapshot.pieces();
     while taken {
-        let Some(mut piece) = pieces.next().transpose()? else { break };
+        let next;
+        (next, pieces) = Pool::Work.blocking(move || (pieces.next(), pieces)).await;
+        let Some(mut piece) = next.transpose()? else { break };
         while taken && !piece.is_empty() {
             let bytes = piece.split_to(piece.len().min(CHUNK));
             taken = writer.send(&Chunk { bytes, last: false }).await.is_ok();

@@ -27,6 +27,8 @@ use super::sealed::Sealed;
 use super::types::{CommittedLeaderId, Outcomes, Types};
 use crate::control::{Leadership, NotProposed, Proposal, Published};
 use crate::instruments::Durations;
+use crate::memory::admission::Admission;
+use crate::memory::capacity::Capacities;
 
 /// Commands in one entry.
 const MOST_COMMANDS: usize = 1_024;
@@ -59,6 +61,8 @@ pub struct Proposer<R: AsyncRuntime> {
     pub wall: fn() -> u64,
     /// How long entries take.
     pub took: Durations,
+    /// How much the voters can hold.
+    pub capacities: Capacities,
     /// When to end.
     pub stop: CancellationToken,
 }
@@ -144,11 +148,27 @@ impl<R: AsyncRuntime> Proposer<R> {
             refuse_too_large(left_over, &mut waiting);
             refuse_others(round, &mut waiting);
             refuse_unreadable(self.published.borrow().cluster.head.rules, &mut waiting);
+            self.refuse_without_memory(&mut waiting);
             // What was only for an earlier leadership is no reason for an entry.
             if waiting.is_empty() && !is_tick {
                 continue;
             }
             self.write(&clock, &id, &mut waiting).await;
+        }
+    }
+
+    /// Answers the writes for which a voter has no memory.
+    fn refuse_without_memory(&self, waiting: &mut Vec<Proposal>) {
+        let cluster = self.published.borrow().cluster.clone();
+        let mut admission = Admission::new(&cluster, &self.capacities);
+        let mut reasons = Vec::new();
+        let is_refused = |proposal: &mut Proposal| match &proposal.command {
+            Command::Write(write) => admission.admit(write).map_err(|why| reasons.push(why)).is_err(),
+            _ => false,
+        };
+        let refused: Vec<Proposal> = waiting.extract_if(.., is_refused).collect();
+        for (proposal, why) in refused.into_iter().zip(reasons) {
+            answer(proposal.reply, Ok(Err(why)));
         }
     }
 

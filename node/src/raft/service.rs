@@ -19,19 +19,21 @@ use futures_util::{StreamExt, stream};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftStateMachine;
-use openraft::{OptionalSend, Raft, Snapshot};
+use openraft::{OptionalSend, Raft, RaftState, Snapshot};
 use pando_protocol::client::frames::{FrameReader, FrameWriter};
 use pando_protocol::client::identity::PeerName;
+use pando_protocol::client::quic::Purpose;
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::Members;
 use tokio::time::{interval, timeout};
 
-use super::types::{Membership, NodeTypes, RaftId, Vote};
+use super::types::{LogId, Membership, NodeTypes, RaftId, Vote};
 use super::wire::{
     self, Answer, AppendAnswer, AppendHeader, Chunk, Envelope, Introduction, Progress, Request, SnapshotHeader,
     SnapshotMeta,
 };
 use crate::directory::Directory;
+use crate::threads::Pool;
 use crate::transport::server::IncomingStream;
 
 /// Takes snapshots from the network.
@@ -115,6 +117,9 @@ where
     /// # Errors
     /// What ended it early; nothing needs to be done about it.
     pub async fn serve_append(&self, stream: IncomingStream) -> io::Result<()> {
+        if stream.purpose == Some(Purpose::Heartbeats) {
+            return self.serve_heartbeats(stream).await;
+        }
         let IncomingStream { peer, reader, mut writer, connection: _connection, .. } = stream;
         let refusal = Arc::new(OnceLock::new());
         let state = (reader, self.clone(), peer, refusal.clone());
@@ -142,6 +147,40 @@ where
         Ok(())
     }
 
+    async fn serve_heartbeats(&self, stream: IncomingStream) -> io::Result<()> {
+        let IncomingStream { peer, mut reader, mut writer, connection: _connection, .. } = stream;
+        loop {
+            let answer = match self.next_append(&mut reader, &peer).await {
+                Ok(Some(heartbeat)) => self.answer_heartbeat(heartbeat).await?,
+                Ok(None) => break,
+                Err(error) => AppendAnswer::Refused(error.to_string()),
+            };
+            in_time(writer.send(&answer)).await??;
+            if !matches!(answer, AppendAnswer::Matches(_)) {
+                break;
+            }
+        }
+        writer.finish();
+        let _ = in_time(writer.stopped()).await;
+        Ok(())
+    }
+
+    /// Openraft answers a heartbeat only when all earlier entries are on disk, so a slow disk would end every lease. But the leader
+    /// takes the answer only as proof that this voter still follows it, never as proof of what is stored. The vote alone decides that.
+    async fn answer_heartbeat(&self, heartbeat: AppendEntriesRequest<NodeTypes>) -> io::Result<AppendAnswer> {
+        let (vote, previous, is_empty) = (heartbeat.vote, heartbeat.prev_log_id, heartbeat.entries.is_empty());
+        let mut answered = std::pin::pin!(self.raft.append_entries(heartbeat));
+        // Raft gets the heartbeat first, and then the question.
+        let response = tokio::select! {
+            biased;
+            response = &mut answered => response,
+            Ok(true) = self.raft.with_raft_state(move |state| follows(state, vote, previous)), if is_empty => {
+                return Ok(AppendAnswer::Matches(previous.map(Into::into)));
+            }
+        };
+        Ok(wire::append_answer(response.map_err(io::Error::other)?.into_stream_result(previous, previous)))
+    }
+
     /// Serves one stream of [`pando_protocol::message::Channel::RaftCall`].
     ///
     /// # Errors
@@ -150,7 +189,10 @@ where
         let IncomingStream { peer, mut reader, mut writer, connection: _connection, .. } = stream;
         let Envelope { to, request } = in_time(reader.expect::<Envelope>()).await??;
         if let Request::Snapshot(header) = request {
-            return self.receive_snapshot(to, header, &peer, &mut reader, &mut writer).await;
+            let service = self.clone();
+            return Pool::Work
+                .run(async move { service.receive_snapshot(to, header, &peer, &mut reader, &mut writer).await })
+                .await;
         }
         let answer: Result<Answer, String> = self.answer(to, request, &peer).await.map_err(|error| error.to_string());
         in_time(writer.send(&answer)).await??;
@@ -175,7 +217,11 @@ where
             if bytes > APPEND {
                 return Err(senseless(format!("an append of more than {APPEND} bytes")));
             }
-            entries.push(wire::entry_in(&body).map_err(|error| senseless(error.to_string()))?);
+            let entry = match body.len() > READ_IN_PLACE {
+                true => Pool::Work.run(async move { wire::entry_in(&body) }).await,
+                false => wire::entry_in(&body),
+            };
+            entries.push(entry.map_err(|error| senseless(error.to_string()))?);
         }
         Ok(Some(wire::append_request(header, entries)))
     }
@@ -308,6 +354,11 @@ where
     }
 }
 
+/// Whether this voter follows the leader with this vote, and has the entries that the leader believes it has.
+fn follows(state: &RaftState<NodeTypes>, vote: Vote, previous: Option<LogId>) -> bool {
+    *state.vote_ref() == vote && state.log_ids.last() >= previous.as_ref()
+}
+
 /// Whether the holder of a certificate may speak as the voter `claimed`.
 fn check_sender(
     peer: &PeerName,
@@ -343,6 +394,8 @@ fn senseless(why: String) -> io::Error {
 const STEP: Duration = Duration::from_secs(10);
 /// Between signs of life while a snapshot is installed.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+/// A larger entry is decoded on another thread, because heartbeats would wait for it.
+const READ_IN_PLACE: usize = 32 << 10;
 /// Most bytes of entries in one append: what a follower is willing to hold at once.
 const APPEND: usize = 64 << 20;
 

@@ -14,14 +14,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{AsyncRuntime, EntryPayload, Instant, OptionalSend, RaftSnapshotBuilder};
 use pando_protocol::codec::CodecError;
 use pando_protocol::rejection::Rejection;
 use pando_supervision::{Applied, Batch, Cluster, Command, Event, EventKind, Outcome, Stamp};
-use rustix::process::setpriority_process;
-use rustix::thread::gettid;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -32,13 +30,13 @@ use crate::storage::StorageError;
 use crate::storage::format::{SnapshotMeta, StoredMembership};
 use crate::storage::log::not_understood;
 use crate::storage::snapshot::{Header, Snapshot, SnapshotStore};
-use crate::threads::stand_aside;
+use crate::threads::{self, Pool, stand_aside};
 
 /// Batches of events that a slow reader may lag behind before it loses some and is told so.
 pub const EVENT_BACKLOG: usize = 1024;
-/// The nice value of whoever writes a snapshot: a tenth of a core where all are busy, so that it comes to its end, and the log too.
-const LOW_PRIORITY: i32 = 10;
-
+/// Entries that are handed to another thread together, and their bytes. A replay would be slow if each went alone.
+const ENTRIES_AT_ONCE: usize = 256;
+const BYTES_AT_ONCE: usize = 1 << 20;
 /// From so many supervisors and children on, one entry may take long: the loss of a node, or room for all that wait.
 const MANY_MEMBERS: usize = 1000;
 
@@ -114,7 +112,7 @@ pub struct StateMachine<R: AsyncRuntime> {
     published: watch::Sender<Published<R>>,
     events: EventFeed,
     instruments: Instruments,
-    end: DropGuard,
+    end: Arc<DropGuard>,
 }
 
 impl<R: AsyncRuntime> StateMachine<R> {
@@ -154,7 +152,7 @@ impl<R: AsyncRuntime> StateMachine<R> {
             published,
             events: events.clone(),
             instruments: Instruments::default(),
-            end: CancellationToken::new().drop_guard(),
+            end: Arc::new(CancellationToken::new().drop_guard()),
         };
         Ok((machine, watcher, events))
     }
@@ -169,6 +167,41 @@ impl<R: AsyncRuntime> StateMachine<R> {
     /// Cancelled once there is no state machine any more: Raft drops it when the rules break a second time, and goes on for a while.
     pub fn end(&self) -> CancellationToken {
         self.end.token().clone()
+    }
+
+    /// Moves the state into a second machine for another thread. That machine must take the place of this one afterwards.
+    fn lend(&mut self) -> Self {
+        Self {
+            cluster: std::mem::take(&mut self.cluster),
+            snapshots: self.snapshots.clone(),
+            membership: self.membership.clone(),
+            published: self.published.clone(),
+            events: self.events.clone(),
+            instruments: self.instruments.clone(),
+            end: self.end.clone(),
+            ..*self
+        }
+    }
+
+    fn apply_all(&mut self, entries: Vec<EntryResponder<Types<R>>>) -> io::Result<()> {
+        for (entry, responder) in entries {
+            let began = R::Instant::now();
+            let index = entry.log_id.index;
+            let applied = self.apply_entry(entry);
+            let (outcomes, events) =
+                applied.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, not_understood(index, &error)))?;
+            self.instruments.apply.note(began.elapsed());
+            // Whoever is answered must find in the state what it was told.
+            self.publish();
+            if let Some(responder) = responder {
+                responder.send(outcomes);
+            }
+            if !events.is_empty() {
+                self.events.tell(events);
+            }
+            self.rules.check((self.rules.version)(&self.cluster))?;
+        }
+        Ok(())
     }
 
     fn apply_entry(&mut self, entry: Entry) -> Result<(Outcomes, Vec<Event>), CodecError> {
@@ -215,6 +248,10 @@ impl<R: AsyncRuntime> StateMachine<R> {
         let rules = (self.rules.version)(&self.cluster);
         Header { applied: self.applied, membership: (*self.membership).clone(), rules }
     }
+}
+
+fn size_of_entry(entry: &Entry) -> usize {
+    if let EntryPayload::Normal(sealed) = &entry.payload { sealed.bytes().len() } else { 0 }
 }
 
 /// What applying a batch did.
@@ -282,28 +319,32 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for StateMachine<R> {
         Ok((self.applied, (*self.membership).clone()))
     }
 
-    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<Types<R>>>> + Unpin + OptionalSend,
     {
-        while let Some(item) = entries.next().await {
-            let (entry, responder) = item?;
-            let began = R::Instant::now();
-            let index = entry.log_id.index;
+        let mut entries = entries.fuse();
+        while let Some(first) = entries.next().await {
+            let first = first?;
+            let mut bytes = size_of_entry(&first.0);
+            let mut ready = vec![first];
+            while ready.len() < ENTRIES_AT_ONCE
+                && bytes < BYTES_AT_ONCE
+                && let Some(Some(next)) = entries.next().now_or_never()
+            {
+                let next = next?;
+                bytes += size_of_entry(&next.0);
+                ready.push(next);
+            }
             let is_long = self.cluster.members.len() >= MANY_MEMBERS;
-            let applied = if is_long { stand_aside(|| self.apply_entry(entry)) } else { self.apply_entry(entry) };
-            let (outcomes, events) =
-                applied.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, not_understood(index, &error)))?;
-            self.instruments.apply.note(began.elapsed());
-            // Whoever is answered must find in the state what it was told.
-            self.publish();
-            if let Some(responder) = responder {
-                responder.send(outcomes);
-            }
-            if !events.is_empty() {
-                self.events.tell(events);
-            }
-            self.rules.check((self.rules.version)(&self.cluster))?;
+            let mut machine = self.lend();
+            let applying = async move {
+                let applied = if is_long { stand_aside(|| machine.apply_all(ready)) } else { machine.apply_all(ready) };
+                (machine, applied)
+            };
+            let applied;
+            (*self, applied) = Pool::Work.run(applying).await;
+            applied?;
         }
         Ok(())
     }
@@ -328,10 +369,13 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for StateMachine<R> {
         .await?;
         let Header { applied, membership, rules: _ } = header;
         self.at = carried_over::<R>(self.cluster.head.now, self.at, cluster.head.now);
-        (self.cluster, self.applied, self.membership) = (cluster, applied, Arc::new(membership));
+        let former = std::mem::replace(&mut self.cluster, cluster);
+        (self.applied, self.membership) = (applied, Arc::new(membership));
         let index = self.applied.map(|applied| applied.index);
         tracing::info!(index, "replaced the state with a snapshot from the leader");
         self.publish();
+        // Freeing a large state takes long.
+        Pool::Work.run(async move { stand_aside(|| drop(former)) }).await;
         Ok(())
     }
 
@@ -340,7 +384,7 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for StateMachine<R> {
     }
 }
 
-/// Writes a snapshot of the state as it was when this was made.
+/// Writes a snapshot of the state as it was when this was made. It is used once: the writing thread frees the state.
 #[derive(Debug)]
 pub struct SnapshotBuilder<R> {
     snapshots: SnapshotStore,
@@ -354,7 +398,8 @@ impl<R: AsyncRuntime> RaftSnapshotBuilder<Types<R>> for SnapshotBuilder<R> {
     type SnapshotData = Snapshot;
 
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
-        let (snapshots, header, cluster) = (self.snapshots.clone(), self.header.clone(), self.cluster.clone());
+        let (snapshots, header, cluster) =
+            (self.snapshots.clone(), self.header.clone(), std::mem::take(&mut self.cluster));
         let (began, has_thread) = (R::Instant::now(), snapshots.is_on_disk());
         let write = move || snapshots.write(&header, &cluster);
         let built = aside::<R, _>(&self.snapshots, move || if has_thread { yielding(write) } else { write() }).await?;
@@ -386,8 +431,8 @@ async fn aside<R: AsyncRuntime, T: Send + 'static>(
 /// Does work in a thread that yields to all others: nobody waits for a snapshot, and nothing is to wait behind one.
 fn yielding<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let working = move || {
-        // Where it is refused, the work is done all the same.
-        _ = setpriority_process(Some(gettid()), LOW_PRIORITY);
+        threads::lower_priority(threads::SNAPSHOT);
+        _ = rustix::thread::set_name(c"pando-snapshot");
         work()
     };
     std::thread::scope(|scope| match scope.spawn(working).join() {

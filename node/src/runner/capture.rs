@@ -133,6 +133,10 @@ impl Output {
         let cutter = if is_stderr { &mut self.stderr } else { &mut self.stdout };
         let lines = cutter.push(bytes);
         self.write(is_stderr, lines).await;
+        if bytes.len() == READ_BYTES {
+            // A child that writes without a pause takes turns with the other tasks of this thread.
+            tokio::task::yield_now().await;
+        }
         true
     }
 

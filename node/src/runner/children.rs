@@ -224,6 +224,8 @@ pub enum SignalError {
 #[derive(Debug, Clone)]
 pub struct Children {
     orders: mpsc::UnboundedSender<runs::Order>,
+    /// Renewals overtake other orders: preparing thousands of starts may take longer than a lease.
+    renewals: mpsc::UnboundedSender<runs::Order>,
 }
 
 impl Children {
@@ -234,10 +236,11 @@ impl Children {
     /// See [`ChildrenError`].
     pub async fn launch(options: Options) -> Result<(Self, mpsc::Receiver<ChildEvent>), ChildrenError> {
         let (orders, received_orders) = mpsc::unbounded_channel();
+        let (renewals, received_renewals) = mpsc::unbounded_channel();
         let (events, received_events) = mpsc::channel(WAITING_EVENTS);
-        let runs = runs::Runs::launch(options, received_orders, events).await?;
+        let runs = runs::Runs::launch(options, received_orders, received_renewals, events).await?;
         tokio::spawn(runs.run());
-        Ok((Self { orders }, received_events))
+        Ok((Self { orders, renewals }, received_events))
     }
 
     /// Starts a run. Becomes [`ChildEvent::Started`], [`ChildEvent::Exited`] with a failed start, or
@@ -287,7 +290,7 @@ impl Children {
     /// [`ChildEvent::Renewed`], which may skip renewals that a later one replaced. A session that is over stays over, and
     /// only one newer than all before begins.
     pub fn renew(&self, session: SessionId, kill_at: BootTime) {
-        self.order(runs::Order::Renew { session, kill_at });
+        _ = self.renewals.send(runs::Order::Renew { session, kill_at });
     }
 
     /// Ends a session by word: everything under it that is not kept is killed, and no obituary will name it unless something is

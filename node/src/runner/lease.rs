@@ -81,6 +81,13 @@ impl Lease {
         now.since(self.answered.1)
     }
 
+    /// The longest time without a beat since the one that was answered last.
+    pub fn longest_pause(&self, now: BootTime) -> Duration {
+        let beats = || self.sent.iter().map(|(_, at)| *at);
+        let pauses = std::iter::once(self.answered.1).chain(beats()).zip(beats().chain([now]));
+        pauses.map(|(before, after)| after.since(before)).max().unwrap_or_default()
+    }
+
     /// When the lease ends unless it is renewed.
     pub fn end(&self) -> BootTime {
         self.answered.1.plus(self.length)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::AsyncRuntime;
 use pando_protocol::cause::Exit;
 use pando_protocol::ids::{Incarnation, Path};
-use pando_protocol::session::{Desired, Wanted};
+use pando_protocol::session::{Desired, DesiredChanges, Wanted};
 use pando_protocol::spec::{MailboxSpec, OnDisconnect};
 use pando_supervision::desired::Local;
 
@@ -14,6 +14,8 @@ use pando_supervision::desired::Local;
 #[derive(Debug)]
 pub struct Runs<R: AsyncRuntime> {
     runs: BTreeMap<Incarnation, Held<R>>,
+    /// The runs that may still wait out their delay, so that the others need no look.
+    delayed: BTreeSet<Incarnation>,
     /// How the last run of each path ended.
     exits: BTreeMap<Path, LastExit<R>>,
     /// The index of the newest state that was acted on.
@@ -52,7 +54,7 @@ const STARTS_TAKE: Duration = Duration::from_millis(1);
 
 impl<R: AsyncRuntime> Default for Runs<R> {
     fn default() -> Self {
-        Self { runs: BTreeMap::new(), exits: BTreeMap::new(), acted_on: 0 }
+        Self { runs: BTreeMap::new(), delayed: BTreeSet::new(), exits: BTreeMap::new(), acted_on: 0 }
     }
 }
 
@@ -62,6 +64,32 @@ impl<R: AsyncRuntime> Runs<R> {
         let admitted = desired.index >= self.acted_on;
         self.acted_on = self.acted_on.max(desired.index);
         admitted
+    }
+
+    /// Goes on to a state that names `named` runs, forgets those that are gone, and says how the changed ones stand.
+    ///
+    /// Returns `None` and changes nothing if the whole state has to be compared: the changes start from another state than the one
+    /// that was acted on, or a run would be left that the new state does not name.
+    pub fn step(&mut self, changes: &DesiredChanges, named: usize) -> Option<BTreeMap<Incarnation, (Path, Local)>> {
+        let DesiredChanges { since, changed, gone } = changes;
+        let wanted = changed.run.iter().map(|wanted| (&wanted.path, wanted.incarnation));
+        let runs: BTreeMap<&Path, Incarnation> =
+            wanted.chain(changed.end.iter().map(|ending| (&ending.path, ending.incarnation))).collect();
+        let standing =
+            |(path, number): (&&Path, &Incarnation)| Some((*number, ((*path).clone(), self.stands(*number)?)));
+        let touched: BTreeMap<_, _> = runs.iter().filter_map(standing).collect();
+        let are_over = gone.iter().all(|number| self.stands(*number) == Some(Local::Over));
+        let new = runs.len() - touched.len();
+        if *since != self.acted_on || !are_over || self.runs.len() + new != named + gone.len() {
+            return None;
+        }
+        self.acted_on = changed.index;
+        for held in gone.iter().filter_map(|number| self.runs.remove(number)) {
+            if !runs.contains_key(&held.path) {
+                self.exits.remove(&held.path);
+            }
+        }
+        Some(touched)
     }
 
     /// How each run stands, for the plan.
@@ -92,6 +120,7 @@ impl<R: AsyncRuntime> Runs<R> {
         let keep = wanted.spec.on_disconnect == OnDisconnect::Keep;
         let mailbox = wanted.spec.mailbox.clone();
         let start = Some((due, wanted));
+        self.delayed.insert(number);
         self.runs.insert(number, Held { path, after, delay, state: Local::Waiting, mailbox, keep, start });
     }
 
@@ -116,21 +145,24 @@ impl<R: AsyncRuntime> Runs<R> {
 
     /// When the next start is due; with or without those that are kept.
     pub fn next_start(&self, with_kept: bool) -> Option<R::Instant> {
-        let may_start = self.runs.values().filter(|held| with_kept || !held.keep);
+        let may_start =
+            self.delayed.iter().filter_map(|number| self.runs.get(number)).filter(|held| with_kept || !held.keep);
         may_start.filter_map(|held| held.start.as_ref().map(|(at, _)| *at)).min()
     }
 
     /// Takes the runs whose start is due, with or without those that are kept; they count as running from here on.
     pub fn take_due(&mut self, now: R::Instant, with_kept: bool) -> Vec<Wanted> {
         let mut due = Vec::new();
-        for held in self.runs.values_mut().filter(|held| with_kept || !held.keep) {
-            if held.start.as_ref().is_some_and(|(at, _)| *at <= now)
-                && let Some((_, wanted)) = held.start.take()
+        self.delayed.retain(|number| {
+            let Some(held) = self.runs.get_mut(number) else { return false };
+            if (with_kept || !held.keep)
+                && let Some((_, wanted)) = held.start.take_if(|(at, _)| *at <= now)
             {
                 held.state = Local::Running;
                 due.push(wanted);
             }
-        }
+            held.start.is_some()
+        });
         due
     }
 

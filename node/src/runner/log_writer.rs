@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use super::logs::{LOG_FILE, LOG_FILES, log_folder};
 use super::old_logs::{self, LOGS_KEPT_FOR};
 use crate::disk::remedy;
+use crate::threads;
 
 /// Batches that wait for the disk. Each comes from one read of a pipe: some 50 MiB where a disk hangs under children that
 /// write nothing but empty lines, far less otherwise.
@@ -143,6 +144,7 @@ struct OpenFile {
 
 impl Files {
     fn run(mut self, mut jobs: Receiver<Job>) {
+        threads::lower_priority(threads::WORK);
         while let Some(job) = jobs.blocking_recv() {
             match job {
                 Job::Write(batch) => self.take(&batch),
@@ -295,13 +297,13 @@ mod tests {
         let writer = LogWriter::start(data.path().into(), 60).unwrap();
         let (node, path) = ("n1".parse().unwrap(), "/shop/web".parse().unwrap());
         write(&writer, batch(&["before", "last before"])).await;
-        let mut lines = logs::follow(data.path(), &node, &path, 1).unwrap();
-        assert_eq!(lines.recv().await.unwrap().line, "last before");
+        let mut lines = logs::LogReader::open(data.path(), &node, &path, 1, true).unwrap();
+        assert_eq!(lines.next_block().unwrap().unwrap()[0].line, "last before");
         for number in 0..5 {
             let line = format!("line {number} of a rotated file");
             write(&writer, batch(&[&line])).await;
-            let next = timeout(Duration::from_secs(10), lines.recv()).await;
-            assert_eq!(next.unwrap().unwrap().line, line);
+            assert_eq!(lines.next_block().unwrap().unwrap()[0].line, line);
+            assert_eq!(lines.next_block().unwrap(), None);
         }
     }
 

@@ -9,6 +9,7 @@
 //!
 //! The name holds a dot so that it can never be the folder of a child. Lines are written by `log_writer`.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
@@ -17,7 +18,6 @@ use std::time::Duration;
 
 use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::message::LogLine;
-use tokio::sync::mpsc;
 
 /// The newest file of a child's log.
 pub const LOG_FILE: &str = "output.log";
@@ -28,12 +28,8 @@ pub const LOG_FILE_BYTES: u64 = 10 << 20;
 /// Most bytes of one line; the rest of it is cut.
 pub const LINE_BYTES: usize = 16 << 10;
 
-/// The step in which files are read, newest bytes first.
-const BLOCK: u64 = 64 << 10;
-/// How often a follower looks for more.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Lines that wait for a slow follower; it is read no further until it takes them.
-const WAITING_LINES: usize = 256;
+/// The step in which files are read. It holds the longest line.
+const BLOCK: u64 = 32 << 10;
 
 /// The folder of a path below a folder of all paths: names as folders.
 pub fn folder_of(root: &FilePath, path: &Path) -> PathBuf {
@@ -50,24 +46,90 @@ pub fn log_folder(data: &FilePath, path: &Path) -> PathBuf {
 /// # Errors
 /// Where a log exists and cannot be read.
 pub fn tail(data: &FilePath, node: &NodeName, path: &Path, lines: usize) -> io::Result<Vec<LogLine>> {
-    let folder = log_folder(data, path);
-    let newest = Place::open(&folder)?;
-    read_tail(&folder, newest, node, lines).map(|(lines, _)| lines)
+    let mut reader = LogReader::open(data, node, path, lines, false)?;
+    let mut all = Vec::new();
+    while let Some(block) = reader.next_block()? {
+        all.extend(block);
+    }
+    Ok(all)
 }
 
-/// The last `tail` lines, then each new one as it is written, across rotations. The first lines are read before it returns; it
-/// blocks the calling thread for that. Drop the receiver to end it.
-///
-/// # Errors
-/// Where a log exists and cannot be read, or no thread can be started.
-pub fn follow(data: &FilePath, node: &NodeName, path: &Path, tail: usize) -> io::Result<mpsc::Receiver<LogLine>> {
-    let folder = log_folder(data, path);
-    let newest = Place::open(&folder)?;
-    let (first, place) = read_tail(&folder, newest, node, tail)?;
-    let (sender, receiver) = mpsc::channel(WAITING_LINES);
-    let follower = Follower { folder, node: node.clone(), place, sender };
-    std::thread::Builder::new().name("pando-follow".into()).spawn(move || follower.run(first))?;
-    Ok(receiver)
+/// Reads a log from old to new, one block at a time. All its calls block the thread.
+#[derive(Debug)]
+pub struct LogReader {
+    folder: PathBuf,
+    node: NodeName,
+    follow: bool,
+    /// The files that are still to be read, the oldest first. They stay readable if the log is rotated meanwhile.
+    files: VecDeque<Place>,
+}
+
+impl LogReader {
+    /// Begins `lines` lines before the end. Without `follow` it stops at what is the end now.
+    ///
+    /// # Errors
+    /// A log exists and cannot be read.
+    pub fn open(data: &FilePath, node: &NodeName, path: &Path, lines: usize, follow: bool) -> io::Result<Self> {
+        let folder = log_folder(data, path);
+        let (mut files, mut wanted) = (VecDeque::new(), lines);
+        for mut place in newest_first(&folder, None)? {
+            wanted -= place.go_back(wanted)?;
+            files.push_front(place);
+            if wanted == 0 {
+                break;
+            }
+        }
+        Ok(Self { folder, node: node.clone(), follow, files })
+    }
+
+    /// The next lines, at least one. `None` means that there are no more for now.
+    ///
+    /// # Errors
+    /// The log cannot be read.
+    pub fn next_block(&mut self) -> io::Result<Option<Vec<LogLine>>> {
+        // A file is read once more after a newer one was seen, so that its last lines are not missed.
+        if self.follow && self.files.len() <= 1 {
+            let newer = newest_first(&self.folder, self.files.back().map(|place| place.inode))?;
+            self.files.extend(newer.into_iter().rev());
+        }
+        while let Some(place) = self.files.front_mut() {
+            let bytes = place.read_on(self.follow)?;
+            let lines: Vec<LogLine> =
+                bytes.split(|byte| *byte == b'\n').filter_map(|line| parse(&self.node, line)).collect();
+            if !lines.is_empty() {
+                return Ok(Some(lines));
+            }
+            if bytes.is_empty() {
+                if self.files.len() == 1 {
+                    break;
+                }
+                self.files.pop_front();
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Opens the files of a log that are newer than the one with the inode `known`.
+fn newest_first(folder: &FilePath, known: Option<u64>) -> io::Result<Vec<Place>> {
+    let mut files: Vec<Place> = Vec::new();
+    for number in 0..LOG_FILES {
+        let name = if number == 0 { LOG_FILE.to_owned() } else { format!("{LOG_FILE}.{number}") };
+        let file = match File::open(folder.join(name)) {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) => return Err(error),
+        };
+        let metadata = file.metadata()?;
+        if Some(metadata.ino()) == known {
+            break;
+        }
+        // A rotation at this moment shows a file under two names.
+        if files.iter().all(|newer| newer.inode != metadata.ino()) {
+            files.push(Place { file, inode: metadata.ino(), offset: 0, end: metadata.len() });
+        }
+    }
+    Ok(files)
 }
 
 /// One stored line; `None` where it is none.
@@ -90,138 +152,46 @@ struct Place {
     file: File,
     inode: u64,
     offset: u64,
+    /// The length of the file when it was opened.
+    end: u64,
 }
 
 impl Place {
-    /// The end of the newest file; `None` where there is none.
-    fn open(folder: &FilePath) -> io::Result<Option<Self>> {
-        match File::open(folder.join(LOG_FILE)) {
-            Ok(file) => {
-                let metadata = file.metadata()?;
-                Ok(Some(Self { file, inode: metadata.ino(), offset: metadata.len() }))
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// The whole lines from here on, at most a block of them at a time.
-    fn read_on(&mut self) -> io::Result<Vec<Vec<u8>>> {
-        self.file.seek(SeekFrom::Start(self.offset))?;
-        let mut bytes = Vec::new();
-        (&self.file).take(BLOCK).read_to_end(&mut bytes)?;
-        let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-        self.offset += whole as u64;
-        bytes.truncate(whole);
-        Ok(split(&bytes))
-    }
-}
-
-/// The last lines over all files, and the newest file placed after the last whole line that was read.
-fn read_tail(
-    folder: &FilePath,
-    newest: Option<Place>,
-    node: &NodeName,
-    wanted: usize,
-) -> io::Result<(Vec<LogLine>, Option<Place>)> {
-    let Some(mut place) = newest else { return Ok((Vec::new(), None)) };
-    let (mut lines, end) = last_lines(&mut place.file, place.offset, wanted)?;
-    place.offset = end;
-    for number in 1..LOG_FILES {
-        if lines.len() >= wanted {
-            break;
-        }
-        let Ok(mut file) = File::open(folder.join(format!("{LOG_FILE}.{number}"))) else { break };
-        let metadata = file.metadata()?;
-        // Rotated while it was read.
-        if metadata.ino() == place.inode {
-            continue;
-        }
-        let (mut older, _) = last_lines(&mut file, metadata.len(), wanted - lines.len())?;
-        older.append(&mut lines);
-        lines = older;
-    }
-    Ok((lines.iter().filter_map(|line| parse(node, line)).collect(), Some(place)))
-}
-
-/// At most `wanted` whole lines before `end`, and where the last of them ends. Reads no more than it has to.
-fn last_lines(file: &mut File, end: u64, wanted: usize) -> io::Result<(Vec<Vec<u8>>, u64)> {
-    let mut bytes = Vec::new();
-    let mut start = end;
-    // One newline more than lines: the one before the first.
-    while start > 0 && bytes.iter().filter(|byte| **byte == b'\n').count() <= wanted {
-        let length = BLOCK.min(start);
-        start -= length;
-        file.seek(SeekFrom::Start(start))?;
-        let mut block = Vec::new();
-        (&*file).take(length).read_to_end(&mut block)?;
-        block.append(&mut bytes);
-        bytes = block;
-    }
-    let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-    let mut lines = split(&bytes[..whole]);
-    // Where the file does not begin here, the first is a part.
-    if start > 0 && !lines.is_empty() {
-        lines.remove(0);
-    }
-    let surplus = lines.len().saturating_sub(wanted);
-    lines.drain(..surplus);
-    Ok((lines, start + whole as u64))
-}
-
-fn split(bytes: &[u8]) -> Vec<Vec<u8>> {
-    bytes.split_inclusive(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\n").unwrap_or(line).to_vec()).collect()
-}
-
-struct Follower {
-    folder: PathBuf,
-    node: NodeName,
-    place: Option<Place>,
-    sender: mpsc::Sender<LogLine>,
-}
-
-impl Follower {
-    fn run(mut self, first: Vec<LogLine>) {
-        for line in first {
-            if self.sender.blocking_send(line).is_err() {
-                return;
-            }
-        }
-        while !self.sender.is_closed() {
-            match self.look() {
-                Ok(0) => std::thread::sleep(LOOK_EVERY),
-                Ok(_) => {}
-                Err(error) => {
-                    tracing::warn!(folder = %self.folder.display(), %error, "a log cannot be followed any further");
-                    return;
+    /// Goes to the start of the last `wanted` whole lines, and says how many there are.
+    fn go_back(&mut self, wanted: usize) -> io::Result<usize> {
+        let (mut start, mut found) = (self.end, 0);
+        while start > 0 {
+            let length = BLOCK.min(start);
+            start -= length;
+            let block = self.read(start, length)?;
+            for (at, _) in block.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
+                if found == wanted {
+                    self.offset = start + at as u64 + 1;
+                    return Ok(found);
                 }
+                found += 1;
             }
         }
+        Ok(found)
     }
 
-    /// Sends what is new and says how many lines there were.
-    fn look(&mut self) -> io::Result<usize> {
-        let Some(place) = &mut self.place else {
-            self.place = Place::open(&self.folder)?.map(|place| Place { offset: 0, ..place });
-            return Ok(usize::from(self.place.is_some()));
-        };
-        let newer = Place::open(&self.folder)?.filter(|newest| newest.inode != place.inode);
-        // Read after the look for a newer file: what is written later is in that one.
-        let lines = place.read_on()?;
-        let count = lines.len();
-        for line in lines {
-            if let Some(line) = parse(&self.node, &line)
-                && self.sender.blocking_send(line).is_err()
-            {
-                return Ok(count);
-            }
+    /// The whole lines from here on, at most a block of them.
+    fn read_on(&mut self, beyond_end: bool) -> io::Result<Vec<u8>> {
+        let mut bytes = self.read(self.offset, if beyond_end { BLOCK } else { BLOCK.min(self.end - self.offset) })?;
+        match bytes.iter().rposition(|byte| *byte == b'\n') {
+            Some(last) => bytes.truncate(last + 1),
+            // No line is so long. A power failure may leave such a block, and the lines behind it still count.
+            None if bytes.len() as u64 == BLOCK => {}
+            None => bytes.clear(),
         }
-        match newer {
-            Some(newer) if count == 0 => {
-                self.place = Some(Place { offset: 0, ..newer });
-                Ok(1)
-            }
-            _ => Ok(count),
-        }
+        self.offset += bytes.len() as u64;
+        Ok(bytes)
+    }
+
+    fn read(&mut self, from: u64, most: u64) -> io::Result<Vec<u8>> {
+        self.file.seek(SeekFrom::Start(from))?;
+        let mut bytes = Vec::with_capacity(most as usize);
+        (&self.file).take(most).read_to_end(&mut bytes)?;
+        Ok(bytes)
     }
 }

@@ -8,6 +8,7 @@
 //! The runner decides nothing about what should run: it compares what it is told with what runs (`plan`), and acts. It acts
 //! under one session at a time, and never after its lease.
 
+pub mod assignments;
 mod capture;
 pub mod children;
 mod environment;
@@ -15,6 +16,7 @@ mod error;
 mod guard_watch;
 mod kept;
 pub mod lease;
+pub mod lease_loss;
 mod link;
 pub mod local;
 mod log_writer;

@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use pando_protocol::ids::SessionId;
 
 use super::place::Place;
-use crate::threads::stand_aside;
 
 /// The file in the data folder.
 const FILE: &str = "sessions";
@@ -98,7 +97,7 @@ impl SessionRecord {
             format!("{} {place}{stopped}\n", session.0)
         };
         let text: String = sessions.iter().map(line).collect();
-        stand_aside(|| self.put(&text))?;
+        self.put(&text)?;
         self.sessions = sessions;
         Ok(())
     }

@@ -17,6 +17,7 @@ use super::start::Beginning;
 use super::worker::DeskHandle;
 use super::worker::desk::{Remains, Verdict};
 use crate::guard::words::{EndedHow, Ending};
+use crate::threads::Pool;
 
 /// A run, from the order to start it to the end of its tree, its probe and its output.
 pub struct Run {
@@ -128,7 +129,7 @@ impl Run {
         let task = match (&self.spec.ready, self.notify.take()) {
             (Ready::Exec { command, within, interval }, _) => {
                 let (command, within, interval) = (command.clone(), *within, *interval);
-                tokio::spawn(async move {
+                Pool::Work.handle().spawn(async move {
                     let prober = Probes { incarnation, report: report.clone() };
                     let ready = timeout(within, probe_until_ready(&prober, &command, interval)).await;
                     report_readiness(&report, incarnation, within, ready.is_ok());
@@ -136,7 +137,7 @@ impl Run {
             }
             (Ready::Notify { within }, Some(socket)) => {
                 let within = *within;
-                tokio::spawn(async move {
+                Pool::Work.handle().spawn(async move {
                     let ready = timeout(within, socket.wait_until_ready(pid, reaper)).await;
                     report_readiness(&report, incarnation, within, ready.is_ok());
                 })

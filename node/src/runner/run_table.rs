@@ -26,6 +26,7 @@ use super::worker::desk::Terms;
 use super::worker::socket::SocketFolder;
 use super::worker::{DeskHandle, DeskWord};
 use crate::guard::words::{EndedHow, Ending, FromGuard, RunId, ToGuard};
+use crate::threads::Pool;
 use crate::traces::{Handling, Traces};
 
 /// Old logs are looked for no more often than this.
@@ -130,6 +131,9 @@ impl RunTable {
         spec: &Arc<ProcessSpec>,
         outbox: &mut Outbox,
     ) -> Result<(), String> {
+        // The sockets, pipes and tasks of a run belong to other threads than the one that holds the lease.
+        let threads = Pool::Work.handle();
+        let _on_them = threads.enter();
         let notify = match spec.ready {
             Ready::Notify { .. } => {
                 Some(NotifySocket::make().map_err(|error| format!("cannot make its notify socket: {error}"))?)

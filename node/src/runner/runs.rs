@@ -120,6 +120,7 @@ pub struct Runs {
     guard: tokio::process::Child,
     lock: Option<GuardLock>,
     orders: mpsc::UnboundedReceiver<Order>,
+    renewals: mpsc::UnboundedReceiver<Order>,
     events: mpsc::Sender<ChildEvent>,
     reports: mpsc::UnboundedReceiver<Report>,
     table: RunTable,
@@ -140,6 +141,7 @@ impl Runs {
     pub async fn launch(
         options: Options,
         orders: mpsc::UnboundedReceiver<Order>,
+        renewals: mpsc::UnboundedReceiver<Order>,
         events: mpsc::Sender<ChildEvent>,
     ) -> Result<Self, ChildrenError> {
         let cannot = |what| move |source| ChildrenError::Io { what, source };
@@ -155,6 +157,7 @@ impl Runs {
             link: Link::new(ours).map_err(cannot("watch the socket of the guard"))?,
             guard,
             orders,
+            renewals,
             events,
             reports,
             table: RunTable::new(&options, report)?,
@@ -209,6 +212,7 @@ impl Runs {
             let waiting = !self.table.events.is_empty();
             let input = tokio::select! {
                 biased;
+                Some(renewal) = self.renewals.recv() => Input::Order(Some(renewal)),
                 word = self.link.receive(&mut buffer) => Input::Guard(word),
                 sent = self.link.send(front) => Input::Sent(sent),
                 // Before orders: what the guard says must not wait for hundreds of starts to be prepared.
@@ -237,7 +241,14 @@ impl Runs {
             Input::Sent(Ok(())) => self.outbox.sent(),
             // Its end is noticed where it is read.
             Input::Sent(Err(_)) => self.outbox.clear(),
-            Input::Order(Some(order)) => self.obey(order),
+            Input::Order(Some(renewal @ Order::Renew { .. })) => self.obey(renewal),
+            Input::Order(Some(order)) => {
+                // No order may overtake a renewal that was sent before it.
+                while let Ok(renewal) = self.renewals.try_recv() {
+                    self.obey(renewal);
+                }
+                self.obey(order);
+            }
             // The runner has ended, and what still runs gets its grace.
             Input::NobodyListens if !self.leaving.is_empty() => self.table.events.clear(),
             Input::Order(None) | Input::NobodyListens => return Some(Ending::NodeGone),

@@ -41,6 +41,7 @@ use super::error::{RunnerError, Silence};
 use super::guard_watch::GuardWatch;
 use super::kept::{Adoption, Kept};
 use super::lease::Lease;
+use super::lease_loss::LeaseLosses;
 use super::local::Runs;
 use super::processes::Processes;
 use super::record::SessionRecord;
@@ -97,6 +98,8 @@ pub struct Runner<R: AsyncRuntime, P: Processes> {
     refusal: Option<String>,
     /// The newest session that was ever begun. Numbers grow, so that any later one was not.
     newest_begun: Option<SessionId>,
+    /// The leases that this process has lost.
+    losses: LeaseLosses,
 }
 
 enum Standing<R: AsyncRuntime> {
@@ -115,7 +118,7 @@ struct Session<R: AsyncRuntime> {
     mail: Mail,
     /// What it took over from older sessions, until the cluster is known to have applied that.
     adoption: Option<Adoption>,
-    /// What should run, as it was told last.
+    /// What should run, as it was told last. It is kept only during an adoption.
     newest: Option<Desired>,
     /// Whether the cluster knows that this session was begun. Before it does, nothing that is kept starts: it would count as
     /// lost when the lease ends.
@@ -201,6 +204,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             left_under: None,
             refusal: None,
             newest_begun,
+            losses: LeaseLosses::default(),
         };
         (runner, handle)
     }

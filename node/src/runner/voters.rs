@@ -18,19 +18,23 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use pando_protocol::client::frames::{FrameError, FrameReader, FrameWriter, SENT_TOGETHER};
-use pando_protocol::codec;
+use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
-use pando_protocol::session::{LeaderWord, Members, RunnerWord};
+use pando_protocol::session::{DesiredChanges, LeaderWord, Members, RunnerWord};
 use rand::RngExt;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::assignments::{Assignments, share_specs};
 use crate::directory::Directory;
+use crate::threads::Pool;
 use crate::transport::{Lane, Peers};
 
 /// Observations that may wait for one voter.
@@ -39,6 +43,10 @@ const WORDS_WAITING: usize = 4_096;
 const BEATS_WAITING: usize = 8;
 /// Words of all voters that may wait for the runner.
 const HEARD_WAITING: usize = 1_024;
+/// A larger word is decoded on another thread, because beats would wait for it.
+const READ_IN_PLACE: usize = 32 << 10;
+/// A voter counts as unreachable if its connection has acknowledged nothing during so many beats.
+const UNREACHABLE_AFTER: u32 = 2;
 /// The pause before a voter is dialled again whose stream stood: it was just restarted, or is about to be.
 const REDIAL: Duration = Duration::from_millis(100);
 /// The longest pause after tries in vain, each twice as long as the one before. Below half a lease of a LAN.
@@ -51,6 +59,8 @@ pub enum Heard {
     Connected(NodeName),
     /// A word of the leader.
     Word(NodeName, LeaderWord),
+    /// What should run has changed. The whole new state comes along, in case the runner has not acted on the one before.
+    Changed(NodeName, DesiredChanges, Assignments),
 }
 
 type Ways = BTreeMap<NodeName, Way>;
@@ -62,6 +72,8 @@ struct Way {
     lease: mpsc::Sender<RunnerWord>,
     session: mpsc::Sender<RunnerWord>,
     mail: mpsc::Sender<RunnerWord>,
+    /// Beats for this voter since its connection was last seen to acknowledge a packet.
+    unacknowledged: Arc<AtomicU32>,
 }
 
 /// What is said on the way to a voter.
@@ -76,12 +88,18 @@ impl Way {
         let (lease, beats) = mpsc::channel(BEATS_WAITING);
         let (session, words) = mpsc::channel(WORDS_WAITING);
         let (mail, held) = mpsc::channel(BEATS_WAITING);
-        (Self { lease, session, mail }, Said { lease: beats, session: words, mail: held })
+        (
+            Self { lease, session, mail, unacknowledged: Arc::default() },
+            Said { lease: beats, session: words, mail: held },
+        )
     }
 
     fn say(&self, word: &RunnerWord) {
         match word {
-            RunnerWord::Beat { .. } => _ = self.lease.try_send(word.clone()),
+            RunnerWord::Beat { .. } => {
+                self.unacknowledged.fetch_add(1, Ordering::Relaxed);
+                _ = self.lease.try_send(word.clone());
+            }
             RunnerWord::Ask(_) | RunnerWord::Observe { .. } => _ = self.session.try_send(word.clone()),
             RunnerWord::Holds { .. } => {
                 _ = self.session.try_send(word.clone());
@@ -110,7 +128,12 @@ pub struct Voters {
 impl Voters {
     /// Ways over these channels, one for all streams of a voter, for a simulator; those of the node come from [`connect`].
     pub fn new(ways: BTreeMap<NodeName, mpsc::Sender<RunnerWord>>) -> Self {
-        let way = |words: mpsc::Sender<RunnerWord>| Way { lease: words.clone(), session: words.clone(), mail: words };
+        let way = |words: mpsc::Sender<RunnerWord>| Way {
+            lease: words.clone(),
+            session: words.clone(),
+            mail: words,
+            unacknowledged: Arc::default(),
+        };
         let ways = ways.into_iter().map(|(voter, words)| (voter, way(words))).collect();
         Self { ways: watch::channel(ways).1, directory: None }
     }
@@ -134,6 +157,20 @@ impl Voters {
         idle.map(|(voter, _)| voter.clone()).collect()
     }
 
+    /// The voters that the last beats did not reach, and the number of all voters.
+    pub fn unreachable(&self) -> (Vec<NodeName>, usize) {
+        let ways = self.ways.borrow().clone();
+        let mut voters: Vec<NodeName> = match &self.directory {
+            Some(directory) => directory.voters().into_keys().collect(),
+            None => ways.keys().cloned().collect(),
+        };
+        let all = voters.len();
+        voters.retain(|voter| {
+            ways.get(voter).is_none_or(|way| way.unacknowledged.load(Ordering::Relaxed) >= UNREACHABLE_AFTER)
+        });
+        (voters, all)
+    }
+
     /// Takes the leader's word for who the voters are.
     pub fn learn(&self, members: Members) {
         if let Some(directory) = &self.directory {
@@ -149,6 +186,8 @@ pub fn connect(
     dial: Duration,
     stop: &CancellationToken,
 ) -> (Voters, mpsc::Receiver<Heard>, JoinSet<()>) {
+    let thread = Pool::Lease.handle();
+    let _on_it = thread.enter();
     let (heard, hearing) = mpsc::channel(HEARD_WAITING);
     let (ways, known) = watch::channel(Ways::new());
     let mut links =
@@ -156,13 +195,14 @@ pub fn connect(
     links.follow(&directory.members(), Duration::ZERO);
     let mut tasks = JoinSet::new();
     let (changes, followed, stop) = (directory.watch(), directory.clone(), stop.clone());
-    tasks.spawn(async move {
+    let following = async move {
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
             () = links.run(changes, followed) => {}
         }
-    });
+    };
+    tasks.spawn(following);
     (Voters { ways: known, directory: Some(directory.clone()) }, hearing, tasks)
 }
 
@@ -201,9 +241,10 @@ impl Links {
                 continue;
             }
             let (way, said) = Way::new();
+            let unacknowledged = way.unacknowledged.clone();
             ways.insert(name.clone(), way);
             let (peers, name, address) = (self.peers.clone(), name.clone(), address.clone());
-            let link = Link { peers, name, address, dial: self.dial, heard: self.heard.clone() };
+            let link = Link { peers, name, address, dial: self.dial, heard: self.heard.clone(), unacknowledged };
             self.tasks.spawn(async move {
                 tokio::time::sleep(at_random(spread)).await;
                 link.run(said).await;
@@ -220,6 +261,7 @@ struct Link {
     address: String,
     dial: Duration,
     heard: mpsc::Sender<Heard>,
+    unacknowledged: Arc<AtomicU32>,
 }
 
 impl Link {
@@ -243,11 +285,19 @@ impl Link {
         let lease = self.open(Channel::Lease).await?;
         let session = self.open(Channel::Session).await?;
         let mail = self.open(Channel::Mail).await?;
+        let connection = self.peers.connection(Lane::Session, &self.name, &self.address, self.dial).await?;
+        let mut acknowledgements = 0;
+        let note_reach = || {
+            let now = connection.stats().frame_rx.acks;
+            if std::mem::replace(&mut acknowledgements, now) != now {
+                self.unacknowledged.store(0, Ordering::Relaxed);
+            }
+        };
         said.forget();
         _ = self.heard.send(Heard::Connected(self.name.clone())).await;
         tokio::select! {
             biased;
-            ended = self.carry(lease, &mut said.lease) => ended,
+            ended = self.carry(lease, &mut said.lease, note_reach) => ended,
             ended = self.keep(Channel::Session, session, &mut said.session) => ended,
             ended = self.keep(Channel::Mail, mail, &mut said.mail) => ended,
         }
@@ -257,7 +307,7 @@ impl Link {
     async fn keep(&self, channel: Channel, first: Stream, said: &mut mpsc::Receiver<RunnerWord>) -> io::Result<()> {
         let mut stream = first;
         loop {
-            let ended = self.carry(stream, said).await;
+            let ended = self.carry(stream, said, || {}).await;
             if said.is_closed() {
                 return ended;
             }
@@ -275,9 +325,15 @@ impl Link {
 
     /// Reads and writes one stream side by side: if both sides could only do one at a time, each might wait for ever for the
     /// other to read.
-    async fn carry(&self, (mut writer, mut reader): Stream, said: &mut mpsc::Receiver<RunnerWord>) -> io::Result<()> {
+    async fn carry(
+        &self,
+        (mut writer, mut reader): Stream,
+        said: &mut mpsc::Receiver<RunnerWord>,
+        mut before_writing: impl FnMut(),
+    ) -> io::Result<()> {
         let writing = async {
             while let Some(word) = said.recv().await {
+                before_writing();
                 let mut frames = codec::frame(&word).map_err(FrameError::from)?;
                 while frames.len() < SENT_TOGETHER
                     && let Ok(word) = said.try_recv()
@@ -289,17 +345,30 @@ impl Link {
             Ok(())
         };
         let reading = async {
-            let mut parts = Vec::new();
-            while let Some(word) = reader.next::<LeaderWord>().await? {
-                let word = match word {
+            let (mut parts, mut all) = (Vec::new(), Assignments::default());
+            while let Some(body) = reader.next_body().await? {
+                let word = match body.len() > READ_IN_PLACE {
+                    true => Pool::Work.run(async move { decode(&body) }).await,
+                    false => decode(&body),
+                };
+                let heard = match word.map_err(FrameError::from)? {
                     LeaderWord::Part(part) => {
                         parts.push(part);
                         continue;
                     }
-                    LeaderWord::Desired(last) => LeaderWord::Desired(last.after(std::mem::take(&mut parts))),
-                    other => other,
+                    LeaderWord::Desired(last) => {
+                        let desired = last.after(std::mem::take(&mut parts));
+                        all = Assignments::of(&desired);
+                        Heard::Word(self.name.clone(), LeaderWord::Desired(desired))
+                    }
+                    LeaderWord::Changes(mut changes) => {
+                        changes.changed = changes.changed.after(std::mem::take(&mut parts));
+                        all.change(&changes);
+                        Heard::Changed(self.name.clone(), changes, all.clone())
+                    }
+                    other => Heard::Word(self.name.clone(), other),
                 };
-                _ = self.heard.send(Heard::Word(self.name.clone(), word)).await;
+                _ = self.heard.send(heard).await;
             }
             Ok(())
         };
@@ -309,6 +378,17 @@ impl Link {
             ended = reading => ended,
         }
     }
+}
+
+fn decode(body: &[u8]) -> Result<LeaderWord, CodecError> {
+    let mut word = codec::decode::<LeaderWord, FRAME_LIMIT>(body)?;
+    if let LeaderWord::Desired(runs)
+    | LeaderWord::Part(runs)
+    | LeaderWord::Changes(DesiredChanges { changed: runs, .. }) = &mut word
+    {
+        share_specs(runs);
+    }
+    Ok(word)
 }
 
 /// A time up to this one.

@@ -161,7 +161,7 @@ impl<R: AsyncRuntime> Keeper<R> {
 
     /// The sessions that stand in the state and have a lease: those that are silent had one, and are never answered again.
     fn sessions(&self) -> Vec<Key> {
-        let nodes = self.control.cluster().nodes;
+        let nodes = self.control.published.borrow().cluster.nodes.clone();
         let of = |(name, node): (&NodeName, &Arc<Node>)| {
             let leased = node.sessions.iter().filter(|(_, session)| !session.silent);
             leased.map(|(id, _)| (name.clone(), *id)).collect::<Vec<Key>>()
@@ -180,11 +180,12 @@ impl<R: AsyncRuntime> Keeper<R> {
     /// Answers beats that arrived before a proof of leadership began. Only now is it known that a session which the state does
     /// not name is over: one who leads no more knows nothing of what was granted since.
     fn judge(&self, leases: &mut Leases<R::Instant>, beats: Vec<Beat<R>>) {
-        let cluster = self.control.cluster();
+        // Not the whole state: this thread might be the last to hold it, and would have to free it.
+        let nodes = self.control.published.borrow().cluster.nodes.clone();
         for Beat { key, number, answered_age, arrived, answer } in beats {
             let (node, session) = &key;
             // Where no room is, the next beat is answered.
-            if cluster.session(node, *session).is_none() {
+            if !nodes.get(node).is_some_and(|node| node.sessions.contains_key(session)) {
                 _ = answer.try_send(LeaderWord::Over { session: *session });
             } else if leases.may_answer(&key, answered_age) {
                 leases.answered(&key, arrived);

@@ -19,8 +19,10 @@ mod hands;
 mod keeper;
 mod leases;
 mod rivals;
+mod sent;
 pub(crate) mod stream;
 
 pub use keeper::{Keeper, KeeperHandle};
 pub use leases::{Leases, MARGIN};
+pub use sent::Sent;
 pub use stream::{attend, serve};

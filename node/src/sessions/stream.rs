@@ -15,19 +15,20 @@ use std::time::Duration;
 
 use openraft::{AsyncRuntime, Instant};
 use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
-use pando_protocol::codec::{self, CodecError};
+use pando_protocol::client::quic::Purpose;
+use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use pando_protocol::ids::{Incarnation, NodeName, SessionId};
 use pando_protocol::mail::Settlement;
 use pando_protocol::message::Channel;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{LeaderWord, Observation, RunnerWord, SessionRequest};
-use pando_supervision::desired::desired;
 use pando_supervision::{Command, Done, Outcome};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::keeper::KeeperHandle;
 use super::rivals::{self, Rival};
+use super::sent::Sent;
 use super::{beats, hands};
 use crate::control::{Control, NotProposed, Urgency, members_of};
 use crate::transport::IncomingStream;
@@ -52,7 +53,7 @@ pub async fn serve<R: AsyncRuntime>(
         tracing::warn!(peer = %stream.peer, "only nodes have sessions");
         return;
     };
-    let IncomingStream { reader, writer, channel, .. } = stream;
+    let IncomingStream { reader, writer, channel, purpose, .. } = stream;
     writer.rank(channel);
     let (hear, words) = mpsc::channel(WORDS_WAITING);
     let (say, said) = mpsc::channel(if channel == Channel::Mail { 1 } else { WORDS_WAITING });
@@ -61,7 +62,7 @@ pub async fn serve<R: AsyncRuntime>(
         match channel {
             Channel::Lease => beats::attend(node, words, say, control, keeper).await,
             Channel::Mail => hands::attend(node, words, say, control).await,
-            _ => attend(node, words, say, control, keeper).await,
+            _ => attend(node, purpose == Some(Purpose::Cluster), words, say, control, keeper).await,
         }
     };
     tokio::select! {
@@ -101,7 +102,10 @@ pub(crate) async fn write<R: AsyncRuntime>(mut writer: FrameWriter, mut said: mp
                 Err(_) => return format!("the runner read nothing for {WRITE_LIMIT:?}"),
             },
         };
-        match codec::frame(&word) {
+        // Counting first spares the memory for thousands of large specs.
+        let is_desired = matches!(word, LeaderWord::Desired(_) | LeaderWord::Part(_) | LeaderWord::Changes(_));
+        let is_too_large = is_desired && codec::encoded_length(&word).is_ok_and(|length| length > FRAME_LIMIT);
+        match if is_too_large { Err(CodecError::TooLarge { limit: FRAME_LIMIT }) } else { codec::frame(&word) } {
             Ok(frame) => frames.extend(frame),
             Err(error) => match word.halves() {
                 Some([first, second]) if matches!(error, CodecError::TooLarge { .. }) => {
@@ -114,9 +118,11 @@ pub(crate) async fn write<R: AsyncRuntime>(mut writer: FrameWriter, mut said: mp
     }
 }
 
-/// Attends to the runner of `node` until one of its channels or the control plane ends.
+/// Attends to the runner of `node` until one of its channels or the control plane ends. `takes_changes` is false for a runner of
+/// the first release, which needs the whole desired state each time.
 pub async fn attend<R: AsyncRuntime>(
     node: NodeName,
+    takes_changes: bool,
     words: mpsc::Receiver<RunnerWord>,
     say: mpsc::Sender<LeaderWord>,
     control: Control<R>,
@@ -128,6 +134,7 @@ pub async fn attend<R: AsyncRuntime>(
         keeper,
         say,
         session: None,
+        takes_changes,
         told: None,
         told_members: None,
         asking: None,
@@ -147,8 +154,9 @@ struct Attendant<R: AsyncRuntime> {
     say: mpsc::Sender<LeaderWord>,
     /// The session that this stream is for, once it is known.
     session: Option<SessionId>,
-    /// The session, leadership and revision of what the runner was last told to run.
-    told: Option<(SessionId, u64, u64)>,
+    takes_changes: bool,
+    /// What the runner was last told to run.
+    told: Option<Sent>,
     /// The leadership in which the members were last told, and the log index of their entry.
     told_members: Option<(u64, u64)>,
     /// A request for a session that waits for the proof that this node leads.
@@ -392,17 +400,18 @@ impl<R: AsyncRuntime> Attendant<R> {
     fn tell(&mut self) -> Option<LeaderWord> {
         let session = self.session?;
         // Never this and the state at once: whoever holds one and waits for the other may wait for ever behind a writer.
-        let round = self.control.led_round()?;
+        let Some(round) = self.control.led_round() else {
+            self.told = None;
+            return None;
+        };
         let (cluster, index) = {
             let published = self.control.published.borrow();
-            let revision = published.cluster.session(&self.node, session)?.revision;
-            let now = Some((session, round, revision));
-            if std::mem::replace(&mut self.told, now) == now {
-                return None;
-            }
             (published.cluster.clone(), published.applied.map_or(0, |applied| applied.index))
         };
-        desired(&cluster, &self.node, session, index).map(LeaderWord::Desired)
+        self.told.take_if(|told| told.under != (session, round));
+        self.told
+            .get_or_insert_with(|| Sent::nothing((session, round), self.takes_changes))
+            .next(&self.node, &cluster, index)
     }
 
     /// Who takes part in Raft, where that changed since it was last told under this leadership. Told before a session is

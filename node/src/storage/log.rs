@@ -90,6 +90,13 @@ impl LogOptions {
         let within = |bytes: u64, most: usize| usize::try_from(bytes).unwrap_or(most).min(most);
         Self { cache_bytes: within(bytes, most.cache_bytes), file_bytes: within(bytes / 4, most.file_bytes), ..most }
     }
+
+    /// Keeps at most a sixteenth of a small memory limit for the log: its cache and its newest file.
+    #[must_use]
+    pub fn within_memory(self, limit: u64) -> Self {
+        let most = usize::try_from(limit / 32).unwrap_or(usize::MAX).max(1 << 20);
+        Self { cache_bytes: self.cache_bytes.min(most), file_bytes: self.file_bytes.min(most), ..self }
+    }
 }
 
 /// The Raft log. A handle: clones are the same log. The folder stays locked until the last one is gone.

@@ -15,17 +15,19 @@ use std::time::Duration;
 
 use pando_protocol::client::frames::{self, FrameReader, FrameWriter};
 use pando_protocol::client::identity::Identity;
-use pando_protocol::client::quic::{self, CloseCode, Tuning};
+use pando_protocol::client::quic::{self, CloseCode, Purpose, Tuning};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
 use quinn::{Connection, Endpoint};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{debug, warn};
 
 use super::Credentials;
+use crate::threads;
 
 /// What a connection is for. Lanes do not share a connection, because one whose receiver is slow holds up all its streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,10 +36,23 @@ pub enum Lane {
     Raft,
     /// Raft's heartbeats, which must not wait behind a large append.
     Heartbeat,
-    /// A runner's session.
+    /// A runner's session, and short questions about the cluster itself.
     Session,
     /// Single requests between nodes.
     Call,
+    /// Logs and relayed reads, which a slow client may hold up.
+    Bulk,
+}
+
+impl Lane {
+    fn purpose(self) -> Purpose {
+        match self {
+            Self::Raft | Self::Session => Purpose::Cluster,
+            Self::Heartbeat => Purpose::Heartbeats,
+            Self::Call => Purpose::Requests,
+            Self::Bulk => Purpose::Bulk,
+        }
+    }
 }
 
 /// The connections of a node to its peers. Cheap to clone.
@@ -47,6 +62,8 @@ pub struct Peers(Arc<Pool>);
 #[derive(Debug)]
 struct Pool {
     endpoint: Endpoint,
+    /// The runtime that drives urgent connections.
+    urgent: Handle,
     credentials: Credentials,
     tuning: Tuning,
     slots: Mutex<HashMap<(Lane, NodeName), Slot>>,
@@ -79,9 +96,15 @@ enum Step {
 }
 
 impl Peers {
-    /// A pool that dials from `endpoint` with the times of `tuning`.
+    /// A pool that dials from `endpoint` with the times of `tuning`. Urgent connections run on the caller's runtime.
     pub fn new(endpoint: Endpoint, credentials: Credentials, tuning: &Tuning) -> Self {
-        Self(Arc::new(Pool { endpoint, credentials, tuning: tuning.clone(), slots: Mutex::default() }))
+        Self(Arc::new(Pool {
+            endpoint,
+            urgent: Handle::current(),
+            credentials,
+            tuning: tuning.clone(),
+            slots: Mutex::default(),
+        }))
     }
 
     /// Who dials.
@@ -154,7 +177,8 @@ impl Peers {
     ) -> io::Result<A> {
         let end = Instant::now() + limit;
         let connection = self.connection(lane, name, address, limit).await?;
-        let asked = timeout_at(end, async { frames::ask(&connection, channel, question).await?.expect::<A>().await });
+        let asked =
+            timeout_at(end, async { frames::ask(&connection, channel, question).await?.expect_answer::<A>().await });
         Ok(asked.await.map_err(|_| late(name, address, limit))??)
     }
 
@@ -187,14 +211,15 @@ impl Peers {
         let (sender, receiver) = watch::channel(None);
         let state = State::Dialling(receiver.clone());
         slots.insert(key, Slot { address: address.to_owned(), failures, refused, state });
-        tokio::spawn(self.clone().dial(lane, name.clone(), address.to_owned(), sender));
+        let runtime = if lane.purpose().is_urgent() { self.0.urgent.clone() } else { threads::Pool::Work.handle() };
+        runtime.spawn(self.clone().dial(lane, name.clone(), address.to_owned(), sender));
         Step::Wait(receiver)
     }
 
     async fn dial(self, lane: Lane, name: NodeName, address: String, sender: watch::Sender<Option<Dialled>>) {
         let pool = &self.0;
         let (identity, mut endpoint) = (pool.credentials.now(), pool.endpoint.clone());
-        quic::dial_as(&mut endpoint, &identity, &pool.tuning);
+        quic::dial_for(lane.purpose(), &mut endpoint, &identity, &pool.tuning);
         let dialled = quic::dial(&endpoint, &address, &identity.server_name(&name), pool.tuning.dial).await;
         let dialled = dialled.map_err(|error| error.to_string());
         if let Some(slot) = self.slots().get_mut(&(lane, name.clone())).filter(|slot| slot.address == address) {

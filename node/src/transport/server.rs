@@ -1,23 +1,26 @@
 //! Accepts QUIC connections and hands on their streams, each with the verified name of its peer.
 //!
 //! ```text
-//!   endpoint ──► handshake (own task, deadline) ──► peer named? ──► streams (own task each) ──► bounded queue
+//!   endpoint ──► handshake (own task, deadline) ──► peer named? ──► streams (own task each) ──► whoever serves them
 //! ```
 //!
-//! It does not look into streams beyond the first byte, and does not know roles: whoever takes a stream from the queue does.
+//! It does not look into streams beyond the first byte, and leaves permissions to the code that serves a stream.
 
 use std::time::Duration;
 
 use pando_protocol::client::frames::{FrameReader, FrameWriter};
 use pando_protocol::client::identity::PeerName;
-use pando_protocol::client::quic::{self, CloseCode};
+use pando_protocol::client::quic::{self, CloseCode, Purpose};
 use pando_protocol::message::Channel;
 use quinn::{Connection, ConnectionError, Endpoint, Incoming, TransportErrorCode};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, debug_span, info};
+
+use crate::threads::Pool;
 
 /// A stream that a peer opened, after its channel byte.
 #[derive(Debug)]
@@ -26,6 +29,8 @@ pub struct IncomingStream {
     pub peer: PeerName,
     /// What it is for.
     pub channel: Channel,
+    /// What the peer stated about its connection. It is `None` if the peer is of the first release.
+    pub purpose: Option<Purpose>,
     /// What the peer says.
     pub reader: FrameReader,
     /// What the peer hears.
@@ -34,17 +39,25 @@ pub struct IncomingStream {
     pub connection: Connection,
 }
 
+/// Serves the streams that peers open.
+pub trait Streams: Clone + Send + Sync + 'static {
+    /// Serves one stream to its end.
+    fn serve(&self, stream: IncomingStream) -> impl Future<Output = ()> + Send;
+}
+
+/// A queue of streams. While it is full, streams wait in their connections.
+impl Streams for mpsc::Sender<IncomingStream> {
+    async fn serve(&self, stream: IncomingStream) {
+        // If nobody takes streams any more, this one is dropped, and the peer sees that.
+        _ = self.send(stream).await;
+    }
+}
+
 /// Accepts until `stop`, then closes the endpoint with a reason and waits for its tasks. The endpoint's own dialled connections
 /// close with it, so whoever still has to say something to peers stops before.
 ///
-/// `streams` is a bounded queue. While it is full, streams wait in their connections, of which each holds at most as many as
-/// its peer may open; nothing is dropped.
-pub async fn serve(
-    endpoint: Endpoint,
-    cluster: String,
-    streams: mpsc::Sender<IncomingStream>,
-    stop: CancellationToken,
-) {
+/// Each stream is served in a task of its own, on the threads of its connection.
+pub async fn serve(endpoint: Endpoint, cluster: String, streams: impl Streams, stop: CancellationToken) {
     let tasks = TaskTracker::new();
     loop {
         let incoming = tokio::select! {
@@ -54,8 +67,11 @@ pub async fn serve(
         };
         let Some(incoming) = incoming else { break };
         let peer = incoming.remote_address();
+        // Quinn drives a connection on the runtime that accepts it.
+        let is_urgent = Purpose::of(&incoming).is_some_and(Purpose::is_urgent);
+        let threads = if is_urgent { Handle::current() } else { Pool::Work.handle() };
         let connection = connection(incoming, cluster.clone(), streams.clone(), stop.clone(), tasks.clone());
-        tasks.spawn(connection.instrument(debug_span!("connection", %peer)));
+        tasks.spawn_on(connection.instrument(debug_span!("connection", %peer)), &threads);
     }
     endpoint.close((CloseCode::Stopping as u32).into(), STOPPING.as_bytes());
     tasks.close();
@@ -67,12 +83,16 @@ pub async fn serve(
 async fn connection(
     incoming: Incoming,
     cluster: String,
-    streams: mpsc::Sender<IncomingStream>,
+    streams: impl Streams,
     stop: CancellationToken,
     tasks: TaskTracker,
 ) {
+    let purpose = Purpose::of(&incoming);
     let Some(connection) = handshake(incoming).await else { return };
-    let Some(peer) = welcome(&connection, &cluster) else { return };
+    let Some(peer) = welcome(&connection, purpose, &cluster) else { return };
+    if peer.node().is_none() {
+        connection.set_send_window(CLIENT_SEND_WINDOW);
+    }
     loop {
         let opened = tokio::select! {
             biased;
@@ -84,7 +104,9 @@ async fn connection(
             Err(lost) => return debug!(%peer, why = quic::describe(&lost), "connection ended"),
         };
         let stream = (FrameWriter::new(send), FrameReader::new(receive));
-        tasks.spawn(hand_on(peer.clone(), connection.clone(), stream, streams.clone(), stop.clone()).in_current_span());
+        tasks.spawn(
+            hand_on(peer.clone(), purpose, connection.clone(), stream, streams.clone(), stop.clone()).in_current_span(),
+        );
     }
 }
 
@@ -110,10 +132,13 @@ async fn handshake(incoming: Incoming) -> Option<Connection> {
 }
 
 /// The peer's name, if it belongs here; else the connection is closed with the reason.
-fn welcome(connection: &Connection, cluster: &str) -> Option<PeerName> {
+fn welcome(connection: &Connection, purpose: Option<Purpose>, cluster: &str) -> Option<PeerName> {
     let named = PeerName::of(connection);
     let reason = match (quic::other_version(connection), &named) {
         (Some(versions), _) => versions,
+        (None, Ok(peer)) if peer.node().is_none() && purpose.is_some_and(Purpose::is_urgent) => {
+            "this kind of connection needs a certificate with the role node".to_owned()
+        }
         (None, Ok(peer)) if peer.cluster == cluster => return named.ok(),
         (None, Ok(peer)) => format!("this is cluster {cluster}, your certificate is for {}", peer.cluster),
         (None, Err(nameless)) => nameless.to_string(),
@@ -126,9 +151,10 @@ fn welcome(connection: &Connection, cluster: &str) -> Option<PeerName> {
 
 async fn hand_on(
     peer: PeerName,
+    purpose: Option<Purpose>,
     connection: Connection,
     (writer, mut reader): (FrameWriter, FrameReader),
-    streams: mpsc::Sender<IncomingStream>,
+    streams: impl Streams,
     stop: CancellationToken,
 ) {
     let channel = match timeout(FIRST_BYTE, reader.channel()).await {
@@ -136,15 +162,16 @@ async fn hand_on(
         Ok(Err(error)) => return debug!(%peer, %error, "a stream was refused"),
         Err(_) => return debug!(%peer, "a stream sent no request"),
     };
-    let stream = IncomingStream { peer, channel, reader, writer, connection };
+    let stream = IncomingStream { peer, channel, purpose, reader, writer, connection };
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
-        // It fails only where nobody serves any more; the stream is then dropped, which the peer sees.
-        _ = streams.send(stream) => {}
+        () = streams.serve(stream) => {}
     }
 }
 
+/// Bytes that the node buffers for a client until that has acknowledged them.
+const CLIENT_SEND_WINDOW: u64 = 1 << 20;
 const STOPPING: &str = "this node is stopping";
 /// Time for a handshake: two round trips of the farthest profile, with packets lost.
 const HANDSHAKE: Duration = Duration::from_secs(5);

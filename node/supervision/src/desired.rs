@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pando_protocol::ids::{Incarnation, NodeName, SessionId};
+use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::session::{Desired, Ending, Wanted};
 
 use crate::cluster::Cluster;
@@ -13,22 +13,54 @@ use crate::cluster::Cluster;
 /// What should run on `node` under `session`, from a state with the log index `index`. `None` where the session is over.
 pub fn desired(cluster: &Cluster, node: &NodeName, session: SessionId, index: u64) -> Option<Desired> {
     let standing = cluster.session(node, session)?;
-    let mut desired = Desired { session, index, run: Vec::new(), end: Vec::new() };
-    for path in &standing.assigned {
-        let (Some(process), Some(run)) = (cluster.process(path), cluster.run(path)) else { continue };
-        if run.stopping.is_some() {
-            desired.end.push(Ending { path: path.clone(), incarnation: run.incarnation });
-            continue;
+    Some(gather(session, index, standing.assigned.iter().filter_map(|path| assignment(cluster, path))))
+}
+
+/// What the cluster wants of one run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Assignment {
+    /// It should run.
+    Run(Wanted),
+    /// It should end.
+    End(Ending),
+}
+
+impl Assignment {
+    /// The run that this is about.
+    pub fn incarnation(&self) -> Incarnation {
+        match self {
+            Self::Run(wanted) => wanted.incarnation,
+            Self::End(ending) => ending.incarnation,
         }
-        desired.run.push(Wanted {
-            path: path.clone(),
-            incarnation: run.incarnation,
+    }
+}
+
+/// What the cluster wants of the run at `path`, if there is one.
+pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
+    let (process, run) = (cluster.process(path)?, cluster.run(path)?);
+    let (path, incarnation) = (path.clone(), run.incarnation);
+    Some(match run.stopping {
+        Some(_) => Assignment::End(Ending { path, incarnation }),
+        None => Assignment::Run(Wanted {
+            path,
+            incarnation,
             after: run.after,
             delay: run.delay,
             spec: process.spec.clone(),
-        });
+        }),
+    })
+}
+
+/// Puts assignments together, in their order.
+pub fn gather(session: SessionId, index: u64, assignments: impl IntoIterator<Item = Assignment>) -> Desired {
+    let mut desired = Desired { session, index, run: Vec::new(), end: Vec::new() };
+    for assignment in assignments {
+        match assignment {
+            Assignment::Run(wanted) => desired.run.push(wanted),
+            Assignment::End(ending) => desired.end.push(ending),
+        }
     }
-    Some(desired)
+    desired
 }
 
 /// How a run stands with the runner that owns it.
@@ -57,7 +89,7 @@ pub enum Action {
 
 /// What a runner does so that what runs becomes what should run. Done twice with its actions carried out, the second time is
 /// empty. What is in neither list is older than the state and over for the cluster already: it is stopped, or never started.
-pub fn plan(desired: &Desired, local: &BTreeMap<Incarnation, (pando_protocol::ids::Path, Local)>) -> Vec<Action> {
+pub fn plan(desired: &Desired, local: &BTreeMap<Incarnation, (Path, Local)>) -> Vec<Action> {
     let mut actions = Vec::new();
     for ending in &desired.end {
         match local.get(&ending.incarnation).map(|(_, state)| state) {

@@ -35,6 +35,12 @@ pub fn tree(cluster: &Cluster, from: Option<&Path>) -> Vec<TreeRow> {
     roots.iter().flat_map(|root| rows(cluster, root)).collect()
 }
 
+/// The first row of each tree.
+pub fn roots(cluster: &Cluster) -> Vec<TreeRow> {
+    let roots = cluster.members.keys().filter(|path| path.depth() == 1);
+    roots.filter_map(|root| rows(cluster, root).into_iter().next()).collect()
+}
+
 /// The rows of one subtree. The sums of supervisors are made on the way up, so that a tree is walked once.
 pub(crate) fn rows(cluster: &Cluster, root: &Path) -> Vec<TreeRow> {
     let (mut rows, mut missing): (Vec<TreeRow>, _) = (Vec::new(), Missing::default());

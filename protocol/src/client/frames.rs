@@ -1,5 +1,7 @@
 //! Frames on byte streams: pieces come in, whole bodies come out.
 
+mod parts;
+
 use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -146,6 +148,31 @@ impl FrameReader {
         }
     }
 
+    /// The length of the next frame, which stays unread.
+    ///
+    /// # Errors
+    /// As [`Self::expect`].
+    pub async fn next_length(&mut self) -> Result<usize, FrameError> {
+        loop {
+            if let Some(length) = self.buffer.bytes.first_chunk::<LENGTH_BYTES>() {
+                return Ok(codec::frame_length(*length)?);
+            }
+            if !self.fill().await? {
+                return Err(FrameError::Ended);
+            }
+        }
+    }
+
+    /// Reads the stream to its end and keeps nothing.
+    ///
+    /// # Errors
+    /// [`FrameError::Lost`].
+    pub async fn discard(&mut self) -> Result<(), FrameError> {
+        self.buffer = FrameBuffer::default();
+        while self.stream.read_chunk(CHUNK, true).await?.is_some() {}
+        Ok(())
+    }
+
     /// The channel byte with which a stream begins.
     ///
     /// # Errors
@@ -186,6 +213,18 @@ impl FrameWriter {
     /// [`FrameError`].
     pub async fn send(&mut self, value: &impl Serialize) -> Result<(), FrameError> {
         self.send_frames(&codec::frame(value)?).await
+    }
+
+    /// Writes several values in one piece, each as a frame of its own.
+    ///
+    /// # Errors
+    /// [`FrameError`].
+    pub async fn send_all(&mut self, values: &[impl Serialize]) -> Result<(), FrameError> {
+        let mut frames = Vec::new();
+        for value in values {
+            frames.extend_from_slice(&codec::frame(value)?);
+        }
+        self.send_frames(&frames).await
     }
 
     /// Writes whole frames that are encoded already.

@@ -16,7 +16,10 @@ use tokio::time::Instant;
 use super::identity::Identity;
 use super::tls;
 
+mod purpose;
 mod socket;
+
+pub use purpose::Purpose;
 
 /// The times of a network and what its cards can do.
 #[derive(Debug, Clone)]
@@ -67,7 +70,7 @@ impl Tuning {
         }
     }
 
-    fn transport(&self) -> Arc<TransportConfig> {
+    fn transport(&self, stream_window: u32) -> Arc<TransportConfig> {
         let mut config = TransportConfig::default();
         // Only a time beyond 2^62 ms is refused, and no profile comes near; then the idle time-out is off.
         config.max_idle_timeout(self.idle.try_into().ok());
@@ -75,7 +78,7 @@ impl Tuning {
         config.initial_rtt(self.initial_rtt);
         config.max_concurrent_bidi_streams(MAX_STREAMS.into());
         config.max_concurrent_uni_streams(0u32.into());
-        config.stream_receive_window(STREAM_WINDOW.into());
+        config.stream_receive_window(stream_window.into());
         config.receive_window(CONNECTION_WINDOW.into());
         config.send_window(CONNECTION_WINDOW.into());
         config.datagram_receive_buffer_size(None);
@@ -141,14 +144,20 @@ pub fn accept_as(endpoint: &Endpoint, identity: &Identity, tuning: &Tuning) {
 
 /// Shows this identity to whoever is dialled from now on with this handle of the endpoint; other handles have their own.
 pub fn dial_as(endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
+    dial_for(Purpose::Requests, endpoint, identity, tuning);
+}
+
+/// Works like [`dial_as`], and states a purpose to each node that is dialled.
+pub fn dial_for(purpose: Purpose, endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
     let mut client = quinn::ClientConfig::new(identity.configurations().quic_client.clone());
-    client.transport_config(tuning.transport());
+    client.transport_config(tuning.transport(if purpose == Purpose::Bulk { BULK_WINDOW } else { STREAM_WINDOW }));
+    client.initial_dst_cid_provider(Arc::new(move || purpose.connection_id()));
     endpoint.set_default_client_config(client);
 }
 
 fn server_config(identity: &Identity, tuning: &Tuning) -> quinn::ServerConfig {
     let mut server = quinn::ServerConfig::with_crypto(identity.configurations().quic_server.clone());
-    server.transport_config(tuning.transport());
+    server.transport_config(tuning.transport(STREAM_WINDOW));
     // Handshakes under way at once: one that floods them meets refusals, not a growing queue.
     server.max_incoming(MAX_INCOMING);
     server
@@ -344,6 +353,8 @@ const MAX_STREAMS: u32 = 1024;
 const MAX_INCOMING: usize = 256;
 /// Bytes under way on one stream: two frames of the largest size.
 const STREAM_WINDOW: u32 = 8 << 20;
+/// The same for [`Purpose::Bulk`].
+const BULK_WINDOW: u32 = 256 << 10;
 /// Bytes under way on one connection, each way.
 const CONNECTION_WINDOW: u32 = 32 << 20;
 /// The TLS alert `no_application_protocol`.

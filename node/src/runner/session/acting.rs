@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use openraft::{AsyncRuntime, Instant};
 use pando_protocol::ids::{Incarnation, Path};
-use pando_protocol::session::{Desired, Observation};
+use pando_protocol::session::{Desired, DesiredChanges, Observation};
 use pando_protocol::spec::OnDisconnect;
-use pando_supervision::desired::Action;
+use pando_supervision::desired::{Action, plan};
 
 use super::{Runner, Standing};
+use crate::runner::assignments::Assignments;
 use crate::runner::children::ChildEvent;
 use crate::runner::error::{RunnerError, Silence};
 use crate::runner::kept::{never_started, plan_with};
@@ -26,9 +27,32 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         if !session.runs.admit(desired) {
             return;
         }
+        session.newest = session.adoption.is_some().then(|| desired.clone());
+        let actions = plan_with(desired, &session.runs, session.adoption.as_ref());
+        self.carry_out(actions, desired);
+        // One that ended and is not known to the cluster yet would be taken for one that never started.
+        if let Standing::Held(session) = &mut self.standing
+            && session.adoption.is_none()
+        {
+            session.runs.forget(desired);
+        }
+    }
+
+    /// Does the same as [`Self::act`]. It looks only at the runs that changed, if all others are known to be in order.
+    pub(super) fn act_on_changes(&mut self, changes: &DesiredChanges, all: &Assignments) {
+        let Standing::Held(session) = &mut self.standing else { return };
+        let changed = &changes.changed;
+        let touched = if session.adoption.is_none() { session.runs.step(changes, all.count()) } else { None };
+        match touched {
+            Some(touched) => self.carry_out(plan(changed, &touched), changed),
+            None => self.act(&all.whole(changed.session, changed.index)),
+        }
+    }
+
+    fn carry_out(&mut self, actions: Vec<Action>, desired: &Desired) {
+        let Standing::Held(session) = &mut self.standing else { return };
         let now = self.processes.now();
-        session.newest = Some(desired.clone());
-        for action in plan_with(desired, &session.runs, session.adoption.as_ref()) {
+        for action in actions {
             match action {
                 Action::Start(wanted) => {
                     // A first word, for the sake of the one that it waits for.
@@ -51,10 +75,6 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         }
         for wanted in session.runs.adapt(desired) {
             self.processes.adapt(wanted.incarnation, wanted.spec.clone());
-        }
-        // One that ended and is not known to the cluster yet would be taken for one that never started.
-        if session.adoption.is_none() {
-            session.runs.forget(desired);
         }
     }
 

@@ -9,6 +9,7 @@ use pando_protocol::spec::Signal;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{Runner, Standing};
+use crate::runner::lease_loss::LeaseLosses;
 use crate::runner::processes::{Processes, SignalReply, Signalled};
 
 /// Requests that may wait for the runner; who finds no room waits too.
@@ -23,6 +24,8 @@ pub struct Presence {
     pub children: usize,
     /// The oldest that the lease of the session was at a beat of the last minute.
     pub lease_age: Option<Duration>,
+    /// The leases that this process has lost.
+    pub losses: LeaseLosses,
 }
 
 /// A way to the runner.
@@ -83,7 +86,12 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             Standing::Held(session) => (session.runs.count(), Some(session.lease.oldest_of_late())),
             Standing::Asking(_) => (self.kept.runs.count(), None),
         };
-        self.presence.send_replace(Presence { session: self.session(), children, lease_age });
+        self.presence.send_replace(Presence {
+            session: self.session(),
+            children,
+            lease_age,
+            losses: self.losses.clone(),
+        });
     }
 
     pub(super) fn request(&mut self, request: Request) {

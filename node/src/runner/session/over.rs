@@ -11,6 +11,7 @@ use pando_protocol::session::{Observation, RunnerWord};
 use super::asking::Asking;
 use super::{Runner, Session, Standing};
 use crate::runner::kept::{Adoption, Kept};
+use crate::runner::lease_loss::Circumstances;
 use crate::runner::processes::Processes;
 
 /// After a session is over, its processes have this long to be gone before a new one is asked for without that proof: only the
@@ -36,6 +37,9 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         self.guard.settled_kill_time();
         if let Standing::Held(session) = std::mem::replace(&mut self.standing, Standing::Asking(asking)) {
             self.processes.end_session(session.id);
+            if self.leaves_since.is_none() {
+                self.note_loss(&session);
+            }
             self.lingering.insert(session.id);
             // What they say from here on counts for nobody, and nothing of it is kept.
             if session.mail.is_holding_workers() {
@@ -45,6 +49,15 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             let unconfirmed: Vec<Observation> = outbox.unconfirmed().map(|(_, said)| said.clone()).collect();
             self.kept = Kept::of(id, runs, adoption, unconfirmed.into_iter());
         }
+    }
+
+    fn note_loss(&mut self, session: &Session<R>) {
+        let now = self.processes.now();
+        let (unreachable, voters) = self.voters.unreachable();
+        let (pause, ran_out) = (session.lease.longest_pause(now), now >= session.lease.kill_at());
+        let (reason, why) = Circumstances { lease: self.pace.lease, pause, ran_out, unreachable, voters }.judge();
+        tracing::error!(session = %session.id, reason = reason.as_str(), why, "this node lost its lease");
+        *self.losses.entry(reason).or_default() += 1;
     }
 
     /// Says which runs of older sessions go on under this one, once nothing else of those is left.

@@ -46,6 +46,15 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
                 Ok(())
             }
             Heard::Word(voter, word) => self.word(voter, word),
+            Heard::Changed(voter, changes, all) => {
+                if let Standing::Held(session) = &mut self.standing {
+                    session.follow(&self.voters, &voter);
+                    if changes.changed.session == session.id {
+                        self.act_on_changes(&changes, &all);
+                    }
+                }
+                Ok(())
+            }
         }
     }
 
@@ -68,11 +77,8 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         let Standing::Held(session) = &mut self.standing else { return Ok(()) };
         // These are said while leading. What came of a word is told by a leader of before, too, and messages come over a stream of
         // their own.
-        let is_of_now = matches!(word, LeaderWord::Answer { .. } | LeaderWord::Desired(_));
-        if is_of_now && session.leader.as_ref() != Some(&voter) {
-            // Another one leads: what was on its way to the last one may be lost.
-            session.leader = Some(voter.clone());
-            session.say_again(&self.voters, &voter);
+        if matches!(word, LeaderWord::Answer { .. } | LeaderWord::Desired(_)) {
+            session.follow(&self.voters, &voter);
         }
         match word {
             LeaderWord::Answer { session: id, number } if id == session.id => {
@@ -110,7 +116,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             | LeaderWord::Over { .. }
             | LeaderWord::Desired(_)
             | LeaderWord::Hands { .. } => {}
-            LeaderWord::Part(_) => {} // Put together where it is read.
+            LeaderWord::Part(_) | LeaderWord::Changes(_) => {} // Put together where it is read.
             LeaderWord::Granted { .. } | LeaderWord::Refused { .. } | LeaderWord::Members(_) => {}
         }
         Ok(())
@@ -127,6 +133,14 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
 }
 
 impl<R: AsyncRuntime> Session<R> {
+    /// Notes which voter leads. If it is a new one, whatever was on its way to the last one may be lost.
+    fn follow(&mut self, voters: &Voters, leader: &NodeName) {
+        if self.leader.as_ref() != Some(leader) {
+            self.leader = Some(leader.clone());
+            self.say_again(voters, leader);
+        }
+    }
+
     /// Only the leader answers, and it alone hears each beat while it does: a thousand runners cost the other voters little. Of what is
     /// held all hear when it changes.
     fn say_beat(&mut self, voters: &Voters, now: BootTime) {

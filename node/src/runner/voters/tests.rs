@@ -1,9 +1,6 @@
 //! Streams to a voter that the test plays, over QUIC.
 
-use std::sync::Arc;
-
 use openraft::impls::TokioRuntime;
-use pando_protocol::codec::FRAME_LIMIT;
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::mail::{Settlement, Word};
 use pando_protocol::session::{Desired, Ending, Observation, Wanted};

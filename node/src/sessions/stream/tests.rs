@@ -23,7 +23,7 @@ impl Runner {
     async fn start(plane: &Plane) -> (Self, Desired) {
         let (say, words) = mpsc::channel(64);
         let (answer, hear) = mpsc::channel(64);
-        drop(SimRuntime::spawn(attend(node(), words, answer, plane.control.clone(), plane.keeper.clone())));
+        drop(SimRuntime::spawn(attend(node(), false, words, answer, plane.control.clone(), plane.keeper.clone())));
         let mut runner = Self { say, hear, session: SessionId(0) };
         runner.say.send(RunnerWord::Ask(request(1))).await.unwrap();
         let LeaderWord::Granted { nonce: 1, session } = runner.heard().await else { panic!("not granted") };
@@ -96,7 +96,7 @@ fn a_leader_without_a_majority_hoards_no_grants_and_grants_the_newest_request_wh
         plane.proves.store(false, Ordering::Relaxed);
         let (say, words) = mpsc::channel(64);
         let (answer, mut hear) = mpsc::channel(64);
-        drop(SimRuntime::spawn(attend(node(), words, answer, plane.control.clone(), plane.keeper.clone())));
+        drop(SimRuntime::spawn(attend(node(), false, words, answer, plane.control.clone(), plane.keeper.clone())));
         for nonce in 1..=20 {
             say.send(RunnerWord::Ask(request(nonce))).await.unwrap();
             SimRuntime::sleep(Duration::from_secs(1)).await;
@@ -118,7 +118,7 @@ fn a_request_that_is_asked_in_one_leadership_is_not_granted_in_another() {
         let plane = Plane::start();
         let (say, words) = mpsc::channel(64);
         let (answer, _hear) = mpsc::channel(64);
-        drop(SimRuntime::spawn(attend(node(), words, answer, plane.control.clone(), plane.keeper.clone())));
+        drop(SimRuntime::spawn(attend(node(), false, words, answer, plane.control.clone(), plane.keeper.clone())));
         say.send(RunnerWord::Ask(request(1))).await.unwrap();
         SimRuntime::sleep(Duration::from_millis(10)).await;
         plane.lead_again();
@@ -205,7 +205,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_o
         let (first, _) = Runner::start(&plane).await;
         let (say, words) = mpsc::channel(64);
         let (answer, mut hear) = mpsc::channel(64);
-        drop(SimRuntime::spawn(attend(node(), words, answer, plane.control.clone(), plane.keeper.clone())));
+        drop(SimRuntime::spawn(attend(node(), false, words, answer, plane.control.clone(), plane.keeper.clone())));
         let (answers, _answered) = mpsc::channel(1_000);
         let mut refused = 0;
         for number in 0..30 {

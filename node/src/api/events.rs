@@ -1,0 +1,123 @@
+//! Streams events from this node's state.
+
+use pando_protocol::message::Item;
+use pando_supervision::{Cluster, report};
+
+use super::NodeApi;
+use super::serve::fail;
+use crate::memory::Share;
+use crate::read_queue::Busy;
+use crate::transport::IncomingStream;
+
+/// Events that are encoded and sent together. Other tasks get their turn after them.
+const EVENTS_AT_ONCE: usize = 256;
+/// The memory that a stream of events is taken to need, with its connection.
+const STREAM_BYTES: u64 = 128 << 10;
+
+impl NodeApi {
+    /// Streams events after `after`, and new ones as they are applied here where `follow` says so.
+    pub(super) async fn stream_events(&self, after: u64, last: Option<u32>, follow: bool, mut stream: IncomingStream) {
+        let Some(control) = &self.control else { return };
+        let Some(_reserved) = self.memory.reserve(Share::Streams, STREAM_BYTES) else {
+            return fail(self.busy(Busy("its memory for logs and events is used up".into())), stream).await;
+        };
+        let end = control.published.borrow().cluster.head.next_event;
+        let mut next = first_of_last(&control.cluster(), after.saturating_add(1), last);
+        let mut published = control.published.clone();
+        loop {
+            let items = events_from(&control.cluster(), &mut next);
+            if stream.writer.send_all(&items).await.is_err() {
+                return;
+            }
+            tokio::task::yield_now().await;
+            if !follow && next >= end {
+                return stream.writer.finish();
+            }
+            let news = published.wait_for(|published| published.cluster.head.next_event > next);
+            let gone = stream.writer.stopped();
+            tokio::select! {
+                biased;
+                () = gone => return,
+                news = news => if news.is_err() { return stream.writer.finish() },
+            }
+        }
+    }
+}
+
+/// From where on the `last` events are, of those from `next` on.
+fn first_of_last(cluster: &Cluster, next: u64, last: Option<u32>) -> u64 {
+    match last.map(|last| last as usize) {
+        Some(last) if last < cluster.events.len() => next.max(cluster.head.next_event - last as u64),
+        Some(_) | None => next,
+    }
+}
+
+/// The first events from `next` on, which moves behind them. It never moves back: a follower may know more than this voter.
+fn events_from(cluster: &Cluster, next: &mut u64) -> Vec<Item> {
+    let mut items = Vec::new();
+    let oldest = cluster.events.get_min().map_or(cluster.head.next_event, |(number, _)| *number);
+    if *next < oldest && oldest > 1 && *next > 1 {
+        items.push(Item::Note(format!("events {next} to {} are no longer kept", oldest - 1)));
+    }
+    for (number, event) in cluster.events.range(*next..).take(EVENTS_AT_ONCE) {
+        items.push(Item::Event(report::event_row(event)));
+        *next = number + 1;
+    }
+    *next = (*next).max(oldest);
+    items
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_protocol::session::{NodeRole, SessionRequest};
+    use pando_supervision::{Command, Stamp, apply};
+
+    use super::*;
+
+    /// A state with `count` events.
+    fn with_events(count: u64) -> Cluster {
+        let mut cluster = Cluster::default();
+        for nonce in 1..=count {
+            let (node, address, role) = ("n1".parse().unwrap(), String::new(), NodeRole::Agent);
+            let (labels, proven_over, stopped) = (vec![], vec![], vec![]);
+            let request = SessionRequest { node, nonce, address, role, labels, slots: 1, pid: 1, proven_over, stopped };
+            apply(&mut cluster, Stamp { at: Duration::ZERO, wall: 0 }, Command::GrantSession(request)).outcome.unwrap();
+        }
+        cluster
+    }
+
+    #[test]
+    fn a_follower_that_knows_more_than_this_voter_hears_nothing_twice() {
+        let behind = with_events(2);
+        let known = with_events(4).head.next_event;
+        let mut next = known;
+        assert_eq!(events_from(&behind, &mut next), vec![]);
+        assert_eq!(next, known);
+        assert_eq!(events_from(&with_events(5), &mut next).len(), 1);
+        assert_eq!(next, known + 1);
+    }
+
+    #[test]
+    fn only_the_last_events_are_told_where_that_is_asked_for() {
+        let cluster = with_events(5);
+        let told = |next, last| {
+            let mut next = first_of_last(&cluster, next, last);
+            events_from(&cluster, &mut next).len()
+        };
+        assert_eq!(
+            [told(1, None), told(1, Some(9)), told(1, Some(5)), told(1, Some(2)), told(1, Some(0))],
+            [5, 5, 5, 2, 0]
+        );
+        assert_eq!([told(3, Some(4)), told(5, Some(4)), told(9, Some(4))], [3, 1, 0], "none that was seen");
+    }
+
+    #[test]
+    fn events_that_are_no_longer_kept_are_named() {
+        let mut cluster = with_events(5);
+        cluster.events = cluster.events.range(4..).map(|(number, event)| (*number, event.clone())).collect();
+        let mut next = 2;
+        let items = events_from(&cluster, &mut next);
+        assert_eq!(items[0], Item::Note("events 2 to 3 are no longer kept".into()));
+        assert_eq!((items.len(), next), (3, 6));
+    }
+}

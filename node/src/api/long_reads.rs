@@ -1,0 +1,113 @@
+//! Reads that take long. The voter that was asked answers them from its own state, which spares the leader.
+//!
+//! ```text
+//!   ask the leader how far it is ──► apply as much here ──► queue: one report for equal questions ──► a few transfers at a time
+//! ```
+//!
+//! Each step waits only for a moment. After that the node says that it is busy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::impls::TokioRuntime;
+use pando_protocol::codec::{self, ANSWER_LIMIT};
+use pando_protocol::message::{Answer, Found, Freshness, Query, Reply, ViewAge};
+use pando_protocol::rejection::Rejection;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::read::as_of_now;
+use super::{NodeApi, reports};
+use crate::control::Control;
+use crate::read_queue::{Busy, ReadQueue};
+
+/// How long a read may wait for other reads. This leaves time to make and send the answer within a second.
+const PATIENCE: Duration = Duration::from_millis(400);
+/// Large answers that a node sends at the same time. More would only make each of them slower.
+const TRANSFERS: usize = 2;
+/// A transfer holds up others for at most this long. After that it is the client that is slow.
+const TRANSFER_TURN: Duration = Duration::from_secs(1);
+/// A voter that lacks more entries than this refuses at once, so that the client asks another one.
+const FAR_BEHIND: u64 = 1_000;
+
+/// The long reads of a node.
+#[derive(Debug)]
+pub struct LongReads {
+    pub(super) queue: ReadQueue,
+    transfers: Arc<Semaphore>,
+}
+
+impl Default for LongReads {
+    fn default() -> Self {
+        Self { queue: ReadQueue::new(PATIENCE), transfers: Arc::new(Semaphore::new(TRANSFERS)) }
+    }
+}
+
+/// The right to send a large answer now.
+pub(super) struct Turn(OwnedSemaphorePermit);
+
+impl LongReads {
+    /// Waits for a turn to send the answer to a question that came at `asked`.
+    pub(super) async fn turn(&self, asked: Instant) -> Result<Turn, Busy> {
+        let turn = timeout_at(asked + PATIENCE, self.transfers.clone().acquire_owned()).await.ok().and_then(Result::ok);
+        turn.map(Turn).ok_or_else(|| Busy("it is sending too many large answers".into()))
+    }
+}
+
+impl Turn {
+    /// Runs the transfer, and passes the turn on when that has ended or takes too long.
+    pub(super) async fn during(self, transfer: impl Future<Output = ()>) {
+        let mut transfer = std::pin::pin!(transfer);
+        if timeout(TRANSFER_TURN, &mut transfer).await.is_err() {
+            drop(self.0);
+            transfer.await;
+        }
+    }
+}
+
+impl NodeApi {
+    /// The encoded answer to a query that takes long.
+    pub(super) async fn read_long(
+        &self,
+        control: &Control<TokioRuntime>,
+        query: Query,
+        freshness: Freshness,
+    ) -> Result<Bytes, Rejection> {
+        let view = self.catch_up(control, freshness).await?;
+        let question = codec::encode::<ANSWER_LIMIT>(&(&query, &view))
+            .map_err(|error| Rejection::BadRequest(error.to_string()))?;
+        let (control, memory) = (control.clone(), self.memory.clone());
+        let read = move || {
+            let cluster = as_of_now(&control);
+            if matches!(query, Query::Tree(None) | Query::Mailboxes(None)) {
+                reports::ensure_memory(&cluster, 3, &memory)?;
+            }
+            Ok(encoded(&reports::find(&cluster, query).map(|found| Reply::Found { found, view })))
+        };
+        self.reads.queue.shared(question, read).await.map_err(|busy| self.busy(busy))
+    }
+
+    /// Waits until this voter has applied all that the leader had when it was asked. Says how fresh the state here is then.
+    async fn catch_up(&self, control: &Control<TokioRuntime>, freshness: Freshness) -> Result<ViewAge, Rejection> {
+        let Reply::Found { found: Found::Cluster(leader), view } = self.read(Query::Cluster, freshness).await? else {
+            return Err(Rejection::Internal("the leader answered another question".into()));
+        };
+        let mut published = control.published.clone();
+        let is_near = published.borrow().applied.is_some_and(|applied| applied.index + FAR_BEHIND >= leader.applied);
+        let there = published.wait_for(|now| now.applied.is_some_and(|applied| applied.index >= leader.applied));
+        if !is_near || !timeout(PATIENCE, there).await.is_ok_and(|there| there.is_ok()) {
+            return Err(self.busy(Busy("it is catching up with the leader".into())));
+        }
+        Ok(ViewAge { answered_by: self.own.clone(), ..view })
+    }
+}
+
+/// The bytes of an answer, or of the refusal that it is too large.
+pub(super) fn encoded(answer: &Answer) -> Bytes {
+    let refusal = |_| {
+        let what = "the answer has too many bytes, so ask for a single tree".into();
+        codec::encode::<ANSWER_LIMIT>(&Answer::Err(Rejection::TooMany { what, limit: ANSWER_LIMIT as u64 }))
+    };
+    codec::encode::<ANSWER_LIMIT>(answer).or_else(refusal).unwrap_or_default().into()
+}

@@ -1,0 +1,100 @@
+//! The answers that come from the state alone, and what they cost.
+
+use pando_protocol::ids::Path;
+use pando_protocol::message::{Found, Query};
+use pando_protocol::rejection::Rejection;
+use pando_supervision::{Cluster, mail, report, trees};
+
+use crate::memory::Memory;
+use crate::memory::admission::members;
+use crate::read_queue::Busy;
+
+/// A report on more members or dead letters than this takes over a millisecond, and waits in a queue.
+const FEW: usize = 500;
+
+/// Answers a query. The caller answers those about nodes and Raft.
+pub(super) fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
+    Ok(match query {
+        Query::Tree(None) => Found::Tree(report::tree(cluster, None)),
+        Query::Tree(Some(path)) => {
+            Found::Tree(existing(cluster, &path, |cluster, path| Some(report::tree(cluster, Some(path))))?)
+        }
+        Query::Roots => Found::Tree(report::roots(cluster)),
+        Query::Explain(path) => Found::Explanation(Box::new(existing(cluster, &path, report::explain)?)),
+        Query::History(path) => Found::History(existing(cluster, &path, report::history)?),
+        Query::Settled(path) => Found::Settled(existing(cluster, &path, report::settled)?),
+        Query::Mailboxes(from) => Found::Mailboxes(mail::report::mailboxes(cluster, from.as_ref())?),
+        Query::DeadLetters { of, letters, after, limit, whole } => {
+            let page = mail::report::Page { after, limit, whole };
+            let (letters, total) = mail::report::dead_letters(cluster, &of, &letters, page)?;
+            Found::DeadLetters { letters, total }
+        }
+        Query::DeadLetter { of, id } => {
+            Found::DeadLetters { letters: vec![mail::report::dead_letter(cluster, &of, &id)?], total: 1 }
+        }
+        Query::Asked { of, number, by } => Found::Asked(mail::report::asked(cluster, &of, number, &by)?),
+        Query::Diff(spec) => {
+            spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
+            Found::Differences(trees::differences(cluster, &spec)?)
+        }
+        Query::Nodes | Query::Members | Query::Cluster => {
+            return Err(Rejection::Internal("the state alone cannot answer this query".into()));
+        }
+    })
+}
+
+/// Whether the answer takes long to make.
+pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
+    let is_large = cluster.members.len() > FEW;
+    // For an unknown path, all members are searched for a similar one.
+    let is_searched = |path: &Path| is_large && cluster.member(path).is_none();
+    let has_many = |path: &Path| is_large && below(cluster, path).nth(FEW).is_some();
+    match query {
+        Query::Tree(None) | Query::Roots | Query::Mailboxes(None) => is_large,
+        Query::Tree(Some(path)) | Query::Explain(path) | Query::Settled(path) | Query::Mailboxes(Some(path)) => {
+            is_searched(path) || has_many(path)
+        }
+        Query::History(path) | Query::DeadLetter { of: path, .. } | Query::Asked { of: path, .. } => is_searched(path),
+        Query::DeadLetters { of, .. } => {
+            is_searched(of) || cluster.mailbox(of).is_some_and(|mailbox| mailbox.dead.len() > FEW)
+        }
+        Query::Diff(spec) => members(&spec.root) > FEW as u64 || has_many(&Path::root(&spec.name)),
+        Query::Nodes | Query::Members | Query::Cluster => false,
+    }
+}
+
+/// Refuses a report on all members for which the process has no memory. `copies` says how often the report holds each path.
+///
+/// # Errors
+/// The memory is too short.
+pub fn ensure_memory(cluster: &Cluster, copies: u64, memory: &Memory) -> Result<(), Busy> {
+    const BESIDE_THE_PATH: u64 = 150;
+    if cluster.members.len() <= FEW {
+        return Ok(());
+    }
+    let needed: u64 = cluster.members.keys().map(|path| (path.as_str().len() as u64 + BESIDE_THE_PATH) * copies).sum();
+    let reading = memory.reading();
+    if reading.used + needed <= reading.usable {
+        return Ok(());
+    }
+    let (needed, used) = (needed.div_ceil(1 << 20), reading.used >> 20);
+    Err(Busy(format!(
+        "a report on all trees needs {needed} MiB of memory, and the node already uses {used} of {reading}"
+    )))
+}
+
+/// The members below a path. Neighbours whose names begin with its name may be among them.
+fn below<'c>(cluster: &'c Cluster, path: &'c Path) -> impl Iterator<Item = &'c Path> {
+    let end = format!("{path}0"); // The character after the slash.
+    cluster
+        .members
+        .range(path.clone()..)
+        .skip(1)
+        .map(|(path, _)| path)
+        .take_while(move |other| other.as_str() < end.as_str())
+}
+
+fn existing<T>(cluster: &Cluster, path: &Path, view: fn(&Cluster, &Path) -> Option<T>) -> Result<T, Rejection> {
+    let found = cluster.member(path).and_then(|_| view(cluster, path));
+    found.ok_or_else(|| Rejection::NoSuchPath { path: path.clone(), nearest: trees::nearest(cluster, path) })
+}

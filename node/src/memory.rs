@@ -1,0 +1,109 @@
+//! How much memory this node may use, and how that is shared out.
+//!
+//! ```text
+//!   flag, cgroup, ulimit, machine ──► limits ──► Memory ─┬─► shares for requests, answers and logs: the node says *busy*
+//!                                                        └─► capacity for the state ──► the leader: `send` says *full*
+//! ```
+
+pub mod admission;
+pub mod capacity;
+mod limits;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+pub use self::limits::Reading;
+
+/// The memory of this process. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Memory(Arc<Accounts>);
+
+#[derive(Debug)]
+struct Accounts {
+    flag: Option<u64>,
+    last: Mutex<(Instant, Reading)>,
+    /// Bytes that are reserved, for each [`Share`].
+    reserved: [AtomicU64; 4],
+}
+
+/// A part of the memory for data on its way through the node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Share {
+    /// Small requests. They have a share of their own, so that messages cannot lock an operator out.
+    SmallRequests,
+    /// Large requests.
+    LargeRequests,
+    /// Answers that a client has not taken yet.
+    Answers,
+    /// Streams of logs and events.
+    Streams,
+}
+
+/// Bytes of a share. Dropping it gives them back.
+#[derive(Debug)]
+pub struct Reserved {
+    memory: Memory,
+    share: Share,
+    bytes: u64,
+}
+
+impl Memory {
+    /// The memory of this process, which is at most `flag` bytes.
+    pub fn new(flag: Option<u64>) -> Self {
+        let last = Mutex::new((Instant::now(), limits::read(flag)));
+        Self(Arc::new(Accounts { flag, last, reserved: Default::default() }))
+    }
+
+    /// The limit and the use, as of a moment ago. Limits may change while the node runs.
+    pub fn reading(&self) -> Reading {
+        self.reading_within(FRESH)
+    }
+
+    fn reading_within(&self, age: Duration) -> Reading {
+        let mut last = self.0.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.0.elapsed() >= age {
+            *last = (Instant::now(), limits::read(self.0.flag));
+        }
+        last.1
+    }
+
+    /// Reserves bytes, unless the share is used up. One request alone always fits, so that the node goes on working.
+    pub fn reserve(&self, share: Share, bytes: u64) -> Option<Reserved> {
+        let before = self.0.reserved[share as usize].fetch_add(bytes, Ordering::Relaxed);
+        let reserved = Reserved { memory: self.clone(), share, bytes };
+        let fits = before == 0 || before + bytes <= (self.reading_within(RECENT).usable / SHARES).max(LEAST_SHARE);
+        fits.then_some(reserved)
+    }
+}
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        self.memory.0.reserved[self.share as usize].fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// Each share is this part of the limit,
+const SHARES: u64 = 16;
+/// but at least this.
+const LEAST_SHARE: u64 = 4 << 20;
+/// Messages fill some 10 MB in this time.
+const FRESH: Duration = Duration::from_millis(50);
+/// Shares depend on the limit alone, which rarely changes.
+const RECENT: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_share_holds_a_sixteenth_of_the_limit_and_does_not_touch_the_others() {
+        let memory = Memory::new(Some(128 << 20));
+        let first = memory.reserve(Share::Answers, 7 << 20).unwrap();
+        let _second = memory.reserve(Share::Answers, 1 << 20).unwrap();
+        assert!(memory.reserve(Share::Answers, 1).is_none());
+        assert!(memory.reserve(Share::LargeRequests, 9 << 20).is_some(), "one alone always fits");
+        drop(first);
+        assert!(memory.reserve(Share::Answers, 7 << 20).is_some());
+    }
+}

@@ -1,0 +1,185 @@
+//! Refuses a change before it enters the log if a voter has no memory for it. Afterwards every voter would have to apply it.
+
+use std::collections::BTreeSet;
+
+use pando_protocol::ids::{ClientId, NodeName};
+use pando_protocol::mail::NewMessage;
+use pando_protocol::message::{Change, Write};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::spec::{MAX_MEMBERS, SupervisorSpec, Work};
+use pando_supervision::Cluster;
+
+use super::capacity::{Capacities, Capacity, MEMBER_BYTES, weight};
+
+/// Decides on the writes that wait for the next entry. All earlier entries must be applied.
+pub struct Admission<'a> {
+    cluster: &'a Cluster,
+    capacities: &'a Capacities,
+    smallest: Option<(NodeName, Capacity)>,
+    admitted: BTreeSet<(ClientId, u64)>,
+    added: u64,
+}
+
+impl<'a> Admission<'a> {
+    /// Nothing is admitted yet.
+    pub fn new(cluster: &'a Cluster, capacities: &'a Capacities) -> Self {
+        Self { cluster, capacities, smallest: None, admitted: BTreeSet::new(), added: 0 }
+    }
+
+    /// Counts a write in.
+    ///
+    /// # Errors
+    /// A voter has no memory for it.
+    pub fn admit(&mut self, write: &Write) -> Result<(), Rejection> {
+        let growth = growth(self.cluster, &write.change);
+        if growth == 0 {
+            return Ok(());
+        }
+        let (node, capacity) = &*self.smallest.get_or_insert_with(|| self.capacities.smallest(self.cluster));
+        let added = self.added + growth;
+        let holds = weight(self.cluster);
+        let fits = match &write.change {
+            Change::Send { .. } => holds + added <= capacity.now || self.cluster.head.mail_bytes + added <= ALWAYS,
+            _ => holds + added <= capacity.now + ALWAYS,
+        };
+        let id = (write.client, write.sequence);
+        if fits {
+            self.added = added;
+            self.admitted.insert(id);
+            return Ok(());
+        }
+        // A repeated write adds nothing, and its client must get the first answer.
+        let is_answered = self.cluster.clients.get(&write.client).is_some_and(|client| {
+            write.sequence < client.forgotten_below || client.replies.get(write.sequence).is_some()
+        });
+        if is_answered || self.admitted.contains(&id) {
+            return Ok(());
+        }
+        let why = format!(
+            "has memory for {} MiB of messages and trees, and this request would make them {} MiB (the node may use {})",
+            capacity.now >> 20,
+            (holds + added).div_ceil(1 << 20),
+            capacity.limit
+        );
+        Err(match &write.change {
+            Change::Send { to, .. } => Rejection::MailboxFull { path: to.clone(), why: format!("node {node} {why}") },
+            _ => {
+                let why = format!("{why}; nothing was changed. Give the node more memory, or remove trees or messages");
+                Rejection::WrongNodeState { node: node.clone(), why }
+            }
+        })
+    }
+}
+
+/// The bytes that a change adds to the state. It is 0 if the rules refuse the change for a better reason.
+fn growth(cluster: &Cluster, change: &Change) -> u64 {
+    let more =
+        |now: u64, before: u64| if now > MAX_MEMBERS as u64 { 0 } else { now.saturating_sub(before) * MEMBER_BYTES };
+    match change {
+        Change::Send { to, messages, .. } => {
+            let Some(mailbox) = cluster.mailbox(to) else { return 0 };
+            let is_new = |message: &&NewMessage| message.id.as_ref().is_none_or(|id| !mailbox.ids.contains_key(id));
+            messages
+                .iter()
+                .filter(is_new)
+                .map(|message| message.weight() + message.headers.len() as u64 * HEADER_BYTES)
+                .sum()
+        }
+        Change::Apply(spec) | Change::ApplyLeaving(spec, _) => {
+            more(members(&spec.root), cluster.trees.get(&spec.name).map_or(0, |tree| members(&tree.root)))
+        }
+        Change::Scale { pool, count } => {
+            cluster.supervisor(pool).map_or(0, |pool| more(u64::from(*count), pool.children.len() as u64))
+        }
+        Change::Delete(_)
+        | Change::DeleteLeaving(..)
+        | Change::Start(_)
+        | Change::Stop(_)
+        | Change::Restart(_)
+        | Change::Drain(_)
+        | Change::Undrain(_)
+        | Change::RemoveNode(_)
+        | Change::RemoveDeadNode(_)
+        | Change::Quarantine(_)
+        | Change::Pause(_)
+        | Change::Resume(_)
+        | Change::Redrive { .. }
+        | Change::PurgeDead { .. }
+        | Change::PurgeWaiting(_) => 0,
+    }
+}
+
+/// The number of members that a supervisor stands for, itself included.
+pub fn members(supervisor: &SupervisorSpec) -> u64 {
+    let below = supervisor.children.iter().map(|child| match &child.work {
+        Work::Process(_) => 1,
+        Work::Pool(pool) => 1 + u64::from(pool.count),
+        Work::Supervisor(supervisor) => members(supervisor),
+    });
+    1 + below.sum::<u64>()
+}
+
+/// So many bytes of messages are taken even if memory is short, so that work goes on. Trees may exceed the capacity by as much, so that
+/// an operator can add workers to a full cluster.
+const ALWAYS: u64 = 2 << 20;
+/// What a header takes in memory beside its text.
+const HEADER_BYTES: u64 = 128;
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use pando_protocol::spec::{self, Backoff, ChildSpec, MailboxSpec, ProcessSpec, Restart, TreeSpec};
+    use pando_supervision::{Command, RULES, Stamp, apply};
+
+    use super::*;
+    use crate::memory::Memory;
+
+    fn write(sequence: u64, change: Change) -> Write {
+        Write { client: ClientId(1), sequence, lowest_unanswered: 1, change }
+    }
+
+    fn send(sequence: u64, id: Option<&str>) -> Write {
+        let message = NewMessage { id: id.map(Into::into), ..NewMessage::of(vec![0; 900 << 10]) };
+        write(sequence, Change::Send { to: "/t/w".parse().unwrap(), messages: vec![message], asks: None })
+    }
+
+    #[test]
+    fn a_full_voter_refuses_new_messages_but_not_those_that_are_in_already() {
+        let command = spec::Command { program: "true".into(), args: Vec::new() };
+        let work =
+            Work::Process(Arc::new(ProcessSpec { mailbox: Some(MailboxSpec::default()), ..ProcessSpec::new(command) }));
+        let child = ChildSpec {
+            id: "w".parse().unwrap(),
+            restart: Restart::Permanent,
+            backoff: Backoff::default(),
+            significant: false,
+            work,
+        };
+        let root = SupervisorSpec {
+            strategy: spec::Strategy::OneForOne,
+            intensity: spec::Intensity::Unlimited,
+            auto_shutdown: spec::AutoShutdown::Never,
+            colocate: false,
+            children: vec![child],
+        };
+        let tree = write(1, Change::Apply(TreeSpec { name: "t".parse().unwrap(), root }));
+        let mut cluster = Cluster::default();
+        for command in [
+            Command::RaiseRules(RULES),
+            Command::Write(tree),
+            Command::Write(send(2, None)),
+            Command::Write(send(3, Some("a"))),
+        ] {
+            apply(&mut cluster, Stamp { at: Duration::ZERO, wall: 0 }, command).outcome.unwrap();
+        }
+
+        let capacities = Capacities::new("n1".parse().unwrap(), Memory::new(Some(64 << 20)));
+        let mut admission = Admission::new(&cluster, &capacities);
+        let refused = admission.admit(&send(4, None)).unwrap_err().to_string();
+        assert!(refused.contains("/t/w is full: node n1") && refused.contains("--memory-limit"), "{refused}");
+        assert_eq!(admission.admit(&send(2, None)), Ok(()), "the same request again");
+        assert_eq!(admission.admit(&send(5, Some("a"))), Ok(()), "a known id");
+    }
+}

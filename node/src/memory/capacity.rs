@@ -1,0 +1,125 @@
+//! How large a state each voter can hold. Every voter holds the whole state, so the leader goes by the smallest.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use pando_protocol::ids::NodeName;
+use pando_supervision::Cluster;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use super::{Memory, Reading};
+
+/// What a member of a tree is taken to weigh, in bytes.
+pub const MEMBER_BYTES: u64 = 1_500;
+
+/// The parts of a state that requests can make large, in bytes.
+pub fn weight(cluster: &Cluster) -> u64 {
+    cluster.head.mail_bytes + cluster.head.id_bytes + cluster.members.len() as u64 * MEMBER_BYTES
+}
+
+/// The largest [`weight`] that a voter can hold.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Capacity {
+    /// By its limit alone.
+    pub planned: u64,
+    /// By what it really uses now. This is never above `planned`.
+    pub now: u64,
+    /// Its limit and what sets it, for people.
+    pub limit: String,
+}
+
+impl Capacity {
+    /// The capacity of a process that holds a state of this weight.
+    pub fn of(memory: Reading, weight: u64) -> Self {
+        // A voter holds two states while it writes or installs a snapshot, and the allocator rounds sizes up.
+        let planned = memory.usable.saturating_sub(WITHOUT_STATE) / 3;
+        // Small messages with ids and headers take several times their weight.
+        let spare = (memory.usable / 4 * 3).saturating_sub(memory.used);
+        Self { planned, now: planned.min(weight + spare / 4), limit: memory.to_string() }
+    }
+}
+
+/// What a leader knows of the capacities of all voters and learners. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Capacities(Arc<Known>);
+
+#[derive(Debug)]
+struct Known {
+    own: NodeName,
+    memory: Memory,
+    others: Mutex<BTreeMap<NodeName, Capacity>>,
+    needed: Notify,
+}
+
+impl Capacities {
+    /// Nothing is known of other nodes yet.
+    pub fn new(own: NodeName, memory: Memory) -> Self {
+        Self(Arc::new(Known { own, memory, others: Mutex::default(), needed: Notify::new() }))
+    }
+
+    /// The node that can hold least. The others are asked again soon after each call.
+    pub fn smallest(&self, cluster: &Cluster) -> (NodeName, Capacity) {
+        self.0.needed.notify_one();
+        let own = Capacity::of(self.0.memory.reading(), weight(cluster));
+        let others = self.others();
+        match others.iter().filter(|(_, other)| other.now < own.now).min_by_key(|(_, other)| other.now) {
+            Some((name, other)) => (name.clone(), other.clone()),
+            None => (self.0.own.clone(), own),
+        }
+    }
+
+    /// Asks the other members for ever: often while the state grows, rarely otherwise. `members` waits until this node leads, and
+    /// gives their names and addresses. `ask` gives nothing for a node that is silent or of the first release.
+    pub async fn keep<M, A>(&self, members: impl Fn() -> M, ask: impl Fn(NodeName, String) -> A)
+    where
+        M: Future<Output = BTreeMap<NodeName, String>>,
+        A: Future<Output = Option<Capacity>>,
+    {
+        loop {
+            let mut members = members().await;
+            members.remove(&self.0.own);
+            self.others().retain(|name, _| members.contains_key(name));
+            let mut answers = FuturesUnordered::new();
+            for (name, address) in members {
+                let answer = ask(name.clone(), address);
+                answers.push(async { (name, answer.await) });
+            }
+            while let Some((name, answer)) = answers.next().await {
+                match answer {
+                    Some(capacity) => _ = self.others().insert(name, capacity),
+                    // It has to hold the state when it is back, but what it used before says nothing about that.
+                    None => _ = self.others().entry(name).and_modify(|known| known.now = known.planned),
+                }
+            }
+            tokio::time::sleep(OFTEN).await;
+            _ = tokio::time::timeout(RARELY, self.0.needed.notified()).await;
+        }
+    }
+
+    fn others(&self) -> MutexGuard<'_, BTreeMap<NodeName, Capacity>> {
+        self.0.others.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What a voter needs for its program, its connections and the newest part of its log.
+const WITHOUT_STATE: u64 = 64 << 20;
+const OFTEN: Duration = Duration::from_millis(100);
+const RARELY: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_gets_a_third_of_the_limit_and_stops_growing_if_the_process_is_nearly_full() {
+        let at = |used: u64, weight: u64| {
+            Capacity::of(Reading { usable: 1_024 << 20, used: used << 20, source: "" }, weight << 20).now >> 20
+        };
+        assert_eq!(at(400, 300), 320);
+        assert_eq!(at(768, 100), 100);
+    }
+}

@@ -1,0 +1,72 @@
+//! Answers that may be larger than a frame.
+//!
+//! ```text
+//!   up to 4 MiB:  one ordinary frame
+//!   above that:   length | MORE | piece of the body   …   length | LAST | last piece
+//! ```
+//!
+//! The marks stand in the place of the codec's version byte. A client of the first release therefore reports that the node runs
+//! another version, and a node that relays an answer passes the parts on like any other frames.
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+
+use super::{FrameError, FrameReader, FrameWriter};
+use crate::codec::{self, ANSWER_LIMIT, CodecError, FRAME_LIMIT};
+
+impl FrameWriter {
+    /// Writes an encoded answer without copying it. This waits while the other side takes nothing, so put it under a deadline.
+    ///
+    /// # Errors
+    /// [`FrameError::Lost`].
+    pub async fn send_answer(&mut self, mut body: Bytes) -> Result<(), FrameError> {
+        if body.len() <= FRAME_LIMIT {
+            return self.send_piece(&[], body).await;
+        }
+        while body.len() > PIECE {
+            self.send_piece(&[MORE], body.split_to(PIECE)).await?;
+        }
+        self.send_piece(&[LAST], body).await
+    }
+
+    async fn send_piece(&mut self, mark: &[u8], piece: Bytes) -> Result<(), FrameError> {
+        let length = (mark.len() + piece.len()) as u32; // At most FRAME_LIMIT.
+        let head = [&length.to_le_bytes(), mark].concat();
+        Ok(self.stream.write_all_chunks(&mut [head.into(), piece]).await?)
+    }
+}
+
+impl FrameReader {
+    /// Reads an answer that comes in one frame or in parts. This is not cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Self::expect`]. Parts of more than [`ANSWER_LIMIT`] bytes in total are refused.
+    pub async fn expect_answer<T: DeserializeOwned>(&mut self) -> Result<T, FrameError> {
+        let mut whole = Vec::new();
+        loop {
+            let body = self.next_body().await?.ok_or(FrameError::Ended)?;
+            let (mark, piece) = match body.split_first() {
+                Some((mark @ (&MORE | &LAST), piece)) => (*mark, piece),
+                _ if whole.is_empty() => return Ok(decode(&body)?),
+                _ => return Err(FrameError::Ended),
+            };
+            if whole.len() + piece.len() > ANSWER_LIMIT {
+                return Err(CodecError::TooLarge { limit: ANSWER_LIMIT }.into());
+            }
+            whole.extend_from_slice(piece);
+            if mark == LAST {
+                return Ok(decode(&whole)?);
+            }
+        }
+    }
+}
+
+/// Rows of small numbers take far more memory than bytes, so long answers get the larger allowance even in one frame.
+fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, CodecError> {
+    if body.len() <= PIECE { codec::decode::<T, FRAME_LIMIT>(body) } else { codec::decode::<T, ANSWER_LIMIT>(body) }
+}
+
+const MORE: u8 = 0xfe;
+const LAST: u8 = 0xff;
+/// Bytes of the body in one part. A node that relays the answer holds one part at a time.
+const PIECE: usize = 256 << 10;
