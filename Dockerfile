@@ -26,7 +26,7 @@ COPY node node
 COPY cli cli
 COPY examples examples
 RUN find protocol node cli examples -name '*.rs' -exec touch {} + \
- && CARGO_PROFILE_RELEASE_STRIP=debuginfo cargo build --release --locked \
+ && cargo build --release --locked \
  && mkdir -p /image/bin /image/examples \
  && cd target/release && cp pando pando-node shop-web shop-load shop-feed mail-worker /image/bin/ \
  && cd /build/examples && cp -r *.toml *.sh poison workers /image/examples/ && rm /image/examples/Cargo.toml

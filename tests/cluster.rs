@@ -12,12 +12,16 @@ mod drains;
 mod endpoints;
 #[path = "cluster/failover.rs"]
 mod failover;
+#[path = "cluster/first_release.rs"]
+mod first_release;
 #[path = "cluster/groups.rs"]
 mod groups;
 #[path = "cluster/health.rs"]
 mod health;
 #[path = "cluster/kills.rs"]
 mod kills;
+#[path = "cluster/lease_losses.rs"]
+mod lease_losses;
 #[path = "cluster/mail.rs"]
 mod mail;
 #[path = "cluster/majority.rs"]

@@ -21,6 +21,7 @@ use pando_protocol::view::{NodeState, State, TreeRow, Verdict};
 use pando_tests::beats::{lives, overlap};
 use pando_tests::cluster::{Cluster, Options, SOON, send};
 use pando_tests::namespace;
+use pando_tests::needs;
 use pando_tests::wait::{wait_until, wait_until_blocking};
 use rustix::process::Signal;
 
@@ -49,6 +50,9 @@ fn what_is_kept_runs_on_through_a_partition_and_is_the_same_incarnation_after_it
 
 /// Runs the test of this name again in namespaces of its own, and there what it does.
 fn in_namespaces(own: &str, test: impl Future<Output = ()>) {
+    if !needs::programs(&["nft", "nsenter"]) {
+        return;
+    }
     if !namespace::is_inside() {
         return namespace::run_again(own, &["--net", "--mount"]);
     }

@@ -7,6 +7,8 @@
 mod attributes;
 #[path = "wire/counting.rs"]
 mod counting;
+#[path = "wire/desired.rs"]
+mod desired;
 #[path = "wire/frames.rs"]
 mod frames;
 #[path = "wire/golden.rs"]

@@ -399,3 +399,21 @@ tests:
       - eval_time: 70m
         alertname: PandoRulePanic
         exp_alerts: []
+  # A node loses its lease once.
+  - interval: 1m
+    input_series:
+      - series: 'pando_lease_losses_total{reason="node_stalled",instance="n2"}'
+        values: "0 0 1x20"
+      - series: 'pando_lease_losses_total{reason="leader_silent",instance="n2"}'
+        values: "0x22"
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: PandoLeaseLost
+        exp_alerts:
+          - exp_labels: { instance: n2, reason: node_stalled, severity: critical }
+            exp_annotations:
+              summary: "n2 lost its lease while it ran, and its children were killed: node_stalled"
+              todo: "search the log of the node for 'lost its lease'; that line says what to check"
+      - eval_time: 15m
+        alertname: PandoLeaseLost
+        exp_alerts: []

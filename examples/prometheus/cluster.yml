@@ -79,6 +79,12 @@ groups:
         annotations:
           summary: "the lease of {{ $labels.instance }} is renewed late: if it expires, the children on that node are killed"
           todo: "the node, the leader or the network between them is overloaded: check CPU, pando_commit_seconds and packet loss"
+      - alert: PandoLeaseLost
+        expr: increase(pando_lease_losses_total[10m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} lost its lease while it ran, and its children were killed: {{ $labels.reason }}"
+          todo: "search the log of the node for 'lost its lease'; that line says what to check"
       - alert: PandoDiskFilling
         expr: pando_disk_free_bytes / pando_disk_size_bytes < 0.1
         for: 5m

@@ -30,7 +30,7 @@ pub struct Doors {
 impl Streams for Arc<Doors> {
     async fn serve(&self, stream: IncomingStream) {
         if !may_open(stream.peer.role, stream.channel) {
-            tracing::warn!(peer = %stream.peer, channel = ?stream.channel, "refused: its role may not open this channel");
+            tracing::warn!(peer = %stream.peer, channel = ?stream.channel, "refused: the caller's role may not open this channel");
             return;
         }
         let is_on_main_thread = stream.purpose.is_some_and(Purpose::is_urgent);
@@ -45,7 +45,9 @@ impl Doors {
         match stream.channel {
             Channel::Client => self.api.clone().serve_client(stream).await,
             Channel::Peer if self.api.knows(&stream.peer.name) => self.api.clone().serve_peer(stream).await,
-            Channel::Peer => tracing::warn!(peer = %stream.peer, "refused: this node has no session and is not a voter"),
+            Channel::Peer => {
+                tracing::warn!(peer = %stream.peer, "refused: the calling node has no session and is not a voter")
+            }
             Channel::Session | Channel::Lease | Channel::Mail => {
                 if let Some((control, keeper)) = self.sessions.clone() {
                     sessions::serve(stream, control, keeper, self.stop.clone()).await;

@@ -25,6 +25,7 @@ use crate::guard::BootTime;
 use crate::guard::words::{
     Configuration, EndedHow, Ending, FromGuard, Order, RunId, StartOrder, ToGuard, VoterAddress, Word,
 };
+use crate::memory::capacity::Capacity;
 use crate::peer::{PeerAnswer, PeerCall, PeerItem};
 use crate::raft::sealed::Sealed;
 use crate::raft::types::{self, NodeTypes};
@@ -188,6 +189,7 @@ fn words_between_nodes(golden: &mut Golden) {
         PeerCall::Lead(call),
         PeerCall::Signal { path: path.clone(), signal: Signal(10) },
         PeerCall::Logs { path, tail: 100, follow: true },
+        PeerCall::Capacity,
     ];
     golden.values("PeerCall", &calls);
     let answers = [
@@ -196,6 +198,7 @@ fn words_between_nodes(golden: &mut Golden) {
         PeerAnswer::Signalled { incarnation: Incarnation(300), pid: 4_242 },
         PeerAnswer::NotSignalled("it does not run here".into()),
         PeerAnswer::Lost,
+        PeerAnswer::Capacity(Capacity { planned: 300, now: 200, limit: "128 MiB".into() }),
     ];
     golden.values("PeerAnswer", &answers);
     let line = LogLine {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use pando_protocol::cause::CauseClass;
 use pando_tests::beats::{lives, now, overlap};
 use pando_tests::cluster::{Cluster, LEASE, Options, SOON, sleepers, started_at};
+use pando_tests::needs;
 use pando_tests::wait::{pass, wait_until};
 use rustix::process::Signal;
 
@@ -16,14 +17,15 @@ const PAUSE: Duration = Duration::from_secs(60);
 const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
 
 /// The library that moves the wall clock of a process and leaves all others alone.
-fn faketime() -> PathBuf {
+fn faketime() -> Option<PathBuf> {
     let folders = fs::read_dir("/usr/lib").expect("/usr/lib").flatten().map(|entry| entry.path());
     let mut libraries = folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1"));
-    libraries.find(|library| library.exists()).expect("libfaketime; Debian: apt install faketime")
+    libraries.find(|library| library.exists())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn t26_a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_children() {
+    let Some(faketime) = faketime() else { return needs::skip("libfaketime is not installed (Debian: faketime)") };
     // A certificate is over when the wall clock says so, and a node whose clock is two years ahead would trust no other one
     // any more. That is not what this is about, so they are valid for longer.
     let validity = Duration::from_secs(5 * 365 * 24 * 3600);
@@ -40,7 +42,7 @@ async fn t26_a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_childr
     cluster.node("n2").wait_for_guard();
     cluster.node("n2").set_prefix(vec![
         "env".into(),
-        format!("LD_PRELOAD={}", faketime().display()),
+        format!("LD_PRELOAD={}", faketime.display()),
         format!("FAKETIME_TIMESTAMP_FILE={}", clock.display()),
         "FAKETIME_NO_CACHE=1".into(),
         "FAKETIME_DONT_FAKE_MONOTONIC=1".into(),

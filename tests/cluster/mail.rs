@@ -8,6 +8,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::mail::{DeathKind, Letters, MailboxRow, NewMessage};
 use pando_protocol::message::{Change, Found, Query};
 use pando_tests::cluster::{Cluster, SOON, path, repository, said, send as send_signal};
+use pando_tests::needs;
 use pando_tests::wait::wait_until;
 use rustix::process::Signal;
 
@@ -22,6 +23,9 @@ struct Ledger {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_message_is_done_or_dead_and_charged_exactly_whoever_kills_its_worker() {
+    if !needs::programs(&["python3"]) {
+        return;
+    }
     let cluster = Cluster::start().await;
     let python = repository().join("examples/workers/worker.py");
     cluster
@@ -117,6 +121,9 @@ for line in words:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_ask_whose_worker_dies_is_answered_by_the_next_attempt_or_ends_at_once_where_that_is_wanted() {
+    if !needs::programs(&["python3"]) {
+        return;
+    }
     let cluster = Cluster::start().await;
     let script = cluster.folder().join("worker.py");
     std::fs::write(&script, ANSWERS_THE_SECOND).expect("a script");
@@ -143,6 +150,9 @@ async fn an_ask_whose_worker_dies_is_answered_by_the_next_attempt_or_ends_at_onc
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_handling_timeout_counts_for_the_message_that_a_worker_works_on() {
+    if !needs::programs(&["python3"]) {
+        return;
+    }
     let cluster = Cluster::start().await;
     let script = cluster.folder().join("worker.py");
     std::fs::write(&script, ANSWERS_THE_SECOND).expect("a script");

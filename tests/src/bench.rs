@@ -4,6 +4,7 @@
 //!   bin/bench ── arguments ──► subjects, each with rows ──► table, or JSON; and the page of the README
 //!                                 │
 //!                                 ├── supervision: restart, failover, always, idle, many, busy
+//!                                 ├── size and load: overload, growth, terminal
 //!                                 ├── the log: commands, gaps
 //!                                 ├── mailboxes: throughput, poison, leader, memory
 //!                                 └── peers: their own daemons and clients, as processes; and the floor
@@ -25,23 +26,27 @@ mod commands;
 mod cost;
 mod failover;
 mod gaps;
+mod growth;
 mod idle;
 mod leader;
 mod load;
 mod many;
 mod measured;
 mod memory;
+mod overload;
 mod page;
 mod peers;
 mod poison;
 mod restart;
 mod rows;
 mod table;
+mod terminal;
 mod throughput;
 mod worker;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
@@ -50,11 +55,12 @@ use tokio::runtime::Runtime;
 
 use self::arguments::Arguments;
 use self::measured::{Measured, Results};
-use self::rows::{Row, Subject};
+use self::rows::{Peer, Row, Subject};
 use crate::cluster::{Cluster, Options};
+use crate::programs;
 
 /// What a node logs unless it is told otherwise.
-const LOGS: &str = "info,openraft=error,chunked_wal=warn,raft_log=warn,quinn=warn";
+pub(crate) const LOGS: &str = "info,openraft=error,chunked_wal=warn,raft_log=warn,quinn=warn";
 
 /// Three nodes as they are outside of tests, which log more: that takes time of what is measured.
 async fn cluster() -> Cluster {
@@ -93,9 +99,15 @@ fn measure(arguments: &Arguments) -> anyhow::Result<Results> {
         }
         for run in 1..=arguments.runs {
             eprintln!("{subject:?}: run {run} of {}", arguments.runs);
-            let ours = unless_it_panics(|| runtime.block_on(measure_once(subject)));
+            let once = || runtime.block_on(measure_once(subject, Duration::from_secs(arguments.seconds)));
+            let ours = unless_it_panics(once);
             let ours = ours.unwrap_or_else(|why| Measured::fault(format!("run {run} broke off: {why}")));
             results.add(subject, None, &Ok(ours));
+            if let Some(baseline) = &arguments.baseline {
+                programs::use_other(Some(baseline.canonicalize().context("cannot find the folder of --baseline")?));
+                results.add(subject, Some(Peer::Baseline), &unless_it_panics(once));
+                programs::use_other(None);
+            }
             for peer in subject.peers() {
                 let theirs = unless_it_panics(|| peers::run(*peer, subject)).flatten();
                 results.add(subject, Some(*peer), &theirs);
@@ -113,7 +125,7 @@ fn write_page(arguments: &Arguments, results: &Results) -> anyhow::Result<()> {
     std::fs::write(file, page::page(results)).with_context(|| format!("cannot write {}", file.display()))
 }
 
-async fn measure_once(subject: Subject) -> Measured {
+async fn measure_once(subject: Subject, time: Duration) -> Measured {
     match subject {
         Subject::Commands => commands::run().await,
         Subject::Restart => restart::run().await,
@@ -122,12 +134,15 @@ async fn measure_once(subject: Subject) -> Measured {
         Subject::AlwaysFailing => always::run().await,
         Subject::Idle => idle::run().await,
         Subject::ManyChildren => many::run().await,
-        Subject::Busy => busy::run().await,
+        Subject::Busy => busy::run(time).await,
         Subject::Throughput => throughput::run().await,
         Subject::Failing => poison::failing().await,
         Subject::Aborting => poison::aborting().await,
         Subject::Leader => leader::run().await,
         Subject::Memory => memory::run().await,
+        Subject::Overload => overload::run(time).await,
+        Subject::Terminal => terminal::run().await,
+        Subject::Growth => growth::run().await,
     }
 }
 

@@ -17,6 +17,10 @@ pub mod mail;
 #[cfg(feature = "fixtures")]
 pub mod namespace;
 #[cfg(feature = "fixtures")]
+pub mod needs;
+#[cfg(feature = "fixtures")]
+pub mod overload;
+#[cfg(feature = "fixtures")]
 pub mod programs;
 pub mod rules;
 #[cfg(feature = "fixtures")]

@@ -3,6 +3,8 @@
 
 use std::process::Command;
 
+use crate::needs;
+
 /// Set where a test runs in its namespaces.
 const INSIDE: &str = "PANDO_TEST_INSIDE";
 
@@ -12,18 +14,28 @@ pub fn is_inside() -> bool {
 }
 
 /// Runs the test of this name of this program again, in namespaces of these kinds (as `unshare` calls them), and of users where
-/// it is not root. It needs `unshare`.
+/// it is not root. The test is skipped if `unshare` is missing or not allowed, or if a network lacks `ip`.
 ///
 /// # Panics
-/// The test fails there, or there is no `unshare`.
+/// The test fails there.
 pub fn run_again(test: &str, kinds: &[&str]) {
-    // The programs are built outside, where cargo finds everything it needs.
-    crate::programs::folder();
-    let mut again = Command::new("unshare");
-    again.args(kinds);
-    if !rustix::process::geteuid().is_root() {
-        again.args(["--user", "--map-root-user"]);
+    if !needs::programs(if kinds.contains(&"--net") { &["unshare", "ip"] } else { &["unshare"] }) {
+        return;
     }
+    let unshare = || {
+        let mut command = Command::new("unshare");
+        command.args(kinds).env("PATH", needs::search_path());
+        if !rustix::process::geteuid().is_root() {
+            command.args(["--user", "--map-root-user"]);
+        }
+        command
+    };
+    if !unshare().arg("true").output().is_ok_and(|tried| tried.status.success()) {
+        return needs::skip("this machine does not allow unshare to make namespaces");
+    }
+    let mut again = unshare();
+    // The programs are built outside, where cargo finds everything it needs.
+    again.env("PANDO_PROGRAMS", crate::programs::folder());
     let own = std::env::current_exe().expect("the path of this test");
     again.arg(own).args(["--exact", test, "--nocapture"]).env(INSIDE, "1");
     let status = again.status().expect("unshare, from util-linux");

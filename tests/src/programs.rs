@@ -2,17 +2,26 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
 
 /// The folder with `pando`, `pando-node` and the example programs, built in the profile of this test. `cargo test` alone does
-/// not build programs of other packages; where they are up to date this costs a moment.
+/// not build programs of other packages; where they are up to date this costs a moment. `PANDO_PROGRAMS` names another
+/// folder, and nothing is built then.
 ///
 /// # Panics
 /// Where they cannot be built.
 pub fn folder() -> PathBuf {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
-    FOLDER.get_or_init(build).clone()
+    let named = OTHER.lock().expect("a lock").clone().or_else(|| std::env::var_os("PANDO_PROGRAMS").map(PathBuf::from));
+    named.unwrap_or_else(|| FOLDER.get_or_init(build).clone())
 }
+
+/// Makes [`folder`] give the programs of another build in this whole process. `None` ends that.
+pub fn use_other(folder: Option<PathBuf>) {
+    *OTHER.lock().expect("a lock") = folder;
+}
+
+static OTHER: Mutex<Option<PathBuf>> = Mutex::new(None);
 
 /// A program of this package, built as this one was: `cargo run` builds only the one that it runs.
 ///
@@ -40,7 +49,13 @@ pub fn clients_of_peers() -> PathBuf {
 }
 
 fn build() -> PathBuf {
-    cargo_build(&["--bins", "-p", "pando", "-p", "pando-node", "-p", "pando-examples"]);
+    if profile_folder().ends_with("release") {
+        // The benchmark measures the programs as users build them.
+        cargo_build(&["--bins", "-p", "pando", "-p", "pando-node", "-p", "pando-examples"]);
+    } else {
+        // With the workspace and one test, cargo picks the features of `cargo test --workspace` and compiles no library again.
+        cargo_build(&["--workspace", "--bins", "--test", "launcher"]);
+    }
     profile_folder()
 }
 

@@ -16,6 +16,12 @@ pub struct Arguments {
     /// How often.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pub runs: u32,
+    /// Also measures the programs in this folder, in turn with those of this build.
+    #[arg(long, value_name = "DIR")]
+    pub baseline: Option<PathBuf>,
+    /// How long the `busy` and `overload` rows last.
+    #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..=900))]
+    pub seconds: u64,
     /// JSON instead of a table.
     #[arg(long)]
     pub json: bool,

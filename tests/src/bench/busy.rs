@@ -1,6 +1,5 @@
 //! A machine that has too much to do: every core is kept busy by others, and no node may be taken for dead.
 
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use pando_protocol::view::NodeRow;
@@ -8,18 +7,18 @@ use pando_protocol::view::NodeRow;
 use super::measured::Measured;
 use super::rows::Row;
 use crate::cluster::sleepers;
+use crate::overload::BusyLoop;
 
-const WATCHED: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// As many busy loops as there are cores, of the same priority.
-pub async fn run() -> Measured {
+pub async fn run(time: Duration) -> Measured {
     let cluster = super::cluster().await;
     cluster.bring_up(&sleepers("name = \"t\"", &["a", "b", "c"])).await;
     let (losses, term) = (losses(&cluster.node_rows().await), cluster.status().await.term);
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
-    let loops: Vec<Busy> = (0..cores).map(|_| Busy::start()).collect();
-    let (end, mut slowest) = (Instant::now() + WATCHED, Duration::ZERO);
+    let loops: Vec<BusyLoop> = (0..cores).map(|_| BusyLoop::start()).collect();
+    let (end, mut slowest) = (Instant::now() + time, Duration::ZERO);
     while Instant::now() < end {
         tokio::time::sleep(LOOK_EVERY).await;
         let asked = Instant::now();
@@ -37,25 +36,4 @@ pub async fn run() -> Measured {
 
 fn losses(rows: &[NodeRow]) -> u64 {
     rows.iter().map(|row| row.losses).sum()
-}
-
-/// A loop that takes a core. Dropped, it ends; and soon after this program does, however that ends.
-struct Busy(Child);
-
-impl Busy {
-    fn start() -> Self {
-        let mut command = Command::new("sh");
-        command
-            .args(["-c", "while kill -0 $PPID; do i=0; while [ $i -lt 1000000 ]; do i=$((i + 1)); done; done"])
-            .stdin(Stdio::null())
-            .stderr(Stdio::null());
-        Self(command.spawn().expect("a busy loop"))
-    }
-}
-
-impl Drop for Busy {
-    fn drop(&mut self) {
-        _ = self.0.kill();
-        _ = self.0.wait();
-    }
 }

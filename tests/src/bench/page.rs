@@ -24,7 +24,7 @@ fn table(results: &Results) -> String {
     let mut table = String::new();
     for row in results.rows() {
         let Some(ours) = results.series(*row, None) else { continue };
-        let beside = row.subject().peers().iter().filter_map(|peer| beside(results, *row, *peer));
+        let beside = row.subject().compared().filter_map(|peer| beside(results, *row, *peer));
         let goal = row.facts().goal.map(|goal| {
             format!("{}: {}", goal_in_words(goal, row.facts().unit), verdict_in_words(results.verdict(*row)))
         });

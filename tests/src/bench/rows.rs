@@ -67,6 +67,30 @@ pub enum Row {
     MemoryPeak,
     /// The same: what a small write waited longest while the snapshot was written.
     SnapshotStall,
+    /// Every load at once for 10 minutes: lost children and nodes.
+    OverloadLosses,
+    /// The same: elections.
+    OverloadElections,
+    /// The same: the slowest `pando` command, answered or refused as busy.
+    OverloadAnswer,
+    /// `pando explain`, from the start of the process to its end.
+    CliCall,
+    /// Ctrl-C of `pando dev` with one child.
+    DevStop,
+    /// Listing 100,000 dead letters, compared with 10,000.
+    GrowthList,
+    /// The same for redriving them.
+    GrowthRedrive,
+    /// The same for purging them.
+    GrowthPurge,
+    /// Reading 1,000,000 log lines, compared with 100,000.
+    GrowthLogs,
+    /// Starting a `one_for_all` group of 600, compared with 60.
+    GrowthGroup,
+    /// Restarting 600 workers with 60 KB of `env`, compared with 60.
+    GrowthSpecs,
+    /// Starting on a log, compared with writing it: 100 children crash and 9,998 wait.
+    Replay,
 }
 
 /// What is measured in one run.
@@ -98,6 +122,12 @@ pub enum Subject {
     Leader,
     /// Many messages wait.
     Memory,
+    /// Every load at once.
+    Overload,
+    /// What a person waits for.
+    Terminal,
+    /// Ten times the size.
+    Growth,
 }
 
 /// Whom Pando is compared with.
@@ -117,6 +147,8 @@ pub enum Peer {
     Rabbit,
     /// Erlang/OTP, three connected nodes.
     Otp,
+    /// Another build of Pando, which `--baseline` names.
+    Baseline,
 }
 
 /// What is to be reached.
@@ -254,6 +286,54 @@ impl Row {
                 let what = "the same: what a small write waits longest while a snapshot is written";
                 row(Subject::Memory, what, "ms", AtMost(5.0))
             }
+            Self::OverloadLosses => {
+                let what = "every load at once for 10 minutes: lost children and nodes";
+                row(Subject::Overload, what, "", EachAtMost(0.0))
+            }
+            Self::OverloadElections => {
+                let what = "the same: elections";
+                row(Subject::Overload, what, "", EachAtMost(0.0))
+            }
+            Self::OverloadAnswer => {
+                let what = "the same: the slowest `pando` command, answered or refused as busy";
+                row(Subject::Overload, what, "ms", EachAtMost(1_000.0))
+            }
+            Self::CliCall => {
+                let what = "`pando explain`, from the start of the process to its end";
+                row(Subject::Terminal, what, "ms", AtMost(15.0))
+            }
+            Self::DevStop => {
+                let what = "Ctrl-C of `pando dev` with one child";
+                row(Subject::Terminal, what, "s", EachAtMost(3.0))
+            }
+            Self::GrowthList => {
+                let what = "listing 100,000 dead letters, compared with 10,000";
+                row(Subject::Growth, what, "×", AtMost(12.0))
+            }
+            Self::GrowthRedrive => {
+                let what = "the same for redriving them";
+                row(Subject::Growth, what, "×", AtMost(12.0))
+            }
+            Self::GrowthPurge => {
+                let what = "the same for purging them";
+                row(Subject::Growth, what, "×", AtMost(12.0))
+            }
+            Self::GrowthLogs => {
+                let what = "reading 1,000,000 log lines, compared with 100,000";
+                row(Subject::Growth, what, "×", AtMost(12.0))
+            }
+            Self::GrowthGroup => {
+                let what = "starting a `one_for_all` group of 600, compared with 60";
+                row(Subject::Growth, what, "×", AtMost(12.0))
+            }
+            Self::GrowthSpecs => {
+                let what = "restarting 600 workers with 60 KB of `env`, compared with 60";
+                row(Subject::Growth, what, "×", AtMost(12.0))
+            }
+            Self::Replay => {
+                let what = "starting on a log, compared with writing it: 100 children crash and 9,998 wait";
+                row(Subject::Growth, what, "×", AtMost(1.0))
+            }
         }
     }
 
@@ -265,6 +345,7 @@ impl Row {
     /// Whether a peer of its subject is measured in this row too.
     pub fn has_beside(self, peer: Peer) -> bool {
         match self {
+            _ if peer == Peer::Baseline => true,
             Self::LateClient | Self::LateClientHung | Self::TreeStarts | Self::TreeAnswer => false,
             Self::Commands64 | Self::Commands1000 => peer != Peer::Floor,
             _ => true,
@@ -274,7 +355,7 @@ impl Row {
 
 impl Subject {
     /// Every subject, in order.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 16] = [
         Self::Commands,
         Self::Restart,
         Self::Failover,
@@ -288,6 +369,9 @@ impl Subject {
         Self::Aborting,
         Self::Leader,
         Self::Memory,
+        Self::Overload,
+        Self::Terminal,
+        Self::Growth,
     ];
 
     /// Whom it is compared with.
@@ -298,8 +382,19 @@ impl Subject {
             Self::Failover | Self::ManyChildren => &[Peer::Otp],
             Self::Gaps => &[Peer::Etcd, Peer::TunedEtcd, Peer::Rabbit],
             Self::Throughput | Self::Failing | Self::Aborting | Self::Leader => &[Peer::Nats, Peer::Rabbit],
-            Self::AlwaysFailing | Self::Idle | Self::Busy | Self::Memory => &[],
+            Self::AlwaysFailing
+            | Self::Idle
+            | Self::Busy
+            | Self::Memory
+            | Self::Overload
+            | Self::Terminal
+            | Self::Growth => &[],
         }
+    }
+
+    /// Its peers, and the other build of Pando if one was measured.
+    pub fn compared(self) -> impl Iterator<Item = &'static Peer> {
+        self.peers().iter().chain(&[Peer::Baseline])
     }
 }
 
@@ -314,6 +409,7 @@ impl Peer {
             Self::Nats => "NATS",
             Self::Rabbit => "RabbitMQ",
             Self::Otp => "OTP",
+            Self::Baseline => "baseline",
         }
     }
 }

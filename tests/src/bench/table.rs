@@ -17,7 +17,7 @@ pub fn text(results: &Results) -> String {
         let Some(ours) = results.series(*row, None) else { continue };
         _ = writeln!(text, "\n{}: {}, {unit}", row.name(), row.facts().what);
         line(&mut text, "Pando", *row, ours);
-        for peer in row.subject().peers() {
+        for peer in row.subject().compared() {
             if let Some(theirs) = results.series(*row, Some(*peer)) {
                 line(&mut text, peer.name(), *row, theirs);
             }
@@ -126,8 +126,12 @@ fn row_as_json(results: &Results, row: Row) -> Value {
         Some(Verdict::Missed(_)) => Some(false),
         Some(Verdict::Unknown(_)) | None => None,
     };
-    let peers: Vec<Value> =
-        row.subject().peers().iter().map(|peer| series_as_json(results, row, Some(*peer))).collect();
+    let peers: Vec<Value> = row
+        .subject()
+        .compared()
+        .filter(|peer| **peer != Peer::Baseline || results.series(row, Some(**peer)).is_some())
+        .map(|peer| series_as_json(results, row, Some(*peer)))
+        .collect();
     json!({
         "row": row.name(),
         "what": row.facts().what,

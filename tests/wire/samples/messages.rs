@@ -67,6 +67,7 @@ fn queries() -> Vec<Query> {
         Query::Diff(trees().remove(0)),
         Query::Settled(path()),
         Query::Members,
+        Query::Roots,
     ];
     queries.extend(mail::queries());
     queries
@@ -94,6 +95,7 @@ pub fn answers() -> Vec<Answer> {
     answers.extend(
         mail::mail_changed().into_iter().map(|mail| Ok(Reply::Changed(Changed { mail: Some(mail), ..changed() }))),
     );
+    answers.push(Err(Rejection::Busy { node: node(), why: "too many large reads are waiting".into() }));
     answers
 }
 

@@ -7,7 +7,8 @@ use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::mail::{Readiness, Settlement, Word};
 use pando_protocol::session::{
-    Desired, Ending, LeaderWord, Member, Members, NodeRole, Obituary, Observation, RunnerWord, SessionRequest, Wanted,
+    Desired, DesiredChanges, Ending, LeaderWord, Member, Members, NodeRole, Obituary, Observation, RunnerWord,
+    SessionRequest, Wanted,
 };
 use pando_protocol::spec::Signal;
 
@@ -59,6 +60,11 @@ pub fn leader_words() -> Vec<LeaderWord> {
         LeaderWord::Desired(Desired { session: SessionId(3), index: 10, run, end }),
         LeaderWord::Hands { session: SessionId(3), hands: vec![hand()] },
         LeaderWord::Part(Desired { session: SessionId(3), index: 10, run: vec![], end: vec![] }),
+        LeaderWord::Changes(DesiredChanges {
+            since: 10,
+            changed: Desired { session: SessionId(3), index: 11, run: vec![], end: vec![] },
+            gone: vec![Incarnation(300)],
+        }),
     ]
 }
 

@@ -1,0 +1,10 @@
+//! Real nodes under load and at their limits. These tests take turns, because each of them may use the whole machine.
+
+#[path = "load/beats.rs"]
+mod beats;
+#[path = "load/memory.rs"]
+mod memory;
+#[path = "load/reads.rs"]
+mod reads;
+
+static MACHINE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());

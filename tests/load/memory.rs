@@ -1,0 +1,51 @@
+//! Nodes with little memory refuse what they cannot hold, and go on.
+
+use pando_tests::cluster::{Cluster, Options, said, sleepers};
+use pando_tests::overload::waiting;
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
+/// Sends far more than the nodes can hold to a mailbox without a worker. Returns the refusal.
+async fn fill(cluster: &Cluster) -> String {
+    cluster.apply_once_rules_are_raised(&(waiting("t", 1) + "mailbox = { max_bytes = '512MiB' }\n")).await;
+    cluster.bring_up(&sleepers("name = 'ok'", &["a", "b", "c"])).await;
+    let children = cluster.all_children();
+    std::fs::write(cluster.folder().join("lines"), format!("{}\n", "x".repeat(10_000)).repeat(2_000)).unwrap();
+    let mut sent = (0..20).map(|_| said(&cluster.cli(&["send", "/t/pool", "--lines", "lines"])));
+    let (code, refusal) = sent.find(|(code, _)| *code != Some(0)).expect("400 MB are too much");
+    assert_eq!(code, Some(4), "{refusal}");
+    assert!(cluster.row("/t/pool").await.mailbox.unwrap().waiting > 1_000, "little was taken: {refusal}");
+    assert_eq!(cluster.all_children(), children);
+    refusal
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_voter_with_the_least_memory_decides_and_a_purge_makes_room_again() {
+    let _alone = crate::MACHINE.lock().await;
+    let own_flags = |name: &str| if name == "n3" { vec!["--memory-limit=160MiB".into()] } else { Vec::new() };
+    let cluster = Cluster::with(Options { own_flags, ..Options::default() }).await;
+    cluster.done(&["cluster", "transfer", "n1"]);
+    let refusal = fill(&cluster).await;
+    assert!(refusal.contains("is full: node n3") && refusal.contains("160 MiB, set by --memory-limit"), "{refusal}");
+
+    std::fs::write(cluster.folder().join("large.toml"), waiting("large", 9_000)).unwrap();
+    let (code, refusal) = said(&cluster.cli(&["apply", "large.toml"]));
+    assert!(code == Some(4) && refusal.contains("node n3 has memory for"), "{refusal}");
+    cluster.done(&["mailbox", "purge", "/t/pool", "--yes"]);
+    cluster.done(&["send", "/t/pool", "hello"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_limit_on_the_address_space_fills_the_mailbox_and_ends_no_voter() {
+    let _alone = crate::MACHINE.lock().await;
+    let mut cluster = Cluster::start().await;
+    for node in cluster.nodes() {
+        let pages = std::fs::read_to_string(format!("/proc/{}/statm", node.pid())).unwrap();
+        let size = pages.split(' ').next().unwrap().parse::<u64>().unwrap() * rustix::param::page_size() as u64;
+        let limit = Some(size + (200 << 20));
+        prlimit(Pid::from_raw(node.pid().cast_signed()), Resource::As, Rlimit { current: limit, maximum: limit })
+            .unwrap();
+    }
+    let refusal = fill(&cluster).await;
+    assert!(refusal.contains("is full") && refusal.contains("set by ulimit -v"), "{refusal}");
+    assert!(cluster.nodes().all(|node| node.is_running()));
+}

@@ -1,0 +1,68 @@
+//! Long answers arrive whole.
+
+use pando_tests::cluster::{Cluster, Options, SOON, said};
+use pando_tests::overload::{talker, waiting};
+use pando_tests::wait::wait_until_blocking;
+
+/// Runs `pando` with one node as its endpoint, and again while that is busy.
+fn done_at(cluster: &Cluster, node: &str, words: &[&str]) -> String {
+    let run = || said(&cluster.cli_command(words).env("PANDO_ENDPOINTS", cluster.address(node)).output().unwrap());
+    let (code, text) =
+        wait_until_blocking("a node that is not busy", SOON, run, |(_, text)| !text.contains(" is busy: "));
+    assert_eq!(code, Some(0), "pando {words:?} at {node}: {text:.2000}");
+    text
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn answers_of_more_than_a_frame_come_through_every_kind_of_node() {
+    let _alone = crate::MACHINE.lock().await;
+    let cluster = Cluster::with(Options { agents: 1, ..Options::default() }).await;
+    cluster.apply_once_rules_are_raised(&waiting("first", 1)).await;
+    let level = |depth: usize| format!("[[{}]]\nid = '{}'\n", vec!["children"; depth].join("."), "x".repeat(63));
+    let levels: String = (1..=14).map(level).collect();
+    let spec =
+        format!("name = 'deep'\n{levels}count = 5000\ncommand = ['true']\nplace = {{ require = ['no=where'] }}\n");
+    std::fs::write(cluster.folder().join("deep.toml"), spec).unwrap();
+    done_at(&cluster, "n2", &["apply", "deep.toml"]);
+    for node in ["n1", "n2", "n4"] {
+        assert_eq!(done_at(&cluster, node, &["tree", "/deep"]).lines().count(), 1 + 15 + 5_000);
+        assert!(done_at(&cluster, node, &["status"]).contains("0 of 5000"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes long without optimisation; `.ci/long` runs it"]
+async fn tree_status_and_mailbox_work_with_100_000_members_and_one_more_is_refused() {
+    let _alone = crate::MACHINE.lock().await;
+    let cluster = Cluster::start().await;
+    let child = |id| format!("{{id='c{id}',command=['x'],mailbox={{}},place={{require=['no=where']}}}},\n");
+    let children: String = (1..10_000).map(child).collect();
+    for tree in 0..10 {
+        cluster.apply_once_rules_are_raised(&format!("name = 't{tree}'\nchildren = [{children}]\n")).await;
+    }
+    assert_eq!(done_at(&cluster, "n2", &["tree"]).lines().count(), 1 + 100_000);
+    assert_eq!(done_at(&cluster, "n2", &["mailbox"]).lines().count(), 1 + 99_990);
+    assert_eq!(done_at(&cluster, "n2", &["status"]).matches("0 of 9999").count(), 10);
+    std::fs::write(cluster.folder().join("more.toml"), waiting("more", 1)).unwrap();
+    let (code, refusal) = said(&cluster.cli(&["apply", "more.toml"]));
+    assert!(code == Some(4) && refusal.contains("100000"), "{refusal}");
+    assert!(cluster.node_rows().await.iter().all(|node| node.losses == 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_log_comes_whole_and_in_order_and_an_unreadable_one_is_an_error() {
+    let _alone = crate::MACHINE.lock().await;
+    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::default() }).await;
+    // More than one file of the log takes.
+    cluster.bring_up(&format!("name = 't'\n{}", talker(450_000))).await;
+    wait_until_blocking("the last line", SOON, || cluster.done(&["logs", "/t/talker"]), |text| text.contains("450000"));
+    let children = cluster.all_children();
+    let text = done_at(&cluster, "n2", &["logs", "/t/talker", "--tail", "1000000"]);
+    assert!(text.lines().map(|line| line.rsplit(' ').next().unwrap().parse().ok()).eq((1..=450_000).map(Some)));
+    assert_eq!(cluster.all_children(), children);
+
+    let other = cluster.others(&cluster.home("/t/talker").await).remove(0);
+    std::fs::create_dir_all(cluster.node(&other).data().join("logs/t/talker/output.log/folder")).unwrap();
+    let (code, text) = said(&cluster.cli(&["logs", "/t/talker"]));
+    assert!(code == Some(4) && text.contains("450000") && text.contains("the log is incomplete"), "{text}");
+}

@@ -1,0 +1,33 @@
+//! Everything at once: short jobs, waiting children, readers, messages, snapshots and busy cores.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::measured::Measured;
+use super::rows::Row;
+use crate::overload::{Outcome, Overload};
+
+pub async fn run(time: Duration) -> Measured {
+    let loops = std::thread::available_parallelism().map_or(2, usize::from);
+    let load = Overload { slots: 64, jobs: 2_000, waiting_trees: 4, readers: 50, loops, time };
+    let Outcome { losses, elections, mut commands, messages, snapshots, starts } = load.run().await;
+    commands.sort_by_key(|command| command.took);
+
+    let mut measured = Measured::default();
+    measured.put(Row::OverloadLosses, losses as f64);
+    measured.put(Row::OverloadElections, elections as f64);
+    measured.put(Row::OverloadAnswer, commands.last().expect("a command").took.as_secs_f64() * 1e3);
+    measured.faults.extend(commands.iter().filter_map(|command| command.answered.clone().err()).take(3));
+    measured.notes.push(format!("{starts} starts, {messages} messages handled, {snapshots} snapshots"));
+    for verb in commands.iter().map(|command| command.verb).collect::<BTreeSet<_>>() {
+        let runs: Vec<_> = commands.iter().filter(|command| command.verb == verb).collect();
+        let busy = runs.iter().filter(|run| run.answered == Ok(false)).count();
+        let late = runs.iter().filter(|run| run.took > Duration::from_secs(1)).count();
+        let (all, median, longest) =
+            (runs.len(), runs[runs.len() / 2].took.as_millis(), runs[runs.len() - 1].took.as_millis());
+        measured
+            .notes
+            .push(format!("{verb}: {all} calls, {busy} busy, {late} late, median {median} ms, longest {longest} ms"));
+    }
+    measured
+}
