@@ -16,6 +16,7 @@ pub mod generator;
 pub mod groups;
 pub mod healing;
 pub mod ledger;
+pub mod load;
 pub mod names;
 pub mod payers;
 pub mod picture;
@@ -23,7 +24,13 @@ pub mod places;
 pub mod replay;
 pub mod runner;
 pub mod sim;
+pub mod sizes;
 pub mod specs;
 pub mod trees;
 pub mod unreachable;
 pub mod world;
+
+/// Whether `PANDO_LONG=1` asks for the full amount of random sequences and for the slow checks.
+pub fn is_long_run() -> bool {
+    std::env::var("PANDO_LONG").is_ok_and(|value| value == "1")
+}

@@ -13,6 +13,8 @@ use crate::cluster::{ClientRecord, Cluster, Supervisor, SupervisorPhase};
 use crate::command::{Applied, Command, Done, EventKind, Outcome, Stamp};
 use crate::due;
 use crate::mutation::{Mutation, broken};
+use crate::steps::CHILD;
+use crate::versions::REVISED_RULES;
 
 /// Replies kept of one client.
 pub const REPLIES_KEPT: usize = 1_024;
@@ -35,9 +37,11 @@ pub const CLIENT_FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 /// # Panics
 /// Where `command` panics: only by a bug of ours. Whoever calls it keeps a clone, puts that back and answers *internal*, identically on every voter.
 pub fn apply(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
+    // The commands of one entry share a stamp. Only the first of them takes a step of the work that is due.
+    let takes_step = stamp.at > cluster.head.now || matches!(command, Command::Tick) || !cluster.follows(REVISED_RULES);
     // A stamp from a leader whose clock lags never turns time back.
     cluster.head.now = cluster.head.now.max(stamp.at);
-    let mut events = due::run(cluster, stamp.wall);
+    let mut events = if takes_step { due::run(cluster, stamp.wall) } else { Vec::new() };
     let mut change = Change::new(cluster, stamp.wall);
     let outcome = change.command(command);
     change.settle();
@@ -48,7 +52,7 @@ pub fn apply(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
 /// When something happens by itself next, in cluster time; `None` while nothing will. A tick is due then.
 pub fn next_deadline(cluster: &Cluster) -> Option<Duration> {
     let first = |timers: &imbl::OrdSet<(Duration, Path)>| timers.get_min().map(|(at, _)| *at);
-    first(&cluster.timers).into_iter().chain(first(&cluster.mail_timers)).min()
+    first(&cluster.timers).into_iter().chain(first(&cluster.mail_timers)).chain(cluster.queue_resumes).min()
 }
 
 impl Change<'_> {
@@ -56,10 +60,13 @@ impl Change<'_> {
         if broken(Mutation::DelayPanics) && path.name().ends_with('0') {
             panic!("a delay that is over breaks a rule");
         }
+        self.reindex(path);
+        self.work += CHILD;
         if let Some(pending) = self.cluster.pending_at(path) {
             let order = pending.order;
             self.to_place.insert((order, path.clone()));
         } else if let Some(Supervisor { phase: SupervisorPhase::Delayed { .. }, .. }) = self.cluster.supervisor(path) {
+            self.work += CHILD * self.cluster.walk(path).len();
             self.start(path);
         }
     }
@@ -67,13 +74,16 @@ impl Change<'_> {
     /// Lets all follow that follows from what was done: places for who waits, the next step of each group, and messages for
     /// workers.
     pub(crate) fn settle(&mut self) {
+        self.begin_step();
         loop {
             self.place_waiting();
             let Some(path) = self.unsettled.pop_last() else { break };
             self.advance_groups(&path);
         }
         self.tell_who_waits();
+        self.begin_step();
         self.settle_mail();
+        self.update_index();
         debug_assert!(self.counted.is_true(self.cluster), "something changed that was counted, and was not noted");
     }
 

@@ -11,8 +11,10 @@ use pando_protocol::spec::Intensity;
 use crate::cluster::{Body, Cluster, HistoryEntry, Member, Node, Process, Session, Supervisor};
 use crate::command::{Event, EventKind};
 use crate::counted::Counted;
-use crate::mutation::{Mutation, broken};
+use crate::differences::Compared;
+use crate::mutation::{Mutation, broken, look};
 use crate::placement::Kind;
+use crate::versions::REVISED_RULES;
 
 /// Events that the state keeps.
 pub const EVENTS_KEPT: usize = 4_096;
@@ -42,6 +44,16 @@ pub(crate) struct Change<'a> {
     pub without_room: BTreeMap<Kind, String>,
     /// What was counted of the members.
     pub counted: Counted,
+    /// Supervisors of `to_gather` below which nothing runs yet. They return there when their first child is assigned.
+    pub to_gather_later: BTreeSet<Path>,
+    /// Members that changed since the queues of the index were updated.
+    pub unindexed: BTreeSet<Path>,
+    /// Members that changed since the last search among siblings.
+    pub unsearched: BTreeSet<Path>,
+    /// The last comparison of two process specs.
+    pub compared: Compared,
+    /// The work done so far, in the units of `steps.rs`.
+    pub work: usize,
 }
 
 impl<'a> Change<'a> {
@@ -62,6 +74,11 @@ impl<'a> Change<'a> {
             mail_to_hand_out,
             without_room,
             counted,
+            to_gather_later: BTreeSet::new(),
+            unindexed: BTreeSet::new(),
+            unsearched: BTreeSet::new(),
+            compared: Compared::default(),
+            work: 0,
         }
     }
 
@@ -71,6 +88,8 @@ impl<'a> Change<'a> {
 
     /// The member at `path`, to be changed. Only called with paths that are known to exist.
     pub fn member(&mut self, path: &Path) -> &mut Member {
+        look();
+        self.reindex(path);
         // A panic here is a bug of ours: `apply` is restored and answered *internal* by whoever calls it.
         let member = self.cluster.members.get_mut(path).unwrap_or_else(|| panic!("no member {path}"));
         match &member.body {
@@ -151,6 +170,14 @@ impl<'a> Change<'a> {
 }
 
 impl Change<'_> {
+    /// A list of members for a stored text. The older rules name all of them.
+    pub fn listed(&self, names: impl IntoIterator<Item = impl ToString>) -> String {
+        if self.cluster.follows(REVISED_RULES) {
+            return first_few(names);
+        }
+        names.into_iter().map(|name| name.to_string()).collect::<Vec<_>>().join(", ")
+    }
+
     /// Records what was decided about an ending.
     pub fn note(&mut self, path: &Path, cause: &Arc<CauseChain>, charged: bool, payer: String, decision: String) {
         let wall = self.wall;
@@ -205,6 +232,17 @@ pub(crate) fn escalated(path: &Path, message: String) -> Cause {
         incarnation: None,
         node: None,
         stderr: String::new(),
+    }
+}
+
+/// A list for people: the first few names, and how many more there are.
+pub(crate) fn first_few(names: impl IntoIterator<Item = impl ToString>) -> String {
+    const SHOWN: usize = 8;
+    let mut names = names.into_iter();
+    let shown = names.by_ref().take(SHOWN).map(|name| name.to_string()).collect::<Vec<_>>().join(", ");
+    match names.count() {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
     }
 }
 

@@ -14,12 +14,16 @@ use pando_protocol::spec::{Label, TreeSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::command::Event;
+use crate::index::Index;
 use crate::mail::{Held, Mailbox};
+use crate::mutation::look;
 pub use crate::replies::Replies;
 use crate::standing::Standing;
 
+mod children;
 mod member;
 
+pub use children::{Children, Tail};
 pub use member::{
     Body, DownReason, Group, HistoryEntry, Member, Pending, Place, Process, ProcessPhase, Refusal, Run, Stage,
     StopReason, Supervisor, SupervisorPhase, Then,
@@ -54,6 +58,10 @@ pub struct Cluster {
     pub client_ages: OrdSet<(Duration, ClientId)>,
     /// Those of whom replies are kept, in the same order.
     pub answered: OrdSet<(Duration, ClientId)>,
+    /// When free room is offered to the waiting children again; `None` unless the queue is paused.
+    pub queue_resumes: Option<Duration>,
+    #[serde(skip)]
+    pub(crate) index: Index,
 }
 
 /// Counters and clocks.
@@ -180,6 +188,7 @@ impl Node {
 impl Cluster {
     /// The member at `path`.
     pub fn member(&self, path: &Path) -> Option<&Member> {
+        look();
         self.members.get(path).map(Arc::as_ref)
     }
 

@@ -14,6 +14,7 @@ use crate::counted::View;
 use crate::gathering::Whole;
 use crate::mutation::{Mutation, broken};
 use crate::placement::{free, has_labels, lacking_labels};
+use crate::subtree::within;
 
 /// The others that a child stays together with.
 pub(crate) struct Colocation<'a> {
@@ -34,7 +35,30 @@ pub(crate) struct Colocation<'a> {
 /// What keeps the child at `path` together with others; `None` where nothing does.
 pub(crate) fn colocation<'a>(view: View<'a>, path: &Path) -> Option<Colocation<'a>> {
     let by = kept_together_by(view.cluster, path)?;
+    if let Some(node) = only_node(view.cluster, &by, path) {
+        let (left_on, to_come, whole) = Default::default();
+        return Some(Colocation { cluster: view.cluster, by, anchor: Some(node.clone()), left_on, to_come, whole });
+    }
     Some(view.together(&by, |together| together.seen_by(view.cluster, by.clone(), path)))
+}
+
+/// The anchor in the usual case that one node has all runs and places below `by`. It is found without a look at each member.
+/// `None` says nothing: the caller has to count.
+fn only_node<'a>(cluster: &'a Cluster, by: &Path, asking: &Path) -> Option<&'a NodeName> {
+    let mut found = None;
+    // A drained node is never an anchor.
+    for (name, node) in cluster.nodes.iter().filter(|(_, node)| !node.drained) {
+        for session in node.sessions.values() {
+            let mut placed =
+                within(&session.kept, by).filter(|path| *path != asking).chain(within(&session.assigned, by));
+            let Some(first) = placed.next() else { continue };
+            let is_anchor = first != asking && standing(cluster, first, true).anchor.is_some();
+            if !is_anchor || found.replace(name).is_some() {
+                return None;
+            }
+        }
+    }
+    found
 }
 
 /// How all processes stand below a supervisor that keeps them together.

@@ -20,9 +20,14 @@ use crate::colocation::{colocation, has_its_last_run, is_to_run, kept_together_b
 use crate::command::EventKind;
 use crate::endings::{Over, is_held_or_removed};
 use crate::groups::{is_startable, restarting_with};
+use crate::index::{Turn, open_nodes};
 use crate::mutation::{Mutation, broken};
-use crate::placement::{choose, lacking_labels, nodes_that_fit, nothing_fits};
+use crate::placement::{choose, free, lacking_labels, nodes_that_fit, nothing_fits};
+use crate::steps::{CHILD, NEXT_STEP};
 use crate::stopping::{GoingDown, going_down};
+use crate::subtree::{name_below, within};
+use crate::versions::REVISED_RULES;
+use crate::waiting::Reasons;
 
 impl Change<'_> {
     /// A node says that it goes: it gets no more work, and what it runs stops.
@@ -51,13 +56,39 @@ impl Change<'_> {
         self.go_on_leaving(name, id);
     }
 
-    /// Stops the last run of each tree on a node that goes. Called again each time one of its runs has ended.
+    /// Stops the last run of each tree on a node that goes.
     pub fn go_on_leaving(&mut self, name: &NodeName, id: SessionId) {
         let Some(session) = self.cluster.session(name, id).filter(|session| session.leaving) else { return };
         let trees: BTreeSet<_> = session.assigned.iter().map(Path::tree).collect();
         let last = trees.iter().filter_map(|tree| last_of(self.cluster, &Path::root(tree), &session.assigned));
         for path in last.collect::<Vec<_>>() {
-            self.take_away(&path, StopReason::Shutdown);
+            self.shut_down(&path, name, id);
+        }
+    }
+
+    /// A run has ended. If its node is shutting down, this stops the next run of the same tree.
+    pub fn go_on_leaving_after(&mut self, ended: &Path, name: &NodeName, id: SessionId) {
+        if !self.cluster.follows(REVISED_RULES) {
+            return self.go_on_leaving(name, id);
+        }
+        let Some(session) = self.cluster.session(name, id).filter(|session| session.leaving) else { return };
+        if let Some(pool) = ended.parent().filter(|pool| self.stops_side_by_side(pool))
+            && let Some(run) = within(&session.assigned, &pool).next().and_then(|worker| self.cluster.run(worker))
+            && run.stopping.is_some()
+        {
+            return; // The end of that worker leads here again.
+        }
+        if let Some(last) = last_of(self.cluster, &Path::root(&ended.tree()), &session.assigned) {
+            self.shut_down(&last, name, id);
+        }
+    }
+
+    /// Stops a run on a node that shuts down. The other workers of its pool on that node stop with it.
+    fn shut_down(&mut self, path: &Path, name: &NodeName, id: SessionId) {
+        let top = path.parent().filter(|pool| self.stops_side_by_side(pool)).unwrap_or_else(|| path.clone());
+        let Some(session) = self.cluster.session(name, id) else { return };
+        for run in within(&session.assigned.clone(), &top) {
+            self.take_away(run, StopReason::Shutdown);
         }
     }
 
@@ -84,11 +115,13 @@ impl Change<'_> {
             moves.extend(goes_to(self.cluster, known));
         }
         if !was_drained {
+            self.unindexed.extend(runs_on(known));
             self.node(name).drained = true; // Places that are kept there are ways back from here on.
             let text = format!("{name} is drained: {} children are to move to other nodes", moves.len());
             self.event(EventKind::NodeDrained, None, Some(name), text);
         }
-        let paths = self.cluster.members.keys().filter(|path| is_missed_since_it_left(self.cluster, path, name));
+        let ran = self.cluster.members.iter().filter(|(_, member)| !member.history.is_empty()).map(|(path, _)| path);
+        let paths = ran.filter(|path| is_missed_since_it_left(self.cluster, path, name));
         moves.extend(paths.cloned());
         let difference = |path| Difference { path, what: DifferenceKind::Moved, keys: Vec::new() };
         Ok(moves.into_iter().map(difference).collect())
@@ -98,6 +131,7 @@ impl Change<'_> {
     pub fn undrain(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
         if self.known_node(name)?.drained {
             self.node(name).drained = false;
+            self.unindexed.extend(runs_on(self.known_node(name)?));
             self.event(EventKind::NodeUndrained, None, Some(name), format!("{name} takes work again"));
             self.room_changed = true;
         }
@@ -153,7 +187,26 @@ impl Change<'_> {
         self.cluster.nodes.get(name).map(AsRef::as_ref).ok_or_else(|| Rejection::NoSuchNode(name.clone()))
     }
 
-    /// Moves what can be moved off drained nodes. Called each time there may be room.
+    /// Moves runs off drained nodes, and tries only those for which another node has room.
+    pub fn drain_into_free_room(&mut self) {
+        self.update_index();
+        let mut pass = self.cluster.index.leaving.pass(self.cluster);
+        let (mut without_room, mut left_on, mut too_long) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+        while let Some(entry) = pass.next(self.cluster) {
+            if self.is_step_over() {
+                return self.pause_queue(NEXT_STEP);
+            }
+            for Turn { path, .. } in self.cluster.index.leavers(self.cluster, &entry) {
+                if is_temporary(self.cluster, &path) {
+                    self.end_with_its_group(&path, &mut left_on);
+                } else if !takes_too_many_along(self.cluster, &path, &mut too_long) {
+                    self.move_away(&path, &mut without_room);
+                }
+            }
+        }
+    }
+
+    /// Moves runs off drained nodes, and tries each of them.
     pub fn go_on_draining(&mut self) {
         let drained = self.cluster.nodes.values().filter(|node| node.drained);
         let mut runs: Vec<Path> = drained.flat_map(|node| runs_on(node)).collect();
@@ -213,6 +266,7 @@ impl Change<'_> {
             without_room.extend(whole);
             return;
         }
+        self.work += leaving.len() * CHILD;
         self.room_changed |= ways_back; // Who stays on the drained node may be waited for by one that fits there now.
         for path in &leaving {
             self.take_away(path, StopReason::Drain);
@@ -220,9 +274,31 @@ impl Change<'_> {
     }
 }
 
+/// Whether a member of a `rest_for_one` group and the members after it need more slots than the whole cluster has free.
+/// `known` holds, for each group, the position of the last member for which that is so.
+fn takes_too_many_along(cluster: &Cluster, path: &Path, known: &mut BTreeMap<Path, Option<usize>>) -> bool {
+    let Some(group) = path.parent().filter(|_| kept_together_by(cluster, path).is_none()) else { return false };
+    let Some(supervisor) = cluster.supervisor(&group).filter(|above| above.strategy == Strategy::RestForOne) else {
+        return false;
+    };
+    let last = known.entry(group).or_insert_with_key(|group| {
+        let (mut needed, room) = (0, open_nodes(cluster).map(|(_, node)| free(node)).sum());
+        let last = supervisor.children.iter().rev().map(|id| group.child(id)).find(|member| {
+            let moves =
+                is_to_leave(cluster, member) && !is_temporary(cluster, member) && !stays_or_has_place(cluster, member);
+            needed += cluster.process(member).filter(|_| moves).map_or(0, |process| u64::from(process.spec.slots));
+            needed > room
+        });
+        supervisor.children.position(last?.name())
+    });
+    supervisor.children.position(path.name()) <= *last
+}
+
 /// What wholes miss that move as one, by what makes them one, and what stops in order: asked for once, and not once for each run.
 #[derive(Default)]
 pub(crate) struct Missing {
+    /// Why children and groups have no place.
+    pub reasons: Reasons,
     /// Why a node cannot take those that stay together.
     together: BTreeMap<Path, BTreeMap<NodeName, String>>,
     /// What others miss where a run would have room on its own.
@@ -335,7 +411,7 @@ fn left_of(cluster: &Cluster, group: &Path) -> BTreeSet<NodeName> {
 
 /// What makes a run move with others, whichever of those asks: what it stays together with, or its group where each member takes
 /// all others along. `None` where others may move without it.
-fn moves_as_one(cluster: &Cluster, path: &Path) -> Option<Path> {
+pub(crate) fn moves_as_one(cluster: &Cluster, path: &Path) -> Option<Path> {
     let takes_all = |above: &Path| cluster.supervisor(above).is_some_and(|above| above.strategy == Strategy::OneForAll);
     kept_together_by(cluster, path).or_else(|| path.parent().filter(takes_all))
 }
@@ -457,13 +533,8 @@ fn last_of(cluster: &Cluster, path: &Path, among: &OrdSet<Path>) -> Option<Path>
     match &cluster.member(path)?.body {
         Body::Process(_) => among.contains(path).then(|| path.clone()),
         Body::Supervisor(supervisor) => {
-            let children = supervisor.children.iter().rev().map(|id| path.child(id));
-            children.filter(|child| any_within(among, child)).find_map(|child| last_of(cluster, &child, among))
+            let positions = within(among, path).filter_map(|run| supervisor.children.position(name_below(run, path)?));
+            last_of(cluster, &path.child(supervisor.children.at(positions.max()?)?), among)
         }
     }
-}
-
-fn any_within(among: &OrdSet<Path>, path: &Path) -> bool {
-    let mut from = among.range(path.clone()..).take_while(|other| other.as_str().starts_with(path.as_str()));
-    from.any(|other| other.is_within(path))
 }

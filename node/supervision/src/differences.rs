@@ -1,5 +1,8 @@
 //! What differs between a spec and what there is: for `diff`, `--dry-run`, and to see that nothing does.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
@@ -42,18 +45,20 @@ fn compare_supervisor(
             } else if !keys.is_empty() {
                 found.push(Difference { path: path.clone(), what: DifferenceKind::Changed, keys });
             }
-            for gone in known.children.iter().filter(|id| !names(spec, id)).map(|id| path.child(id)) {
+            let named = names(spec);
+            for gone in known.children.iter().filter(|id| !named.contains(id)).map(|id| path.child(id)) {
                 if cluster.member(&gone).is_some_and(|member| !member.removed) {
                     found.push(difference(&gone, DifferenceKind::Removed));
                 }
             }
         }
     }
+    let mut compared = Compared::default();
     for child in &spec.children {
         let below = path.child(&child.id);
         match &child.work {
             Work::Supervisor(spec) => compare_supervisor(cluster, &below, spec, Some(child), found)?,
-            Work::Process(spec) => compare_process(cluster, &below, child, spec, found)?,
+            Work::Process(spec) => compare_process(cluster, &below, child, spec, &mut compared, found)?,
             Work::Pool(_) => {
                 let pool = child.as_supervisor().unwrap_or_else(|| unreachable!("a pool"));
                 compare_supervisor(cluster, &below, &pool, Some(child), found)?;
@@ -67,7 +72,8 @@ fn compare_process(
     cluster: &Cluster,
     path: &Path,
     child: &ChildSpec,
-    spec: &ProcessSpec,
+    spec: &Arc<ProcessSpec>,
+    compared: &mut Compared,
     found: &mut Vec<Difference>,
 ) -> Result<(), Rejection> {
     let Some(member) = cluster.member(path) else {
@@ -78,15 +84,12 @@ fn compare_process(
         return Err(kind_changed(path, member, "supervisor", "process"));
     };
     let mut keys = own_keys(member, Some(child));
-    process_keys(&process.spec, spec, &mut keys);
+    keys.extend(compared.keys(&process.spec, spec));
     if member.removed {
         found.push(difference(path, DifferenceKind::Added));
     } else if !keys.is_empty() {
-        let what = if keys == ["mailbox"] && restarts_not(&process.spec, spec) {
-            DifferenceKind::Changed
-        } else {
-            DifferenceKind::Restarted
-        };
+        let what =
+            if restarts_not(&process.spec, spec, &keys) { DifferenceKind::Changed } else { DifferenceKind::Restarted };
         if keys.iter().any(|key| matches!(key.as_str(), "place" | "slots")) {
             refuse_to_strand(cluster, path, spec)?;
         }
@@ -112,8 +115,8 @@ fn refuse_to_strand(cluster: &Cluster, path: &Path, spec: &ProcessSpec) -> Resul
     Err(Rejection::WrongState { path: path.clone(), why })
 }
 
-fn names(spec: &SupervisorSpec, id: &ChildId) -> bool {
-    spec.children.iter().any(|child| child.id == *id)
+fn names(spec: &SupervisorSpec) -> BTreeSet<&ChildId> {
+    spec.children.iter().map(|child| &child.id).collect()
 }
 
 fn own_keys(member: &Member, child: Option<&ChildSpec>) -> Vec<String> {
@@ -133,7 +136,8 @@ fn supervisor_keys(known: &Supervisor, spec: &SupervisorSpec, keys: &mut Vec<Str
     push_if(keys, known.auto_shutdown != *auto_shutdown, "auto_shutdown");
     push_if(keys, known.colocate != *colocate, "colocate");
     // Their order only: what is added and removed has lines of its own.
-    let staying = known.children.iter().filter(|id| names(spec, id));
+    let named = names(spec);
+    let staying = known.children.iter().filter(|id| named.contains(id));
     let known_too = children.iter().map(|child| &child.id).filter(|id| known.children.contains(id));
     push_if(keys, !staying.eq(known_too), "children");
 }
@@ -170,9 +174,28 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
 }
 
 /// Whether a process need not be restarted for another spec: they differ at most in a mailbox that both have.
-pub(crate) fn restarts_not(known: &ProcessSpec, spec: &ProcessSpec) -> bool {
-    known.mailbox.is_some() == spec.mailbox.is_some()
-        && ProcessSpec { mailbox: spec.mailbox.clone(), ..known.clone() } == *spec
+/// `keys` are the keys that differ.
+pub(crate) fn restarts_not(known: &ProcessSpec, spec: &ProcessSpec, keys: &[String]) -> bool {
+    known.mailbox.is_some() == spec.mailbox.is_some() && keys.iter().all(|key| key == "mailbox")
+}
+
+/// The last comparison of two process specs. The workers of a pool share a spec of up to 64 KiB, which is compared only once.
+#[derive(Default)]
+pub(crate) struct Compared {
+    specs: Option<[Arc<ProcessSpec>; 2]>,
+    keys: Vec<String>,
+}
+
+impl Compared {
+    /// The keys in which two specs differ.
+    pub fn keys(&mut self, known: &Arc<ProcessSpec>, spec: &Arc<ProcessSpec>) -> Vec<String> {
+        if !self.specs.as_ref().is_some_and(|[old, new]| Arc::ptr_eq(old, known) && Arc::ptr_eq(new, spec)) {
+            self.specs = Some([known.clone(), spec.clone()]);
+            self.keys.clear();
+            process_keys(known, spec, &mut self.keys);
+        }
+        self.keys.clone()
+    }
 }
 
 fn push_if(keys: &mut Vec<String>, differs: bool, key: &str) {
@@ -201,7 +224,7 @@ pub fn nearest(cluster: &Cluster, path: &Path) -> Option<Path> {
     let distance = |known: &Path| match split(known) {
         (_, other) if other == name => Some(0),
         (other_above, other) if other_above == above => {
-            Some(slips(name, other)).filter(|slips| *slips <= allowed(name))
+            (1..=allowed(name)).find(|slips| is_within_slips(name.as_bytes(), other.as_bytes(), *slips))
         }
         _ => None,
     };
@@ -218,21 +241,14 @@ fn allowed(name: &str) -> usize {
     if name.len() < 5 { 1 } else { 2 }
 }
 
-/// How many letters are wrong, missing, too many or exchanged with their neighbour. Names have at most 63.
-fn slips(one: &str, other: &str) -> usize {
-    let (one, other) = (one.as_bytes(), other.as_bytes());
-    let mut rows = vec![(0..=other.len()).collect::<Vec<_>>()];
-    for i in 1..=one.len() {
-        let mut row = vec![i];
-        for j in 1..=other.len() {
-            let changed = rows[i - 1][j - 1] + usize::from(one[i - 1] != other[j - 1]);
-            let mut least = changed.min(rows[i - 1][j] + 1).min(row[j - 1] + 1);
-            if i > 1 && j > 1 && one[i - 1] == other[j - 2] && one[i - 2] == other[j - 1] {
-                least = least.min(rows[i - 2][j - 2] + 1);
-            }
-            row.push(least);
-        }
-        rows.push(row);
+/// Whether at most `slips` letters are wrong, missing, too many or exchanged with their neighbour.
+fn is_within_slips(one: &[u8], other: &[u8], slips: usize) -> bool {
+    let same = one.iter().zip(other).take_while(|(a, b)| a == b).count();
+    let (one, other) = (&one[same..], &other[same..]);
+    if one.is_empty() || other.is_empty() || slips == 0 {
+        return one.len().max(other.len()) <= slips;
     }
-    rows[one.len()][other.len()]
+    let after = |ours: usize, theirs: usize| is_within_slips(&one[ours..], &other[theirs..], slips - 1);
+    let is_exchange = one.get(1) == other.first() && one.first() == other.get(1);
+    after(1, 1) || after(1, 0) || after(0, 1) || (is_exchange && after(2, 2))
 }

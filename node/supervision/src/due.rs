@@ -16,13 +16,17 @@ use crate::change::Change;
 use crate::cluster::Cluster;
 use crate::command::{Event, EventKind};
 
-/// Runs everything that is due at the time of the state.
+/// Runs what is due at the time of the state. Timers that do not fit into one step stay due.
 pub(crate) fn run(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
-    if first_timer(cluster).is_none() && !is_client_silent(cluster) {
+    let resumes = cluster.queue_resumes.take_if(|at| *at <= cluster.head.now).is_some();
+    if !resumes && first_timer(cluster).is_none() && !is_client_silent(cluster) {
         return Vec::new();
     }
     let all = |change: &mut Change<'_>| {
-        while let Some(timer) = first_timer(change.cluster) {
+        change.room_changed = resumes;
+        while !change.is_step_over()
+            && let Some(timer) = first_timer(change.cluster)
+        {
             timer.stop(change.cluster);
             timer.run(change);
         }
@@ -57,6 +61,8 @@ fn give_up(cluster: &mut Cluster, wall: u64, path: &Path) -> Vec<Event> {
         "a rule panicked when the delay of {path} was over, which is a bug: it was left out and {path} waits for `pando restart {path}`; please report what the log of a voter says"
     );
     change.event(EventKind::RulePanicked, Some(path), None, text);
+    change.reindex(path);
+    change.update_index();
     change.events
 }
 

@@ -15,28 +15,43 @@ use crate::departures::goes_on;
 use crate::groups::restarting_with;
 use crate::mutation::{Mutation, broken};
 use crate::placement::{free, lacking_labels, rank};
+use crate::versions::REVISED_RULES;
 
 impl Change<'_> {
     /// Moves what waits for its sake, or is apart, and can go to one node. Called after each look for places.
     pub fn go_on_gathering(&mut self) {
         let waiting = std::mem::take(&mut self.to_gather);
-        for by in waiting.iter().chain(&self.cluster.apart.clone()) {
+        let apart = self.apart_with_room();
+        for by in waiting.iter().chain(&apart) {
             self.gather(by);
         }
         // The first of it may be placed later in this change, where the others have no room beside it.
         let runs = |by: &Path| self.cluster.walk(by).iter().any(|path| self.cluster.run(path).is_some());
         let to_begin: Vec<Path> = waiting.into_iter().filter(|by| !runs(by)).collect();
-        self.to_gather.extend(to_begin);
-        let together: Vec<Path> = self.cluster.apart.iter().filter(|by| !is_apart(self.cluster, by)).cloned().collect();
-        for by in together {
-            self.cluster.apart.remove(&by);
+        self.to_gather_later.extend(to_begin);
+        for by in apart {
+            if !is_apart(self.cluster, &by) {
+                self.cluster.apart.remove(&by);
+                self.reindex(&by);
+            }
         }
+    }
+
+    /// The supervisors that were apart and may now be together, or have room to be.
+    fn apart_with_room(&mut self) -> Vec<Path> {
+        if self.cluster.apart.is_empty() || !self.cluster.follows(REVISED_RULES) {
+            return self.cluster.apart.iter().cloned().collect();
+        }
+        self.update_index();
+        let mut pass = self.cluster.index.apart.pass(self.cluster);
+        std::iter::from_fn(|| pass.next(self.cluster)).collect()
     }
 
     /// Notes what a new spec wants on one node and is not: it moves as soon as one can take all of it.
     pub fn note_apart(&mut self, root: &Path) {
         for by in self.cluster.walk(root) {
             if is_apart(self.cluster, &by) {
+                self.reindex(&by);
                 self.cluster.apart.insert(by);
             }
         }
@@ -86,7 +101,7 @@ impl<'a> Whole<'a> {
     pub fn of(cluster: &'a Cluster, by: &Path) -> Option<Self> {
         let is_taken_down = |at: &Path| {
             let above = at.parent().and_then(|parent| cluster.supervisor(&parent));
-            above.is_some_and(|above| above.taken_down().iter().any(|id| id.as_str() == at.name()))
+            above.is_some_and(|above| above.taken_down().contains(at.name()))
         };
         let mut up = std::iter::successors(Some(by.clone()), Path::parent);
         if !goes_on(cluster, by) || up.any(|at| is_taken_down(&at)) || broken(Mutation::NeverGathers) {

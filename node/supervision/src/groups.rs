@@ -22,16 +22,19 @@ use crate::cluster::{
     SupervisorPhase,
 };
 use crate::command::EventKind;
+use crate::index::Sought;
 use crate::mutation::{Mutation, broken};
 use crate::placement::stays_with;
-use crate::places::collect;
+use crate::places::{collect, no_place};
 use crate::restarts::{delay, dice};
+use crate::subtree::upwards;
+use crate::waiting::first_to_ask;
 
 impl Change<'_> {
     /// Starts the first generation of a supervisor that has just come up.
     pub fn begin_group(&mut self, path: &Path) {
-        for id in self.supervisor(path).children.clone() {
-            let child = path.child(&id);
+        for id in self.supervisor(path).children.clone().iter() {
+            let child = path.child(id);
             if !self.member(&child).removed {
                 self.set_down(&child, DownReason::Supervisor);
             }
@@ -49,11 +52,11 @@ impl Change<'_> {
     pub fn restart_group_for(&mut self, path: &Path, ended: &Path, why: &str, after: Duration, charged: bool) {
         let mut not_before = self.now().saturating_add(after);
         let mut charged = charged;
-        let supervisor = self.supervisor(path);
+        let Some(supervisor) = self.cluster.supervisor(path) else { return };
         let children = &supervisor.children;
-        let at = |id: &str| children.iter().position(|child| child.as_str() == id).unwrap_or(children.len());
+        let at = |id: &str| children.position(id).unwrap_or(usize::MAX);
         let mut first = match supervisor.strategy {
-            Strategy::OneForAll if !broken(Mutation::AllIsOne) => 0,
+            Strategy::OneForAll if !broken(Mutation::AllIsOne) => children.positions().next().unwrap_or(0),
             Strategy::OneForAll | Strategy::RestForOne | Strategy::OneForOne => at(ended.name()),
         };
         match supervisor.group() {
@@ -68,9 +71,8 @@ impl Change<'_> {
             }
             Some(Group::Starting | Group::Settled) | None => {}
         }
-        let Some(from) = children.get(first).cloned() else { return };
-        let taken =
-            children.iter().skip(first).map(pando_protocol::ids::ChildId::as_str).collect::<Vec<_>>().join(", ");
+        let Some(from) = children.at(first).cloned() else { return };
+        let taken = self.listed(children.tail(Some(first)).iter());
         let text = format!("{path} restarts {taken}: {ended} {why}");
         self.stop_waiting(path);
         self.set_group(path, Group::TakingDown { from, not_before, charged });
@@ -118,20 +120,12 @@ impl Change<'_> {
 
     /// Whether a group restart that is under way takes a child down.
     pub fn is_taken_down(&self, child: &Path) -> bool {
-        let above = child.parent().and_then(|parent| self.cluster.supervisor(&parent));
-        above.is_some_and(|supervisor| supervisor.taken_down().iter().any(|id| id.as_str() == child.name()))
+        is_taken_down(self.cluster, child)
     }
 
     /// Whether that is so of a child or of a supervisor above it.
     pub fn is_taken_down_with(&self, child: &Path) -> bool {
-        let mut at = Some(child.clone());
-        while let Some(path) = at {
-            if self.is_taken_down(&path) {
-                return true;
-            }
-            at = path.parent();
-        }
-        false
+        is_taken_down_with(self.cluster, child)
     }
 
     /// Whether the children of a supervisor stand and fall together.
@@ -196,17 +190,20 @@ impl Change<'_> {
 
     /// Stops the last member that still runs; when there is none, the next generation may come.
     fn take_down(&mut self, path: &Path) {
-        let members = self.supervisor(path).taken_down().to_vec();
-        for id in members.iter().rev() {
-            if !self.stop_child(&path.child(id), StopReason::Group) && !broken(Mutation::GenerationsOverlap) {
-                return;
+        while let Some(last) = self.find_child(path, Sought::LastUp).filter(|last| self.is_taken_down(last)) {
+            if self.stop_child(&last, StopReason::Group) {
+                continue;
             }
+            if broken(Mutation::GenerationsOverlap) {
+                break;
+            }
+            return;
         }
         let Some(Group::TakingDown { not_before, charged, .. }) = self.supervisor(path).group().cloned() else {
             return;
         };
         self.room_changed |= stays_with(self.cluster, path).is_some(); // What stays together with these may move from here on.
-        let members: Vec<Path> = members.iter().map(|id| path.child(id)).collect();
+        let members: Vec<Path> = self.supervisor(path).taken_down().iter().map(|id| path.child(id)).collect();
         self.leave_what_refused(&members);
         for member in &members {
             self.revive(member);
@@ -244,8 +241,8 @@ impl Change<'_> {
     }
 
     fn start_all(&mut self, path: &Path, after: Duration) {
-        for id in self.supervisor(path).children.clone() {
-            let child = path.child(&id);
+        for id in self.supervisor(path).children.clone().iter() {
+            let child = path.child(id);
             if !is_down_for(self.member(&child), DownReason::Supervisor) || self.member(&child).removed {
                 continue;
             }
@@ -263,6 +260,9 @@ impl Change<'_> {
 
     /// Finds places for all members that are to start, and begins with the first; or says what is missing.
     pub fn place_group(&mut self, path: &Path) -> Result<(), String> {
+        if let Some(first) = first_to_ask(self.cluster, path) {
+            self.choose_node_once(&first).map_err(|reason| no_place(&first, &reason))?;
+        }
         self.keep_places(path)?;
         self.room_changed = true; // What waits before these may go back with them, so that they need not wait for it.
         self.stop_waiting(path);
@@ -272,20 +272,14 @@ impl Change<'_> {
 
     /// Starts the first member that waits for its turn, once all before it are settled.
     fn start_next(&mut self, path: &Path) {
-        // Each of a thousand that changed asks for this: so it is looked for, and nothing is copied.
-        let is_waited_for = |child: &Path| !is_settled(self.cluster, child) && !broken(Mutation::GroupStartsAtOnce);
-        let is_next = |child: &Path| is_startable(self.cluster, child) || is_waited_for(child);
-        let children = self.cluster.supervisor(path).into_iter().flat_map(|supervisor| &supervisor.children);
-        match children.map(|id| path.child(id)).find(is_next) {
-            Some(next) if is_startable(self.cluster, &next) => {
+        if broken(Mutation::GroupStartsAtOnce) {
+            self.start_all(path, Duration::ZERO);
+        }
+        if let Some(next) = self.find_child(path, Sought::FirstUnsettled) {
+            if is_startable(self.cluster, &next) {
                 self.start(&next);
-                if broken(Mutation::GroupStartsAtOnce) {
-                    self.start_next(path);
-                }
-                return;
             }
-            Some(_) => return,
-            None => {}
+            return;
         }
         self.set_group(path, Group::Settled);
         let text = format!("{path}: all of its group have started");
@@ -293,8 +287,12 @@ impl Change<'_> {
     }
 
     fn set_group(&mut self, path: &Path, group: Group) {
+        let before = self.supervisor(path).taken_down().iter().next().cloned();
         if let SupervisorPhase::Up { group: known, .. } = &mut self.supervisor(path).phase {
             *known = group;
+        }
+        if self.supervisor(path).taken_down().iter().next() != before.as_ref() {
+            self.reindex_leaving(path);
         }
         self.unsettled.insert(path.clone());
     }
@@ -310,6 +308,16 @@ impl Change<'_> {
     }
 }
 
+fn is_taken_down(cluster: &Cluster, child: &Path) -> bool {
+    let above = child.parent().and_then(|parent| cluster.supervisor(&parent));
+    above.is_some_and(|supervisor| supervisor.taken_down().contains(child.name()))
+}
+
+/// Whether a group restart takes down a child or a supervisor above it.
+pub(crate) fn is_taken_down_with(cluster: &Cluster, child: &Path) -> bool {
+    upwards(child).any(|path| is_taken_down(cluster, &path))
+}
+
 /// The processes that start again where a member has to end: it alone, or what its group takes down and starts with it.
 pub(crate) fn restarting_with(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let Some(parent) = path.parent() else { return Vec::new() };
@@ -318,7 +326,10 @@ pub(crate) fn restarting_with(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let taken: Vec<Path> = match supervisor.strategy {
         Strategy::OneForOne => return vec![path.clone()],
         Strategy::OneForAll => taken.collect(),
-        Strategy::RestForOne => taken.skip_while(|member| member != path).collect(),
+        Strategy::RestForOne => {
+            let rest = supervisor.children.tail(supervisor.children.position(path.name()));
+            rest.iter().map(|id| parent.child(id)).collect()
+        }
     };
     let mut found = Vec::new();
     for member in taken.iter().filter(|member| returns_with_its_group(cluster, member)) {

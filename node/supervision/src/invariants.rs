@@ -27,7 +27,8 @@ pub use steps::check_step;
 /// A rule that does not hold, with the evidence.
 pub type Broken = String;
 
-/// Checks every invariant of one state.
+/// Checks every invariant of one state. If a command was split into steps, the invariants which say that nothing waits
+/// needlessly hold only after the last step.
 ///
 /// # Errors
 /// Each one that does not hold.
@@ -40,7 +41,8 @@ pub fn check(cluster: &Cluster) -> Result<(), Vec<Broken>> {
 type Invariant = fn(&Cluster) -> Result<(), Broken>;
 
 /// Every invariant of one state, by its name.
-const ALL: [(&str, Invariant); 39] = [
+const ALL: [(&str, Invariant); 40] = [
+    ("the indexes match the state", crate::index::the_indexes_match_the_state),
     ("a session lists exactly the runs assigned under it", a_session_lists_exactly_the_runs_assigned_under_it),
     ("no run is assigned under a session that is over", no_run_is_assigned_under_a_session_that_is_over),
     ("a silent session holds only what is kept", a_silent_session_holds_only_what_is_kept),
@@ -362,6 +364,7 @@ fn what_an_operator_stopped_does_not_run(cluster: &Cluster) -> Result<(), Broken
 }
 
 fn everything_unfinished_names_what_it_waits_for(cluster: &Cluster) -> Result<(), Broken> {
+    let mut missing = Missing::default();
     for (path, member) in &cluster.members {
         let is_unfinished = match &member.body {
             Body::Process(Process { phase: ProcessPhase::Assigned(run), .. }) => run.stopping.is_some(),
@@ -372,7 +375,7 @@ fn everything_unfinished_names_what_it_waits_for(cluster: &Cluster) -> Result<()
                 None => !supervisor.is_down(),
             },
         } || groups::waits_for_its_turn(cluster, path);
-        if is_unfinished && waiting(cluster, path, member, &mut Missing::default()).is_none() {
+        if is_unfinished && waiting(cluster, path, member, &mut missing).is_none() {
             return Err(format!("{path} is unfinished and waits for nothing"));
         }
     }

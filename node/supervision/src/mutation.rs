@@ -347,11 +347,11 @@ impl Mutation {
     ];
 }
 
-/// Something is looked at to choose what is handed out next.
+/// The rules look at a member, a worker, a dead letter or a line of a queue.
 #[cfg(not(feature = "mutations"))]
 pub(crate) const fn look() {}
 
-/// Something is looked at to choose what is handed out next: counted, so that a test can tell what a choice costs without a clock.
+/// The rules look at a member, a worker, a dead letter or a line of a queue. Tests count the looks to measure work without a clock.
 #[cfg(feature = "mutations")]
 pub(crate) fn look() {
     switch::LOOKS.with(|looks| looks.set(looks.get() + 1));

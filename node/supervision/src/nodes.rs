@@ -11,7 +11,7 @@ use pando_protocol::session::{Observation, SessionRequest};
 use pando_protocol::spec::Restart;
 
 use crate::causes::MAX_WHY;
-use crate::change::{Change, clipped};
+use crate::change::{Change, clipped, first_few};
 use crate::cluster::{Node, ProcessPhase, Run, Session, Stage, StopReason};
 use crate::command::{Done, EndProof, EventKind, Outcome};
 use crate::endings::Over;
@@ -197,14 +197,14 @@ impl Change<'_> {
             Observation::Exited { path, incarnation, exit, started } => {
                 if let Some(run) = self.run_of(&path, incarnation, node, id) {
                     self.run_over(&path, run, Over::Exited { exit, started });
-                    self.go_on_leaving(node, id);
+                    self.go_on_leaving_after(&path, node, id);
                 }
             }
             Observation::NeverStarted { path, incarnation } => {
                 let run = self.run_of(&path, incarnation, node, id).filter(|run| run.stopping.is_some());
                 if let Some(run) = run.filter(|_| !broken(Mutation::PromiseForgotten)) {
                     self.run_over(&path, run, Over::NeverStarted);
-                    self.go_on_leaving(node, id);
+                    self.go_on_leaving_after(&path, node, id);
                 }
             }
             Observation::Stopping { path, incarnation } => {
@@ -323,13 +323,7 @@ impl Change<'_> {
 
 /// What a loss hit, in words: the first few paths and how many more.
 pub(crate) fn what_ran(lost: &[Path]) -> String {
-    const SHOWN: usize = 8;
-    let shown = lost.iter().take(SHOWN).map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    match lost.len() {
-        0 => "nothing ran there".into(),
-        count if count > SHOWN => format!("{shown} and {} more", count - SHOWN),
-        _ => shown,
-    }
+    if lost.is_empty() { "nothing ran there".into() } else { first_few(lost) }
 }
 
 fn dice_of(stir: u64) -> u64 {

@@ -15,6 +15,7 @@ impl Change<'_> {
     /// Lets a member run again: one that was stopped, one that ended, one that a rule stopped.
     pub fn operator_start(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         self.known(path)?;
+        self.reindex_below(path);
         if self.has_failed(path) {
             let why = format!(
                 "has failed: `pando explain {path}` says why; `pando restart {path}` clears it and starts it afresh"
@@ -63,6 +64,7 @@ impl Change<'_> {
     /// Stops a member until it is started again.
     pub fn operator_stop(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         self.known(path)?;
+        self.reindex_below(path);
         if self.has_failed(path) {
             let why = format!(
                 "has failed and runs nothing: `pando restart {path}` starts it afresh, `pando delete {path}` removes it"
@@ -118,6 +120,7 @@ impl Change<'_> {
         if path.parent().is_some_and(|parent| !self.supervisor(&parent).is_up()) {
             return Err(self.parent_down(path));
         }
+        self.reindex_below(path);
         self.forgive(path);
         self.event(EventKind::MemberRestarted, Some(path), None, format!("{path} was restarted by an operator"));
         let member = self.member(path);

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Body, ClientRecord, Cluster, Head, HistoryEntry, Member, Node, Session};
 use crate::command::Event;
+use crate::index::Index;
 use crate::mail::{Accusation, DeadLetter, Held, KeptReply, Mailbox, Message, Worker};
 use crate::restarts::{Crash, Window};
 use crate::sharing::{share, share_with};
@@ -63,6 +64,8 @@ pub enum Part {
     Risky(Path, u64, NodeName),
     /// A supervisor whose children are to be on one node and are not.
     Apart(Path),
+    /// When the paused queue of waiting children resumes. Only the revised rules pause it.
+    QueueResumes(Duration),
 }
 
 /// The state, piece by piece, in an order that [`from_parts`] takes back. Holds a cheap clone; costs nothing until iterated.
@@ -81,6 +84,8 @@ pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         answered: _,
         mail,
         mail_timers: _,
+        queue_resumes,
+        index: _,
     } = cluster.clone();
     std::iter::once(Part::Head(head))
         .chain(trees.into_iter().map(|(name, spec)| Part::Tree(name, spec)))
@@ -92,6 +97,7 @@ pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         .chain(clients.into_iter().map(|(id, record)| Part::Client(id, record)))
         .chain(mail.into_iter().flat_map(|(path, mailbox)| mailbox_parts(path, &mailbox)))
         .chain(apart.into_iter().map(Part::Apart))
+        .chain(queue_resumes.map(Part::QueueResumes))
 }
 
 /// The state of these pieces.
@@ -158,6 +164,7 @@ pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, Stri
             }
             Part::Risky(path, number, node) => _ = mailbox(&mut cluster, &path)?.risky.insert(number, node),
             Part::Apart(path) => _ = cluster.apart.insert(path),
+            Part::QueueResumes(at) => cluster.queue_resumes = Some(at),
         }
     }
     for (name, mut tree) in std::mem::take(&mut cluster.trees) {
@@ -173,6 +180,7 @@ pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, Stri
         mailbox.well = mailbox.workers.values().filter(|worker| worker.is_well()).count() as u64;
         mailbox.recount_free(); // Last: it goes by the streaks.
     }
+    cluster.index = Index::of(&cluster);
     Ok(cluster)
 }
 
@@ -300,6 +308,7 @@ fn name(part: &Part) -> &'static str {
         Part::Accusation(..) => "an accusation",
         Part::Risky(..) => "a message accused of a loss",
         Part::Apart(..) => "a supervisor whose children are apart",
+        Part::QueueResumes(_) => "a pause of the queue",
     }
 }
 

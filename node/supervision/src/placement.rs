@@ -19,6 +19,9 @@ use crate::colocation::{colocation, kept_together_by, outermost};
 use crate::command::EventKind;
 use crate::counted::View;
 use crate::mutation::{Mutation, broken};
+use crate::steps::CHILD;
+use crate::subtree::{name_below, upwards, within};
+use crate::versions::REVISED_RULES;
 
 /// What decides whether a node can take a child, beside the node.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +32,16 @@ pub(crate) struct Kind {
     together: Option<Path>,
 }
 
+impl Kind {
+    /// The kind of the process at `path`.
+    pub fn of(cluster: &Cluster, path: &Path) -> Option<Self> {
+        let spec = &cluster.process(path)?.spec;
+        Some(Self { slots: spec.slots, require: spec.place.require.clone(), together: kept_together_by(cluster, path) })
+    }
+}
+
+/// The longest queue whose entries get a timer each when they are held back. A longer queue is paused as a whole.
+const HELD_BACK_ONE_BY_ONE: usize = 1_000;
 /// The time in which a penalty halves.
 const PENALTY_HALVES: Duration = Duration::from_secs(60);
 /// Children of one tree that begin to wait together and have an event each; more have one for all of them.
@@ -49,28 +62,21 @@ impl Change<'_> {
         if nothing_waits && !self.room_changed {
             return; // As after nearly every message.
         }
-        let now = self.now();
         loop {
             self.without_room.clear();
-            while let Some((_, path)) = self.to_place.pop_first() {
-                self.place(&path);
-            }
+            self.place_newcomers();
             self.go_on_gathering();
             // A group that finds that one of its places is missing gives up the others, and so frees room.
             if !std::mem::take(&mut self.room_changed) {
                 return;
             }
             self.without_room.clear();
-            for (_, path) in self.cluster.pending.clone() {
-                if self.cluster.pending_at(&path).is_some_and(|pending| pending.not_before <= now) {
-                    self.place(&path);
-                }
-            }
-            self.go_on_draining();
+            self.offer_room();
         }
     }
 
-    fn place(&mut self, path: &Path) {
+    /// Places a child or group that waits, or notes why it has no place.
+    pub fn place(&mut self, path: &Path) {
         let placed = match self.cluster.process(path) {
             Some(_) => self.place_process(path),
             None => self.place_group(path),
@@ -101,7 +107,12 @@ impl Change<'_> {
     /// Places nothing that could be placed now before this time has passed.
     pub fn hold_back_what_waits(&mut self, time: Duration) {
         let (now, until) = (self.now(), self.now().saturating_add(time));
-        for (order, path) in self.cluster.pending.clone() {
+        let mut held = self.cluster.pending.clone();
+        if held.len() > HELD_BACK_ONE_BY_ONE && self.cluster.follows(REVISED_RULES) {
+            self.pause_queue(time);
+            held = self.to_place.iter().cloned().collect();
+        }
+        for (order, path) in held {
             if self.cluster.pending_at(&path).is_none_or(|pending| pending.not_before > now) {
                 continue;
             }
@@ -167,16 +178,14 @@ impl Change<'_> {
         self.assign(path, node, session, None, Duration::ZERO);
         if let Some(by) = kept_together_by(self.cluster, path) {
             // Those that stay with it have somewhere to go from here on.
-            self.without_room.retain(|kind, _| kind.together != Some(by.clone()));
+            self.without_room.retain(|kind, _| kind.together.as_ref() != Some(&by));
         }
         Ok(())
     }
 
     /// The node that should run a child, or what it waits for: of those that need the same, one is asked until room is freed.
-    fn choose_node_once(&mut self, path: &Path) -> Result<(NodeName, SessionId), String> {
-        let Some(process) = self.cluster.process(path) else { return self.choose_node(path) };
-        let (slots, require) = (process.spec.slots, process.spec.place.require.clone());
-        let kind = Kind { slots, require, together: kept_together_by(self.cluster, path) };
+    pub fn choose_node_once(&mut self, path: &Path) -> Result<(NodeName, SessionId), String> {
+        let Some(kind) = Kind::of(self.cluster, path) else { return self.choose_node(path) };
         if let Some(reason) = self.without_room.get(&kind) {
             return Err(reason.clone());
         }
@@ -226,6 +235,10 @@ impl Change<'_> {
         let incarnation = Incarnation(self.cluster.head.next_incarnation);
         if !broken(Mutation::IncarnationsReused) || incarnation.0 < 40 {
             self.cluster.head.next_incarnation += 1;
+        }
+        self.work += CHILD;
+        if !self.to_gather_later.is_empty() {
+            self.to_gather.extend(upwards(path).filter(|by| self.to_gather_later.remove(by)));
         }
         let since = self.now();
         self.take_place(path);
@@ -406,20 +419,19 @@ fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
     let Some(by) = outermost(cluster, path) else { return Some(Vec::new()) };
     let parent = path.parent()?;
     let supervisor = cluster.supervisor(&parent)?;
-    let at = supervisor.children.iter().position(|id| id.as_str() == path.name())?;
-    let restarting = match supervisor.strategy {
-        Strategy::OneForOne => at..at + 1,
-        Strategy::OneForAll => 0..supervisor.children.len(),
-        Strategy::RestForOne => at..supervisor.children.len(),
+    let rest = supervisor.children.tail(Some(supervisor.children.position(path.name())?));
+    let restarts = |name: &str| match supervisor.strategy {
+        Strategy::OneForOne => name == path.name(),
+        Strategy::OneForAll => true,
+        Strategy::RestForOne => rest.contains(name),
     };
-    let restarting: Vec<Path> = supervisor.children[restarting].iter().map(|id| parent.child(id)).collect();
     let mut moving = Vec::new();
     for below in cluster.walk(&by).into_iter().filter(|below| below != path) {
         let Some(process) = cluster.process(&below) else { continue };
         match &process.phase {
             ProcessPhase::Down(DownReason::Held | DownReason::Finished | DownReason::Rule) => continue,
             ProcessPhase::Assigned(run) if run.stopping.is_none() => {
-                if !restarting.iter().any(|member| below.is_within(member)) {
+                if !name_below(&below, &parent).is_some_and(restarts) {
                     return None;
                 }
             }
@@ -454,8 +466,12 @@ pub(crate) struct Crowd {
 impl Crowd {
     pub fn of(cluster: &Cluster, parent: &Path, key: &str) -> Self {
         let mut crowd = Self::default();
-        for id in cluster.supervisor(parent).into_iter().flat_map(|supervisor| &supervisor.children) {
-            crowd.recount(cluster, &parent.child(id), key);
+        // The sessions list the siblings that are on a node, and none of those that wait.
+        for session in cluster.nodes.values().flat_map(|node| node.sessions.values()) {
+            let placed = within(&session.assigned, parent).chain(within(&session.kept, parent));
+            for path in placed.filter(|path| path.depth() == parent.depth() + 1) {
+                crowd.recount(cluster, path, key);
+            }
         }
         crowd
     }

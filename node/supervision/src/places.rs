@@ -13,12 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::change::Change;
-use crate::cluster::{Body, Cluster, Group, Place, Run, Session};
+use crate::cluster::{Body, Cluster, Group, Place, Run};
 use crate::colocation::{colocation, outermost};
 use crate::counted::View;
 use crate::groups::is_startable;
 use crate::mutation::{Mutation, broken};
 use crate::placement::{can_return, can_return_alone, fitting, fitting_all};
+use crate::steps::CHILD;
+use crate::subtree::within;
 
 impl Change<'_> {
     /// Keeps room on a node for the next run of a child.
@@ -90,11 +92,7 @@ impl Change<'_> {
     /// Those at and below `path` for whom room is kept.
     fn with_place_below(&self, path: &Path) -> Vec<Path> {
         let sessions = self.cluster.nodes.values().flat_map(|node| node.sessions.values());
-        let from = |session: &Session| {
-            let from = session.kept.range(path.clone()..).take_while(|kept| kept.as_str().starts_with(path.as_str()));
-            from.filter(|kept| kept.is_within(path)).cloned().collect::<Vec<_>>()
-        };
-        sessions.flat_map(from).collect()
+        sessions.flat_map(|session| within(&session.kept, path)).cloned().collect()
     }
 
     /// Gives up the room that is kept under every session of a node.
@@ -125,7 +123,9 @@ impl Change<'_> {
                 waiting.iter().any(|path| self.keeps_way_back(path)) || !going_back(self.view(), &starting).is_empty();
             if goes_back { self.go_back(&starting, &waiting) } else { Err(reason) }
         });
-        if found.is_err() {
+        if found.is_ok() {
+            self.work += starting.len() * CHILD;
+        } else {
             // Not those of others of the group, which are on the move.
             for path in &starting {
                 let place = self.cluster.process(path).and_then(|process| process.place.clone());
@@ -176,7 +176,7 @@ impl Change<'_> {
                     // Those of a moment ago are given up without a word: nobody was refused for their sake.
                     kept.iter().for_each(|path| drop(self.take_place(path)));
                     former.into_iter().for_each(|(path, node, session)| self.keep_place(&path, node, session));
-                    return Err(format!("{path} has no place: {reason}"));
+                    return Err(no_place(&path, &reason));
                 }
             }
         }
@@ -271,6 +271,17 @@ fn kept_on<'a>(cluster: &'a Cluster, path: &Path, drained: bool) -> Option<&'a P
     (node.current == Some(place.session) && node.drained == drained).then_some(place)
 }
 
+/// Why a group waits if one of its processes has no place.
+pub(crate) fn no_place(path: &Path, reason: &str) -> String {
+    format!("{path} has no place: {reason}")
+}
+
+/// The children for which a drained node keeps room.
+pub(crate) fn ways_back(cluster: &Cluster) -> impl Iterator<Item = &Path> {
+    let drained = cluster.nodes.values().filter(|node| node.drained);
+    drained.flat_map(|node| node.sessions.values()).flat_map(|session| &session.kept)
+}
+
 /// The drained node to which a child goes back.
 fn goes_back_to<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
     let runs_on = || cluster.run(path).filter(|_| broken(Mutation::BesideAnyone)).map(|run| &run.node);
@@ -336,7 +347,9 @@ fn first_to_return_to<'n>(
 /// the members after it.
 fn waiting_for(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let (mut found, mut at) = (Vec::new(), path.clone());
-    if broken(Mutation::NothingBeside) {
+    // The callers only look for ways back among the result.
+    let has_no_use = ways_back(cluster).next().is_none() && !broken(Mutation::BesideAnyone);
+    if has_no_use || broken(Mutation::NothingBeside) {
         return found;
     }
     while let Some(above) = at.parent() {

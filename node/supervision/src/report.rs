@@ -243,7 +243,7 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
     }
     if let Some(pending) = pending_for(cluster, path) {
         return Some(match &pending.waits_for {
-            Some(reason) => reason.clone(),
+            Some(stored) => missing.reasons.current(cluster, path, stored),
             None => format!("its delay ends in {}", human(pending.not_before.saturating_sub(now))),
         });
     }

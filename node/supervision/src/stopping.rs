@@ -11,7 +11,9 @@ use crate::cluster::{
 };
 use crate::colocation::outermost;
 use crate::endings::is_held_or_removed;
+use crate::index::Sought;
 use crate::mutation::{Mutation, broken};
+use crate::versions::REVISED_RULES;
 
 impl Change<'_> {
     /// Asks the run of a process to end. Says nothing twice.
@@ -43,6 +45,7 @@ impl Change<'_> {
     /// From here on a supervisor starts nothing: what waits below it for a place or a delay waits no longer.
     fn begin_stop(&mut self, path: &Path, then: Then) {
         self.cancel_timer(path);
+        self.reindex_leaving(path);
         let now = self.now();
         let delayed_until = match self.supervisor(path).group() {
             Some(Group::TakingDown { not_before, .. } | Group::Pending { pending: Pending { not_before, .. }, .. }) => {
@@ -69,9 +72,20 @@ impl Change<'_> {
         if broken(Mutation::StartsWhileStopping) {
             return;
         }
-        for id in self.supervisor(path).children.clone() {
-            self.stand_down(&path.child(&id));
+        let side_by_side = self.stops_side_by_side(path);
+        for id in self.supervisor(path).children.clone().iter() {
+            let child = path.child(id);
+            self.stand_down(&child);
+            if side_by_side {
+                self.stop_run(&child, StopReason::Supervisor);
+            }
         }
+    }
+
+    /// Whether the children of a supervisor stop all at once. The workers of a pool do, because none depends on another.
+    pub fn stops_side_by_side(&self, path: &Path) -> bool {
+        self.cluster.follows(REVISED_RULES)
+            && self.cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool)
     }
 
     /// Takes a member down that waits for a place or a delay. Others are left as they are. Where its group does it, that waits out
@@ -104,10 +118,9 @@ impl Change<'_> {
 
     /// Whether all children are down now; if not, the last that runs is being stopped.
     fn stop_children(&mut self, path: &Path) -> bool {
-        let children = self.supervisor(path).children.clone();
-        for id in children.iter().rev() {
-            if !self.stop_child(&path.child(id), StopReason::Supervisor) && !broken(Mutation::FailBeforeStopped) {
-                return false;
+        while let Some(last) = self.find_child(path, Sought::LastUp) {
+            if !self.stop_child(&last, StopReason::Supervisor) {
+                return broken(Mutation::FailBeforeStopped);
             }
         }
         true
@@ -225,7 +238,8 @@ pub(crate) struct GoingDown {
 /// What goes down below a supervisor, which stops or restarts its group; `None` where nothing does.
 pub(crate) fn going_down(cluster: &Cluster, path: &Path) -> Option<GoingDown> {
     let supervisor = cluster.supervisor(path)?;
-    let children = if supervisor.is_stopping() { &supervisor.children } else { supervisor.taken_down() };
+    let all = supervisor.children.tail(supervisor.children.positions().next());
+    let children = if supervisor.is_stopping() { all } else { supervisor.taken_down() };
     let first = last_up(cluster, path, supervisor).filter(|_| !children.is_empty())?;
     Some(GoingDown { first, all: children.iter().map(|id| path.child(id)).collect() })
 }

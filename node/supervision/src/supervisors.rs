@@ -9,6 +9,7 @@
 //! ```
 //!
 //! Children start in parallel, or in order where they form a group; they stop one after the other, the last started first.
+//! The workers of a pool stop side by side.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use pando_protocol::spec::{AutoShutdown, Restart};
 use crate::change::{Change, budget, chain, escalated, human};
 use crate::cluster::{Body, DownReason, Group, HistoryEntry, Member, Pending, ProcessPhase, SupervisorPhase, Then};
 use crate::command::EventKind;
+use crate::index::Sought;
 use crate::mutation::{Mutation, broken};
 use crate::restarts::{Budget, Crash, Window, delay, dice};
 
@@ -68,7 +70,7 @@ impl Change<'_> {
         self.event(EventKind::SupervisorStarted, Some(path), None, format!("{path} is up"));
         self.unsettled.insert(path.clone());
         self.room_changed = true; // What ended below it counts otherwise from here on for what has to move together.
-        for id in &children {
+        for id in children.iter() {
             self.forget_failures(&path.child(id));
         }
         if self.is_group(path) {
@@ -261,24 +263,24 @@ impl Change<'_> {
         let (auto, children) = (supervisor.auto_shutdown, supervisor.children.clone());
         // One that a new spec took out counts no more, though its process may still be stopping.
         let counts = |member: &Member| member.significant && !member.removed;
-        let significant: Vec<_> =
-            children.iter().map(|id| path.child(id)).filter(|child| counts(self.member(child))).collect();
-        let ended: Vec<_> = significant.iter().filter(|child| is_finished(self.member(child))).collect();
+
         let is_over = match auto {
             AutoShutdown::Never => false,
             AutoShutdown::AnySignificant => true,
-            AutoShutdown::AllSignificant => ended.len() == significant.len(),
+            AutoShutdown::AllSignificant => self.find_child(&path, Sought::Unfinished).is_none(),
         };
         if is_over && !broken(Mutation::SignificantIgnored) {
-            let names: Vec<_> = ended.iter().map(ToString::to_string).collect();
-            let mut cause = escalated(&path, format!("significant children ended: {}", names.join(", ")));
+            let has_ended =
+                |child: &Path| self.cluster.member(child).is_some_and(|member| counts(member) && is_finished(member));
+            let names = self.listed(children.iter().map(|id| path.child(id)).filter(has_ended));
+            let mut cause = escalated(&path, format!("significant children ended: {names}"));
             cause.class = CauseClass::AutoShutdown;
             self.stop_supervisor(&path, Then::End(chain(cause)));
         }
     }
 }
 
-fn is_finished(member: &Member) -> bool {
+pub(crate) fn is_finished(member: &Member) -> bool {
     match &member.body {
         Body::Process(process) => process.has_finished(),
         Body::Supervisor(supervisor) => supervisor.has_finished(),

@@ -199,15 +199,15 @@ impl Change<'_> {
     /// Puts the children of a supervisor into the order of the spec; returns those that are not in it, which stand last. What its
     /// group takes down still goes down, wherever it stands now.
     fn put_children(&mut self, path: &Path, spec: &SupervisorSpec) -> Vec<ChildId> {
+        self.cluster.index.siblings.forget(path);
         let supervisor = self.supervisor(path);
-        let taken_down = supervisor.taken_down().to_vec();
+        let taken_down: BTreeSet<ChildId> = supervisor.taken_down().iter().cloned().collect();
         let named: BTreeSet<_> = spec.children.iter().map(|child| &child.id).collect();
         let leaving: Vec<_> = supervisor.children.iter().filter(|id| !named.contains(id)).cloned().collect();
         supervisor.children =
             spec.children.iter().map(|child| child.id.clone()).chain(leaving.iter().cloned()).collect();
-        if !broken(Mutation::TakenDownFromElsewhere)
-            && let Some(first) = supervisor.children.iter().find(|id| taken_down.contains(id)).cloned()
-        {
+        let first = supervisor.children.iter().find(|id| taken_down.contains(*id)).cloned();
+        if let Some(first) = first.filter(|_| !broken(Mutation::TakenDownFromElsewhere)) {
             supervisor.take_down_from(first);
         }
         leaving
@@ -248,8 +248,10 @@ impl Change<'_> {
             return self.add(path, Some(child), Body::Process(new_process(spec)));
         }
         let returns = self.take_back(path);
-        let changed = self.update_own(path, child) | !restarts_not(&self.process(path).spec, spec);
-        if !changed && self.process(path).spec != *spec {
+        let known = self.process(path).spec.clone();
+        let keys = self.compared.keys(&known, spec);
+        let changed = self.update_own(path, child) | !restarts_not(&known, spec, &keys);
+        if !changed && !keys.is_empty() {
             self.process(path).spec = spec.clone();
             // Only its mailbox is another: the run goes on, and its runner has to know.
             if let Some((node, session)) = self.cluster.run(path).map(|run| (run.node.clone(), run.session)) {
@@ -339,6 +341,7 @@ impl Change<'_> {
             body,
         };
         self.counted.void();
+        self.reindex(path);
         self.cluster.members.insert(path.clone(), Arc::new(member));
     }
 
@@ -383,6 +386,8 @@ impl Change<'_> {
             self.worker_gone(&gone);
             self.counted.void();
             self.cluster.members.remove(&gone);
+            self.cluster.index.siblings.forget(&gone);
+            self.reindex(&gone);
         }
         let Some(parent) = path.parent() else {
             let tree = path.tree();
@@ -391,13 +396,14 @@ impl Change<'_> {
         };
         let name = path.name().to_owned();
         let supervisor = self.supervisor(&parent);
-        if let [first, next, ..] = supervisor.taken_down()
+        let taken_down: Vec<ChildId> = supervisor.taken_down().iter().take(2).cloned().collect();
+        if let [first, next] = taken_down.as_slice()
             && first.as_str() == name
         {
             let next = next.clone();
             supervisor.take_down_from(next);
         }
-        supervisor.children.retain(|id| id.as_str() != name);
+        supervisor.children.remove(&name);
         if supervisor.is_stopping() {
             self.advance_stop(&parent);
         }
@@ -443,7 +449,7 @@ fn new_supervisor(spec: &SupervisorSpec, is_pool: bool) -> Supervisor {
         auto_shutdown: *auto_shutdown,
         colocate: *colocate,
         is_pool,
-        children: Vec::new(),
+        children: Default::default(),
         window: Window::default(),
         phase: SupervisorPhase::Down(DownReason::Supervisor),
     }

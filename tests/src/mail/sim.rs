@@ -116,7 +116,7 @@ impl MailSim {
             sequence: 0,
             nonce: 0,
         };
-        sim.step(Command::RaiseRules(2))?;
+        sim.step(Command::RaiseRules(pando_supervision::RULES))?;
         for name in nodes {
             sim.join(&name.parse().expect("a name"))?;
         }

@@ -8,7 +8,9 @@ use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::message::{Change, Write};
 use pando_protocol::session::{Desired, Observation, SessionRequest};
 use pando_protocol::spec::{Signal, TreeSpec};
+use pando_supervision::RULES;
 use pando_supervision::cluster::Supervisor;
+use pando_supervision::cluster::Tail;
 use pando_supervision::desired::{Local, desired};
 use pando_supervision::{Command, EndProof, Standing, next_deadline};
 
@@ -37,15 +39,24 @@ pub struct Generator {
     heard: BTreeMap<NodeName, Desired>,
 }
 
-/// Runs one sequence of at least `commands` commands, then heals.
+/// Runs one sequence of at least `commands` commands, then heals. The cluster stays at the rules of the first release.
 ///
 /// # Errors
 /// What does not hold, with the evidence.
 pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
+    run_upgraded(seed, commands, usize::MAX)
+}
+
+/// Like [`run`], but the cluster is raised to the newest rules once the log has `raised_after` commands.
+///
+/// # Errors
+/// What does not hold, with the evidence.
+pub fn run_upgraded(seed: u64, commands: usize, raised_after: usize) -> Result<Sim, String> {
     let mut generator = Generator::new(seed);
     let mut result = Ok(());
     while result.is_ok() && generator.sim.log.len() < commands {
-        result = generator.act();
+        let is_raised = generator.sim.log.len() >= raised_after && generator.sim.cluster.head.rules < RULES;
+        result = if is_raised { generator.sim.step(Command::RaiseRules(RULES)).map(|_| ()) } else { generator.act() };
     }
     // No die is thrown for it either.
     let roomy_one = seed.is_multiple_of(3).then(|| usize::try_from(seed / 3).unwrap_or(0));
@@ -221,7 +232,7 @@ impl Generator {
         let cluster = &self.sim.cluster;
         let beside = cluster.members.keys().filter(|path| {
             let above = path.parent().and_then(|parent| cluster.supervisor(&parent));
-            let taken = above.map(Supervisor::taken_down).unwrap_or_default();
+            let taken: Vec<_> = above.map(Supervisor::taken_down).into_iter().flat_map(Tail::iter).collect();
             !taken.is_empty() && taken.iter().all(|id| id.as_str() != path.name())
         });
         let runs = beside.filter_map(|path| cluster.run(path));

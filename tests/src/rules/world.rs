@@ -17,13 +17,27 @@ use super::sim::Sim;
 use super::specs::path;
 
 /// A cluster for stories. Every method panics with the evidence when something does not hold.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct World {
     /// What it is made of.
     pub sim: Sim,
 }
 
+impl Default for World {
+    /// A cluster without nodes that follows the newest rules.
+    fn default() -> Self {
+        let mut sim = Sim::default();
+        sim.cluster.head.rules = pando_supervision::RULES;
+        Self { sim }
+    }
+}
+
 impl World {
+    /// A cluster without nodes whose log has not raised the version of the rules yet.
+    pub fn unraised() -> Self {
+        Self { sim: Sim::default() }
+    }
+
     /// A cluster with these nodes, each with 100 slots and no labels.
     pub fn new(nodes: &[&str]) -> Self {
         let mut world = Self::default();

@@ -50,6 +50,7 @@ pub fn parts() -> Vec<Part> {
     parts.push(Part::Client(ClientId(u128::MAX / 3), Arc::new(client())));
     parts.extend(mail::parts());
     parts.push(Part::Apart(path(20)));
+    parts.push(Part::QueueResumes(Duration::from_secs(2)));
     parts
 }
 
@@ -223,7 +224,7 @@ fn supervisor(phase: SupervisorPhase) -> Supervisor {
         auto_shutdown: AutoShutdown::Never,
         colocate: true,
         is_pool: true,
-        children: vec![child(), "load".parse().unwrap()],
+        children: [child(), "load".parse().unwrap()].into_iter().collect(),
         window: Window::default(),
         phase,
     }

@@ -9,6 +9,7 @@ use pando_protocol::ids::{ChildId, Incarnation, NodeName, SessionId};
 use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, ProcessSpec, Restart, Strategy};
 use serde::{Deserialize, Serialize};
 
+use super::{Children, Tail};
 use crate::restarts::{Rate, Window};
 
 /// A supervisor or child.
@@ -212,7 +213,7 @@ pub struct Supervisor {
     /// Whether its children are the workers of a pool.
     pub is_pool: bool,
     /// Its children in start order; those being removed last.
-    pub children: Vec<ChildId>,
+    pub children: Children,
     /// The crashes that count against its budget.
     pub window: Window,
     /// What it does.
@@ -336,10 +337,9 @@ impl Supervisor {
     }
 
     /// The children that a group restart takes down: none while there is no such restart.
-    pub fn taken_down(&self) -> &[ChildId] {
-        let Some(Group::TakingDown { from, .. }) = self.group() else { return &[] };
-        let at = self.children.iter().position(|id| id == from);
-        at.map_or(&[], |at| &self.children[at..])
+    pub fn taken_down(&self) -> Tail<'_> {
+        let Some(Group::TakingDown { from, .. }) = self.group() else { return self.children.tail(None) };
+        self.children.tail(self.children.position(from.as_str()))
     }
 
     /// Has its group restart, if there is one, take down all from this child on.

@@ -223,7 +223,7 @@ fn only_what_came_to_its_own_end_ends_its_supervisor(before: &Cluster, after: &C
         if !ends(after, path) && ended(after, path) <= ended(before, path) {
             continue;
         }
-        let children = after.supervisor(path).into_iter().flat_map(|supervisor| &supervisor.children);
+        let children = after.supervisor(path).into_iter().flat_map(|supervisor| supervisor.children.iter());
         let has_come_to_its_end = |child: &Path| {
             let is_over =
                 |cluster: &Cluster| cluster.member(child).is_some_and(|child| child.significant && has_finished(child));
@@ -243,8 +243,7 @@ fn came_to_its_own_end(before: &Cluster, after: &Cluster, path: &Path) -> Option
         return Some(run.stopping.is_none() && !is_lost);
     }
     let Some((parent, supervisor)) = path.parent().zip(before.supervisor(path)) else { return Some(true) };
-    let taken_down = before.supervisor(&parent).map(Supervisor::taken_down).unwrap_or_default();
-    if taken_down.iter().any(|id| id.as_str() == path.name()) {
+    if before.supervisor(&parent).is_some_and(|above| above.taken_down().contains(path.name())) {
         return Some(false);
     }
     let is_group = after.supervisor(&parent).is_some_and(|above| above.strategy.is_group());

@@ -61,6 +61,7 @@ impl Change<'_> {
         if ended.succeeded {
             self.member(worker).delays = 0; // It was of use: the delay begins at its base again.
         }
+        let started: BTreeSet<&u64> = started.iter().collect();
         let mut accused = Vec::new();
         for (hand, number) in &ended.held {
             let Some(held) = self.session(&run.node, run.session).and_then(|standing| standing.hands.remove(hand))

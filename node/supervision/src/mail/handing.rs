@@ -29,17 +29,22 @@ enum Company {
 
 impl Change<'_> {
     /// Hands out of a mailbox whatever can be, after judging the workers whose streak nothing can decide any more.
-    pub fn hand_out(&mut self, at: &Path) {
+    /// Returns whether the step ended before everything was handed out.
+    pub fn hand_out(&mut self, at: &Path) -> bool {
         loop {
             self.judge(at);
-            let Some(mailbox) = self.cluster.mailbox(at) else { return };
+            let Some(mailbox) = self.cluster.mailbox(at) else { return false };
             let is_paused = mailbox.paused && !broken(Mutation::PauseIgnored);
             if is_paused || mailbox.closed.is_some() || !mailbox.sweeps.is_empty() {
-                return;
+                return false;
             }
-            let Some(choice) = choose(mailbox, &self.tried_elsewhere(at), self.now()) else { return };
+            let Some(choice) = choose(mailbox, &self.tried_elsewhere(at), self.now()) else { return false };
+            if self.is_step_over() {
+                return true;
+            }
+            self.work += 1;
             if self.give(at, choice).is_none() {
-                return; // No session: only a bug of ours. Nothing is handed out, rather than for ever.
+                return false; // No session: only a bug of ours. Nothing is handed out, rather than for ever.
             }
         }
     }

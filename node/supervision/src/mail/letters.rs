@@ -1,6 +1,7 @@
 //! Dead letters: how a message becomes one, and what operators do with them.
 
 use std::collections::BTreeSet;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use super::{
 };
 use crate::change::Change;
 use crate::command::EventKind;
-use crate::mutation::{Mutation, broken};
+use crate::mutation::{Mutation, broken, look};
+use crate::versions::REVISED_RULES;
 
 /// Most dead letters that one request redrives or purges: with it, no entry of the log takes long.
 pub const MOVED_AT_ONCE: usize = 1_000;
@@ -141,22 +143,41 @@ impl Change<'_> {
 
     fn chosen(&self, from: &Path, letters: &Letters) -> Result<Vec<u64>, Rejection> {
         let mailbox = any_mailbox(self.cluster, from)?;
-        let chosen: Vec<u64> = select(mailbox, letters, self.now()).collect();
+        let mut meant = select(mailbox, letters, 0, self.now());
+        let chosen: Vec<u64> = meant.by_ref().take(MOVED_AT_ONCE + 1).collect();
         if chosen.len() > MOVED_AT_ONCE {
-            let what = format!("{} dead letters in one request (say which, by cause or age, in several)", chosen.len());
+            let count = if *letters == Letters::default() {
+                mailbox.dead.len().to_string()
+            } else if self.cluster.follows(REVISED_RULES) {
+                format!("{} or more", chosen.len())
+            } else {
+                (chosen.len() + meant.count()).to_string()
+            };
+            let what = format!("{count} dead letters in one request (say which, by cause or age, in several)");
             return Err(Rejection::TooMany { what, limit: MOVED_AT_ONCE as u64 });
         }
         Ok(chosen)
     }
 }
 
-/// The numbers of the dead letters that are meant, in order.
-pub fn select<'m>(mailbox: &'m Mailbox, letters: &'m Letters, now: Duration) -> impl Iterator<Item = u64> + 'm {
+/// The numbers of the dead letters that are meant and lie above `after`, in order.
+pub fn select<'m>(
+    mailbox: &'m Mailbox,
+    letters: &'m Letters,
+    after: u64,
+    now: Duration,
+) -> impl Iterator<Item = u64> + 'm {
     // Those that are named are looked up; only a filter looks at all.
-    let all = mailbox.dead.keys().copied().filter(|_| letters.ids.is_empty());
+    let all = letters.ids.is_empty().then(|| mailbox.dead.range((Excluded(after), Unbounded))).into_iter().flatten();
     let named: BTreeSet<u64> = letters.ids.iter().filter_map(|id| mailbox.number_of(id)).collect();
-    let meant = move |number: &u64| mailbox.dead.get(number).is_some_and(|letter| is_meant(letter, letters, now));
-    all.chain(named).filter(meant)
+    let named = named
+        .into_iter()
+        .filter(move |number| *number > after)
+        .filter_map(|number| mailbox.dead.get_key_value(&number));
+    all.chain(named)
+        .inspect(|_| look())
+        .filter(move |(_, letter)| is_meant(letter, letters, now))
+        .map(|(number, _)| *number)
 }
 
 fn is_meant(letter: &DeadLetter, letters: &Letters, now: Duration) -> bool {

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind};
 
-use super::{Held, Mailbox, Payer};
+use super::{Held, Payer};
 use crate::change::Change;
 use crate::mutation::{Mutation, broken};
 
@@ -66,9 +66,9 @@ impl Change<'_> {
     pub(super) fn end_trial(&mut self, at: &Path, number: u64) -> bool {
         let was_tried = self.cluster.mailbox(at).is_some_and(|mailbox| mailbox.risky.contains_key(&number));
         if was_tried {
-            let waits = |mailbox: &Mailbox| !mailbox.queues.risky.is_empty();
-            let waiting = self.cluster.mail.iter().filter(|(_, mailbox)| waits(mailbox));
-            let waiting: Vec<Path> = waiting.map(|(path, _)| path.clone()).collect();
+            let waits =
+                |path: &&Path| self.cluster.mailbox(path).is_some_and(|mailbox| !mailbox.queues.risky.is_empty());
+            let waiting: Vec<Path> = self.cluster.index.trials.iter().filter(waits).cloned().collect();
             waiting.iter().for_each(|path| self.mail_changed(path));
         }
         was_tried
@@ -79,8 +79,12 @@ impl Change<'_> {
         if self.cluster.mailbox(at).is_none_or(|mailbox| mailbox.queues.risky.is_empty()) {
             return BTreeSet::new();
         }
-        let others = self.cluster.mail.iter().filter(|(path, _)| *path != at);
-        others.flat_map(|(_, mailbox)| mailbox.risky.values()).cloned().collect()
+        let others = self.cluster.index.trials.iter().filter(|path| *path != at);
+        others
+            .filter_map(|path| self.cluster.mailbox(path))
+            .flat_map(|mailbox| mailbox.risky.values())
+            .cloned()
+            .collect()
     }
 
     fn losses_of(&self, held: &Held) -> u32 {

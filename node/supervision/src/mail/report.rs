@@ -8,7 +8,7 @@ use pando_protocol::rejection::Rejection;
 use super::letters::select;
 use super::sending::any_mailbox;
 use super::{Attempt, DeadLetter, Mailbox, Message, Payer, Worker};
-use crate::change::human;
+use crate::change::{first_few, human};
 use crate::cluster::Cluster;
 
 /// Most dead letters that one question is answered with.
@@ -82,7 +82,7 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
     let is_sick = |path: &&Path| mailbox.workers.get(*path).is_some_and(|worker| worker.sick && worker.run.is_some());
     let sick: Vec<_> = mailbox.streaks.iter().filter(is_sick).map(ToString::to_string).collect();
     if sick.len() == ready {
-        let who = sick.join(", ");
+        let who = first_few(sick);
         return Some(format!(
             "{who} crashed on one message after the other: the messages stay, and a spec that mends it lets them flow"
         ));
@@ -130,6 +130,9 @@ pub struct Page {
 
 /// Dead letters, and how many are meant in all.
 ///
+/// Only the first page counts the letters that match a filter, because that takes a look at each. Later pages give the number of
+/// all dead letters as an upper bound, so a client reads on until it has that many or gets an empty page.
+///
 /// # Errors
 /// There is no such mailbox.
 pub fn dead_letters(
@@ -140,19 +143,21 @@ pub fn dead_letters(
 ) -> Result<(Vec<DeadLetterRow>, u64), Rejection> {
     let Page { after, limit, whole } = page;
     let mailbox = any_mailbox(cluster, of)?;
-    let meant: Vec<u64> = select(mailbox, letters, cluster.head.now).collect();
+    let meant = |after| select(mailbox, letters, after, cluster.head.now);
     let limit = usize::try_from(limit).unwrap_or(LETTERS_SHOWN).min(LETTERS_SHOWN);
     let (mut rows, mut bytes) = (Vec::new(), 0);
-    for number in meant.iter().filter(|number| **number > after).take(limit) {
+    for number in meant(after).take(limit) {
         if bytes >= LETTERS_BYTES {
             break;
         }
-        let Some(found) = mailbox.dead.get(number) else { continue };
-        let row = letter(of, *number, found, whole);
+        let Some(found) = mailbox.dead.get(&number) else { continue };
+        let row = letter(of, number, found, whole);
         bytes += size(&row);
         rows.push(row);
     }
-    Ok((rows, meant.len() as u64))
+    let is_counted = !letters.ids.is_empty() || (after == 0 && *letters != Letters::default());
+    let total = if is_counted { meant(0).count() } else { mailbox.dead.len() };
+    Ok((rows, total as u64))
 }
 
 /// About the bytes that a dead letter takes in an answer.

@@ -10,8 +10,6 @@
 //! Nothing is handed out meanwhile. A message that a worker gives back meanwhile is swept too, where its turn is still to come.
 //! What closed a mailbox ends where it is opened again: what is there by then stays.
 
-use std::time::Duration;
-
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{DeathKind, Leftover};
 use serde::{Deserialize, Serialize};
@@ -23,8 +21,6 @@ use crate::mutation::{Mutation, broken, swept_at_once};
 
 /// Messages that one entry of the log sweeps: some milliseconds of every voter. More wait for the next one.
 pub const SWEPT_AT_ONCE: usize = 1_000;
-/// Cluster time until the next of a sweep: other commands come between.
-pub(super) const NEXT_SWEEP: Duration = Duration::from_millis(1);
 
 /// What a sweep does, in the order in which they are done where there are several.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -54,7 +50,7 @@ impl Change<'_> {
     /// Goes on with the sweeps of a mailbox.
     pub(super) fn sweep(&mut self, at: &Path) {
         let mut left = if broken(Mutation::SweepsAtOnce) { usize::MAX } else { swept_at_once() };
-        while left > 0 {
+        while left > 0 && !self.is_step_over() {
             let mailbox = self.mailbox(at);
             let Some((chore, sweep)) = mailbox.sweeps.iter().next().map(|(chore, sweep)| (*chore, *sweep)) else {
                 return;
@@ -62,6 +58,7 @@ impl Change<'_> {
             let numbers = mailbox.unswept(chore, sweep, left);
             let is_last = numbers.len() < left;
             left -= numbers.len();
+            self.work += numbers.len();
             let mut count = sweep.count;
             for number in &numbers {
                 count += u64::from(self.swept(at, chore, *number));

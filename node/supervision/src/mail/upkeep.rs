@@ -11,12 +11,14 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{MailboxSpec, SupervisorSpec, Work};
 
 use super::sending::open_mailbox;
-use super::sweeps::{Chore, NEXT_SWEEP, SWEPT_AT_ONCE};
+use super::sweeps::{Chore, SWEPT_AT_ONCE};
 use super::{IDS_BYTES, IDS_KNOWN_FOR, Mailbox, REPLIES_KEPT_FOR};
 use crate::change::Change;
 use crate::cluster::Cluster;
 use crate::command::EventKind;
 use crate::mutation::{Mutation, broken};
+use crate::steps::{CHILD, NEXT_STEP};
+use crate::subtree::entries_within;
 
 /// What is kept for a time is forgotten in strokes of at least this, so that time alone makes few log entries.
 const FORGET_EVERY: Duration = Duration::from_secs(10);
@@ -46,9 +48,10 @@ impl Change<'_> {
     pub fn settle_mail(&mut self) {
         while let Some(path) = self.mail_to_hand_out.pop_first() {
             if self.cluster.mail.contains_key(&path) {
-                self.hand_out(&path);
+                let is_unfinished = self.hand_out(&path);
                 self.sum_up(&path);
-                self.reschedule(&path);
+                self.reschedule(&path, is_unfinished);
+                self.update_trials(&path);
             }
         }
     }
@@ -105,7 +108,7 @@ impl Change<'_> {
     }
 
     fn mailboxes_below(&self, root: &Path) -> BTreeSet<Path> {
-        self.cluster.mail.keys().filter(|path| path.is_within(root)).cloned().collect()
+        entries_within(&self.cluster.mail, root).map(|(path, _)| path.clone()).collect()
     }
 
     fn open(&mut self, path: &Path, spec: &MailboxSpec) {
@@ -188,14 +191,19 @@ impl Change<'_> {
         }
         let mailbox = self.mailbox(path);
         mailbox.wake = None;
+        let remembered = |mailbox: &Mailbox| mailbox.ended_ids.len() + mailbox.replies.len();
+        let before = remembered(mailbox);
         mailbox.forget_old(now);
+        let forgotten = before - remembered(mailbox);
         self.sweep(path);
+        self.work += CHILD + forgotten;
         // What failed together is due together: no entry of the log takes long for it. Nothing is handed out before all is swept.
         let most = if self.mailbox(path).sweeps.is_empty() { SWEPT_AT_ONCE } else { 0 };
         for _ in 0..most {
             let first = self.mailbox(path).queues.delayed.get_min().copied();
             let Some((_, number)) = first.filter(|(until, _)| *until <= now) else { break };
             self.stand_again(path, number, None);
+            self.work += 1;
         }
         self.mail_changed(path);
     }
@@ -210,10 +218,10 @@ impl Change<'_> {
     }
 
     /// Notes when something of a mailbox is due next; forgets one that is closed and empty.
-    fn reschedule(&mut self, path: &Path) {
+    fn reschedule(&mut self, path: &Path, is_unfinished: bool) {
         let now = self.now();
         let mailbox = self.mailbox(path);
-        let (was, wake) = (mailbox.wake, mailbox.due(now));
+        let (was, wake) = (mailbox.wake, mailbox.due(now, is_unfinished));
         mailbox.wake = wake;
         let is_over = mailbox.closed.is_some() && mailbox.is_empty() && mailbox.sweeps.is_empty();
         if was != wake || is_over {
@@ -232,12 +240,12 @@ impl Change<'_> {
 }
 
 impl Mailbox {
-    /// When something of it is due.
-    fn due(&self, now: Duration) -> Option<Duration> {
-        let soon = now + NEXT_SWEEP;
+    /// When something of it is due. `is_unfinished` says that messages are left to hand out.
+    fn due(&self, now: Duration, is_unfinished: bool) -> Option<Duration> {
+        let soon = now + NEXT_STEP;
         // Entries may come faster than that: what is set already stays, or it would never be due.
         let soon = self.wake.filter(|wake| *wake > now).map_or(soon, |wake| wake.min(soon));
-        let sweep = (!self.sweeps.is_empty()).then_some(soon);
+        let sweep = (is_unfinished || !self.sweeps.is_empty()).then_some(soon);
         // Those that are due already were too many for one entry.
         let retry = self.queues.delayed.get_min().map(|(until, _)| if *until > now { *until } else { soon });
         let id = self.ended_ids.get_min().map(|((at, _), _)| *at + IDS_KNOWN_FOR);

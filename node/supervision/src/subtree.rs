@@ -1,0 +1,34 @@
+//! Finds the paths of one subtree in a sorted collection without visiting the other paths.
+
+use std::sync::LazyLock;
+
+use imbl::{OrdMap, OrdSet};
+use pando_protocol::ids::{ChildId, Path};
+
+/// The name that sorts before all others. A range cannot begin at `/a` itself, because `/a-b` sorts between `/a` and `/a/b`.
+static LEAST_NAME: LazyLock<ChildId> = LazyLock::new(|| "-".parse().unwrap_or_else(|_| unreachable!("a legal name")));
+
+/// The paths of `set` at and below `top`.
+pub(crate) fn within<'a>(set: &'a OrdSet<Path>, top: &'a Path) -> impl Iterator<Item = &'a Path> {
+    let below = (!set.is_empty()).then(|| set.range(top.child(&LEAST_NAME)..)).into_iter().flatten();
+    set.contains(top).then_some(top).into_iter().chain(below.take_while(|path| path.is_within(top)))
+}
+
+/// The entries of `map` at and below `top`.
+pub(crate) fn entries_within<'a, V>(
+    map: &'a OrdMap<Path, V>,
+    top: &'a Path,
+) -> impl Iterator<Item = (&'a Path, &'a V)> {
+    let below = (!map.is_empty()).then(|| map.range(top.child(&LEAST_NAME)..)).into_iter().flatten();
+    map.get_key_value(top).into_iter().chain(below.take_while(|(path, _)| path.is_within(top)))
+}
+
+/// `path` itself, then each supervisor above it.
+pub(crate) fn upwards(path: &Path) -> impl Iterator<Item = Path> + use<> {
+    std::iter::successors(Some(path.clone()), Path::parent)
+}
+
+/// The name of the child of `top` at or below which `path` lies.
+pub(crate) fn name_below<'a>(path: &'a Path, top: &Path) -> Option<&'a str> {
+    path.as_str().strip_prefix(top.as_str())?.strip_prefix('/')?.split('/').next()
+}
