@@ -6,11 +6,14 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use pando_tests::mail::drive;
+use pando_tests::rules::is_long_run;
 
 /// What happens in one run, before its healing.
 const ACTIONS: usize = 150;
 /// Seeds of a full run.
 const SEEDS: u64 = 2_000;
+/// Seeds of a run without `PANDO_LONG=1`.
+const FEW_SEEDS: u64 = 150;
 /// How often each thing that the books tell apart must be reached in the full run of the first seeds.
 const LEAST: u64 = 3;
 
@@ -29,7 +32,7 @@ fn run(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
 #[test]
 fn mailboxes_keep_their_books_whatever_happens_and_drain_once_all_is_well() {
     let first = number("PANDO_SEED").unwrap_or(1);
-    let count = number("PANDO_SEQUENCES").unwrap_or(SEEDS);
+    let count = number("PANDO_SEQUENCES").unwrap_or(if is_long_run() { SEEDS } else { FEW_SEEDS });
     println!("seeds {first} to {}, {ACTIONS} actions each", first + count - 1);
     let half = |parity: u64| {
         let mut reached = BTreeMap::new();

@@ -1,5 +1,7 @@
 //! The rules as short stories, one file a subject.
 
+#[path = "supervision/busy_clusters.rs"]
+mod busy_clusters;
 #[path = "supervision/cases.rs"]
 mod cases;
 #[path = "supervision/departures.rs"]
@@ -10,14 +12,21 @@ mod determinism;
 mod endings;
 #[path = "supervision/groups.rs"]
 mod groups;
+#[cfg(feature = "mutations")]
+#[path = "supervision/growth.rs"]
+mod growth;
+#[cfg(feature = "mutations")]
 #[path = "supervision/large_groups.rs"]
 mod large_groups;
+#[path = "supervision/limits.rs"]
+mod limits;
 #[path = "supervision/mail_blame.rs"]
 mod mail_blame;
 #[path = "supervision/mail_cases.rs"]
 mod mail_cases;
 #[path = "supervision/mailboxes.rs"]
 mod mailboxes;
+#[cfg(feature = "mutations")]
 #[path = "supervision/many_children.rs"]
 mod many_children;
 #[path = "supervision/nodes.rs"]

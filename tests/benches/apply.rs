@@ -4,6 +4,7 @@
 //! `-- --save-baseline before`, then `-- --baseline before`. Every command is accepted and makes a difference, and each is
 //! applied to a clone of the same state, as a voter does: it keeps a clone to put back where a rule panics.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::str::FromStr;
@@ -22,7 +23,9 @@ use pando_protocol::spec::{
 };
 use pando_supervision::cluster::{Run, Stage};
 use pando_supervision::{Cluster, Command, EndProof, Stamp, Standing, apply};
+use pando_tests::rules::load::Load;
 use pando_tests::rules::names::{change_name, observation_name};
+use pando_tests::rules::sizes::{CONSTANT, LINEAR};
 use pando_tests::rules::specs::{nested, path, permanent, process, tree};
 
 /// Kinds of commands: five without a kind of their own, and every change and observation.
@@ -53,9 +56,26 @@ fn main() {
         criterion.bench_function(&name, |bencher| bencher.iter_batched(setup, routine, BatchSize::SmallInput));
     }
     assert_eq!(kinds.len(), KINDS, "each kind has a case: {kinds:?}");
-    if let Some(criterion) = criterion {
+    if let Some(mut criterion) = criterion {
+        at_two_sizes(&mut criterion);
         criterion.final_summary();
     }
+}
+
+/// Shows how the time grows with the size. `supervision/growth.rs` tests the same cases.
+fn at_two_sizes(criterion: &mut Criterion) {
+    let mut group = criterion.benchmark_group("size");
+    group.sample_size(10);
+    for (name, build) in CONSTANT.into_iter().chain(LINEAR) {
+        for size in [990, 9_900] {
+            let case = LazyCell::new(|| build(size));
+            let routine = |(mut load, command): (Load, Command)| (load.attempt(command), load);
+            group.bench_function(format!("{name}/{size}"), |bencher| {
+                bencher.iter_batched(|| (*case).clone(), routine, BatchSize::PerIteration);
+            });
+        }
+    }
+    group.finish();
 }
 
 // Without a catch-all: whoever adds a variant is sent here, and to the cases.

@@ -1,9 +1,11 @@
-//! The same log gives the same bytes: in two processes, one a debug and one a release build, one restored from a snapshot.
+//! The same log gives the same bytes: in two processes, one of them restored from a snapshot.
+//! With `PANDO_LONG=1` that one is a release build.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use pando_tests::rules::dice::Dice;
+use pando_tests::rules::is_long_run;
 use pando_tests::rules::{generator, replay::replay};
 
 /// Commands of each sequence, before its healing.
@@ -32,13 +34,13 @@ fn hashes(program: &Path, args: &[u64]) -> String {
 }
 
 #[test]
-fn a_debug_and_a_release_build_agree_to_the_byte_also_across_a_snapshot() {
+fn two_processes_agree_to_the_byte_also_across_a_snapshot() {
     let debug = Path::new(env!("CARGO_BIN_EXE_replay-rules"));
-    let release = release_twin(debug);
+    let twin = if is_long_run() { release_twin(debug) } else { debug.to_owned() };
     for seed in SEEDS {
         let restored = Dice::new(seed).below(STEPS) as u64;
         let expected = hashes(debug, &[seed, STEPS as u64]);
-        let found = hashes(&release, &[seed, STEPS as u64, restored]);
+        let found = hashes(&twin, &[seed, STEPS as u64, restored]);
         assert!(expected.lines().count() > STEPS / 10, "hashes along the whole sequence: {expected}");
         assert_eq!(expected, found, "seed {seed}, restored before command {restored}");
     }
@@ -46,7 +48,7 @@ fn a_debug_and_a_release_build_agree_to_the_byte_also_across_a_snapshot() {
 
 #[test]
 fn a_snapshot_at_any_index_makes_no_difference() {
-    let sim = generator::run(3, 60).unwrap_or_else(|broken| panic!("{broken}"));
+    let sim = generator::run_upgraded(3, 60, 20).unwrap_or_else(|broken| panic!("{broken}"));
     let straight = replay(&sim.log, 1, None).expect("it can be written");
     assert_eq!(straight.len(), sim.log.len());
     for index in 0..sim.log.len() {

@@ -1,7 +1,7 @@
 //! What groups of hundreds on a drained node, that wait to leave it or to go back, cost with each change, and each time that somebody
 //! looks.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::Path;
@@ -9,6 +9,7 @@ use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{ChildSpec, Strategy};
 use pando_supervision::cluster::Cluster;
+use pando_supervision::mutation::looks;
 use pando_supervision::{Command, Stamp, apply, report};
 use pando_tests::rules::specs::{nested, path, permanent, process, tree};
 use pando_tests::rules::world::World;
@@ -52,17 +53,17 @@ fn step(cluster: &mut Cluster, command: Command) {
     assert!(applied.outcome.is_ok(), "{:?}", applied.outcome);
 }
 
-fn time_of(work: impl FnOnce()) -> Duration {
-    let began = Instant::now();
+fn looks_of(work: impl FnOnce()) -> u64 {
+    let before = looks();
     work();
-    began.elapsed()
+    looks() - before
 }
 
-/// How long a change takes that may have made room, and then the rows of the tree.
-fn costs(world: &mut World) -> [Duration; 2] {
+/// The work of a change that may have made room, and that of the rows of the tree.
+fn costs(world: &mut World) -> [u64; 2] {
     let write = world.sim.write(world.sim.sequences.len() as u128 + 1, Change::Undrain("n2".parse().expect("a name")));
     let (cluster, mut changed) = (&world.sim.cluster, world.sim.cluster.clone());
-    [time_of(|| step(&mut changed, Command::Write(write))), time_of(|| drop(report::tree(cluster, None)))]
+    [looks_of(|| step(&mut changed, Command::Write(write))), looks_of(|| drop(report::tree(cluster, None)))]
 }
 
 /// The same, but down: one crashed, and all of it goes back to n1, but for one that is new and that no node can take.
@@ -169,22 +170,6 @@ fn four_times_as_many_that_one_waits_for_cost_about_four_by_four_times_as_much_a
 
 /// Of 40 and of 160.
 fn costs_four_by_four_at_most(what: &str, mut worlds: [World; 2]) {
-    const ROUNDS: usize = 20;
-    // What else the machine does makes single rounds longer, and none shorter.
-    let mut least = [[Duration::MAX; 2]; 2];
-    let is_within = |[few, many]: [[Duration; 2]; 2]| {
-        // Of the second order it is 16 times as much, of the third 64 times.
-        few.into_iter().zip(many).all(|(few, many)| many < few.saturating_mul(32))
-    };
-    for round in 0..ROUNDS {
-        for (least, world) in least.iter_mut().zip(&mut worlds) {
-            let now = costs(world);
-            *least = [least[0].min(now[0]), least[1].min(now[1])];
-        }
-        if round >= 3 && is_within(least) {
-            break;
-        }
-    }
-    println!("{what}: {least:?}");
-    assert!(is_within(least), "{what}: {:?} of 40, {:?} of 160", least[0], least[1]);
+    let [few, many] = worlds.each_mut().map(costs);
+    assert!(few.iter().zip(many).all(|(few, many)| many <= few * 16), "{what}: {few:?} of 40, {many:?} of 160");
 }

@@ -1,11 +1,10 @@
 //! What one change costs that places many children at once, or that finds many that no node can take.
 
-use std::time::Duration;
-
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Change;
 use pando_protocol::spec::Strategy;
 use pando_supervision::cluster::Cluster;
+use pando_supervision::mutation::looks;
 use pando_supervision::{Command, EndProof, Stamp, apply};
 use pando_tests::rules::specs::{process, tree};
 use pando_tests::rules::world::World;
@@ -26,7 +25,7 @@ impl Many {
     }
 
     /// What it costs to place all, to drain the node of the first, and to lose it.
-    fn costs(&self, count: u32) -> Vec<Duration> {
+    fn costs(&self, count: u32) -> Vec<u64> {
         let mut world = World::default();
         for (node, zone) in [("n1", "zone=a"), ("n2", "zone=b"), ("n3", "zone=b")] {
             world.join(node, count, &[zone]);
@@ -40,16 +39,16 @@ impl Many {
 }
 
 /// What it costs that so many wait, that a node comes up, and that one is lost.
-fn costs_of_waiting(count: u32) -> Vec<Duration> {
+fn costs_of_waiting(count: u32) -> Vec<u64> {
     let mut world = World::default();
     for n in 0..30 {
         world.join(&format!("n{n:02}"), 0, &[]);
     }
     let mut costs = vec![write(&mut world, 1, PLAIN.tree(count))];
     costs.push(write(&mut world, 2, Change::Undrain(name("n00"))));
-    let began = worked();
+    let began = looks();
     world.join("n30", 1, &[]);
-    costs.push(worked() - began);
+    costs.push(looks() - began);
     costs.push(lose(&mut world.sim.cluster, name("n01")));
     costs
 }
@@ -60,47 +59,29 @@ fn name(text: &str) -> NodeName {
     text.parse().expect("a name")
 }
 
-fn write(world: &mut World, client: u128, change: Change) -> Duration {
+fn write(world: &mut World, client: u128, change: Change) -> u64 {
     let write = world.sim.write(client, change);
     step(&mut world.sim.cluster, Command::Write(write))
 }
 
-fn lose(cluster: &mut Cluster, node: NodeName) -> Duration {
+fn lose(cluster: &mut Cluster, node: NodeName) -> u64 {
     let session = cluster.nodes[&node].current.expect("it is up");
     step(cluster, Command::EndSession { node, session, proof: EndProof::Obituary("killed".into()) })
 }
 
-/// How long a processor has worked on this thread: what else the machine does counts for nothing.
-fn worked() -> Duration {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    now.try_into().expect("it began at zero")
-}
-
 /// Without the checks of each step, which would take longer than what is measured.
-fn step(cluster: &mut Cluster, command: Command) -> Duration {
-    let began = worked();
+fn step(cluster: &mut Cluster, command: Command) -> u64 {
+    let began = looks();
     let applied = apply(cluster, Stamp { at: cluster.head.now, wall: 1 }, command);
-    let took = worked() - began;
+    let took = looks() - began;
     assert!(applied.outcome.is_ok(), "{:?}", applied.outcome);
     took
 }
 
 /// Of the second order it would be 16 times as much.
-fn four_times_as_many_cost_four_times_as_much(what: &str, costs: impl Fn(u32) -> Vec<Duration>) {
-    const ROUNDS: usize = 20;
-    let is_within = |least: &[Vec<Duration>; 2]| least[0].iter().zip(&least[1]).all(|(few, many)| *many < *few * 9);
-    let mut least = [costs(250), costs(1_000)];
-    // Caches that others fill make single rounds longer, and none shorter.
-    for _ in 1..ROUNDS {
-        if is_within(&least) {
-            break;
-        }
-        for (least, count) in least.iter_mut().zip([250, 1_000]) {
-            *least = costs(count).into_iter().zip(&*least).map(|(now, least)| now.min(*least)).collect();
-        }
-    }
-    println!("{what}: {least:?}");
-    assert!(is_within(&least), "{what}: {:?} of 250, {:?} of 1,000", least[0], least[1]);
+fn four_times_as_many_cost_four_times_as_much(what: &str, costs: impl Fn(u32) -> Vec<u64>) {
+    let (few, many) = (costs(100), costs(400));
+    assert!(few.iter().zip(&many).all(|(few, many)| *many <= few * 6), "{what}: {few:?} of 100, {many:?} of 400");
 }
 
 #[test]

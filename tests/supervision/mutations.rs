@@ -60,7 +60,7 @@ fn sequence(mutation: Mutation, seed: u64) -> Result<(), String> {
     } else if is_of_mail(mutation) {
         drive::run(seed, COMMANDS).map(|_| ())
     } else {
-        generator::run(seed, COMMANDS).map(|_| ())
+        generator::run_upgraded(seed, COMMANDS, 0).map(|_| ())
     }
 }
 
@@ -218,7 +218,7 @@ fn a_rule_that_panics_on_what_is_due_takes_no_command_and_no_other_delay_with_it
     let stamp = Stamp { at: cluster.head.now + Duration::from_secs(60), wall: 1 };
 
     let applied = with_mutation(Mutation::DelayPanics, || apply(&mut cluster, stamp, Command::RaiseRules(2)));
-    assert_eq!(applied.outcome, Ok(Done::Rules(2)));
+    assert_eq!(applied.outcome, Ok(Done::Rules(pando_supervision::RULES)));
     let alerts = applied.events.iter().filter(|event| event.kind == EventKind::RulePanicked);
     assert_eq!(alerts.map(|event| event.path.clone()).collect::<Vec<_>>(), [Some(path("/t/a0"))]);
     assert!(cluster.run(&path("/t/b")).is_some() && cluster.run(&path("/t/a0")).is_none());

@@ -6,11 +6,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use pando_tests::rules::coverage::Coverage;
 use pando_tests::rules::generator;
+use pando_tests::rules::is_long_run;
 
 /// Commands of one sequence, before its healing.
 const COMMANDS: usize = 200;
 /// Sequences of a full run.
 const SEQUENCES: u64 = 5_000;
+/// Sequences of a run without `PANDO_LONG=1`.
+const FEW_SEQUENCES: u64 = 250;
 /// How often each command, observation, change and kind of event must be reached in a full run.
 const LEAST: u64 = 50;
 
@@ -28,9 +31,18 @@ fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
+/// Most sequences follow the newest rules from the start. Some are upgraded half-way, and some never.
+fn raised_after(seed: u64) -> usize {
+    match seed % 7 {
+        0 => usize::MAX,
+        1 | 2 => COMMANDS / 2,
+        _ => 0,
+    }
+}
+
 /// Runs one sequence; a panic in the rules is a failure like another.
-fn run(seed: u64) -> Result<Coverage, String> {
-    let result = catch_unwind(AssertUnwindSafe(|| generator::run(seed, COMMANDS)));
+fn run(seed: u64, raised_after: usize) -> Result<Coverage, String> {
+    let result = catch_unwind(AssertUnwindSafe(|| generator::run_upgraded(seed, COMMANDS, raised_after)));
     let result = result.unwrap_or_else(|_| Err("the rules panicked (see above)".into()));
     result.map(|sim| sim.coverage).map_err(|broken| {
         format!(
@@ -42,12 +54,12 @@ fn run(seed: u64) -> Result<Coverage, String> {
 #[test]
 fn random_sequences_break_no_rule_and_heal() {
     let first = number("PANDO_SEED").unwrap_or(1);
-    let count = number("PANDO_SEQUENCES").unwrap_or(SEQUENCES);
+    let count = number("PANDO_SEQUENCES").unwrap_or(if is_long_run() { SEQUENCES } else { FEW_SEQUENCES });
     println!("seeds {first} to {}, {COMMANDS} commands each", first + count - 1);
     let half = |parity: u64| {
         let mut coverage = Coverage::default();
         for seed in (first..first + count).filter(|seed| seed % 2 == parity) {
-            coverage.add(&run(seed)?);
+            coverage.add(&run(seed, raised_after(seed))?);
         }
         Ok::<Coverage, String>(coverage)
     };
@@ -67,6 +79,8 @@ fn random_sequences_break_no_rule_and_heal() {
 #[test]
 fn sequences_that_found_a_fault_of_the_rules_pass() {
     for (seed, fault) in MENDED {
-        run(seed).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
+        for raised_after in [0, usize::MAX] {
+            run(seed, raised_after).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
+        }
     }
 }

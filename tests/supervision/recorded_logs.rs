@@ -127,7 +127,7 @@ fn state_of(log: &Log) -> String {
 }
 
 fn world(nodes: &[(&str, u32)]) -> World {
-    let mut world = World::default();
+    let mut world = World::unraised();
     world.command(Command::RaiseRules(RULES));
     for (name, slots) in nodes {
         world.join(name, *slots, &[&format!("at={name}")]);
