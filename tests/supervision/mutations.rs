@@ -24,6 +24,48 @@ use pando_tests::rules::world::World;
 const COMMANDS: usize = 200;
 /// Sequences within which each mutation must be found.
 const BOUND: u64 = 3_000;
+/// Seeds that are known to reveal a mutation, and are tried first. If one stops working, the search goes on from seed 1.
+/// `--nocapture` prints the seed that revealed each mutation.
+const KNOWN_SEEDS: [(Mutation, u64); 38] = [
+    (Mutation::AheadInDoubt, 6),
+    (Mutation::AheadOfTheStuck, 88),
+    (Mutation::SuspectsTogether, 12),
+    (Mutation::SameWorkerAgain, 8),
+    (Mutation::SeveralPay, 12),
+    (Mutation::LossesKillTogether, 137),
+    (Mutation::NobodyPaysLate, 56),
+    (Mutation::BoundsIgnored, 8),
+    (Mutation::DoubtIgnored, 6),
+    (Mutation::PaceIgnored, 130),
+    (Mutation::WindowClosedInterval, 157),
+    (Mutation::UnpaidForEver, 239),
+    (Mutation::ReplaceBeforeStopped, 88),
+    (Mutation::BackoffNeverForgets, 6),
+    (Mutation::IncarnationsReused, 22),
+    (Mutation::StartsWhileStopping, 22),
+    (Mutation::SignificantIgnored, 15),
+    (Mutation::CutShortIsDone, 15),
+    (Mutation::BrakeOff, 102),
+    (Mutation::TransientRestarts, 11),
+    (Mutation::SpreadIgnored, 18),
+    (Mutation::SpreadSeesRunsOnly, 76),
+    (Mutation::OwedDelayForgotten, 17),
+    (Mutation::GroupChargesTwice, 75),
+    (Mutation::WaitingGroupChargesAgain, 81),
+    (Mutation::TemporaryReturns, 20),
+    (Mutation::NeverGathers, 12),
+    (Mutation::NoWayBack, 9),
+    (Mutation::NothingBeside, 44),
+    (Mutation::BesideParentOnly, 122),
+    (Mutation::BesideAnyone, 154),
+    (Mutation::WayBackForgotten, 889),
+    (Mutation::TemporaryEndsFirst, 54),
+    (Mutation::KeepIgnored, 7),
+    (Mutation::KeptForgotten, 24),
+    (Mutation::RestStays, 24),
+    (Mutation::TakenDownFromElsewhere, 20),
+    (Mutation::TemporaryForgottenUnbegun, 6),
+];
 
 /// What became of the sequences with one rule broken.
 #[derive(Default)]
@@ -36,7 +78,8 @@ struct Found {
 
 fn found(mutation: Mutation) -> Found {
     let mut found = Found::default();
-    for seed in 1..=BOUND {
+    let known = KNOWN_SEEDS.iter().filter(|(of, _)| *of == mutation).map(|(_, seed)| *seed);
+    for seed in known.chain(1..=BOUND) {
         match catch_unwind(AssertUnwindSafe(|| with_mutation(mutation, || sequence(mutation, seed)))) {
             Ok(Ok(())) => {}
             Ok(Err(broken)) => {
@@ -193,7 +236,7 @@ fn all_are_noticed(which: fn(Mutation) -> bool) {
         match noticed {
             Some((seed, broken)) => {
                 let first: String = broken.lines().next().unwrap_or_default().chars().take(110).collect();
-                println!("{:<24} after {seed:>3} sequences{panics}: {first}", format!("{mutation:?}"));
+                println!("{:<24} by seed {seed:>4}{panics}: {first}", format!("{mutation:?}"));
             }
             None if panicked > 0 => only_panics.push(mutation),
             None => survivors.push(mutation),
