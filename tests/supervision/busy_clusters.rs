@@ -43,6 +43,17 @@ fn a_child_that_lost_its_node_is_placed_before_jobs_that_have_waited_longer() {
 }
 
 #[test]
+fn waiting_jobs_do_not_take_the_slots_of_lost_children_that_the_brake_holds_back() {
+    let mut load = running(workers(64), 64);
+    load.apply(tree("jobs", |_| {}, vec![pool("p", 100, |_, _| {})]));
+    load.step(load.loss("n1"));
+    load.step(load.join("n1", 64));
+    assert_eq!(load.running().count(), 50);
+    finish(&mut load);
+    assert_eq!(load.running().filter(|child| child.is_within(&path("/t"))).count(), 64);
+}
+
+#[test]
 fn a_waiting_child_shows_the_current_reason_although_it_was_not_tried_again() {
     let mut world = World::default();
     world.apply(&tree("t", |_| {}, vec![process("a", |_, spec| spec.slots = 3)]));

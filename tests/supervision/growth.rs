@@ -97,7 +97,7 @@ fn page_through(load: &mut Load, filter: &Letters, change: Option<Move>) -> usiz
         (after, seen) = (last.number, seen + rows.len());
         match change {
             Some(change) => {
-                load.change(change(Letters { ids: rows.into_iter().map(|row| row.id).collect(), ..filter.clone() }))
+                load.change(change(Letters { ids: rows.into_iter().map(|row| row.id).collect(), ..filter.clone() }));
             }
             None if seen as u64 == total => return seen,
             None => {}

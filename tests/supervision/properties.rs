@@ -18,7 +18,9 @@ const FEW_SEQUENCES: u64 = 250;
 const LEAST: u64 = 50;
 
 /// Sequences of fresh ranges in which the rules were at fault, and not who checks them.
-const MENDED: [(u64, &str); 6] = [
+const MENDED: [(u64, &str); 8] = [
+    (2, "the turn of a group was not updated when its lost member was stopped"),
+    (74, "a colocated group with nothing to start waited for a node"),
     (202_612_190_753, "a way back was not kept where the rest of the group was elsewhere"),
     (5_120_303_348, "room that a move left on a drained node was not offered to those who wait there"),
     (5_120_313_900, "a child that fits anywhere took the room of what stays together"),

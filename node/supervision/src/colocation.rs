@@ -44,7 +44,7 @@ pub(crate) fn colocation<'a>(view: View<'a>, path: &Path) -> Option<Colocation<'
 
 /// The anchor in the usual case that one node has all runs and places below `by`. It is found without a look at each member.
 /// `None` says nothing: the caller has to count.
-fn only_node<'a>(cluster: &'a Cluster, by: &Path, asking: &Path) -> Option<&'a NodeName> {
+pub(crate) fn only_node<'a>(cluster: &'a Cluster, by: &Path, asking: &Path) -> Option<&'a NodeName> {
     let mut found = None;
     // A drained node is never an anchor.
     for (name, node) in cluster.nodes.iter().filter(|(_, node)| !node.drained) {

@@ -9,7 +9,7 @@ use std::fmt;
 
 use imbl::{OrdMap, OrdSet};
 use pando_protocol::cause::CauseClass;
-use pando_protocol::ids::Path;
+use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::{Restart, Strategy};
 
 use crate::change::Change;
@@ -21,6 +21,7 @@ use crate::places::processes_to_start;
 use crate::subtree::{entries_within, upwards, within};
 
 mod need;
+mod overflow;
 mod queue;
 mod siblings;
 
@@ -37,6 +38,7 @@ pub(crate) struct Index {
     due: OrdMap<Path, Turn>,
     /// The same by what they need. A colocated supervisor has one entry for everything below it.
     pub waiting: Queue,
+    pub colocated: overflow::Colocated,
     /// The runs that still have to leave a drained node.
     to_leave: OrdMap<Path, Turn>,
     /// The same by what they need. Runs that move as one have one entry, at their supervisor.
@@ -92,6 +94,7 @@ impl Index {
                 None if self.due.contains_key(path) => _ = self.due.remove(path),
                 None => {}
             }
+            self.colocated.set(cluster, path, self.due.get(path));
             match turn_to_leave(cluster, path) {
                 Some(turn) => _ = self.to_leave.insert(path.clone(), turn),
                 None if self.to_leave.contains_key(path) => _ = self.to_leave.remove(path),
@@ -106,6 +109,9 @@ impl Index {
     }
 
     fn waiting_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Turn, Vec<Need>)> {
+        if let Some(overflow) = self.colocated.overflow(cluster, path) {
+            return overflow.entry(path);
+        }
         let waiters = self.waiters(cluster, path);
         let turn = Turn { path: path.clone(), ..*waiters.first()? };
         match stays_with(cluster, path) {
@@ -138,12 +144,15 @@ impl Index {
 
 /// The turn of a child or group that waits. If its node was lost, it goes before all others.
 pub(crate) fn turn(cluster: &Cluster, path: &Path, order: u64) -> Turn {
-    let was_lost = |path: &Path| {
-        let cause = cluster.member(path).and_then(|member| member.last_cause()?.innermost());
-        cause.is_some_and(|cause| cause.class == CauseClass::NodeLost)
-    };
+    let was_lost = |path: &Path| lost_node(cluster, path).is_some();
     let goes_first = was_lost(path) || processes_to_start(cluster, path).iter().any(was_lost);
     Turn { yields: !goes_first, order, path: path.clone() }
+}
+
+/// The node whose loss ended the last run of a child; `None` if that run ended in another way.
+pub(crate) fn lost_node<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
+    let cause = cluster.member(path)?.last_cause()?.innermost()?;
+    cause.node.as_ref().filter(|_| cause.class == CauseClass::NodeLost)
 }
 
 /// A group moves before the runs that lie deeper in it. Temporary runs come last, because they end with the others.
@@ -166,8 +175,8 @@ impl Change<'_> {
 
     /// Notes that an operator stopped or started a member. That changes what the colocated supervisors below it need.
     pub fn reindex_below(&mut self, top: &Path) {
-        let Index { waiting, apart, .. } = &self.cluster.index;
-        self.unindexed.extend(waiting.within(top).chain(apart.within(top)).map(|turn| turn.path.clone()));
+        let index = &self.cluster.index;
+        self.unindexed.extend(index.due_within(top).chain(index.apart.within(top)).map(|turn| turn.path.clone()));
     }
 
     /// Notes that a group takes down other members than before. A run that its group stops does not wait to leave a drained node.
@@ -197,10 +206,11 @@ impl Change<'_> {
 
 /// The invariant that the indexes match the state.
 pub(crate) fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
-    let (Index { due, waiting, to_leave, leaving, apart, trials, siblings }, built) =
+    let (Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings }, built) =
         (&cluster.index, Index::of(cluster));
-    let kept = (due, waiting, to_leave, leaving, apart, trials);
-    let built = (&built.due, &built.waiting, &built.to_leave, &built.leaving, &built.apart, &built.trials);
+    let kept = (due, waiting, colocated, to_leave, leaving, apart, trials);
+    let built =
+        (&built.due, &built.waiting, &built.colocated, &built.to_leave, &built.leaving, &built.apart, &built.trials);
     if kept != built {
         return Err(format!("the indexes hold {kept:?}, and the state gives {built:?}"));
     }

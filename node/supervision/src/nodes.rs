@@ -90,6 +90,7 @@ impl Change<'_> {
         let others_may_come = self.others_may_come(&name);
         self.cluster.nodes.insert(name.clone(), Arc::new(node));
         self.room_changed = true;
+        self.keep_room_for_braked(&name, id);
         if others_may_come {
             self.hold_back_what_waits(RETURN_TOGETHER);
         }

@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pando_protocol::ids::Path;
+use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::change::Change;
 use crate::cluster::{Cluster, Group, Supervisor};
 use crate::colocation::kept_together_by;
-use crate::index::{Turn, turn};
-use crate::placement::{Kind, choose, stays_with};
+use crate::index::{Turn, lost_node, turn};
+use crate::placement::{Kind, can_return, choose, stays_with};
 use crate::places::{no_place, processes_to_start, ways_back};
 use crate::steps::NEXT_STEP;
 use crate::subtree::upwards;
@@ -53,11 +53,42 @@ impl Change<'_> {
             if self.is_step_over() {
                 return self.pause_queue(NEXT_STEP);
             }
-            for waiter in self.cluster.index.waiters(self.cluster, &entry) {
-                self.place(&waiter.path);
-            }
+            self.offer_room_to(&entry);
         }
         self.drain_into_free_room();
+    }
+
+    fn offer_room_to(&mut self, entry: &Path) {
+        let overflow = self.cluster.index.colocated.overflow(self.cluster, entry);
+        let overflow = overflow.filter(|_| ways_back(self.cluster).all(|path| path.tree() != entry.tree()));
+        if let Some(mut pass) = overflow.and_then(|overflow| overflow.pass(self.cluster)) {
+            while let Some(child) = pass.next(self.cluster) {
+                self.place(&child);
+            }
+            return;
+        }
+        for waiter in self.cluster.index.waiters(self.cluster, entry) {
+            self.place(&waiter.path);
+        }
+    }
+
+    /// A lost node is back while the brake still holds some of its children. If other children wait too, they would take all its
+    /// slots first, so the node keeps room for its own children.
+    pub fn keep_room_for_braked(&mut self, node: &NodeName, session: SessionId) {
+        if !self.cluster.follows(REVISED_RULES) || self.cluster.head.brake <= self.now() || self.is_drained(node) {
+            return;
+        }
+        if !self.cluster.pending.iter().any(|(order, path)| turn(self.cluster, path, *order).yields) {
+            return;
+        }
+        for (_, path) in self.cluster.timers.clone() {
+            let is_its_own =
+                lost_node(self.cluster, &path) == Some(node) && kept_together_by(self.cluster, &path).is_none();
+            let has_no_place = self.cluster.process(&path).is_some_and(|process| process.place.is_none());
+            if is_its_own && has_no_place && can_return(self.view(), &path, node, session) {
+                self.keep_place(&path, node.clone(), session);
+            }
+        }
     }
 
     /// The older rules store the newest reason with each waiting child, so they have to visit all of them.

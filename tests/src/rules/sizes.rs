@@ -16,9 +16,15 @@ use super::specs::{nested, path, permanent, process, tree};
 pub type Case = (&'static str, fn(u32) -> (Load, Command));
 
 /// Commands whose work must not depend on the size.
-pub const CONSTANT: [Case; 16] = [
+pub const CONSTANT: [Case; 17] = [
     ("a job ends and its siblings wait", |size| job_ends(size, |_| {})),
     ("a job ends and its siblings wait to spread", |size| job_ends(size, |job| job.place.spread = Some("zone".into()))),
+    ("a job ends and its colocated siblings wait", |size| {
+        let mut load = Load::new(&[16, 16]);
+        load.apply(tree("t", colocated, vec![pool("p", 16, |child, _| child.restart = Restart::Transient)]));
+        load.change(Change::Scale { pool: path("/t/p"), count: size });
+        with(load, |load| load.exit("/t/p/0"))
+    }),
     ("a slot is freed and children wait for different labels", |size| {
         let child = |n| {
             process(&format!("c{n}"), |_, spec| {

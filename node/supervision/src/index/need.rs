@@ -97,6 +97,31 @@ impl Need {
         pieces.chain([Piece::of(cluster, &all, None)]).map(Self::from).collect()
     }
 
+    /// Room on one node for these processes and for so many times each of the other needs.
+    pub fn on_one_node<'a>(
+        cluster: &Cluster,
+        paths: impl Iterator<Item = &'a Path>,
+        others: impl Iterator<Item = (&'a Self, usize)>,
+    ) -> Self {
+        let mut all = Piece::of(cluster, paths, None);
+        for (need, times) in others {
+            for (piece, count) in &need.0 {
+                all.labels.extend(piece.labels.iter().cloned());
+                all.slots += piece.slots * count * times as u64;
+            }
+        }
+        all.labels.sort();
+        all.labels.dedup();
+        all.into()
+    }
+
+    /// The same need, which only this node can meet.
+    pub fn only_on(&self, node: &NodeName) -> Self {
+        Self(
+            self.0.iter().map(|(piece, count)| (Piece { node: Some(node.clone()), ..piece.clone() }, *count)).collect(),
+        )
+    }
+
     /// Sorts before every need whose first piece has these labels.
     pub fn least_with(labels: &[Label]) -> Self {
         Self(vec![(Piece { labels: labels.to_vec(), ..Piece::default() }, 0)])

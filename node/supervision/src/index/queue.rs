@@ -5,7 +5,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use pando_protocol::ids::Path;
+use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Label;
 
 use super::need::{Need, open_nodes};
@@ -56,6 +56,14 @@ impl Queue {
         }
     }
 
+    pub(super) fn contains(&self, path: &Path) -> bool {
+        self.entries.contains_key(path)
+    }
+
+    pub(super) fn lines(&self) -> impl Iterator<Item = (&Need, &OrdSet<Turn>)> {
+        self.lines.iter().map(|(need, line)| (need.as_ref(), line))
+    }
+
     /// The entries at and below `top`.
     pub fn within<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Turn> {
         entries_within(&self.entries, top).map(|(_, (turn, _))| turn)
@@ -69,7 +77,7 @@ impl Queue {
             open_nodes(cluster).for_each(|(_, node)| self.find_needs(node, &mut Vec::new(), &mut needs));
         }
         let head = |need: &Arc<Need>| Some((self.lines.get(need)?.get_min()?.clone(), Some(need.clone())));
-        Pass { heads: needs.into_iter().filter_map(head).collect(), lines: self.lines.clone(), last: None }
+        Pass { heads: needs.into_iter().filter_map(head).collect(), lines: self.lines.clone(), last: None, node: None }
     }
 
     /// Finds the needs whose first piece fits `node` and has a list of labels that begins with `labels`. The search follows the
@@ -99,9 +107,15 @@ pub(crate) struct Pass {
     /// The next turn of each line that is still open.
     heads: BTreeSet<(Turn, Option<Arc<Need>>)>,
     last: Option<Turn>,
+    /// The only node whose room counts; `None` for all nodes.
+    node: Option<NodeName>,
 }
 
 impl Pass {
+    pub(super) fn only_on(self, node: NodeName) -> Self {
+        Self { node: Some(node), ..self }
+    }
+
     /// Visits an entry even if its need is not met.
     pub fn include(&mut self, turn: &Turn) {
         self.heads.insert((turn.clone(), None));
@@ -112,7 +126,8 @@ impl Pass {
         loop {
             let (turn, need) = self.heads.pop_first()?;
             if let Some(need) = need {
-                if !need.is_met(cluster) {
+                let narrowed = self.node.as_ref().map(|node| need.only_on(node));
+                if !narrowed.as_ref().unwrap_or(&need).is_met(cluster) {
                     continue;
                 }
                 let next =

@@ -58,8 +58,11 @@ pub(super) fn a_temporary_child_ends_with_the_last_of_its_group(
 pub(super) fn as_it_was(before: &Cluster, after: &Cluster) -> Cluster {
     let mut was = after.clone();
     let leaves = |path: &Path, run: &&Run| {
-        // All of its group is asked to end with it, the last one first.
-        let is_asked = matches!(run.stopping, Some(StopReason::Drain | StopReason::Move | StopReason::Group));
+        // All of its group is asked to end with it, the last one first. On a node that shuts down, the reason is the shutdown.
+        let is_asked = matches!(
+            run.stopping,
+            Some(StopReason::Drain | StopReason::Move | StopReason::Group | StopReason::Shutdown)
+        );
         let old = before.run(path).filter(|old| old.incarnation == run.incarnation);
         is_asked && old.is_none_or(|old| old.stopping.is_none()) && matches!(run.stage, Stage::Ready { .. })
     };
