@@ -1,7 +1,7 @@
-//! The walk of the README, run as it is typed: what stands there is what comes out.
+//! Runs the commands of `docs/walkthrough.md` and compares their output with the page.
 //!
 //! ```text
-//!   README.md ──► [script] the commands between the markers ──► [session] a `pando dev` of its own ──► output
+//!   the page ───► [script] the commands of `console` blocks ──► [session] a `pando dev` of its own ──► output
 //!       ▲                                                                                                │
 //!       └── as it came (.ci/walk --write) ◄──────────────────────── or compared, numbers masked: [masks] ┘
 //! ```
@@ -20,22 +20,22 @@ use pando_tests::namespace;
 use script::{Script, Step};
 use session::Session;
 
-/// Set by `.ci/walk --write`: the README is rewritten instead of compared.
+/// Set by `.ci/walk --write`: the page is rewritten instead of compared.
 const WRITE: &str = "PANDO_WALK_WRITE";
 
 #[test]
-fn the_walk_of_the_readme_shows_what_really_comes_out() {
+fn the_walkthrough_shows_the_real_output() {
     // The shop listens on a port of its own choice: in a network of its own the walk meets no other walk, and nobody's server.
     if !namespace::is_inside() {
-        return namespace::run_again("the_walk_of_the_readme_shows_what_really_comes_out", &["--net"]);
+        return namespace::run_again("the_walkthrough_shows_the_real_output", &["--net"]);
     }
     namespace::raise_loopback();
-    let readme = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../README.md");
-    let text = fs::read_to_string(&readme).expect("the README");
-    let script = Script::parse(&text).unwrap_or_else(|mistake| panic!("README.md: {mistake}"));
+    let page = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/walkthrough.md");
+    let text = fs::read_to_string(&page).expect("the page");
+    let script = Script::parse(&text).unwrap_or_else(|mistake| panic!("docs/walkthrough.md: {mistake}"));
     let outputs = walk(&script);
     if std::env::var_os(WRITE).is_some() {
-        fs::write(&readme, script.with_outputs(&outputs)).expect("the README is written");
+        fs::write(&page, script.with_outputs(&outputs)).expect("the page is written");
         return;
     }
     let mut differences = String::new();
@@ -47,8 +47,8 @@ fn the_walk_of_the_readme_shows_what_really_comes_out() {
     }
     assert!(
         differences.is_empty(),
-        "the walk in README.md differs from what comes out (- README, + now; numbers are masked):\n\n{differences}\
-         `.ci/walk --write` writes what comes out into README.md"
+        "docs/walkthrough.md differs from the real output (- page, + now; numbers are masked):\n\n{differences}\
+         `.ci/walk --write` updates the page"
     );
 }
 

@@ -1,8 +1,7 @@
-//! The walk as it stands in the README: commands with their output, and conditions to wait for between them.
+//! Parses the walkthrough: commands with their output, and conditions to wait for between them.
 //!
-//! Between `<!-- walk:begin -->` and `<!-- walk:end -->`, each block of the kind `console` holds commands, which begin with
-//! `$ `, and below each what it printed. `<!-- walk:until COMMAND -->` waits, unseen by the reader, until COMMAND succeeds: a
-//! person needs a moment to type, and a script does not.
+//! In a `console` block, each command begins with `$ ` and is followed by its output. The comment `<!-- walk:until COMMAND -->`
+//! waits until COMMAND succeeds. It stands in for the time that a person needs to type.
 
 /// The walk, and the text around it.
 #[derive(Debug)]
@@ -17,7 +16,7 @@ pub struct Script {
 pub enum Step {
     /// To be tried until it succeeds.
     Until(String),
-    /// To be run, with the lines of the README, from and to, that hold its output.
+    /// To be run, with the lines of the page, from and to, that hold its output.
     Command {
         /// As it is typed.
         text: String,
@@ -32,16 +31,14 @@ impl Script {
     /// Finds the walk in a text.
     ///
     /// # Errors
-    /// A marker or a block is not closed, or there is no command at all.
+    /// A block is not closed, or there is no command at all.
     pub fn parse(text: &str) -> Result<Self, String> {
         let lines: Vec<String> = text.lines().map(str::to_owned).collect();
         let mut steps = Vec::new();
-        let (mut in_walk, mut in_block) = (false, false);
+        let mut in_block = false;
         for (number, line) in lines.iter().enumerate() {
             match line.as_str() {
-                "<!-- walk:begin -->" if !in_walk => in_walk = true,
-                "<!-- walk:end -->" if in_walk && !in_block => in_walk = false,
-                "```console" if in_walk && !in_block => in_block = true,
+                "```console" if !in_block => in_block = true,
                 "```" if in_block => in_block = false,
                 _ if in_block => match (line.strip_prefix("$ "), steps.last_mut()) {
                     (Some(command), _) => {
@@ -50,18 +47,17 @@ impl Script {
                     (None, Some(Step::Command { to, .. })) => *to = number + 1,
                     (None, _) => return Err(format!("line {}: output before any command", number + 1)),
                 },
-                _ if in_walk => {
+                _ => {
                     let condition = line.strip_prefix("<!-- walk:until ").and_then(|rest| rest.strip_suffix(" -->"));
                     steps.extend(condition.map(|condition| Step::Until(condition.to_owned())));
                 }
-                _ => {}
             }
         }
-        if in_walk || in_block {
-            return Err("a walk:begin or a block of it is not closed".into());
+        if in_block {
+            return Err("a `console` block is not closed".into());
         }
         if !steps.iter().any(|step| matches!(step, Step::Command { .. })) {
-            return Err("there is no walk: no command between walk:begin and walk:end".into());
+            return Err("the page has no command in a `console` block".into());
         }
         Ok(Self { steps, lines })
     }
@@ -98,12 +94,11 @@ impl Script {
 mod tests {
     use super::*;
 
-    const README: &str = "\
+    const PAGE: &str = "\
 # A title
-```console
+```sh
 $ not a part of the walk
 ```
-<!-- walk:begin -->
 Words.
 <!-- walk:until pando wait shop -->
 ```console
@@ -112,13 +107,12 @@ old
 older
 $ pando status
 ```
-<!-- walk:end -->
 The end.
 ";
 
     #[test]
-    fn commands_and_conditions_are_found_between_the_markers_only() {
-        let script = Script::parse(README).unwrap();
+    fn conditions_and_the_commands_of_console_blocks_are_found() {
+        let script = Script::parse(PAGE).unwrap();
         assert_eq!(script.steps[0], Step::Until("pando wait shop".into()));
         let commands: Vec<_> = script.commands().collect();
         assert_eq!(commands, [("pando tree", "old\nolder\n".to_owned()), ("pando status", String::new())]);
@@ -126,16 +120,16 @@ The end.
 
     #[test]
     fn outputs_are_written_below_their_commands_and_nothing_else_changes() {
-        let script = Script::parse(README).unwrap();
+        let script = Script::parse(PAGE).unwrap();
         let written = script.with_outputs(&["new\n".into(), "fine\n".into()]);
-        assert_eq!(written, README.replace("old\nolder\n", "new\n").replace("status\n", "status\nfine\n"));
+        assert_eq!(written, PAGE.replace("old\nolder\n", "new\n").replace("status\n", "status\nfine\n"));
         let same: Vec<String> = script.commands().map(|(_, output)| output).collect();
-        assert_eq!(script.with_outputs(&same), README);
+        assert_eq!(script.with_outputs(&same), PAGE);
     }
 
     #[test]
     fn a_text_without_a_walk_is_refused() {
         assert!(Script::parse("# A title\n").is_err());
-        assert!(Script::parse("<!-- walk:begin -->\n```console\n$ pando tree\n").is_err());
+        assert!(Script::parse("```console\n$ pando tree\n").is_err());
     }
 }

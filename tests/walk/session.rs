@@ -16,8 +16,8 @@ const LIMIT: Duration = Duration::from_secs(90);
 const DEV: &str = "pando dev";
 /// Its last line once the cluster is up.
 const UP: &str = "Ctrl-C here stops everything.";
-/// What stands in the README for the home of the walk.
-const HOME_IN_README: &str = "/home/you";
+/// The page shows this path instead of the temporary home folder.
+const HOME_ON_PAGE: &str = "/home/you";
 
 /// The terminal.
 pub struct Session {
@@ -34,7 +34,7 @@ impl Session {
     /// Runs a command as it is typed, to its end (`pando dev`: until the cluster is up); what it printed.
     pub fn run(&mut self, command: &str) -> String {
         let printed = if command == DEV { self.start_dev() } else { self.output(command).1 };
-        printed.replace(&self.home.path().display().to_string(), HOME_IN_README)
+        printed.replace(&self.home.path().display().to_string(), HOME_ON_PAGE)
     }
 
     /// Tries a command until it succeeds.
