@@ -1,0 +1,107 @@
+"""Runs commands as a reader would, in a temporary home folder and a private network."""
+
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from shutil import which
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+# Seconds for one command or condition. Most take less than one on an idle machine.
+LIMIT = 90
+THREE_NODES_ARE_UP = """test "$(pando node ls --output json | grep -c '"state": "up"')" = 3"""
+INSIDE = "PANDO_MANUAL_INSIDE"
+
+
+class Failure(Exception):
+    """A command did not do what the manual says."""
+
+
+def enter_private_network() -> None:
+    """Restarts this script in a new network namespace, so that the examples can use fixed ports and addresses."""
+    for program, package in (("unshare", "util-linux"), ("ip", "iproute2")):
+        if not which(program):
+            sys.exit(f"cannot create a private network because {program} is missing: install {package}")
+    if INSIDE not in os.environ:
+        user = ["--user", "--map-root-user"] if os.geteuid() else []
+        command = ["unshare", "--net", *user, sys.executable, *sys.argv]
+        os.execvpe("unshare", command, {**os.environ, INSIDE: "1", "PYTHONUTF8": "1"})
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+
+
+class Terminal:
+    """A folder with `examples` and `target/release`, like a checkout, and the servers that were started in it."""
+
+    def __init__(self, home: Path, programs: Path) -> None:
+        self.home = home
+        self.servers: list[subprocess.Popen[bytes]] = []
+        self.environment = {"HOME": str(home), "PATH": f"{programs}:{os.environ['PATH']}", "LANG": "C.UTF-8"}
+        (home / "examples").symlink_to(REPOSITORY / "examples")
+        (home / "target").mkdir()
+        (home / "target/release").symlink_to(programs)
+
+    def run(self, command: str) -> str:
+        """Returns the output of a command, or raises Failure if the command fails."""
+        done = subprocess.run(
+            ["timeout", str(LIMIT), "bash", "-o", "pipefail", "-c", command],
+            cwd=self.home,
+            env=self.environment,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
+        if done.returncode:
+            raise Failure(f"`{command}` exited with {done.returncode}:\n{done.stdout}")
+        return done.stdout
+
+    def until(self, command: str) -> str:
+        """Repeats a command until it succeeds."""
+        deadline = time.monotonic() + LIMIT
+        while True:
+            if any(server.poll() is not None for server in self.servers):
+                raise Failure(f"a server has exited:\n{(self.home / 'servers.log').read_text()}")
+            try:
+                return self.run(command)
+            except Failure:
+                if time.monotonic() > deadline:
+                    raise
+                time.sleep(0.1)
+
+    def start(self, command: str) -> None:
+        """Starts a server, which runs until the terminal is closed."""
+        with (self.home / "servers.log").open("ab") as log:
+            shell = ["bash", "-c", f"exec {command}"]
+            self.servers.append(
+                subprocess.Popen(
+                    shell, cwd=self.home, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                )
+            )
+
+    def close(self) -> None:
+        for server in self.servers:
+            server.send_signal(signal.SIGTERM)
+        for server in self.servers:
+            try:
+                server.wait(LIMIT)
+            except subprocess.TimeoutExpired:
+                server.kill()
+                server.wait()
+
+
+@contextmanager
+def open_terminal(programs: Path) -> Iterator[Terminal]:
+    for name in ("pando", "pando-node", "shop-web", "shop-load", "shop-feed", "mail-worker"):
+        if not (programs / name).is_file():
+            sys.exit(f"{programs} does not contain {name}: run `cargo build --release` and pass target/release")
+    with tempfile.TemporaryDirectory() as home:
+        terminal = Terminal(Path(home), programs.resolve())
+        try:
+            yield terminal
+        finally:
+            terminal.close()
