@@ -1,4 +1,4 @@
-//! The example programs as processes, without Pando: each does what the trees and the README say of it.
+//! The example programs as processes, without Pando: each does what the trees and the walkthrough say of it.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};

@@ -106,7 +106,7 @@ pub enum Network {
     Wan,
 }
 
-/// The times of a node. Design section 6.
+/// The times of a node. See `docs/operating.md#timing`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Times {
     /// Between two Raft heartbeats.

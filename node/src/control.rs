@@ -94,7 +94,7 @@ impl Proposal {
     }
 }
 
-/// The lane of messages beside the one of all other commands, so that supervision never queues behind mail. Design section 7: at
+/// The lane of messages beside the one of all other commands, so that supervision never queues behind mail (`docs/design.md#mailboxes`): at
 /// most 8 MiB of it are in flight; more waits in those who send.
 ///
 /// What runners say of messages keeps its place among all that they say, so it goes where that goes. Its room is one of its own:

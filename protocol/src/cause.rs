@@ -1,4 +1,4 @@
-//! How a run ended, and why a child or supervisor is down: evidence that is kept. Design section 5.2.
+//! How a run ended, and why a child or supervisor is down: evidence that is kept. See `docs/design.md#endings-and-budgets`.
 
 use std::fmt;
 use std::time::Duration;
@@ -61,7 +61,7 @@ pub enum OutOfMemory {
     Yes,
 }
 
-/// The classes of causes, which say who pays (design section 5.2). Only ever appended to.
+/// The classes of causes, which say who pays (see `docs/design.md#endings-and-budgets`). Only ever appended to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CauseClass {

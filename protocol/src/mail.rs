@@ -1,4 +1,4 @@
-//! Messages for workers: what is sent, handed out and settled, and what people see of it. Design section 7.
+//! Messages for workers: what is sent, handed out and settled, and what people see of it. See `docs/design.md#mailboxes`.
 //!
 //! ```text
 //!   sender ── NewMessage ──► mailbox ── Hand ──► runner ── worker::ToWorker ──► worker
@@ -24,7 +24,7 @@ pub const MAX_PAYLOAD: usize = 1 << 20;
 pub const MAX_HEADERS: usize = 16 << 10;
 /// Most bytes in the id of a message.
 pub const MAX_MESSAGE_ID: usize = 256;
-/// Most bytes that all mailboxes of a cluster hold together, dead letters included. Design section 7.
+/// Most bytes that all mailboxes of a cluster hold together, dead letters included. See `docs/mailboxes.md#capacity`.
 pub const MAX_MAIL_BYTES: u64 = 512 << 20;
 /// What a message counts against bounds of bytes beyond its payload, headers and id.
 pub const MESSAGE_OVERHEAD: u64 = 128;

@@ -1,4 +1,4 @@
-//! What a runner and the leader say to each other over a session. Design section 6.
+//! What a runner and the leader say to each other over a session. See `docs/design.md#sessions-and-leases`.
 //!
 //! ```text
 //!   runner ── Ask, Holds ──► every voter                                       over three streams to each:

@@ -1,4 +1,4 @@
-//! The spec of a tree: how to run, probe, place, restart and stop its children. Design sections 5.1 to 5.4.
+//! The spec of a tree: how to run, probe, place, restart and stop its children. See `docs/spec.md`.
 //!
 //! Values are valid by type where a type can say it, and by [`TreeSpec::check`] where it takes the whole. Reading files
 //! is the work of `spec_file` (feature `spec-files`).

@@ -1,5 +1,5 @@
-//! What a worker and its node say to each other: one JSON object a line, over the Unix socket in `$PANDO_SOCKET`. Design
-//! section 7.
+//! What a worker and its node say to each other: one JSON object a line, over the Unix socket in `$PANDO_SOCKET`. See
+//! `docs/workers.md`.
 //!
 //! ```text
 //!   node ── message, stop, error ──► worker        one connection a run; the worker connects

@@ -109,10 +109,10 @@ fn has_all_that_alerts_and_dashboard_ask_for(metrics: &Answer) {
     }
 }
 
-/// The table of the README names each metric that is told, and no other.
-fn are_those_of_the_readme(metrics: &Answer) {
-    let readme = std::fs::read_to_string(repository().join("README.md")).expect("the README");
-    let rows = readme.lines().filter(|line| line.starts_with("| `pando_"));
+/// `docs/monitoring.md` names each metric that is told, and no other.
+fn are_those_of_the_manual(metrics: &Answer) {
+    let page = std::fs::read_to_string(repository().join("docs/monitoring.md")).expect("the monitoring page");
+    let rows = page.lines().filter(|line| line.starts_with("| `pando_"));
     let cells = rows.filter_map(|row| row.split(" | ").next());
     let names = cells.flat_map(|cell| cell.split('`').filter(|text| text.starts_with("pando_")));
     let names = names.map(|name| name.split_once('{').map_or(name, |(name, _labels)| name));
@@ -154,7 +154,7 @@ async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_t
         let metrics = cluster.get(voter, "/metrics").await.expect("metrics");
         has_every_family_with_its_help(&metrics);
         has_all_that_alerts_and_dashboard_ask_for(&metrics);
-        are_those_of_the_readme(&metrics);
+        are_those_of_the_manual(&metrics);
     }
     until(&cluster, "n4", "/readyz", 200, "ok: n4 holds session").await;
     until(&cluster, "n4", "/readyz/shop", 404, "n4 is not a voter and holds no state: ask a voter").await;

@@ -1,4 +1,4 @@
-//! The page "Upgrading Pando" of the README, step by step: the nodes of a cluster are replaced one by one by another build.
+//! `docs/upgrading.md`, step by step: the nodes of a cluster are replaced one by one by another build.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,7 +25,7 @@ const CHILDREN: [&str; 6] = ["/together/a", "/together/b", "/together/c", "/acro
 const WRITABLE: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_are_replaced_one_by_one_by_another_build_as_the_readme_says() {
+async fn nodes_are_replaced_one_by_one_by_another_build_as_the_manual_says() {
     let older = PathBuf::from(env!("CARGO_BIN_EXE_older-node"));
     let mut cluster = Cluster::with(Options { program: Some(older), ..Options::default() }).await;
     // The one that spans nodes first, while all of them are empty.

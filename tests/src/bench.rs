@@ -1,7 +1,7 @@
 //! The benchmark: what Pando does beside what its peers do, on the same machine and in the same run.
 //!
 //! ```text
-//!   bin/bench ── arguments ──► subjects, each with rows ──► table, or JSON; and the page of the README
+//!   bin/bench ── arguments ──► subjects, each with rows ──► table, or JSON; and the table for docs/benchmarks.md
 //!                                 │
 //!                                 ├── supervision: restart, failover, always, idle, many, busy
 //!                                 ├── size and load: overload, growth, terminal

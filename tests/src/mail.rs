@@ -3,7 +3,7 @@
 //! ```text
 //!   sim ── commands ──► apply ──► invariants
 //!    ▲  machines: runners, workers and what messages do to them
-//!    └── books: who should pay, by design section 7, kept from what was said and compared with the state after each step
+//!    └── books: who should pay, by docs/failed-messages.md, kept from what was said and compared with the state after each step
 //! ```
 //!
 //! Only the choice of who gets what comes from the state; the books check that it was allowed.

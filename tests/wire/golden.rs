@@ -1,7 +1,7 @@
 //! What is sent between processes and kept in the log and in snapshots keeps its bytes: `tests/fixtures/golden`.
 //!
 //! `PANDO_GOLDEN=append` adds the lines of new variants, `PANDO_GOLDEN=rewrite` makes all of it anew; what may be done when is
-//! said by the failure, and in the README.
+//! said by the failure, and in `CONTRIBUTING.md`.
 
 use std::path::Path;
 

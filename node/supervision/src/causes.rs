@@ -1,4 +1,4 @@
-//! What an ending was: its class and the evidence for it. Design section 5.2.
+//! What an ending was: its class and the evidence for it. See `docs/design.md#endings-and-budgets`.
 
 use pando_protocol::cause::{Cause, CauseClass, Exit, ExitHow, MAX_STDERR, MAX_STDERR_LINES, OutOfMemory};
 use pando_protocol::ids::{NodeName, Path};

@@ -1,4 +1,4 @@
-//! How an ending is classified, who pays for it, and what follows. Design section 5.2: one ending, one payer.
+//! How an ending is classified, who pays for it, and what follows. See `docs/design.md#endings-and-budgets`.
 
 use std::sync::Arc;
 use std::time::Duration;

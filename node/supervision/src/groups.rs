@@ -1,4 +1,4 @@
-//! Groups: what the strategies `one_for_all` and `rest_for_one` do when a member ends. Design section 5.3.
+//! Groups: what the strategies `one_for_all` and `rest_for_one` do when a member ends. See `docs/design.md#groups`.
 //!
 //! ```text
 //!             a member ends               all of them ended               places for all             each is ready

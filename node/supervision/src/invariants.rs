@@ -1,4 +1,4 @@
-//! What must always hold, each a function whose name is a sentence. Design section 10.
+//! What must always hold, each a function whose name is a sentence. See `docs/design.md#invariants`.
 //!
 //! Checked after every step by the tests of the rules and by the simulator; never inside `apply`.
 

@@ -1,4 +1,4 @@
-//! Mailboxes: what is in them, who works on it, and what became of it. Design section 7.
+//! Mailboxes: what is in them, who works on it, and what became of it. See `docs/design.md#mailboxes`.
 //!
 //! ```text
 //!   sending ──► queue ──► handing ──► (worker) ──► settling ──► done
@@ -54,7 +54,7 @@ pub const FIRST_KEPT: usize = 3;
 pub const SHORT_WHY: usize = 128;
 /// Most bytes of standard error that an attempt keeps.
 pub const ATTEMPT_STDERR: usize = 1 << 10;
-/// Cluster time for which the id of a message that is done or purged is still known. Design section 7.
+/// Cluster time for which the id of a message that is done or purged is still known. See `docs/mailboxes.md`.
 pub const IDS_KNOWN_FOR: Duration = Duration::from_secs(600);
 /// Ids of messages that are done or purged that a mailbox still knows in any case, the newest.
 pub const IDS_KEPT: usize = 100_000;

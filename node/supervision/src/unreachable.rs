@@ -1,4 +1,4 @@
-//! Runs that outlive the lease of their node: `on_disconnect = keep`. Design section 6.
+//! Runs that outlive the lease of their node: `on_disconnect = keep`. See `docs/design.md#sessions-and-leases`.
 //!
 //! ```text
 //!   s1 ── its lease ends ──► s1 is silent ── Kept, said under s2 ──► the same run, under s2

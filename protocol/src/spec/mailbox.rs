@@ -1,4 +1,4 @@
-//! What a worker is fed from. Design section 7.
+//! What a worker is fed from. See `docs/design.md#mailboxes`.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::{Backoff, MAX_BACKOFF};
 /// How far the delay of retries grows beyond `retry_delay`: doubled at each, to this many times it.
 const RETRY_GROWTH: u32 = 64;
 
-/// The mailbox of a worker or pool. Design section 7.
+/// The mailbox of a worker or pool. See `docs/design.md#mailboxes`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MailboxSpec {
     /// Attempts that a message can be charged with before it is set aside. Default 3.

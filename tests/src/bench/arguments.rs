@@ -25,7 +25,7 @@ pub struct Arguments {
     /// JSON instead of a table.
     #[arg(long)]
     pub json: bool,
-    /// Writes the table of the README there too, after each subject: what was measured outlives a run that is cut off.
+    /// Writes the table for `docs/benchmarks.md` there too, after each subject: what was measured outlives a run that is cut off.
     #[arg(long, value_name = "FILE")]
     pub markdown: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! The table of the README in Markdown, so that it is of one run and not put together by hand.
+//! The table for `docs/benchmarks.md` in Markdown, so that it is of one run and not put together by hand.
 
 use std::fs;
 use std::process::Command;

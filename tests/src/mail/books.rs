@@ -1,4 +1,4 @@
-//! The books of one mailbox: who should pay, written down a second time from design section 7, naively, from what was said.
+//! The books of one mailbox: who should pay, written down a second time from `docs/failed-messages.md`, naively, from what was said.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

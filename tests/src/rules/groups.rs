@@ -1,4 +1,4 @@
-//! What a group restart takes down, checked against the words of the design.
+//! What a group restart takes down, checked against `docs/supervision.md`.
 
 use pando_protocol::message::DifferenceKind;
 use pando_protocol::spec::{Restart, Strategy};

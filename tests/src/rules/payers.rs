@@ -1,4 +1,4 @@
-//! Who should pay for an ending: the table of the design, written down a second time and naively.
+//! Who should pay for an ending: the table in `docs/design.md#endings-and-budgets`, written down a second time and naively.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Where runs go and when, checked against the words of the design: placement, what is owed of a delay, and the brake.
+//! Where runs go and when, checked against `docs/supervision.md`: placement, what is owed of a delay, and the brake.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,7 +43,7 @@ fn who_waits_is_told_once(step: Step<'_>, applied: &Applied) -> Result<(), Strin
     Ok(())
 }
 
-/// Where exactly one child was placed, its node is the best by the order of the design.
+/// Where exactly one child was placed, its node is the best by the order in `docs/supervision.md#placement`.
 fn the_best_node_is_chosen(step: Step<'_>) -> Result<(), String> {
     let is_new = |path: &Path, run: &Run| step.before.run(path).is_none_or(|old| old.incarnation != run.incarnation);
     let mut placed = step.after.members.keys().filter_map(|path| Some((path, step.after.run(path)?)));

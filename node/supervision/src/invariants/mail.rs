@@ -1,4 +1,4 @@
-//! What must always hold of mailboxes: of one state, and between a state and the one after it. Design section 7.
+//! What must always hold of mailboxes: of one state, and between a state and the one after it. See `docs/design.md#mailboxes`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

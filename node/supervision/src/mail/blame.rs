@@ -1,4 +1,5 @@
-//! Who is to blame when a worker ends: a message that it had started, one of several, or the worker itself. Design section 7.
+//! Who is to blame when a worker ends: a message that it had started, one of several, or the worker itself.
+//! See `docs/failed-messages.md`.
 //!
 //! ```text
 //!   started  one      ──► a strike of its worker: nobody has paid yet

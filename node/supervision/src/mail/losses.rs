@@ -1,4 +1,5 @@
-//! The loss of a node: all messages that were held there are accused, since nobody knows which were started. Design section 7.
+//! The loss of a node: all messages that were held there are accused, since nobody knows which were started.
+//! See `docs/failed-messages.md`.
 //!
 //! ```text
 //!   fewer losses than max_node_losses ──► handed out as ever, but never ahead
