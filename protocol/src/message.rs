@@ -443,7 +443,8 @@ pub enum Found {
     DeadLetters {
         /// They.
         letters: Vec<DeadLetterRow>,
-        /// How many there are that the question is about, whatever its limit.
+        /// How many there are that the question is about, whatever its limit. With a filter this is exact on the first page,
+        /// and an upper bound on later ones.
         total: u64,
     },
     /// What became of a message.

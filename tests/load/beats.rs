@@ -18,6 +18,15 @@ async fn jobs_waiting_children_readers_and_messages_together_cost_no_child() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs optimised programs; `.ci/long` runs it"]
+async fn the_full_load_costs_no_child_and_no_election() {
+    let _alone = crate::MACHINE.lock().await;
+    let outcome = Overload::full(Duration::from_secs(60)).run().await;
+    assert_eq!((outcome.losses, outcome.elections), (0, 0));
+    assert_eq!(outcome.commands.iter().find_map(|command| command.answered.as_ref().err()), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_children_and_the_threads_for_beats_and_votes_keep_the_priority_of_the_node() {
     let _alone = crate::MACHINE.lock().await;
     let prefix = |_: &str| ["nice", "-n", "1"].map(String::from).to_vec();

@@ -56,6 +56,12 @@ const READS: [&[&str]; 4] =
 const OPERATIONS: [&[&str]; 3] = [&["send", "/mail/single", "hello"], &["start", "/ok/a"], &["explain", "/ok/a"]];
 
 impl Overload {
+    /// The load that Pando promises to bear.
+    pub fn full(time: Duration) -> Self {
+        let loops = std::thread::available_parallelism().map_or(2, usize::from);
+        Self { slots: 64, jobs: 2_000, waiting_trees: 4, readers: 50, loops, time }
+    }
+
     /// Starts three nodes and puts them under this load.
     pub async fn run(self) -> Outcome {
         let flags = ["--slots", &self.slots.to_string(), "--log-size", "16"].map(String::from).to_vec();

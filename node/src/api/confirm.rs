@@ -20,14 +20,18 @@ const REUSE: Duration = Duration::from_millis(300);
 const LIMIT: Duration = Duration::from_millis(900);
 /// Asked so often when nobody else asks, so that the age of a view is true also where nobody looked when it began.
 const UNASKED: Duration = Duration::from_secs(1);
+/// While the beats of this node are answered promptly, they show that a leader has a majority. Then the node asks only this often.
+const UNASKED_WHILE_LEASED: Duration = Duration::from_secs(10);
+/// The oldest that a lease gets while beats are answered promptly.
+const PROMPT: Duration = Duration::from_millis(300);
 
 impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     /// Runs until `stop`.
     pub async fn keep_fresh(self: Arc<Self>, control: Control<R>, upkeep: Upkeep<R>, stop: CancellationToken) {
         let Upkeep { mut questions, seen } = upkeep;
         let mut tried: Option<R::Instant> = None;
+        let mut unasked = R::Instant::now();
         loop {
-            let unasked = tried.map_or_else(R::Instant::now, |tried| tried + UNASKED);
             let question = tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
@@ -37,10 +41,18 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
                 },
                 () = R::sleep_until(unasked) => None,
             };
+            let is_known =
+                seen.borrow().leader.is_some() && tried.is_some_and(|tried| tried.elapsed() < UNASKED_WHILE_LEASED);
+            if question.is_none() && is_known && self.children.presence().lease_age.is_some_and(|age| age < PROMPT) {
+                seen.send_modify(|view| view.confirmed_at = view.confirmed_at.max(R::Instant::now() - PROMPT));
+                unasked = R::Instant::now() + UNASKED;
+                continue;
+            }
             if tried.is_none_or(|tried| tried.elapsed() >= REUSE) {
                 let began = R::Instant::now();
                 let leader = self.confirm(&control, began + LIMIT).await;
                 tried = Some(R::Instant::now());
+                unasked = R::Instant::now() + UNASKED;
                 seen.send_modify(|view| {
                     if leader.is_some() {
                         view.confirmed_at = began;

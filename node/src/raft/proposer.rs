@@ -22,9 +22,9 @@ use pando_supervision::{Batch, Command, Outcome, Stamp, next_deadline};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::Raft;
 use super::sealed::Sealed;
 use super::types::{CommittedLeaderId, Outcomes, Types};
+use super::{Raft, effort};
 use crate::control::{Leadership, NotProposed, Proposal, Published};
 use crate::instruments::Durations;
 use crate::memory::admission::Admission;
@@ -182,7 +182,12 @@ impl<R: AsyncRuntime> Proposer<R> {
 
     /// Writes one entry of what waits, and answers everyone in it.
     async fn write(&self, clock: &Clock<R>, id: &CommittedLeaderId, waiting: &mut Vec<Proposal>) {
+        waiting.sort_by_key(Proposal::is_message);
+        let fitting =
+            effort::fitting(&self.published.borrow().cluster, waiting.iter().map(|proposal| &proposal.command));
+        let later = waiting.split_off(fitting);
         let (commands, replies) = take(waiting);
+        waiting.extend(later);
         let stamp = Stamp { at: clock.now(), wall: (self.wall)() };
         let handed_over = R::Instant::now();
         let (responder, outcome) = OneshotResponder::<Types<R>, _>::new_pair();

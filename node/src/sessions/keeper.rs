@@ -131,7 +131,8 @@ impl<R: AsyncRuntime> Keeper<R> {
                 is_proving = true;
                 self.prove(std::mem::take(&mut waiting), proofs.clone());
             }
-            let wake = leases.next_end().map_or(agree_at, |end| end.min(agree_at));
+            let look_at = now + leases.longest_gap();
+            let wake = leases.next_end().map_or(look_at, |end| end.min(look_at));
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return,

@@ -220,7 +220,10 @@ impl Peers {
         let pool = &self.0;
         let (identity, mut endpoint) = (pool.credentials.now(), pool.endpoint.clone());
         quic::dial_for(lane.purpose(), &mut endpoint, &identity, &pool.tuning);
-        let dialled = quic::dial(&endpoint, &address, &identity.server_name(&name), pool.tuning.dial).await;
+        let dialled = lane
+            .purpose()
+            .timing(quic::dial(&endpoint, &address, &identity.server_name(&name), pool.tuning.dial))
+            .await;
         let dialled = dialled.map_err(|error| error.to_string());
         if let Some(slot) = self.slots().get_mut(&(lane, name.clone())).filter(|slot| slot.address == address) {
             slot.settle(&dialled);

@@ -88,7 +88,7 @@ async fn connection(
     tasks: TaskTracker,
 ) {
     let purpose = Purpose::of(&incoming);
-    let Some(connection) = handshake(incoming).await else { return };
+    let Some(connection) = purpose.unwrap_or(Purpose::Requests).timing(handshake(incoming)).await else { return };
     let Some(peer) = welcome(&connection, purpose, &cluster) else { return };
     if peer.node().is_none() {
         connection.set_send_window(CLIENT_SEND_WINDOW);

@@ -18,10 +18,10 @@ use crate::command::Event;
 use crate::departures::{Missing, what_a_move_waits_for};
 pub use crate::explain::explain;
 use crate::gathering::what_gathering_waits_for;
-use crate::groups::{is_settled, is_startable};
+use crate::groups::is_startable;
+use crate::index::Sought;
 use crate::mail::Mailbox;
 use crate::mutation::{Mutation, broken};
-use crate::stopping::last_up;
 
 /// Endings in a row at the cap that make a child *looping*.
 pub const LOOPING: u32 = 3;
@@ -221,18 +221,19 @@ fn turn(cluster: &Cluster, path: &Path) -> Option<String> {
     let supervisor = cluster.supervisor(&parent)?;
     match supervisor.group()? {
         Group::Settled | Group::Pending { .. } => None,
-        Group::TakingDown { .. } => unfinished_stop(cluster, &parent, supervisor),
+        Group::TakingDown { .. } => unfinished_stop(cluster, &parent),
         Group::Starting => {
-            let before = supervisor.children.iter().map(|id| parent.child(id)).take_while(|child| child != path);
-            let first = before.into_iter().find(|child| !is_settled(cluster, child));
+            let position = |child: &Path| supervisor.children.position(child.name());
+            let first =
+                cluster.peek_child(&parent, Sought::FirstUnsettled).filter(|first| position(first) < position(path));
             Some(first.map_or_else(|| "its turn".into(), |child| format!("{child} is ready, which starts before it")))
         }
     }
 }
 
 /// What a stop waits for.
-fn unfinished_stop(cluster: &Cluster, path: &Path, supervisor: &Supervisor) -> Option<String> {
-    last_up(cluster, path, supervisor).map(|child| format!("{child} stops"))
+fn unfinished_stop(cluster: &Cluster, path: &Path) -> Option<String> {
+    cluster.peek_child(path, Sought::LastUp).map(|child| format!("{child} stops"))
 }
 
 /// What a member that is unfinished waits for. `missing` is what moves were found to wait for already.
@@ -267,7 +268,7 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
         },
         Body::Supervisor(supervisor) => match &supervisor.phase {
             SupervisorPhase::Down(_) => turn(cluster, path),
-            SupervisorPhase::Up { group: Group::TakingDown { .. }, .. } => unfinished_stop(cluster, path, supervisor),
+            SupervisorPhase::Up { group: Group::TakingDown { .. }, .. } => unfinished_stop(cluster, path),
             SupervisorPhase::Up { .. } => match missing.stops_before(cluster, path) {
                 Some(first) => Some(turn_to_stop(&first)),
                 None => what_gathering_waits_for(cluster, path),
@@ -275,7 +276,7 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
             SupervisorPhase::Delayed { until } => {
                 Some(format!("its delay ends in {}", human(until.saturating_sub(now))))
             }
-            SupervisorPhase::Stopping { .. } => unfinished_stop(cluster, path, supervisor),
+            SupervisorPhase::Stopping { .. } => unfinished_stop(cluster, path),
             SupervisorPhase::Failed(_) => Some("an operator".into()),
         },
     }

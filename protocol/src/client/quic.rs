@@ -18,6 +18,7 @@ use super::tls;
 
 mod purpose;
 mod socket;
+mod timer;
 
 pub use purpose::Purpose;
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use quinn::crypto::rustls::QuicServerConfig;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use super::certs::Authority;
 use super::frames::{FrameReader, FrameWriter};

@@ -8,9 +8,7 @@ use super::rows::Row;
 use crate::overload::{Outcome, Overload};
 
 pub async fn run(time: Duration) -> Measured {
-    let loops = std::thread::available_parallelism().map_or(2, usize::from);
-    let load = Overload { slots: 64, jobs: 2_000, waiting_trees: 4, readers: 50, loops, time };
-    let Outcome { losses, elections, mut commands, messages, snapshots, starts } = load.run().await;
+    let Outcome { losses, elections, mut commands, messages, snapshots, starts } = Overload::full(time).run().await;
     commands.sort_by_key(|command| command.took);
 
     let mut measured = Measured::default();

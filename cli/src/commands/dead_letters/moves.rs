@@ -135,7 +135,9 @@ impl Moving<'_> {
             let SomeLetters { letters, .. } = read.value;
             let Some(last) = letters.last() else {
                 // Whoever may not do it is refused also where nothing is to be done.
-                return if after == 0 { self.connection.move_messages(change(asked)).await } else { Ok(moved) };
+                // No message has this id. A bare filter would make every voter search all dead letters again.
+                let none = Letters { ids: vec!["#0".into()], ..asked };
+                return if after == 0 { self.connection.move_messages(change(none)).await } else { Ok(moved) };
             };
             after = last.number;
             sleep(turn).await;

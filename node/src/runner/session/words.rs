@@ -229,7 +229,7 @@ impl<R: AsyncRuntime> Session<R> {
 }
 
 /// Each so many beats all voters hear everything: a word may have been lost, and who leads next should know the session.
-const ALL_HEAR_EVERY: u64 = 5;
+const ALL_HEAR_EVERY: u64 = 25;
 
 fn is_large(observation: &Observation) -> bool {
     matches!(observation, Observation::Settled(_))

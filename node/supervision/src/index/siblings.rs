@@ -62,6 +62,19 @@ impl Candidates {
     }
 }
 
+impl Cluster {
+    /// Searches the children of a supervisor between two commands. Reports use this: it takes the candidates and leaves them as they are.
+    pub(crate) fn peek_child(&self, path: &Path, sought: Sought) -> Option<Path> {
+        let children = &self.supervisor(path)?.children;
+        let mut ids: Box<dyn DoubleEndedIterator<Item = _>> = match self.index.siblings.0.get(&(path.clone(), sought)) {
+            Some(candidates) => Box::new(candidates.iter().filter_map(|position| children.at(*position))),
+            None => Box::new(children.iter()),
+        };
+        let matching = |id| Some(path.child(id)).filter(|child| sought.matches(self, child));
+        if sought == Sought::LastUp { ids.rev().find_map(matching) } else { ids.find_map(matching) }
+    }
+}
+
 impl Change<'_> {
     /// Searches the children of the supervisor at `path`.
     pub fn find_child(&mut self, path: &Path, sought: Sought) -> Option<Path> {

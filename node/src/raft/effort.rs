@@ -1,0 +1,80 @@
+//! Keeps the time for applying one entry bounded: commands that touch many members or messages go into entries of their own.
+
+use pando_protocol::ids::{NodeName, Path, TreeName};
+use pando_protocol::mail::Letters;
+use pando_protocol::message::Change;
+use pando_protocol::spec::MAX_MEMBERS;
+use pando_supervision::{Cluster, Command};
+
+use crate::memory::admission::members;
+
+/// The members that the commands of one entry may touch together: those of the largest tree.
+const MOST: u64 = MAX_MEMBERS as u64;
+/// Taking in so many messages costs about as much as changing one member.
+const MESSAGES_A_MEMBER: u64 = 8;
+
+/// How many of these commands fit into one entry. The first one always does.
+pub fn fitting<'c>(cluster: &Cluster, commands: impl Iterator<Item = &'c Command>) -> usize {
+    let mut sum = 0;
+    let fits = |(position, command): &(usize, &Command)| {
+        sum += effort(cluster, command);
+        *position == 0 || sum <= MOST
+    };
+    commands.enumerate().take_while(fits).count()
+}
+
+/// An estimate of the members that a command touches.
+fn effort(cluster: &Cluster, command: &Command) -> u64 {
+    let of_tree = |tree: &TreeName| cluster.trees.get(tree).map_or(1, |spec| members(&spec.root));
+    let at =
+        |path: &Path| cluster.supervisor(path).map_or(1, |own| of_tree(&path.tree()).max(own.children.len() as u64));
+    let on = |node: &NodeName| {
+        cluster
+            .nodes
+            .get(node)
+            .map_or(1, |node| node.sessions.values().map(|session| session.assigned.len() as u64).sum())
+    };
+    let of_letters = |letters: &Letters| if letters.ids.is_empty() { MOST } else { letters.ids.len() as u64 };
+    let change = match command {
+        Command::Write(write) => &write.change,
+        Command::EndSession { node, .. } => return on(node),
+        Command::Tick
+        | Command::GrantSession(_)
+        | Command::Observe { .. }
+        | Command::RaiseRules(_)
+        | Command::Stand(_) => return 1,
+    };
+    match change {
+        Change::Apply(spec) | Change::ApplyLeaving(spec, _) => members(&spec.root).max(of_tree(&spec.name)),
+        Change::Delete(tree) | Change::DeleteLeaving(tree, _) => of_tree(tree),
+        Change::Start(path) | Change::Stop(path) | Change::Restart(path) | Change::Quarantine(path) => at(path),
+        Change::Scale { pool, count } => at(pool).max(u64::from(*count)),
+        Change::Drain(node) | Change::Undrain(node) | Change::RemoveNode(node) | Change::RemoveDeadNode(node) => {
+            on(node)
+        }
+        Change::Send { messages, .. } => messages.len() as u64 / MESSAGES_A_MEMBER,
+        Change::Redrive { letters, .. } | Change::PurgeDead { letters, .. } => of_letters(letters),
+        Change::PurgeWaiting(_) => MOST,
+        Change::Pause(_) | Change::Resume(_) => 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_protocol::ids::ClientId;
+    use pando_protocol::message::Write;
+
+    use super::*;
+
+    #[test]
+    fn large_commands_do_not_share_an_entry() {
+        let fit = |counts: &[u32]| {
+            let scale = |count: &u32| {
+                let change = Change::Scale { pool: "/t/p".parse().unwrap(), count: *count };
+                Command::Write(Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change })
+            };
+            fitting(&Cluster::default(), counts.iter().map(scale).collect::<Vec<_>>().iter())
+        };
+        assert_eq!([fit(&[]), fit(&[5; 1_000]), fit(&[9_000, 5, 9_000, 5]), fit(&[u32::MAX, 1])], [0, 1_000, 2, 1]);
+    }
+}
