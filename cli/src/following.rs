@@ -49,6 +49,14 @@ pub async fn run(
             take(item)
         })
         .await?;
+        // A busy node has sent nothing, so the same question is asked again.
+        if follow
+            && matches!(end, End::Broke(ClientError::Refused(Rejection::Busy { .. })))
+            && heard.elapsed() <= PATIENCE
+        {
+            sleep(PAUSE).await;
+            continue;
+        }
         let why = match end {
             End::Finished if !follow => return Ok(()),
             End::Finished => "the node closed the stream".into(),
@@ -105,7 +113,7 @@ fn may_pass(error: &ClientError) -> bool {
     match error {
         ClientError::Unreachable { .. } | ClientError::TimedOut { .. } | ClientError::Protocol { .. } => true,
         ClientError::Refused(rejection) => {
-            matches!(rejection, Rejection::NoLeader { .. } | Rejection::Busy { .. } | Rejection::Unknown)
+            matches!(rejection, Rejection::NoLeader { .. } | Rejection::Unknown)
         }
         ClientError::Identity(_) | ClientError::Unusable(_) => false,
     }
@@ -146,7 +154,7 @@ mod tests {
                 last.set(row.number);
                 numbers.push(row.number);
             }
-            Ok(())
+            Ok(String::new())
         });
         let failure = followed.await.unwrap_err();
         assert_eq!(failure.error.unwrap().to_string(), "bad request: enough");

@@ -181,7 +181,7 @@ impl Table {
 
     /// Adds a row with a cell for each heading.
     pub fn row<const N: usize>(&mut self, cells: [Cell; N]) {
-        self.rows.push(Row::Cells(cells.to_vec()));
+        self.rows.push(Row::Cells(cells.into()));
     }
 
     /// Adds a line below the last row, outside the columns.
@@ -193,10 +193,11 @@ impl Table {
     pub fn render(&self, colour: bool) -> String {
         let widths: Vec<usize> = (0..self.headings.len()).map(|column| self.width(column)).collect();
         let headings: Vec<Cell> = self.headings.iter().map(|heading| Cell::styled(*heading, Style::Dim)).collect();
-        let mut text = line(&headings, &widths, colour);
+        let mut text = String::new();
+        add_line(&mut text, &headings, &widths, colour);
         for row in &self.rows {
             match row {
-                Row::Cells(cells) => text.push_str(&line(cells, &widths, colour)),
+                Row::Cells(cells) => add_line(&mut text, cells, &widths, colour),
                 Row::Note(note) => text.push_str(&format!("{}\n", Style::Dim.paint(note, colour))),
             }
         }
@@ -216,8 +217,7 @@ impl Table {
     }
 }
 
-fn line(cells: &[Cell], widths: &[usize], colour: bool) -> String {
-    let mut line = String::new();
+fn add_line(line: &mut String, cells: &[Cell], widths: &[usize], colour: bool) {
     let mut owed = 0;
     for (cell, &width) in cells.iter().zip(widths) {
         if width == 0 {
@@ -225,13 +225,15 @@ fn line(cells: &[Cell], widths: &[usize], colour: bool) -> String {
         }
         if !cell.text.is_empty() {
             line.extend(std::iter::repeat_n(' ', owed));
-            line.push_str(&cell.style.paint(&cell.text, colour));
+            match colour {
+                true => line.push_str(&cell.style.paint(&cell.text, colour)),
+                false => line.push_str(&cell.text),
+            }
             owed = 0;
         }
         owed += width - cell.text.chars().count() + GAP;
     }
     line.push('\n');
-    line
 }
 
 /// Blanks between two columns.

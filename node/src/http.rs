@@ -132,8 +132,10 @@ async fn metrics(State(told): State<Arc<Told>>) -> Response {
             let view = freshness.view().await;
             let control = control.clone();
             let scrape = move || {
-                reports::ensure_memory(&control.cluster(), 8, &here.memory)?;
-                Ok(telemetry::metrics(Some((&control, &view)), &here).into())
+                // The metrics of the node itself matter most when its memory is short.
+                let fits = reports::ensure_memory(&control.cluster(), 8, &here.memory)
+                    .inspect_err(|Busy(why)| tracing::warn!(why, "the metrics of the cluster are left out"));
+                Ok(telemetry::metrics(fits.ok().map(|()| (&control, &view)), &here).into())
             };
             match told.scrapes.shared(Vec::new(), scrape).await {
                 Ok(text) => text,

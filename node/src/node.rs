@@ -37,9 +37,9 @@ use crate::read_queue::ReadQueue;
 use crate::runner::children::{ChildEvent, Children, Options};
 use crate::runner::place::Place;
 use crate::runner::record::SessionRecord;
-use crate::runner::voters::connect;
+use crate::runner::voters::{OwnVoter, connect};
 use crate::runner::{Facts, Feeds, Pace, Runner, RunnerError, RunnerHandle};
-use crate::sessions::Keeper;
+use crate::sessions::{Keeper, take_beat};
 use crate::storage::identity::DataFolder;
 use crate::threads::Pool;
 use crate::traces::{self, Traces};
@@ -120,8 +120,12 @@ pub async fn run(config: Config) -> Result<()> {
     }
     let (children, events) = launch_children(&config, &directory, lock, mark, traces.clone()).await?;
     tasks.spawn(tell_guard(children.clone(), config.name.clone(), directory.clone(), stop.clone()));
+    let own_voter = control.clone().zip(keeper.clone()).map(|(control, keeper)| OwnVoter {
+        name: config.name.clone(),
+        beat: Arc::new(move |beat, answer| take_beat(&control.own, beat, answer, &control, &keeper)),
+    });
     let (runner, handle, feeds, links) =
-        make_runner(&config, &peers, &directory, children.clone(), events, record, &leave, &stop, &tuning);
+        make_runner(&config, own_voter, &peers, &directory, children.clone(), events, record, &leave, &stop, &tuning);
     let local = LocalChildren::new(config.name.clone(), config.data.clone(), handle);
     let (freshness, upkeep) = control.as_ref().map(|_| Freshness::new()).unzip();
     let api = Arc::new(Api {
@@ -311,6 +315,7 @@ type Moment = <TokioRuntime as AsyncRuntime>::Instant;
 #[allow(clippy::too_many_arguments)] // One call; a struct would only name them again.
 fn make_runner(
     config: &Config,
+    own_voter: Option<OwnVoter>,
     peers: &Peers,
     directory: &Directory,
     children: Children,
@@ -329,7 +334,7 @@ fn make_runner(
         slots: config.slots,
         pid: std::process::id(),
     };
-    let (voters, heard, links) = connect(peers, directory, tuning.dial, stop);
+    let (voters, heard, links) = connect(own_voter, peers, directory, tuning.dial, stop);
     let pace = Pace { beat: config.times.beat, lease: config.times.lease };
     let (runner, handle) = Runner::new(facts, pace, voters, children, record, || rand::rng().next_u64());
     (runner, handle, Feeds { heard, children: events, stop: leave.clone() }, links)

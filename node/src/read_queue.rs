@@ -1,6 +1,7 @@
 //! Long reads wait for each other here, and run one at a time at a low priority.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -9,6 +10,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::threads::Pool;
+
+/// If more callers than this come while one waits, the node is overrun and not merely slow.
+const CROWD: usize = 4;
 
 /// Why a node cannot answer now.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,6 +24,8 @@ pub struct ReadQueue {
     patience: Duration,
     turn: Arc<Semaphore>,
     state: Arc<Mutex<State>>,
+    /// The callers of [`Self::shared`] so far.
+    callers: Arc<AtomicUsize>,
 }
 
 #[derive(Debug, Default)]
@@ -31,9 +37,10 @@ struct State {
 }
 
 impl ReadQueue {
-    /// A queue that refuses a read if it cannot begin within `patience`. A read that has begun is always finished.
+    /// A queue that refuses a read if it cannot begin within `patience`. A lone caller gets its answer however
+    /// long the read takes. If many others come meanwhile, it is refused after half as much time again.
     pub fn new(patience: Duration) -> Self {
-        Self { patience, turn: Arc::new(Semaphore::new(1)), state: Arc::default() }
+        Self { patience, turn: Arc::new(Semaphore::new(1)), state: Arc::default(), callers: Arc::default() }
     }
 
     /// Runs a read in its turn.
@@ -54,7 +61,12 @@ impl ReadQueue {
         question: Vec<u8>,
         read: impl FnOnce() -> Result<Bytes, Busy> + Send + 'static,
     ) -> Result<Bytes, Busy> {
+        let before = self.callers.fetch_add(1, Ordering::Relaxed);
         let mut answer = self.join(question, read)?;
+        let is_late = timeout(self.patience * 3 / 2, answer.wait_for(Option::is_some)).await.is_err();
+        if is_late && self.callers.load(Ordering::Relaxed) - before > CROWD {
+            return Err(too_many());
+        }
         let answer = answer.wait_for(Option::is_some).await.ok().and_then(|answer| answer.clone());
         answer.unwrap_or_else(|| Err(Busy("a read broke off, and the log of the node says why".into())))
     }

@@ -5,7 +5,7 @@
 //! | main | as started | the UDP socket, Raft's heartbeats, votes and replication, and the answers to beats |
 //! | `pando-lease` | as started | the runner: it sends beats, and passes renewals and orders to the guard |
 //! | `pando-work` | +2 | clients, the rules, sessions, workers and the output of children |
-//! | `pando-read` | +5 | large reports, metrics, and the reading of logs |
+//! | `pando-read` | +3 | large reports, metrics, and the reading of logs |
 //! | `pando-snapshot` | +10 | writes snapshots |
 //!
 //! Threads lower their own priority, because a container may not raise one. The steps are small on purpose: a thread that loses the
@@ -115,7 +115,7 @@ pub fn lower_priority(by: i32) {
 /// The nice levels of [`Pool::Work`].
 pub const WORK: i32 = 2;
 /// The nice levels of [`Pool::Read`].
-const READ: i32 = 5;
+const READ: i32 = 3;
 /// The nice levels of a snapshot. It still gets a tenth of a busy core, so that it ends and the log can be cut.
 pub const SNAPSHOT: i32 = 10;
 /// The rules run on one thread at a time, so more workers would only take memory.

@@ -147,7 +147,7 @@ impl Client {
                 }
                 Ok((index, busy @ Err(Rejection::Busy { .. }))) => {
                     asked.insert(index);
-                    best = Some(busy);
+                    best = best.filter(Answer::is_ok).or(Some(busy));
                     self.look_elsewhere();
                     if asked.len() == self.endpoints.len() || begun.elapsed() >= ELSEWHERE_IF_BUSY {
                         break;

@@ -49,3 +49,28 @@ async fn a_limit_on_the_address_space_fills_the_mailbox_and_ends_no_voter() {
     assert!(refusal.contains("is full") && refusal.contains("set by ulimit -v"), "{refusal}");
     assert!(cluster.nodes().all(|node| node.is_running()));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_smallest_node_takes_the_largest_message_and_refuses_large_specs_in_time() {
+    let _alone = crate::MACHINE.lock().await;
+    let cluster =
+        Cluster::with(Options { voters: 1, flags: vec!["--memory-limit=96".into()], ..Options::default() }).await;
+    cluster.apply_once_rules_are_raised(&(waiting("t", 1) + "mailbox = {}\n")).await;
+    let with_file = |text: String, words: &[&str]| {
+        std::fs::write(cluster.folder().join("file.toml"), text).unwrap();
+        said(&cluster.cli(&[words, &["file.toml"]].concat()))
+    };
+    assert_eq!(with_file("x".repeat(1 << 20), &["send", "/t/pool", "--file"]).0, Some(0));
+    assert_eq!(with_file("x".repeat((1 << 20) + 1), &["send", "/t/pool", "--file"]).0, Some(2));
+
+    let child = |id| {
+        format!(
+            "[[children]]\nid = 'c{id}'\ncommand = ['{}']\nplace = {{ require = ['no=where'] }}\n",
+            "x".repeat(60_000)
+        )
+    };
+    let children: String = (0..15).map(child).collect();
+    let mut applied = (0..100).map(|tree| with_file(format!("name = 't{tree}'\n{children}"), &["apply"]));
+    let (code, refusal) = applied.find(|(code, _)| *code != Some(0)).expect("90 MB of specs are too much");
+    assert!(code == Some(4) && refusal.contains("node n1 has memory for"), "{refusal}");
+}

@@ -42,8 +42,7 @@ impl Status {
             let cluster = connection.cluster(freshness).await?;
             // Where no leader was found, it need not be searched for twice more.
             let freshness = if cluster.view.confirmed { freshness } else { Freshness::Stale };
-            let nodes = connection.nodes(freshness).await?;
-            let trees = connection.roots(freshness).await?;
+            let (nodes, trees) = tokio::try_join!(connection.nodes(freshness), connection.roots(freshness))?;
             let view = weakest([cluster.view, nodes.view, trees.view]);
             Ok(Glance { cluster: cluster.value, nodes: nodes.value, trees: trees.value, view })
         })

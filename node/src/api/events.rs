@@ -69,6 +69,8 @@ fn events_from(cluster: &Cluster, next: &mut u64) -> Vec<Item> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use pando_protocol::session::{NodeRole, SessionRequest};
     use pando_supervision::{Command, Stamp, apply};
 

@@ -23,7 +23,7 @@ use crate::control::Control;
 use crate::read_queue::{Busy, ReadQueue};
 
 /// How long a read may wait for other reads. This leaves time to make and send the answer within a second.
-const PATIENCE: Duration = Duration::from_millis(400);
+const PATIENCE: Duration = Duration::from_millis(300);
 /// Large answers that a node sends at the same time. More would only make each of them slower.
 const TRANSFERS: usize = 2;
 /// A transfer holds up others for at most this long. After that it is the client that is slow.

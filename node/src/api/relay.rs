@@ -13,6 +13,8 @@ use tokio::time::{Instant, sleep};
 use super::NodeApi;
 use super::serve::refuse;
 use super::write::no_leader;
+use crate::memory::Share;
+use crate::read_queue::Busy;
 use crate::transport::{IncomingStream, Lane};
 
 /// A voter has this long to take the call.
@@ -23,12 +25,18 @@ const READ_LIMIT: Duration = Duration::from_secs(4);
 
 /// After this no further voter is asked where one has answered that it finds no leader: the client waits.
 const SEARCH_LIMIT: Duration = Duration::from_secs(5);
+/// If a voter says within this time that it is busy, the next one is asked.
+const ELSEWHERE_IF_BUSY: Duration = Duration::from_millis(100);
+/// The memory that a relayed read is taken to need.
+const RELAY_BYTES: u64 = 512 << 10;
 
 enum Passed {
     /// The client has what there was, or is gone.
     On,
     /// This voter found no leader: another may know better.
     Unsure(Poor),
+    /// This voter is busy and did nothing.
+    Busy(Rejection),
     /// This voter does not know this node: another may be asked, which has applied more.
     Stranger,
     /// This voter answered nothing: another may be asked.
@@ -46,6 +54,11 @@ impl NodeApi {
     /// that any of them said.
     pub(super) async fn relay(&self, call: Call, mut stream: IncomingStream) {
         let begun = Instant::now();
+        let reserved = may_be_long(&call).then(|| self.memory.reserve(Share::Answers, RELAY_BYTES));
+        if let Some(None) = reserved {
+            return refuse(&call, self.busy(Busy("its memory for answers is used up".into())), stream).await;
+        }
+        let (mut busy, mut was_lost) = (None, false);
         let (mut best, mut is_stranger): (Option<Poor>, bool) = (None, false);
         let voters = self.directory.voters();
         for (name, address) in voters.iter().filter(|(name, _)| **name != self.own) {
@@ -62,8 +75,21 @@ impl NodeApi {
                     }
                 }
                 Passed::Stranger => is_stranger = true,
-                Passed::Nothing => {}
+                Passed::Nothing => was_lost = true,
+                // The voter before this one may have applied it.
+                Passed::Busy(_) if was_lost && !may_be_long(&call) => {
+                    return refuse(&call, Rejection::Unknown, stream).await;
+                }
+                Passed::Busy(refusal) => {
+                    busy = Some(refusal);
+                    if !may_be_long(&call) || begun.elapsed() >= ELSEWHERE_IF_BUSY {
+                        break;
+                    }
+                }
             }
+        }
+        if let Some(busy) = busy.filter(|_| best.is_none()) {
+            return refuse(&call, busy, stream).await;
         }
         match (best, call) {
             (Some(poor), _) => say(&mut stream.writer, poor, begun.elapsed()).await,
@@ -84,10 +110,9 @@ impl NodeApi {
     }
 
     async fn pass_on(&self, call: &Call, name: &NodeName, address: &str, stream: &mut IncomingStream) -> Passed {
-        let may_be_long = matches!(call, Call::Read { .. } | Call::Events { .. } | Call::Logs { .. });
         let opened = self
             .peers
-            .open(if may_be_long { Lane::Bulk } else { Lane::Call }, Channel::Client, name, address, DIAL_LIMIT)
+            .open(if may_be_long(call) { Lane::Bulk } else { Lane::Call }, Channel::Client, name, address, DIAL_LIMIT)
             .await;
         let Ok((mut writer, mut reader)) = opened else { return Passed::Nothing };
         if writer.send(call).await.is_err() {
@@ -154,17 +179,23 @@ impl NodeApi {
     }
 }
 
+fn may_be_long(call: &Call) -> bool {
+    matches!(call, Call::Read { .. } | Call::Events { .. } | Call::Logs { .. })
+}
+
 /// What to make of a first body after which another voter may be asked. What the client may ask was decided here: that a voter
 /// refuses it is about this node.
 fn known_better(call: &Call, body: &[u8]) -> Option<Passed> {
     if matches!(call, Call::Events { .. } | Call::Logs { .. }) {
         return match codec::decode::<Item, FRAME_LIMIT>(body).ok()? {
+            Item::Failed(busy @ Rejection::Busy { .. }) => Some(Passed::Busy(busy)),
             Item::Failed(Rejection::Forbidden { .. }) => Some(Passed::Stranger),
             item @ Item::Failed(Rejection::NoLeader { .. }) => Some(Passed::Unsure(Poor::Item(item))),
             _ => None,
         };
     }
     match codec::decode::<Answer, FRAME_LIMIT>(body).ok()? {
+        Err(busy @ Rejection::Busy { .. }) => Some(Passed::Busy(busy)),
         Err(Rejection::Forbidden { .. }) => Some(Passed::Stranger),
         answer => call.may_be_answered_better(&answer).then_some(Passed::Unsure(Poor::Answer(answer))),
     }

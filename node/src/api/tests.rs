@@ -131,7 +131,7 @@ impl Grove {
             kept,
         };
         let api = Arc::new(Api {
-            memory: crate::memory::Memory::new(None),
+            memory: Memory::new(None),
             reads: Default::default(),
             own: own.clone(),
             cluster: "grove".into(),

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use pando_protocol::codec;
 use pando_protocol::ids::{ClientId, NodeName};
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Change, Write};
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::{MAX_MEMBERS, SupervisorSpec, Work};
+use pando_protocol::spec::{MAX_MEMBERS, SupervisorSpec, TreeSpec, Work};
 use pando_supervision::Cluster;
 
 use super::capacity::{Capacities, Capacity, MEMBER_BYTES, weight};
@@ -86,7 +87,10 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
                 .sum()
         }
         Change::Apply(spec) | Change::ApplyLeaving(spec, _) => {
-            more(members(&spec.root), cluster.trees.get(&spec.name).map_or(0, |tree| members(&tree.root)))
+            let bytes = |spec: &TreeSpec| codec::encoded_length(spec).unwrap_or_default() as u64;
+            let (count, size) =
+                cluster.trees.get(&spec.name).map_or((0, 0), |tree| (members(&tree.root), bytes(tree) + SMALL_EDIT));
+            more(members(&spec.root), count) + bytes(spec).saturating_sub(size)
         }
         Change::Scale { pool, count } => {
             cluster.supervisor(pool).map_or(0, |pool| more(u64::from(*count), pool.children.len() as u64))
@@ -122,6 +126,8 @@ pub fn members(supervisor: &SupervisorSpec) -> u64 {
 /// So many bytes of messages are taken even if memory is short, so that work goes on. Trees may exceed the capacity by as much, so that
 /// an operator can add workers to a full cluster.
 const ALWAYS: u64 = 2 << 20;
+/// A spec may always grow by so many bytes: the edit may be what ends the shortage.
+const SMALL_EDIT: u64 = 4 << 10;
 /// What a header takes in memory beside its text.
 const HEADER_BYTES: u64 = 128;
 
@@ -130,7 +136,7 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use pando_protocol::spec::{self, Backoff, ChildSpec, MailboxSpec, ProcessSpec, Restart, TreeSpec};
+    use pando_protocol::spec::{self, Backoff, ChildSpec, MailboxSpec, ProcessSpec, Restart};
     use pando_supervision::{Command, RULES, Stamp, apply};
 
     use super::*;

@@ -37,9 +37,10 @@ impl Capacity {
     pub fn of(memory: Reading, weight: u64) -> Self {
         // A voter holds two states while it writes or installs a snapshot, and the allocator rounds sizes up.
         let planned = memory.usable.saturating_sub(WITHOUT_STATE) / 3;
-        // Small messages with ids and headers take several times their weight.
-        let spare = (memory.usable / 4 * 3).saturating_sub(memory.used);
-        Self { planned, now: planned.min(weight + spare / 4), limit: memory.to_string() }
+        // Specs, and small messages with ids and headers, take several times their weight. So the state may grow only by a quarter of what
+        // the process has to spare, and has to shrink if it has nothing.
+        let now = (weight + memory.usable / 16 * 3).saturating_sub(memory.used / 4);
+        Self { planned, now: planned.min(now), limit: memory.to_string() }
     }
 }
 
@@ -121,5 +122,6 @@ mod tests {
         };
         assert_eq!(at(400, 300), 320);
         assert_eq!(at(768, 100), 100);
+        assert_eq!(at(808, 100), 90);
     }
 }

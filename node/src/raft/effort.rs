@@ -3,6 +3,7 @@
 use pando_protocol::ids::{NodeName, Path, TreeName};
 use pando_protocol::mail::Letters;
 use pando_protocol::message::Change;
+use pando_protocol::session::Observation;
 use pando_protocol::spec::MAX_MEMBERS;
 use pando_supervision::{Cluster, Command};
 
@@ -38,6 +39,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
     let change = match command {
         Command::Write(write) => &write.change,
         Command::EndSession { node, .. } => return on(node),
+        Command::Observe { observation: Observation::Settled(all), .. } => return all.len() as u64 / MESSAGES_A_MEMBER,
         Command::Tick
         | Command::GrantSession(_)
         | Command::Observe { .. }

@@ -285,6 +285,10 @@ impl Group {
         &self.voters[index].running.as_ref().unwrap().raft
     }
 
+    pub(crate) fn log(&self, index: usize) -> &Log {
+        &self.voters[index].log
+    }
+
     pub(crate) fn raft_id(&self, index: usize) -> RaftId {
         self.voters[index].raft_id
     }

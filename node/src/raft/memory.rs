@@ -34,6 +34,20 @@ struct LogParts {
     entries: BTreeMap<u64, Entry>,
     purged: Option<LogId>,
     vote: Option<Vote>,
+    /// While this is set, the disk hangs, and these appends wait for it.
+    unflushed: Option<Vec<Box<dyn FnOnce() + Send>>>,
+}
+
+impl Log {
+    /// No further append reaches the disk.
+    pub(crate) fn hang(&self) {
+        self.0.lock().unwrap().unflushed = Some(Vec::new());
+    }
+
+    /// Whether an append waits for the disk.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.0.lock().unwrap().unflushed.as_ref().is_some_and(|waiting| !waiting.is_empty())
+    }
 }
 
 impl<R: AsyncRuntime> RaftLogReader<Types<R>> for Log {
@@ -68,7 +82,10 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for Log {
         I::IntoIter: OptionalSend,
     {
         self.0.lock().unwrap().entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
-        done.io_completed(Ok(()));
+        match &mut self.0.lock().unwrap().unflushed {
+            Some(waiting) => waiting.push(Box::new(move || done.io_completed(Ok(())))),
+            None => done.io_completed(Ok(())),
+        }
         Ok(())
     }
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {

@@ -179,8 +179,18 @@ impl Voters {
     }
 }
 
+/// The voter in the same process. Beats reach it without the network, which spares an idle leader a fifth of its packets.
+#[derive(Clone)]
+pub struct OwnVoter {
+    /// The name of this node.
+    pub name: NodeName,
+    /// Hands it a beat, and the channel for the answer.
+    pub beat: Arc<dyn Fn(RunnerWord, mpsc::Sender<LeaderWord>) + Send + Sync>,
+}
+
 /// Keeps a stream to each voter of the directory until `stop`.
 pub fn connect(
+    own: Option<OwnVoter>,
     peers: &Peers,
     directory: &Directory,
     dial: Duration,
@@ -191,7 +201,7 @@ pub fn connect(
     let (heard, hearing) = mpsc::channel(HEARD_WAITING);
     let (ways, known) = watch::channel(Ways::new());
     let mut links =
-        Links { peers: peers.clone(), dial, heard, ways, addresses: BTreeMap::new(), tasks: JoinSet::new() };
+        Links { own, peers: peers.clone(), dial, heard, ways, addresses: BTreeMap::new(), tasks: JoinSet::new() };
     links.follow(&directory.members(), Duration::ZERO);
     let mut tasks = JoinSet::new();
     let (changes, followed, stop) = (directory.watch(), directory.clone(), stop.clone());
@@ -208,6 +218,7 @@ pub fn connect(
 
 /// The streams that there are. Dropped, all of them end.
 struct Links {
+    own: Option<OwnVoter>,
     peers: Peers,
     dial: Duration,
     heard: mpsc::Sender<Heard>,
@@ -244,7 +255,8 @@ impl Links {
             let unacknowledged = way.unacknowledged.clone();
             ways.insert(name.clone(), way);
             let (peers, name, address) = (self.peers.clone(), name.clone(), address.clone());
-            let link = Link { peers, name, address, dial: self.dial, heard: self.heard.clone(), unacknowledged };
+            let own = self.own.clone().filter(|own| own.name == name);
+            let link = Link { own, peers, name, address, dial: self.dial, heard: self.heard.clone(), unacknowledged };
             self.tasks.spawn(async move {
                 tokio::time::sleep(at_random(spread)).await;
                 link.run(said).await;
@@ -256,6 +268,8 @@ impl Links {
 }
 
 struct Link {
+    /// Set if this voter is in the same process.
+    own: Option<OwnVoter>,
     peers: Peers,
     name: NodeName,
     address: String,
@@ -295,11 +309,33 @@ impl Link {
         };
         said.forget();
         _ = self.heard.send(Heard::Connected(self.name.clone())).await;
+        let beating = async {
+            match &self.own {
+                Some(own) => self.beat_here(own, &mut said.lease).await,
+                None => self.carry(lease, &mut said.lease, note_reach).await,
+            }
+        };
         tokio::select! {
             biased;
-            ended = self.carry(lease, &mut said.lease, note_reach) => ended,
+            ended = beating => ended,
             ended = self.keep(Channel::Session, session, &mut said.session) => ended,
             ended = self.keep(Channel::Mail, mail, &mut said.mail) => ended,
+        }
+    }
+
+    /// Takes the place of the stream of beats. It ends with the other streams, so a runner that gets no orders keeps no lease.
+    async fn beat_here(&self, own: &OwnVoter, beats: &mut mpsc::Receiver<RunnerWord>) -> io::Result<()> {
+        let (answer, mut answers) = mpsc::channel(BEATS_WAITING);
+        loop {
+            tokio::select! {
+                biased;
+                Some(word) = answers.recv() => drop(self.heard.send(Heard::Word(self.name.clone(), word)).await),
+                beat = beats.recv() => {
+                    let Some(beat) = beat else { return Ok(()) };
+                    self.unacknowledged.store(0, Ordering::Relaxed);
+                    (own.beat)(beat, answer.clone());
+                }
+            }
         }
     }
 

@@ -17,10 +17,21 @@ pub async fn attend<R: AsyncRuntime>(
     keeper: KeeperHandle<R>,
 ) {
     while let Some(word) = words.recv().await {
-        if let RunnerWord::Beat { session, number, answered: _, answered_age } = word
-            && control.leads()
-        {
-            keeper.beat((node.clone(), session), number, answered_age, say.clone());
-        }
+        take_beat(&node, word, say.clone(), &control, &keeper);
+    }
+}
+
+/// Passes one beat of `node` to the keeper, if this node leads. The answer goes to `say`.
+pub fn take_beat<R: AsyncRuntime>(
+    node: &NodeName,
+    word: RunnerWord,
+    say: mpsc::Sender<LeaderWord>,
+    control: &Control<R>,
+    keeper: &KeeperHandle<R>,
+) {
+    if let RunnerWord::Beat { session, number, answered: _, answered_age } = word
+        && control.leads()
+    {
+        keeper.beat((node.clone(), session), number, answered_age, say);
     }
 }

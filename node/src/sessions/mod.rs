@@ -22,6 +22,7 @@ mod rivals;
 mod sent;
 pub(crate) mod stream;
 
+pub use beats::take_beat;
 pub use keeper::{Keeper, KeeperHandle};
 pub use leases::{Leases, MARGIN};
 pub use sent::Sent;

@@ -1,10 +1,10 @@
 //! What people see of the state: rows and verdicts. The story of one member stands in `explain`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::Settled;
+use pando_protocol::spec::Place;
 use pando_protocol::view::{
     CauseRow, EventRow, HistoryRow, Kind, MailboxDepth, NodeRow, NodeState, State, TreeRow, Verdict,
 };
@@ -30,45 +30,81 @@ pub const LOOPING: u32 = 3;
 pub fn tree(cluster: &Cluster, from: Option<&Path>) -> Vec<TreeRow> {
     let roots: Vec<Path> = match from {
         Some(path) => vec![path.clone()],
-        None => cluster.members.keys().filter(|path| path.depth() == 1).cloned().collect(),
+        None => root_paths(cluster).cloned().collect(),
     };
     roots.iter().flat_map(|root| rows(cluster, root)).collect()
 }
 
 /// The first row of each tree.
 pub fn roots(cluster: &Cluster) -> Vec<TreeRow> {
-    let roots = cluster.members.keys().filter(|path| path.depth() == 1);
-    roots.filter_map(|root| rows(cluster, root).into_iter().next()).collect()
+    root_paths(cluster).filter_map(|root| rows(cluster, root).into_iter().next()).collect()
+}
+
+fn root_paths(cluster: &Cluster) -> impl Iterator<Item = &Path> {
+    cluster.members.keys().filter(|path| !path.as_str()[1..].contains('/'))
 }
 
 /// The rows of one subtree. The sums of supervisors are made on the way up, so that a tree is walked once.
 pub(crate) fn rows(cluster: &Cluster, root: &Path) -> Vec<TreeRow> {
-    let (mut rows, mut missing): (Vec<TreeRow>, _) = (Vec::new(), Missing::default());
-    for path in cluster.walk(root) {
-        if let Some(member) = cluster.member(&path) {
-            rows.push(row(cluster, &path, member, &mut missing));
-        }
-    }
-    let mut sums: BTreeMap<Path, Sums> = BTreeMap::new();
-    for row in rows.iter_mut().rev() {
-        if row.kind == Kind::Supervisor {
-            let below = sums.remove(&row.path).unwrap_or_default();
-            (row.alive, row.configured) = (below.alive, below.configured);
-            row.restart_rate += below.rate;
-            row.verdict = supervisor_verdict(row, &below);
-        }
-        let Some(parent) = row.path.parent() else { continue };
-        let above = sums.entry(parent).or_default();
-        above.alive += row.alive;
-        above.configured += row.configured;
-        above.rate += row.restart_rate;
-        // What is down on purpose says nothing about its supervisor.
-        if !matches!(row.verdict, Verdict::Stopped | Verdict::Quarantined) {
-            let verdicts = above.worst.into_iter().chain([row.verdict]);
-            above.worst = verdicts.min_by_key(|verdict| rank(*verdict));
-        }
+    let mut rows = Vec::new();
+    if let Some(member) = cluster.member(root) {
+        let mut missing = Missing::default();
+        rows.push(row(cluster, root, member, &mut missing));
+        add_below(cluster, member, &mut rows, &mut missing);
     }
     rows
+}
+
+/// Adds the rows below the member whose row is the last one, and puts their sums into that row.
+fn add_below(cluster: &Cluster, member: &Member, rows: &mut Vec<TreeRow>, missing: &mut Missing) {
+    let Body::Supervisor(supervisor) = &member.body else { return };
+    let (own, mut sums) = (rows.len() - 1, Sums::default());
+    rows.reserve(supervisor.children.len());
+    // Thousands of siblings may wait for the same thing. They copy the row of the first one.
+    let mut model: Option<(Wait<'_>, usize)> = None;
+    for id in supervisor.children.iter() {
+        let (path, at) = (rows[own].path.child(id), rows.len());
+        let Some(child) = cluster.member(&path) else { continue };
+        let next = match (Wait::of(cluster, child), &model) {
+            (Some(wait), Some((same, first))) if wait == *same => TreeRow {
+                restarts: child.charged_restarts(),
+                restart_rate: child.rate.per_minute(cluster.head.now),
+                mailbox: cluster.mailbox(&path).map(mailbox_depth),
+                path,
+                ..rows[*first].clone()
+            },
+            (wait, _) => {
+                model = wait.map(|wait| (wait, at)).or(model);
+                row(cluster, &path, child, missing)
+            }
+        };
+        rows.push(next);
+        add_below(cluster, child, rows, missing);
+        sums.add(&rows[at]);
+    }
+    let row = &mut rows[own];
+    (row.alive, row.configured) = (sums.alive, sums.configured);
+    row.restart_rate += sums.rate;
+    row.verdict = supervisor_verdict(row, &sums);
+}
+
+/// Everything of its own that decides the state and the reason of a process that waits for room.
+#[derive(PartialEq)]
+struct Wait<'a> {
+    reason: &'a str,
+    slots: u32,
+    place: &'a Place,
+}
+
+impl<'a> Wait<'a> {
+    fn of(cluster: &Cluster, member: &'a Member) -> Option<Self> {
+        let Body::Process(Process { phase: ProcessPhase::Pending(pending), spec, .. }) = &member.body else {
+            return None;
+        };
+        let is_plain = pending.not_before <= cluster.head.now && !member.held && !member.removed;
+        let reason = pending.waits_for.as_deref().filter(|_| is_plain)?;
+        Some(Self { reason, slots: spec.slots, place: &spec.place })
+    }
 }
 
 #[derive(Default)]
@@ -78,6 +114,18 @@ struct Sums {
     rate: u32,
     /// The verdict below that matters most.
     worst: Option<Verdict>,
+}
+
+impl Sums {
+    fn add(&mut self, row: &TreeRow) {
+        self.alive += row.alive;
+        self.configured += row.configured;
+        self.rate += row.restart_rate;
+        // What is down on purpose says nothing about its supervisor.
+        if !matches!(row.verdict, Verdict::Stopped | Verdict::Quarantined) {
+            self.worst = self.worst.into_iter().chain([row.verdict]).min_by_key(|verdict| rank(*verdict));
+        }
+    }
 }
 
 /// The lower, the more it matters to whoever looks at the whole.

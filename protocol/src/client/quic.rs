@@ -42,7 +42,7 @@ impl Tuning {
     pub fn lan() -> Self {
         Self {
             idle: Duration::from_secs(2),
-            keep_alive: Duration::from_millis(500),
+            keep_alive: Duration::from_millis(900),
             initial_rtt: Duration::from_millis(10),
             dial: Duration::from_millis(600),
             segmentation_offload: true,

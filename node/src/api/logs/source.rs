@@ -76,7 +76,13 @@ impl Source {
             };
             match end {
                 End::Finished if !self.follow => return Ok(()),
-                End::Unreadable(why) => return Err(self.unreadable(why).await),
+                End::Unreadable(why) if !self.follow => return Err(self.unreadable(why).await),
+                // The node may only be busy.
+                End::Unreadable(why) => {
+                    if !std::mem::replace(&mut is_told, true) {
+                        self.unreadable(why).await;
+                    }
+                }
                 End::Lost if !self.follow || !was_reached => {
                     if !std::mem::replace(&mut is_told, true) {
                         self.note(format!("{} does not answer: its lines are missing", self.name)).await;
@@ -87,7 +93,7 @@ impl Source {
             if !self.follow {
                 return Err(Gap { node: self.name, has_begun: newest.is_some() });
             }
-            self.tail = MISSED_LINES;
+            self.tail = if newest.is_some() { MISSED_LINES } else { self.tail.max(MISSED_LINES) };
             sleep(ASK_AGAIN).await;
         }
     }
@@ -133,9 +139,9 @@ impl Source {
         end
     }
 
-    async fn unreadable(self, why: String) -> Gap {
+    async fn unreadable(&self, why: String) -> Gap {
         self.note(format!("the log on {} cannot be read: {why}", self.name)).await;
-        Gap { node: self.name, has_begun: true }
+        Gap { node: self.name.clone(), has_begun: true }
     }
 
     async fn note(&self, note: String) {

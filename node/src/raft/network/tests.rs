@@ -354,3 +354,28 @@ async fn an_append_for_another_id_or_from_another_leader_is_refused_with_the_rea
     }
     group.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn followers_whose_disks_hang_confirm_their_leader_and_commit_nothing() {
+    let group = Group::start(3, Timing::lan()).await;
+    let leader = group.leader().await;
+    let first = group.write(leader).await;
+    let followers = group.others(leader);
+    followers.iter().for_each(|follower| group.log(*follower).hang());
+    let confirmed = async {
+        group
+            .eventually("the entry", LIMIT, || {
+                followers.iter().all(|follower| group.log(*follower).is_behind()).then_some(())
+            })
+            .await;
+        for _ in 0..3 {
+            let fresh = openraft::LinearizerOption::new(Some(Duration::ZERO), false).with_wait_timeout(LIMIT);
+            group.raft(leader).get_read_linearizer(fresh).await.expect("a proof of leadership");
+        }
+    };
+    tokio::select! {
+        _ = group.write(leader) => panic!("an entry was committed without a disk"),
+        () = confirmed => {}
+    }
+    assert_eq!(group.walls(leader), [first]);
+}
