@@ -10,7 +10,7 @@
 //! The times are printed.
 //!
 //! It needs a Docker engine and builds the image, so it is ignored unless asked for:
-//! `cargo test -p pando-tests --test compose -- --ignored --nocapture`.
+//! `cargo test --workspace --test compose -- --ignored --nocapture`.
 
 #[path = "compose/grove.rs"]
 mod grove;

@@ -65,7 +65,7 @@ async fn the_smallest_node_takes_the_largest_message_and_refuses_large_specs_in_
 
     let child = |id| {
         format!(
-            "[[children]]\nid = 'c{id}'\ncommand = ['{}']\nplace = {{ require = ['no=where'] }}\n",
+            "[[children]]\nid = 'c{id}'\ncommand = ['{id}{}']\nplace = {{ require = ['no=where'] }}\n",
             "x".repeat(60_000)
         )
     };

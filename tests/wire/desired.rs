@@ -8,7 +8,7 @@ use pando_node::sessions::Sent;
 use pando_protocol::codec::{ENTRY_LIMIT, decode};
 use pando_protocol::session::LeaderWord;
 use pando_supervision::desired::desired;
-use pando_supervision::{Cluster, Command, Stamp, apply};
+use pando_supervision::{Batch, Cluster, apply};
 
 #[test]
 fn the_changes_add_up_to_the_desired_state_after_each_command_of_the_recorded_logs() {
@@ -25,8 +25,10 @@ fn follow(log: &str, look_every: u64) -> usize {
     for (index, line) in (1..).zip(log.lines().skip(1)) {
         let bytes: Vec<u8> =
             (0..line.len()).step_by(2).map(|at| u8::from_str_radix(&line[at..at + 2], 16).unwrap()).collect();
-        let (stamp, command) = decode::<(Stamp, Command), ENTRY_LIMIT>(&bytes).unwrap();
-        apply(&mut cluster, stamp, command);
+        let Batch { stamp, commands } = decode::<Batch, ENTRY_LIMIT>(&bytes).unwrap();
+        for command in commands {
+            apply(&mut cluster, stamp, command);
+        }
         let sessions = cluster.nodes.iter().flat_map(|(name, node)| node.sessions.keys().map(move |id| (name, *id)));
         for (node, id) in sessions.filter(|_| index % look_every == 0) {
             let (sent, known) =

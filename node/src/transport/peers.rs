@@ -10,7 +10,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use pando_protocol::client::frames::{self, FrameReader, FrameWriter};
@@ -76,6 +76,8 @@ struct Slot {
     failures: u32,
     /// The reason of the last refusal that was logged: a peer that refuses is dialled again and again, and told of once.
     refused: Option<String>,
+    /// When a caller last asked for the connection.
+    used: Instant,
     state: State,
 }
 
@@ -197,6 +199,7 @@ impl Peers {
         let key = (lane, name.clone());
         let (mut failures, mut refused) = (0, None);
         if let Some(slot) = slots.get_mut(&key).filter(|slot| slot.address == address) {
+            slot.used = Instant::now();
             slot.rest_where_refused(name);
             (failures, refused) = (slot.failures, slot.refused.clone());
             match &slot.state {
@@ -210,7 +213,7 @@ impl Peers {
         }
         let (sender, receiver) = watch::channel(None);
         let state = State::Dialling(receiver.clone());
-        slots.insert(key, Slot { address: address.to_owned(), failures, refused, state });
+        slots.insert(key, Slot { address: address.to_owned(), failures, refused, used: Instant::now(), state });
         let runtime = if lane.purpose().is_urgent() { self.0.urgent.clone() } else { threads::Pool::Work.handle() };
         runtime.spawn(self.clone().dial(lane, name.clone(), address.to_owned(), sender));
         Step::Wait(receiver)
@@ -231,7 +234,11 @@ impl Peers {
         if let Err(why) = &dialled {
             debug!(?lane, %name, address, why, "a peer was not reached");
         }
+        let id = dialled.as_ref().map(Connection::stable_id).ok();
         sender.send_replace(Some(dialled));
+        if let Some(id) = id.filter(|_| !lane.purpose().is_urgent()) {
+            tokio::spawn(forget_unused(Arc::downgrade(pool), (lane, name), id, pool.tuning.idle * 2));
+        }
     }
 
     // A panic while it is held leaves every slot as it was or as it should be.
@@ -265,6 +272,22 @@ impl Slot {
                 self.failures = self.failures.saturating_add(1);
                 self.state = State::Resting { until, why: why.clone() };
             }
+        }
+    }
+}
+
+/// Forgets a connection that nobody has asked for in this time, because keeping it alive wakes both nodes. It closes when its last
+/// stream has ended.
+async fn forget_unused(pool: Weak<Pool>, key: (Lane, NodeName), id: usize, unused: Duration) {
+    loop {
+        tokio::time::sleep(unused).await;
+        let Some(peers) = pool.upgrade().map(Peers) else { return };
+        let mut slots = peers.slots();
+        let is_ours = |slot: &&Slot| matches!(&slot.state, State::Up(connection) if connection.stable_id() == id);
+        let Some(slot) = slots.get(&key).filter(is_ours) else { return };
+        if slot.used.elapsed() >= unused {
+            slots.remove(&key);
+            return;
         }
     }
 }

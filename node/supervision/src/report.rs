@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::ids::{ChildId, NodeName, Path};
 use pando_protocol::message::Settled;
 use pando_protocol::spec::Place;
 use pando_protocol::view::{
@@ -22,6 +22,7 @@ use crate::groups::is_startable;
 use crate::index::Sought;
 use crate::mail::Mailbox;
 use crate::mutation::{Mutation, broken};
+use crate::versions::REVISED_RULES;
 
 /// Endings in a row at the cap that make a child *looping*.
 pub const LOOPING: u32 = 3;
@@ -62,9 +63,17 @@ fn add_below(cluster: &Cluster, member: &Member, rows: &mut Vec<TreeRow>, missin
     rows.reserve(supervisor.children.len());
     // Thousands of siblings may wait for the same thing. They copy the row of the first one.
     let mut model: Option<(Wait<'_>, usize)> = None;
+    let workers = workers(cluster, &rows[own].path, supervisor.children.len());
     for id in supervisor.children.iter() {
-        let (path, at) = (rows[own].path.child(id), rows.len());
-        let Some(child) = cluster.member(&path) else { continue };
+        let known = id
+            .as_str()
+            .parse::<usize>()
+            .ok()
+            .and_then(|number| *workers.get(number)?)
+            .filter(|(path, _)| path.name() == id.as_str());
+        let path = known.map_or_else(|| rows[own].path.child(id), |(path, _)| path.clone());
+        let Some(child) = known.map(|(_, child)| child).or_else(|| cluster.member(&path)) else { continue };
+        let at = rows.len();
         let next = match (Wait::of(cluster, child), &model) {
             (Some(wait), Some((same, first))) if wait == *same => TreeRow {
                 restarts: child.charged_restarts(),
@@ -88,6 +97,19 @@ fn add_below(cluster: &Cluster, member: &Member, rows: &mut Vec<TreeRow>, missin
     row.verdict = supervisor_verdict(row, &sums);
 }
 
+/// The workers of a pool by their numbers. One pass over them is much quicker than a search for each.
+fn workers<'c>(cluster: &'c Cluster, pool: &Path, count: usize) -> Vec<Option<(&'c Path, &'c Member)>> {
+    let mut workers = vec![None; count];
+    for (path, member) in cluster.members.range(pool.child(&ChildId::index(0))..) {
+        let name = path.as_str().strip_prefix(pool.as_str()).and_then(|rest| rest.strip_prefix('/'));
+        let Some(number) = name.and_then(|name| name.parse::<usize>().ok()) else { break };
+        if let Some(worker) = workers.get_mut(number) {
+            *worker = Some((path, member.as_ref()));
+        }
+    }
+    workers
+}
+
 /// Everything of its own that decides the state and the reason of a process that waits for room.
 #[derive(PartialEq)]
 struct Wait<'a> {
@@ -103,6 +125,8 @@ impl<'a> Wait<'a> {
         };
         let is_plain = pending.not_before <= cluster.head.now && !member.held && !member.removed;
         let reason = pending.waits_for.as_deref().filter(|_| is_plain)?;
+        // The newer rules work the reason out when it is asked for.
+        let reason = if cluster.follows(REVISED_RULES) { "" } else { reason };
         Some(Self { reason, slots: spec.slots, place: &spec.place })
     }
 }

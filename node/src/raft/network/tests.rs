@@ -370,7 +370,7 @@ async fn followers_whose_disks_hang_confirm_their_leader_and_commit_nothing() {
             .await;
         for _ in 0..3 {
             let fresh = openraft::LinearizerOption::new(Some(Duration::ZERO), false).with_wait_timeout(LIMIT);
-            group.raft(leader).get_read_linearizer(fresh).await.expect("a proof of leadership");
+            _ = group.raft(leader).get_read_linearizer(fresh).await.expect("a proof of leadership");
         }
     };
     tokio::select! {

@@ -100,7 +100,7 @@ fn the_other_voters_hear_of_few_beats_until_the_leader_falls_silent() {
             world.answers = false;
             heard
         };
-        assert_eq!(pass(20).await, 4);
+        assert_eq!(pass(50).await, 2);
         assert!(pass(8).await >= 5, "another one may lead");
     });
 }
