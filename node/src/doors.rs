@@ -46,7 +46,7 @@ impl Doors {
             Channel::Client => self.api.clone().serve_client(stream).await,
             Channel::Peer if self.api.knows(&stream.peer.name) => self.api.clone().serve_peer(stream).await,
             Channel::Peer => {
-                tracing::warn!(peer = %stream.peer, "refused: the calling node has no session and is not a voter")
+                tracing::warn!(peer = %stream.peer, "refused: the calling node has no session and is not a voter");
             }
             Channel::Session | Channel::Lease | Channel::Mail => {
                 if let Some((control, keeper)) = self.sessions.clone() {

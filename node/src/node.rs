@@ -278,10 +278,10 @@ async fn report_loss(config: &Config, directory: &Directory, error: &anyhow::Err
         });
         match told.await {
             Ok(Ok(reply)) => {
-                tracing::info!(%session, ?reply, "told the cluster that no process of this session is left")
+                tracing::info!(%session, ?reply, "told the cluster that no process of this session is left");
             }
             Ok(Err(why)) => {
-                tracing::warn!(%session, why, "could not tell the cluster that no process of this session is left")
+                tracing::warn!(%session, why, "could not tell the cluster that no process of this session is left");
             }
             Err(error) => tracing::error!(%session, %error, "the obituary was cut short"),
         }
