@@ -76,4 +76,4 @@ pub use endings::MAX_UNPAID;
 pub use standing::Standing;
 
 /// The version of the rules that this build knows. To be raised with the first change of them after a release.
-pub const RULES: u32 = versions::REVISED_RULES;
+pub const RULES: u32 = versions::RULES_4;

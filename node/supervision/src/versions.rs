@@ -13,6 +13,8 @@ const FIRST_RULES: u32 = 1;
 /// The version that holds every rule which changed after the first release (that one had version 2).
 /// Code does what is new only if [`Cluster::follows`] says so: voters of the first release apply the same log.
 pub const REVISED_RULES: u32 = 3;
+/// The version that brought added fields, safer changes of specs and message ids that are never used twice.
+pub const RULES_4: u32 = 4;
 
 impl Cluster {
     /// Whether the cluster follows the rules of this version, or newer ones.
