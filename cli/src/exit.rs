@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use pando_protocol::client::ClientError;
 use pando_protocol::rejection::Rejection;
 
-use crate::output;
+use crate::stderr;
 
 /// The exit codes of `pando`, besides 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,7 +90,7 @@ impl Failure {
     /// Says what is to be said, and gives the exit code of the program.
     pub fn report(self) -> ExitCode {
         if let Some(error) = self.error {
-            output::say(format_args!("pando: {error:#}"));
+            stderr::say(format_args!("pando: {error:#}"));
         }
         self.code.map_or(ExitCode::SUCCESS, |code| ExitCode::from(code as u8))
     }

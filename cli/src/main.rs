@@ -20,6 +20,7 @@ mod human;
 mod output;
 #[cfg(test)]
 mod scripted_node;
+mod stderr;
 mod terminal;
 mod waiting;
 

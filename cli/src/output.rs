@@ -1,6 +1,5 @@
 //! What a person or program reads: data to standard output, everything else to standard error.
 
-use std::fmt;
 use std::io::{self, IsTerminal, Write};
 
 use clap::ValueEnum;
@@ -8,6 +7,7 @@ use pando_protocol::view::Verdict;
 use serde::Serialize;
 
 use crate::exit::Failure;
+pub use crate::stderr::say;
 
 /// How data is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -59,11 +59,6 @@ pub fn emit_json_line(value: &impl Serialize) -> Result<(), Failure> {
 /// The value has no form in JSON.
 pub fn json_line(value: &impl Serialize) -> Result<String, Failure> {
     Ok(serde_json::to_string(value).map_err(Failure::failed)? + "\n")
-}
-
-/// Says something on standard error. That nobody can read it is no reason to stop.
-pub fn say(what: impl fmt::Display) {
-    let _ = writeln!(io::stderr(), "{what}");
 }
 
 /// A text as one word of a shell, so that a command that is shown works as it is typed.
