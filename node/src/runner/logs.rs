@@ -7,7 +7,11 @@
 //!                 └ incarnation
 //! ```
 //!
-//! The name holds a dot so that it can never be the folder of a child. Lines are written by `log_writer`.
+//! The name holds a dot so that it can never be the folder of a child. Lines are written by `writer`.
+
+pub(super) mod capture;
+pub(super) mod expiry;
+pub(super) mod writer;
 
 use std::collections::VecDeque;
 use std::fs::File;

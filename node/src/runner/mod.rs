@@ -9,7 +9,6 @@
 //! under one session at a time, and never after its lease.
 
 pub mod assignments;
-mod capture;
 pub mod children;
 mod environment;
 mod error;
@@ -19,11 +18,9 @@ pub mod lease;
 pub mod lease_loss;
 mod link;
 pub mod local;
-mod log_writer;
 pub mod logs;
 mod loss;
 mod memory;
-mod old_logs;
 mod outbox;
 pub mod place;
 mod processes;

@@ -11,12 +11,12 @@ use pando_protocol::mail::Hand;
 use pando_protocol::spec::{Command, MailboxSpec, ProcessSpec, Ready, Shutdown, Signal};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::capture::{Pipes, capture};
 use super::children::{ChildEvent, ChildrenError, Options, SignalError, Start};
 use super::environment::{BaseEnvironment, RunIdentity, Sockets};
-use super::log_writer::LogWriter;
+use super::logs::capture::{Pipes, capture};
+use super::logs::expiry::LOGS_KEPT_FOR;
+use super::logs::writer::LogWriter;
 use super::memory::OutOfMemoryKills;
-use super::old_logs::LOGS_KEPT_FOR;
 use super::outbox::Outbox;
 use super::ready::NotifySocket;
 use super::run::{Probe, Process, Run};

@@ -16,8 +16,8 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::logs::{LOG_FILE, LOG_FILES, log_folder};
-use super::old_logs::{self, LOGS_KEPT_FOR};
+use super::expiry::{self, LOGS_KEPT_FOR};
+use super::{LOG_FILE, LOG_FILES, log_folder};
 use crate::disk::remedy;
 use crate::threads;
 
@@ -75,7 +75,7 @@ pub struct Batch {
 
 impl LogWriter {
     /// Starts the thread. `file_bytes` is the size at which a file is rotated, by default
-    /// [`super::logs::LOG_FILE_BYTES`].
+    /// [`super::LOG_FILE_BYTES`].
     ///
     /// # Errors
     /// Where no thread can be started.
@@ -159,7 +159,7 @@ impl Files {
         self.open.retain(|path, _| running.contains(path));
         let (folder, before) = (self.data.join("logs"), SystemTime::now() - LOGS_KEPT_FOR);
         let alive = running.iter().map(|path| log_folder(&self.data, path)).collect();
-        match old_logs::remove(&folder, &alive, before) {
+        match expiry::remove(&folder, &alive, before) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(folder = %folder.display(), %error, "logs of children that are gone cannot be removed");
             }
@@ -258,8 +258,8 @@ fn format(batch: &Batch, lost: u64) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::logs;
     use super::*;
+    use crate::runner::logs;
 
     fn batch(lines: &[&str]) -> Batch {
         let lines = lines.iter().map(|line| Line::now(false, line.as_bytes().to_vec())).collect();

@@ -14,8 +14,8 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::log_writer::{Batch, Line, LogWriter};
-use super::logs::LINE_BYTES;
+use super::LINE_BYTES;
+use super::writer::{Batch, Line, LogWriter};
 
 /// How long everything may take together once the tree is gone: reading what lies in the pipes, and writing it. Only a process
 /// outside the tree that was given the pipe can hold it open longer, and only a disk that hangs makes writing last.
