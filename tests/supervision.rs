@@ -12,21 +12,23 @@ mod determinism;
 mod endings;
 #[path = "supervision/groups.rs"]
 mod groups;
-#[cfg(feature = "mutations")]
+#[cfg(feature = "probes")]
 #[path = "supervision/growth.rs"]
 mod growth;
-#[cfg(feature = "mutations")]
+#[cfg(feature = "probes")]
 #[path = "supervision/large_groups.rs"]
 mod large_groups;
 #[path = "supervision/limits.rs"]
 mod limits;
+#[path = "supervision/long_lives.rs"]
+mod long_lives;
 #[path = "supervision/mail_blame.rs"]
 mod mail_blame;
 #[path = "supervision/mail_cases.rs"]
 mod mail_cases;
 #[path = "supervision/mailboxes.rs"]
 mod mailboxes;
-#[cfg(feature = "mutations")]
+#[cfg(feature = "probes")]
 #[path = "supervision/many_children.rs"]
 mod many_children;
 #[path = "supervision/nodes.rs"]

@@ -6,7 +6,7 @@ use pando_protocol::mail::{DeathKind, Letters};
 use pando_protocol::message::Change;
 use pando_protocol::spec::Strategy;
 use pando_supervision::mail::report::{self, Page};
-use pando_supervision::mutation::looks;
+use pando_supervision::probes::looks;
 use pando_tests::rules::load::Load;
 use pando_tests::rules::sizes::{CONSTANT, Case, LINEAR, dead_letters, wide};
 use pando_tests::rules::specs::path;

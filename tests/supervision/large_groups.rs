@@ -9,7 +9,7 @@ use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{ChildSpec, Strategy};
 use pando_supervision::cluster::Cluster;
-use pando_supervision::mutation::looks;
+use pando_supervision::probes::looks;
 use pando_supervision::{Command, Stamp, apply, report};
 use pando_tests::rules::specs::{nested, path, permanent, process, tree};
 use pando_tests::rules::world::World;

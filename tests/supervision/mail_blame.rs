@@ -8,7 +8,7 @@ use pando_protocol::session::Observation;
 use pando_protocol::spec::{Attempts, ExitAction, ExitMatch, ExitRule, Intensity};
 use pando_supervision::EventKind;
 use pando_supervision::mail::Payer;
-use pando_supervision::mutation::looks;
+use pando_supervision::probes::looks;
 use pando_tests::mail::sim::{Wanted, at};
 use pando_tests::mail::story::Story;
 use pando_tests::rules::specs::{budget, path};

@@ -60,34 +60,6 @@ fn a_recorded_log_comes_to_the_state_that_it_came_to_when_its_version_of_the_rul
     }
 }
 
-/// Each log tells of its subject: a rule of that which is another leads to another state.
-#[cfg(feature = "mutations")]
-#[test]
-fn a_changed_rule_is_noticed_by_the_log_of_its_subject() {
-    use pando_supervision::mutation::{Mutation, with_mutation};
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/rules/v{RULES}"));
-    let mut silent = Vec::new();
-    for (name, mutation) in [
-        ("trees", Mutation::DelaysDoNotGrow),
-        ("trees", Mutation::SignificantIgnored),
-        ("groups", Mutation::AllIsOne),
-        ("groups", Mutation::NeverGathers),
-        ("losses", Mutation::BrakeOff),
-        ("losses", Mutation::KeepIgnored),
-        ("drains", Mutation::NoWayBack),
-        ("mail", Mutation::OneAttemptMore),
-        ("mail", Mutation::NeighboursAccused),
-    ] {
-        let text = fs::read_to_string(folder.join(format!("{name}.log"))).expect("it can be read");
-        let (state, log) = text.split_once('\n').expect("the state stands above the log");
-        let log = log.lines().flat_map(entry).collect();
-        if with_mutation(mutation, || state_of(&log)) == state {
-            silent.push((name, mutation));
-        }
-    }
-    assert_eq!(silent, [], "these logs come to the same state without these rules");
-}
-
 fn how_to_record() -> String {
     format!("{SWITCH}=rewrite cargo test -p pando-tests --test supervision recorded")
 }

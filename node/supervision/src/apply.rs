@@ -12,7 +12,6 @@ use crate::change::Change;
 use crate::cluster::{ClientRecord, Cluster, Supervisor, SupervisorPhase};
 use crate::command::{Applied, Command, Done, EventKind, Outcome, Stamp};
 use crate::due;
-use crate::mutation::{Mutation, broken};
 use crate::steps::CHILD;
 use crate::versions::REVISED_RULES;
 
@@ -57,9 +56,6 @@ pub fn next_deadline(cluster: &Cluster) -> Option<Duration> {
 
 impl Change<'_> {
     pub(crate) fn delay_is_over(&mut self, path: &Path) {
-        if broken(Mutation::DelayPanics) && path.name().ends_with('0') {
-            panic!("a delay that is over breaks a rule");
-        }
         self.reindex(path);
         self.work += CHILD;
         if let Some(pending) = self.cluster.pending_at(path) {
@@ -113,7 +109,6 @@ impl Change<'_> {
     fn write_once(&mut self, write: Write) -> Outcome {
         let Write { client, sequence, lowest_unanswered, change } = write;
         match self.cluster.clients.get(&client) {
-            _ if broken(Mutation::RetriesTwice) => {}
             Some(record) => {
                 if let Some(reply) = record.replies.get(sequence) {
                     return reply.as_ref().clone();
@@ -134,7 +129,7 @@ impl Change<'_> {
     fn remember(&mut self, client: ClientId, sequence: u64, lowest: u64, outcome: &Outcome) {
         // To the second: a client that makes thousands of changes moves once in the sets that go by this.
         let heard = Duration::from_secs(self.now().as_secs());
-        let is_full = self.cluster.clients.len() >= CLIENTS_KEPT && !broken(Mutation::ClientsKeptForEver);
+        let is_full = self.cluster.clients.len() >= CLIENTS_KEPT;
         if is_full && !self.cluster.clients.contains_key(&client) {
             self.forget_oldest_client();
         }
@@ -145,7 +140,7 @@ impl Change<'_> {
             while record.replies.first().is_some_and(|oldest| oldest < record.forgotten_below) {
                 record.forget_oldest_reply();
             }
-            record.bytes += if broken(Mutation::RepliesWeighNothing) { 0 } else { weight(outcome) };
+            record.bytes += weight(outcome);
             record.replies.insert(sequence, Arc::new(outcome.clone()));
             while (record.replies.len() > REPLIES_KEPT || record.bytes > REPLY_BYTES_KEPT)
                 && record.replies.len() > 1

@@ -7,7 +7,6 @@ use pando_protocol::spec::{ExitAction, ExitMatch, ProcessSpec};
 use crate::change::{clipped, human};
 use crate::cluster::{Cluster, Run, StopReason};
 use crate::endings::Over;
-use crate::mutation::{Mutation, broken};
 
 /// Most bytes that are kept of why something could not be started or how a node was lost.
 pub(crate) const MAX_WHY: usize = 512;
@@ -125,9 +124,6 @@ fn how(exit: &Exit) -> String {
 }
 
 fn rule_for(how: &ExitHow, spec: &ProcessSpec) -> Option<ExitAction> {
-    if broken(Mutation::ExitRulesIgnored) {
-        return None;
-    }
     let ended = match how {
         ExitHow::Code(code) => ExitMatch::Code(*code),
         ExitHow::Signal(signal) => ExitMatch::Signal(*signal),

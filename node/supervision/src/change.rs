@@ -12,8 +12,8 @@ use crate::cluster::{Body, Cluster, HistoryEntry, Member, Node, Process, Session
 use crate::command::{Event, EventKind};
 use crate::counted::Counted;
 use crate::differences::Compared;
-use crate::mutation::{Mutation, broken, look};
 use crate::placement::Kind;
+use crate::probes::look;
 use crate::versions::REVISED_RULES;
 
 /// Events that the state keeps.
@@ -138,7 +138,6 @@ impl<'a> Change<'a> {
         let event = Event { number, at, wall, path: path.cloned(), node: node.cloned(), kind, text };
         self.cluster.events.insert(number, Arc::new(event.clone()));
         if self.cluster.events.len() > EVENTS_KEPT
-            && !broken(Mutation::EventsKeptForEver)
             && let Some(&(oldest, _)) = self.cluster.events.get_min()
         {
             self.cluster.events.remove(&oldest);
@@ -147,10 +146,7 @@ impl<'a> Change<'a> {
     }
 
     /// Adds an ending to the history of a member, folded with the one before where they are equal.
-    pub fn record(&mut self, path: &Path, mut entry: HistoryEntry) {
-        if broken(Mutation::ChainBroken) {
-            Arc::make_mut(&mut entry.cause).levels.truncate(1);
-        }
+    pub fn record(&mut self, path: &Path, entry: HistoryEntry) {
         let member = self.member(path);
         match member.history.last_mut() {
             Some(last) if is_same(last, &entry) => {
@@ -160,7 +156,7 @@ impl<'a> Change<'a> {
                 *last = Arc::new(HistoryEntry { cause, charged, payer, decision, count, first, last: at, earlier });
             }
             _ => {
-                if member.history.len() == HISTORY_KEPT && !broken(Mutation::HistoryKeptForEver) {
+                if member.history.len() == HISTORY_KEPT {
                     member.history.remove(0);
                 }
                 member.history.push(Arc::new(entry));

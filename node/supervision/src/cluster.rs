@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::Event;
 use crate::index::Index;
 use crate::mail::{Held, Mailbox};
-use crate::mutation::look;
+use crate::probes::look;
 pub use crate::replies::Replies;
 use crate::standing::Standing;
 

@@ -12,7 +12,6 @@ use pando_protocol::spec::Restart;
 use crate::cluster::{Body, Cluster, DownReason, Node, Process, ProcessPhase, Run, StopReason, Supervisor};
 use crate::counted::View;
 use crate::gathering::Whole;
-use crate::mutation::{Mutation, broken};
 use crate::placement::{free, has_labels, lacking_labels};
 use crate::subtree::within;
 
@@ -228,7 +227,7 @@ fn taken_on(name: &NodeName, process: &Process) -> u64 {
 
 /// The supervisor for whose sake the child at `path` stays together with others; `None` where it does not.
 pub(crate) fn kept_together_by(cluster: &Cluster, path: &Path) -> Option<Path> {
-    outermost(cluster, path).filter(|_| !broken(Mutation::ColocationIgnored))
+    outermost(cluster, path)
 }
 
 /// The outermost supervisor above `path` that keeps everything below it on one node.

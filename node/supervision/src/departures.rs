@@ -18,10 +18,9 @@ use crate::change::Change;
 use crate::cluster::{Body, Cluster, Node, ProcessPhase, Run, Stage, StopReason, SupervisorPhase};
 use crate::colocation::{colocation, has_its_last_run, is_to_run, kept_together_by};
 use crate::command::EventKind;
-use crate::endings::{Over, is_held_or_removed};
+use crate::endings::is_held_or_removed;
 use crate::groups::{is_startable, restarting_with};
 use crate::index::{Turn, open_nodes};
-use crate::mutation::{Mutation, broken};
 use crate::placement::{choose, free, lacking_labels, nodes_that_fit, nothing_fits};
 use crate::steps::{CHILD, NEXT_STEP};
 use crate::stopping::{GoingDown, going_down};
@@ -44,13 +43,6 @@ impl Change<'_> {
             self.release_places_on(name); // Of an older session none are left, and the newer one does not go.
         }
         self.room_changed = true; // Who waited for the rest of its group there is free to go elsewhere.
-        if broken(Mutation::ReplaceBeforeStopped) {
-            for path in runs.iter().rev() {
-                self.stop_run(path, StopReason::Shutdown);
-                let Some(run) = self.cluster.run(path).cloned() else { continue };
-                self.run_over(path, run, Over::NeverStarted);
-            }
-        }
         let text = format!("{name} goes: {} children stop there and start elsewhere", runs.len());
         self.event(EventKind::NodeLeaving, None, Some(name), text);
         self.go_on_leaving(name, id);
@@ -111,9 +103,7 @@ impl Change<'_> {
         let known = self.known_node(name)?;
         let was_drained = known.drained;
         let mut moves: BTreeSet<Path> = runs_on(known).into_iter().collect();
-        if !broken(Mutation::DrainNamesRunsOnly) {
-            moves.extend(goes_to(self.cluster, known));
-        }
+        moves.extend(goes_to(self.cluster, known));
         if !was_drained {
             self.unindexed.extend(runs_on(known));
             self.node(name).drained = true; // Places that are kept there are ways back from here on.
@@ -164,7 +154,7 @@ impl Change<'_> {
     /// Forgets a node whose machine is gone, by the oath of an operator: what was kept there has ended, and starts elsewhere.
     pub fn remove_dead_node(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
         let known = self.known_node(name)?;
-        if known.leases() > 0 && !broken(Mutation::DeadByWordAlone) {
+        if known.leases() > 0 {
             let why = match known.current {
                 Some(_) => format!("is up: stop its process first, and then remove {name}"),
                 None => "may hold a lease that has not run out: wait until `pando node ls` shows it as down or unreachable, \
@@ -234,10 +224,10 @@ impl Change<'_> {
         let left_on =
             beside.map(|group| &*left_on.entry(group.clone()).or_insert_with(|| left_of(self.cluster, &group)));
         let ends = match left_on {
-            Some(nodes) => !nodes.contains(&run.node) && !broken(Mutation::TemporaryIsLeft),
+            Some(nodes) => !nodes.contains(&run.node),
             None => true,
         };
-        if ends || broken(Mutation::TemporaryEndsFirst) {
+        if ends {
             self.take_away(path, StopReason::Drain);
         }
     }
@@ -259,7 +249,6 @@ impl Change<'_> {
             return;
         }
         let Moving { leaving, needing } = moving_with(self.cluster, path);
-        let needing = if broken(Mutation::MovesAlone) { vec![path.clone()] } else { needing };
         let needing: Vec<Path> = needing.into_iter().filter(|path| !self.has_place(path)).collect();
         let ways_back = needing.iter().any(|path| self.keeps_way_back(path));
         if self.find_places(needing).is_err() {

@@ -11,7 +11,6 @@ use crate::causes::{action_for, cause_of};
 use crate::change::{Change, chain, escalated, human};
 use crate::cluster::{Cluster, DownReason, ProcessPhase, Refusal, Run, Stage, StopReason};
 use crate::command::EventKind;
-use crate::mutation::{Mutation, broken};
 use crate::placement::fits_elsewhere_alone;
 use crate::restarts::{Budget, Crash, delay, dice};
 use crate::supervisors::Escalation;
@@ -57,7 +56,7 @@ impl Change<'_> {
         self.event(EventKind::ChildExited, Some(path), Some(&run.node), text);
         let class = cause.class;
         // One ending, one payer: where a rule says what follows from it, no message pays.
-        let rule = action_for(&cause, &spec).filter(|_| !broken(Mutation::RuledEndingsAccuse));
+        let rule = action_for(&cause, &spec);
         let is_ruled = matches!(rule, Some(ExitAction::Stop | ExitAction::Escalate));
         *self.member(path).endings.entry(class).or_default() += 1;
         let cause = chain(cause);
@@ -71,8 +70,6 @@ impl Change<'_> {
             return self.stay_down(path, &run, &cause, why, brake);
         }
         match class {
-            CauseClass::Stopped if broken(Mutation::StopIsCharged) => self.pay_and_restart(path, &run, cause),
-            CauseClass::NodeLost if broken(Mutation::LossIsCharged) => self.pay_and_restart(path, &run, cause),
             CauseClass::Stopped => self.stopped(path, &run, &cause, brake),
             CauseClass::NodeLost => self.lost(path, &run, &cause, brake),
             CauseClass::Normal | CauseClass::Crash | CauseClass::Unhealthy | CauseClass::ReaperLost
@@ -99,14 +96,14 @@ impl Change<'_> {
                 self.node(&run.node).sessions.remove(&run.session); // It stood for this run alone.
             }
         }
-        self.room_changed |= !broken(Mutation::RoomForgotten);
+        self.room_changed = true;
     }
 
     /// A run that was healthy long enough returns the delay to its base.
     fn settle_backoff(&mut self, path: &Path, exit: &Exit) {
         let member = self.member(path);
         let healthy = exit.healthy.is_some_and(|healthy| healthy >= member.backoff.reset_after);
-        if healthy && !broken(Mutation::BackoffNeverForgets) {
+        if healthy {
             member.delays = 0;
             member.at_cap = 0;
             member.unpaid = 0;
@@ -240,13 +237,13 @@ impl Change<'_> {
 
     /// Whether a run that is over was ever started.
     fn has_begun(&self, run: &Run) -> bool {
-        !matches!(run.stage, Stage::Assigned) || broken(Mutation::TemporaryForgottenUnbegun)
+        !matches!(run.stage, Stage::Assigned)
     }
 
     /// What is left of the delay of a run that had not started yet: going to another node does not shorten it.
     fn owed(&self, run: &Run) -> Duration {
         let waited = self.now().saturating_sub(run.since);
-        let waits = matches!(run.stage, Stage::Assigned) && !broken(Mutation::OwedDelayForgotten);
+        let waits = matches!(run.stage, Stage::Assigned);
         if waits { run.delay.saturating_sub(waited) } else { Duration::ZERO }
     }
 
@@ -258,9 +255,6 @@ impl Change<'_> {
     /// supervisor, with all that runs well elsewhere, does not end with it.
     fn cut_short(&mut self, path: &Path, cause: &Arc<CauseChain>) {
         self.stay_finished(path, cause, NEVER_RESTARTED);
-        if broken(Mutation::CutShortIsDone) {
-            self.significant_ended(path);
-        }
     }
 
     fn reaper_lost(&mut self, path: &Path, run: &Run, cause: Arc<CauseChain>) {
@@ -282,19 +276,19 @@ impl Change<'_> {
 
     /// Whether one more ending of a child may go unpaid: nothing restarts for ever for free.
     fn may_go_unpaid(&mut self, path: &Path) -> bool {
-        self.member(path).unpaid < MAX_UNPAID || broken(Mutation::UnpaidForEver)
+        self.member(path).unpaid < MAX_UNPAID
     }
 
     /// The node pays until two nodes, or all that could take the child, refused it; then the budget.
     fn start_failed(&mut self, path: &Path, run: &Run, cause: Arc<CauseChain>) {
         self.note_refusal(path, run, &cause);
         let refused = &self.process(path).refused_by;
-        let enough = refused.len() >= REFUSALS_BEFORE_CHARGE && !broken(Mutation::StartFailuresFree);
+        let enough = refused.len() >= REFUSALS_BEFORE_CHARGE;
         if self.member(path).restart == Restart::Temporary {
             return self.temporary_start_failed(path, run, &cause, enough);
         }
         let another = self.could_start_elsewhere(path);
-        if enough || !(another || broken(Mutation::StartFailuresFree)) || !self.may_go_unpaid(path) {
+        if enough || !another || !self.may_go_unpaid(path) {
             return self.pay_and_restart(path, run, cause);
         }
         self.member(path).unpaid += 1;
@@ -313,7 +307,7 @@ impl Change<'_> {
 
     /// What was never started has not run, so a temporary child is tried elsewhere, too; but alone, since its end restarts nothing.
     fn temporary_start_failed(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, enough: bool) {
-        let another = fits_elsewhere_alone(self.view(), path) && !broken(Mutation::TemporaryTriedOnce);
+        let another = fits_elsewhere_alone(self.view(), path);
         if enough || !another || self.is_taken_down(path) {
             return self.end_temporary(path, cause);
         }
@@ -351,7 +345,7 @@ impl Change<'_> {
                 self.escalate_at_once(path, cause);
             }
             (Some(ExitAction::Restart), _) | (_, Restart::Permanent) => self.pay_and_restart(path, run, cause),
-            (_, Restart::Transient) if !normal || broken(Mutation::TransientRestarts) => {
+            (_, Restart::Transient) if !normal => {
                 self.pay_and_restart(path, run, cause);
             }
             (_, Restart::Transient) => self.finish(path, &cause, "nobody: a normal ending of a transient child"),

@@ -13,7 +13,6 @@ use crate::cluster::{Cluster, Group, Node, Process, Run, StopReason, Supervisor}
 use crate::colocation::{has_its_last_run, is_to_run, outermost};
 use crate::departures::goes_on;
 use crate::groups::restarting_with;
-use crate::mutation::{Mutation, broken};
 use crate::placement::{free, lacking_labels, rank};
 use crate::versions::REVISED_RULES;
 
@@ -104,7 +103,7 @@ impl<'a> Whole<'a> {
             above.is_some_and(|above| above.taken_down().contains(at.name()))
         };
         let mut up = std::iter::successors(Some(by.clone()), Path::parent);
-        if !goes_on(cluster, by) || up.any(|at| is_taken_down(&at)) || broken(Mutation::NeverGathers) {
+        if !goes_on(cluster, by) || up.any(|at| is_taken_down(&at)) {
             return None;
         }
         let all = cluster.walk(by);

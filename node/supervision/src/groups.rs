@@ -23,7 +23,6 @@ use crate::cluster::{
 };
 use crate::command::EventKind;
 use crate::index::Sought;
-use crate::mutation::{Mutation, broken};
 use crate::placement::stays_with;
 use crate::places::{collect, no_place};
 use crate::restarts::{delay, dice};
@@ -56,8 +55,8 @@ impl Change<'_> {
         let children = &supervisor.children;
         let at = |id: &str| children.position(id).unwrap_or(usize::MAX);
         let mut first = match supervisor.strategy {
-            Strategy::OneForAll if !broken(Mutation::AllIsOne) => children.positions().next().unwrap_or(0),
-            Strategy::OneForAll | Strategy::RestForOne | Strategy::OneForOne => at(ended.name()),
+            Strategy::OneForAll => children.positions().next().unwrap_or(0),
+            Strategy::RestForOne | Strategy::OneForOne => at(ended.name()),
         };
         match supervisor.group() {
             Some(Group::TakingDown { from, not_before: earlier, charged: paid }) => {
@@ -98,7 +97,7 @@ impl Change<'_> {
     /// An operator has acted on a member, so that it is to run now: the next generation of the group that is down with it does not
     /// wait out the delay any more, only for its share of the starts that are held back after a loss.
     pub fn end_delay_of_group(&mut self, member: &Path) {
-        let Some(group) = member.parent().filter(|_| !broken(Mutation::MendedWaits)) else { return };
+        let Some(group) = member.parent() else { return };
         if self.cluster.member(member).is_some_and(|member| member.held) {
             return;
         }
@@ -137,8 +136,7 @@ impl Change<'_> {
     /// costs nothing more.
     pub fn is_paid_for(&self, path: &Path) -> bool {
         match self.cluster.supervisor(path).and_then(Supervisor::group) {
-            Some(Group::TakingDown { charged, .. }) => *charged && !broken(Mutation::GroupChargesTwice),
-            Some(Group::Pending { charged, .. }) => *charged && !broken(Mutation::WaitingGroupChargesAgain),
+            Some(Group::TakingDown { charged, .. } | Group::Pending { charged, .. }) => *charged,
             Some(Group::Settled | Group::Starting) | None => false,
         }
     }
@@ -193,9 +191,6 @@ impl Change<'_> {
         while let Some(last) = self.find_child(path, Sought::LastUp).filter(|last| self.is_taken_down(last)) {
             if self.stop_child(&last, StopReason::Group) {
                 continue;
-            }
-            if broken(Mutation::GenerationsOverlap) {
-                break;
             }
             return;
         }
@@ -272,9 +267,6 @@ impl Change<'_> {
 
     /// Starts the first member that waits for its turn, once all before it are settled.
     fn start_next(&mut self, path: &Path) {
-        if broken(Mutation::GroupStartsAtOnce) {
-            self.start_all(path, Duration::ZERO);
-        }
         if let Some(next) = self.find_child(path, Sought::FirstUnsettled) {
             if is_startable(self.cluster, &next) {
                 self.start(&next);

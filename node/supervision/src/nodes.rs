@@ -15,7 +15,6 @@ use crate::change::{Change, clipped, first_few};
 use crate::cluster::{Node, ProcessPhase, Run, Session, Stage, StopReason};
 use crate::command::{Done, EndProof, EventKind, Outcome};
 use crate::endings::Over;
-use crate::mutation::{Mutation, broken};
 use crate::restarts::dice;
 
 /// Nodes that a cluster can know.
@@ -47,11 +46,6 @@ impl Change<'_> {
                 self.had_left(&name, over);
             }
             self.end_session(&name, over, "its processes are proven gone");
-        }
-        if broken(Mutation::NewSessionEndsOld)
-            && let Some(current) = self.cluster.nodes.get(&name).and_then(|node| node.current)
-        {
-            self.end_session(&name, current, "a new session began");
         }
         Ok(Done::Granted(self.begin_session(request)))
     }
@@ -155,7 +149,7 @@ impl Change<'_> {
     /// How long each of `count` starts after a loss is held back: the first ones not at all, the rest in one queue of the
     /// whole cluster, which begins at a time that differs from loss to loss.
     pub fn brakes(&mut self, count: usize) -> Vec<Duration> {
-        if broken(Mutation::BrakeOff) || count <= FREE_STARTS {
+        if count <= FREE_STARTS {
             return vec![Duration::ZERO; count];
         }
         let now = self.now();
@@ -180,7 +174,7 @@ impl Change<'_> {
     pub fn observe(&mut self, node: &NodeName, id: SessionId, number: u64, observation: Observation) -> Outcome {
         let Some(session) = self.session(node, id) else { return Err(Rejection::SessionOver(id)) };
         let expected = session.observed + 1;
-        if number < expected && !broken(Mutation::ObservationsTwice) {
+        if number < expected {
             return Ok(Done::Observed(session.observed));
         }
         if number > expected {
@@ -203,7 +197,7 @@ impl Change<'_> {
             }
             Observation::NeverStarted { path, incarnation } => {
                 let run = self.run_of(&path, incarnation, node, id).filter(|run| run.stopping.is_some());
-                if let Some(run) = run.filter(|_| !broken(Mutation::PromiseForgotten)) {
+                if let Some(run) = run {
                     self.run_over(&path, run, Over::NeverStarted);
                     self.go_on_leaving_after(&path, node, id);
                 }
@@ -229,7 +223,6 @@ impl Change<'_> {
     pub fn run_of(&self, path: &Path, incarnation: Incarnation, node: &NodeName, session: SessionId) -> Option<Run> {
         let run = self.cluster.run(path)?;
         let is_meant = run.incarnation == incarnation && run.node == *node && run.session == session;
-        let is_meant = is_meant || broken(Mutation::LateWordsCount);
         is_meant.then(|| run.clone())
     }
 

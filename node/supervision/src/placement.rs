@@ -18,7 +18,6 @@ use crate::cluster::{
 use crate::colocation::{colocation, kept_together_by, outermost};
 use crate::command::EventKind;
 use crate::counted::View;
-use crate::mutation::{Mutation, broken};
 use crate::steps::CHILD;
 use crate::subtree::{name_below, upwards, within};
 use crate::versions::REVISED_RULES;
@@ -87,7 +86,7 @@ impl Change<'_> {
         if pending.waits_for.as_ref() == Some(&reason) {
             return;
         }
-        if pending.waits_for.is_none() || broken(Mutation::WaitingToldAgain) {
+        if pending.waits_for.is_none() {
             self.begin_to_wait.insert(path.clone());
         }
         self.change_pending(path, |pending| pending.waits_for = Some(reason));
@@ -233,9 +232,7 @@ impl Change<'_> {
         wait: Duration,
     ) {
         let incarnation = Incarnation(self.cluster.head.next_incarnation);
-        if !broken(Mutation::IncarnationsReused) || incarnation.0 < 40 {
-            self.cluster.head.next_incarnation += 1;
-        }
+        self.cluster.head.next_incarnation += 1;
         self.work += CHILD;
         if !self.to_gather_later.is_empty() {
             self.to_gather.extend(upwards(path).filter(|by| self.to_gather_later.remove(by)));
@@ -346,9 +343,7 @@ pub(crate) fn can_return_alone(view: View<'_>, path: &Path, name: &NodeName, ses
 /// The supervisor that keeps a child, or all of a group, together with others; `None` where none does.
 pub(crate) fn stays_with(cluster: &Cluster, path: &Path) -> Option<Path> {
     let keeps_its_own = cluster.supervisor(path).is_some_and(|supervisor| supervisor.colocate);
-    outermost(cluster, path)
-        .or_else(|| keeps_its_own.then(|| path.clone()))
-        .filter(|_| !broken(Mutation::ColocationIgnored))
+    outermost(cluster, path).or_else(|| keeps_its_own.then(|| path.clone()))
 }
 
 /// How many nodes could take the child at `path` now.
@@ -366,7 +361,7 @@ pub(crate) fn fitting_all(view: View<'_>, path: &Path) -> Option<usize> {
 
 /// Whether a node can take a child.
 fn takes(node: &Node, process: &Process) -> bool {
-    let takes_work = node.current.is_some() && (!node.drained || broken(Mutation::DrainIgnored));
+    let takes_work = node.current.is_some() && !node.drained;
     takes_work && has_room(node, &process.spec) && has_labels(node, &process.spec)
 }
 
@@ -443,11 +438,11 @@ fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
 }
 
 pub(crate) fn has_labels(node: &Node, spec: &ProcessSpec) -> bool {
-    broken(Mutation::LabelsIgnored) || spec.place.require.is_subset(&node.labels)
+    spec.place.require.is_subset(&node.labels)
 }
 
 fn has_room(node: &Node, spec: &ProcessSpec) -> bool {
-    broken(Mutation::SlotsIgnored) || used(node) + u64::from(spec.slots) <= u64::from(node.slots)
+    used(node) + u64::from(spec.slots) <= u64::from(node.slots)
 }
 
 /// The slots that are taken. Children of an older session of the node may still run and take room of it too.
@@ -485,7 +480,7 @@ impl Crowd {
         }
         let Some(process) = cluster.process(path) else { return };
         let runs_on = cluster.run(path).map(|run| &run.node);
-        let place = process.place.as_ref().filter(|_| !broken(Mutation::SpreadSeesRunsOnly)).map(|place| &place.node);
+        let place = process.place.as_ref().map(|place| &place.node);
         if process.spec.place.spread.as_deref() == Some(key)
             && let Some(node) = place.or(runs_on).and_then(|name| cluster.nodes.get(name))
         {
@@ -504,7 +499,7 @@ impl Crowd {
 
 /// How many siblings of a child that spreads are where each of these nodes is.
 fn crowds(view: View<'_>, path: &Path, spec: &ProcessSpec, nodes: &[(&NodeName, &Node)]) -> Vec<u32> {
-    let key = spec.place.spread.as_ref().filter(|_| !broken(Mutation::SpreadIgnored));
+    let key = spec.place.spread.as_ref();
     let Some((key, parent)) = key.zip(path.parent()) else { return vec![0; nodes.len()] };
     view.crowd(&parent, key, |crowd| {
         nodes.iter().map(|(_, node)| crowd.others_at(&label_value(node, key), path)).collect()

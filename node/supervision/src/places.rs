@@ -17,7 +17,6 @@ use crate::cluster::{Body, Cluster, Group, Place, Run};
 use crate::colocation::{colocation, outermost};
 use crate::counted::View;
 use crate::groups::is_startable;
-use crate::mutation::{Mutation, broken};
 use crate::placement::{can_return, can_return_alone, fitting, fitting_all};
 use crate::steps::CHILD;
 use crate::subtree::within;
@@ -46,7 +45,7 @@ impl Change<'_> {
     /// The same for a child on its own, which needs it on a drained node only: elsewhere it was placed already. Wherever those are
     /// that it stays together with: they may come back, too.
     pub fn keep_way_back(&mut self, path: &Path, run: &Run) {
-        let is_needed = self.is_drained(&run.node) && !self.has_place(path) && !broken(Mutation::NoWayBack);
+        let is_needed = self.is_drained(&run.node) && !self.has_place(path);
         if is_needed && can_return_alone(self.view(), path, &run.node, run.session) {
             self.keep_place(path, run.node.clone(), run.session);
         }
@@ -58,9 +57,7 @@ impl Change<'_> {
         let Place { node, session, slots } = self.process(path).place.take()?;
         if let Some(standing) = self.session(&node, session) {
             standing.kept.remove(path);
-            if !broken(Mutation::PlacesLeak) {
-                standing.used -= slots;
-            }
+            standing.used -= slots;
         }
         Some((node, session))
     }
@@ -194,10 +191,9 @@ impl Change<'_> {
         };
         let choose = |change: &Self, path: &Path| {
             let stays_with_others = beside_those_it_stays_with(change.view(), path);
-            stays_with_others.map_or_else(|| change.choose_node(path), Ok).or_else(|reason| {
-                let beside = beside_its_group(change.view(), path, &back);
-                beside.filter(|_| !broken(Mutation::NothingBeside)).ok_or(reason)
-            })
+            stays_with_others
+                .map_or_else(|| change.choose_node(path), Ok)
+                .or_else(|reason| beside_its_group(change.view(), path, &back).ok_or(reason))
         };
         self.find_places_by(without(self), choose)?;
         // Where something had to go elsewhere, what stays together with it goes there too.
@@ -284,8 +280,7 @@ pub(crate) fn ways_back(cluster: &Cluster) -> impl Iterator<Item = &Path> {
 
 /// The drained node to which a child goes back.
 fn goes_back_to<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
-    let runs_on = || cluster.run(path).filter(|_| broken(Mutation::BesideAnyone)).map(|run| &run.node);
-    kept_on(cluster, path, true).map(|place| &place.node).or_else(runs_on)
+    kept_on(cluster, path, true).map(|place| &place.node)
 }
 
 /// Those of these that go back to their drained nodes, where nothing but the drain is in the way. What stays together is asked for once.
@@ -348,23 +343,16 @@ fn first_to_return_to<'n>(
 fn waiting_for(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let (mut found, mut at) = (Vec::new(), path.clone());
     // The callers only look for ways back among the result.
-    let has_no_use = ways_back(cluster).next().is_none() && !broken(Mutation::BesideAnyone);
-    if has_no_use || broken(Mutation::NothingBeside) {
+    if ways_back(cluster).next().is_none() {
         return found;
     }
     while let Some(above) = at.parent() {
         let Some(supervisor) = cluster.supervisor(&above) else { break };
-        if broken(Mutation::BesideAnyone) && supervisor.strategy.is_group() {
-            found.extend(cluster.walk(&above));
-        }
         if supervisor.group() == Some(&Group::Starting) {
             let after = supervisor.children.iter().map(|id| above.child(id)).skip_while(|member| *member != at).skip(1);
             for member in after.filter(|member| is_startable(cluster, member)) {
                 collect(cluster, &member, &mut found);
             }
-        }
-        if broken(Mutation::BesideParentOnly) {
-            break;
         }
         at = above;
     }

@@ -21,7 +21,6 @@ use crate::gathering::what_gathering_waits_for;
 use crate::groups::is_startable;
 use crate::index::Sought;
 use crate::mail::Mailbox;
-use crate::mutation::{Mutation, broken};
 use crate::versions::REVISED_RULES;
 
 /// Endings in a row at the cap that make a child *looping*.
@@ -311,9 +310,6 @@ fn unfinished_stop(cluster: &Cluster, path: &Path) -> Option<String> {
 /// What a member that is unfinished waits for. `missing` is what moves were found to wait for already.
 pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: &mut Missing) -> Option<String> {
     let now = cluster.head.now;
-    if broken(Mutation::WaitingIsSilent) {
-        return None;
-    }
     if let Some(pending) = pending_for(cluster, path) {
         return Some(match &pending.waits_for {
             Some(stored) => missing.reasons.current(cluster, path, stored),

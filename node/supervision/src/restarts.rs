@@ -9,8 +9,6 @@ use pando_protocol::ids::Path;
 use pando_protocol::spec::{Backoff, Intensity};
 use serde::{Deserialize, Serialize};
 
-use crate::mutation::{Mutation, broken};
-
 /// The time over which a restart rate is counted.
 pub const RATE_WINDOW: Duration = Duration::from_secs(60);
 
@@ -62,14 +60,13 @@ impl Window {
         self.forget(crash.at, within);
         self.crashes.push_back(crash);
         let crashes = u32::try_from(self.crashes.len()).unwrap_or(u32::MAX);
-        let allowed = if broken(Mutation::BudgetOffByOne) { max_restarts + 1 } else { max_restarts };
-        if crashes > allowed { Budget::Spent { crashes, within } } else { Budget::Pays { spent: crashes } }
+        if crashes > max_restarts { Budget::Spent { crashes, within } } else { Budget::Pays { spent: crashes } }
     }
 
     fn forget(&mut self, now: Duration, within: Duration) {
         let counts = |then: Duration| {
             let ago = now.saturating_sub(then);
-            if broken(Mutation::WindowClosedInterval) { ago <= within } else { ago < within }
+            ago < within
         };
         while self.crashes.front().is_some_and(|crash| !counts(crash.at)) {
             self.crashes.pop_front();
@@ -94,11 +91,7 @@ impl Window {
 /// The `n`-th delay (from 0) of a backoff: `min(cap, base * factor^n)`, shortened by up to `jitter` percent. `dice` decides by
 /// how much: equal dice, equal delay.
 pub fn delay(backoff: &Backoff, n: u32, dice: u64) -> Duration {
-    if broken(Mutation::NoBackoff) {
-        return Duration::ZERO;
-    }
-    let n = if broken(Mutation::DelaysDoNotGrow) { 0 } else { n };
-    let longest = if broken(Mutation::CapIgnored) { backoff.cap * (n + 1) } else { backoff.longest(n) };
+    let longest = backoff.longest(n);
     let longest = u64::try_from(longest.as_micros()).unwrap_or(u64::MAX);
     // 1/1024ths of the jitter percentage; a delay is at most a day, so nothing overflows.
     let cut = longest / 100 * u64::from(backoff.jitter) / 1024 * (dice % 1025);

@@ -12,7 +12,6 @@ use crate::cluster::{
 use crate::colocation::outermost;
 use crate::endings::is_held_or_removed;
 use crate::index::Sought;
-use crate::mutation::{Mutation, broken};
 use crate::versions::REVISED_RULES;
 
 impl Change<'_> {
@@ -69,9 +68,6 @@ impl Change<'_> {
             }
         };
         supervisor.phase = SupervisorPhase::Stopping { was_up, then };
-        if broken(Mutation::StartsWhileStopping) {
-            return;
-        }
         let side_by_side = self.stops_side_by_side(path);
         for id in self.supervisor(path).children.clone().iter() {
             let child = path.child(id);
@@ -120,7 +116,7 @@ impl Change<'_> {
     fn stop_children(&mut self, path: &Path) -> bool {
         while let Some(last) = self.find_child(path, Sought::LastUp) {
             if !self.stop_child(&last, StopReason::Supervisor) {
-                return broken(Mutation::FailBeforeStopped);
+                return false;
             }
         }
         true
@@ -162,7 +158,7 @@ impl Change<'_> {
 
     /// A member that its group took down waits for the next generation; a temporary one is gone.
     pub fn down_with_group(&mut self, path: &Path) {
-        let is_temporary = self.member(path).restart == Restart::Temporary && !broken(Mutation::TemporaryReturns);
+        let is_temporary = self.member(path).restart == Restart::Temporary;
         if is_temporary {
             self.release_places_below(path);
         }

@@ -22,7 +22,6 @@ use crate::change::{Change, budget, chain, escalated, human};
 use crate::cluster::{Body, DownReason, Group, HistoryEntry, Member, Pending, ProcessPhase, SupervisorPhase, Then};
 use crate::command::EventKind;
 use crate::index::Sought;
-use crate::mutation::{Mutation, broken};
 use crate::restarts::{Budget, Crash, Window, delay, dice};
 
 /// Crashes that the record of an escalation keeps of those in the window before it, the newest. A budget may count a thousand,
@@ -41,7 +40,7 @@ impl Change<'_> {
         if member.removed {
             return;
         }
-        let held = member.held && !broken(Mutation::HoldForgotten);
+        let held = member.held;
         match &mut member.body {
             Body::Process(process) => match process.phase {
                 ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) => {}
@@ -63,9 +62,7 @@ impl Change<'_> {
         let since = self.now();
         let supervisor = self.supervisor(path);
         supervisor.phase = SupervisorPhase::Up { since, group: Group::Settled };
-        if !broken(Mutation::WindowSurvivesRestart) {
-            supervisor.window = Window::default();
-        }
+        supervisor.window = Window::default();
         let children = supervisor.children.clone();
         self.event(EventKind::SupervisorStarted, Some(path), None, format!("{path} is up"));
         self.unsettled.insert(path.clone());
@@ -269,7 +266,7 @@ impl Change<'_> {
             AutoShutdown::AnySignificant => true,
             AutoShutdown::AllSignificant => self.find_child(&path, Sought::Unfinished).is_none(),
         };
-        if is_over && !broken(Mutation::SignificantIgnored) {
+        if is_over {
             let has_ended =
                 |child: &Path| self.cluster.member(child).is_some_and(|member| counts(member) && is_finished(member));
             let names = self.listed(children.iter().map(|id| path.child(id)).filter(has_ended));

@@ -16,8 +16,7 @@ use crate::command::EventKind;
 use crate::differences::restarts_not;
 pub use crate::differences::{differences, nearest};
 use crate::mail::MAIL_RULES;
-use crate::mutation::{Mutation, broken};
-use crate::placement::{can_return, can_return_alone};
+use crate::placement::can_return_alone;
 use crate::restarts::{Rate, Window};
 use crate::sharing::share;
 
@@ -158,7 +157,7 @@ impl Change<'_> {
                     break; // It waits for an operator.
                 }
                 let is_delayed = |above: &Supervisor| matches!(above.phase, SupervisorPhase::Delayed { .. });
-                if self.cluster.supervisor(&at).is_some_and(is_delayed) && !broken(Mutation::MendedWaits) {
+                if self.cluster.supervisor(&at).is_some_and(is_delayed) {
                     self.start(&at);
                 }
                 self.end_delay_of_group(&at);
@@ -207,7 +206,7 @@ impl Change<'_> {
         supervisor.children =
             spec.children.iter().map(|child| child.id.clone()).chain(leaving.iter().cloned()).collect();
         let first = supervisor.children.iter().find(|id| taken_down.contains(*id)).cloned();
-        if let Some(first) = first.filter(|_| !broken(Mutation::TakenDownFromElsewhere)) {
+        if let Some(first) = first {
             supervisor.take_down_from(first);
         }
         leaving
@@ -258,7 +257,7 @@ impl Change<'_> {
                 self.touch(&node, session);
             }
         }
-        if !returns && !changed && !broken(Mutation::ApplyRestartsAll) {
+        if !returns && !changed {
             return;
         }
         self.forgive(path);
@@ -266,8 +265,9 @@ impl Change<'_> {
         let way_back = self.keeps_way_back(path).then(|| self.take_place(path)).flatten();
         self.release_place(path); // The new spec may need more room, or another node.
         self.process(path).spec = spec.clone();
-        let returns = if broken(Mutation::WayBackForgotten) { can_return } else { can_return_alone };
-        if let Some((node, session)) = way_back.filter(|(node, session)| returns(self.view(), path, node, *session)) {
+        if let Some((node, session)) =
+            way_back.filter(|(node, session)| can_return_alone(self.view(), path, node, *session))
+        {
             self.keep_place(path, node, session);
         }
         let process = self.process(path);

@@ -20,7 +20,6 @@ use crate::change::Change;
 use crate::cluster::{ProcessPhase, Run};
 use crate::command::EventKind;
 use crate::endings::Over;
-use crate::mutation::{Mutation, broken};
 use crate::nodes::what_ran;
 
 impl Change<'_> {
@@ -36,7 +35,7 @@ impl Change<'_> {
         let is_begun = session.observed > 0;
         let is_kept = |path: &Path| {
             let keep = self.cluster.run(path).is_some_and(|run| run.keep);
-            keep && is_begun && !broken(Mutation::KeepIgnored)
+            keep && is_begun
         };
         let (kept, lost): (Vec<Path>, Vec<Path>) = session.assigned.iter().cloned().partition(is_kept);
         if kept.is_empty() {
@@ -78,13 +77,9 @@ impl Change<'_> {
             };
             let going_on: Vec<Path> = session.assigned.iter().filter(|path| is_left(path)).cloned().collect();
             for path in going_on {
-                if !broken(Mutation::KeptForgotten) {
-                    self.go_on_under(&path, id, was_silent);
-                }
+                self.go_on_under(&path, id, was_silent);
             }
-            if !broken(Mutation::RestStays) {
-                self.end_session(name, *older, "its node says that this is gone");
-            }
+            self.end_session(name, *older, "its node says that this is gone");
         }
         self.room_changed = true; // What is to leave a drained node may do so now.
         self.go_on_leaving(name, id);

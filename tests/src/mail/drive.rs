@@ -10,8 +10,7 @@ use pando_protocol::spec::{Attempts, ExitAction, ExitMatch, ExitRule, MailboxSpe
 use pando_supervision::EndProof;
 use pando_supervision::cluster::{DownReason, ProcessPhase};
 use pando_supervision::mail::Mailbox;
-#[cfg(feature = "mutations")]
-use pando_supervision::mutation::with_sweeps_of;
+use pando_supervision::probes::with_sweeps_of;
 
 use super::books::Books;
 use super::machines::{Health, Kind};
@@ -51,12 +50,6 @@ pub fn run(seed: u64, actions: usize) -> Result<Books, String> {
         0 => drive(seed, actions),
         rest => with_sweeps_of(rest as usize * 2 - 1, || drive(seed, actions)),
     }
-}
-
-/// Without the switch, all is swept at once.
-#[cfg(not(feature = "mutations"))]
-fn with_sweeps_of<T>(_messages: usize, body: impl FnOnce() -> T) -> T {
-    body()
 }
 
 fn drive(seed: u64, actions: usize) -> Result<Books, String> {

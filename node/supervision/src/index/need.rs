@@ -12,9 +12,9 @@ use super::Turn;
 use crate::cluster::{Cluster, Node};
 use crate::colocation::{has_its_last_run, is_to_run, kept_together_by};
 use crate::gathering::is_apart;
-use crate::mutation::look;
 use crate::placement::free;
 use crate::places::processes_to_start;
+use crate::probes::look;
 
 /// Pieces of room that must all be free, and how many of each. The piece with the most labels comes first.
 /// The default needs nothing and is always met.

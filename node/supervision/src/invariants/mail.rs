@@ -13,7 +13,7 @@ use crate::mail::{
     ATTEMPT_STDERR, ATTEMPTS_KEPT, Chore, DeadLetter, IDS_BYTES, IDS_KEPT, LIFE_KEPT, MAIL_REPLIES_KEPT, Mailbox,
     Message, Payer, Queues, State, Worker, WorkerRun, id_weight,
 };
-use crate::mutation::swept_at_once;
+use crate::probes::swept_at_once;
 
 fn each(cluster: &Cluster, holds: impl Fn(&Path, &Mailbox) -> Result<(), Broken>) -> Result<(), Broken> {
     cluster.mail.iter().try_for_each(|(path, mailbox)| holds(path, mailbox).map_err(|why| format!("{path}: {why}")))

@@ -28,7 +28,6 @@ use super::{
 use crate::change::{Change, clipped};
 use crate::cluster::{Run, StopReason};
 use crate::command::EventKind;
-use crate::mutation::{Mutation, broken};
 
 /// What a trial of a suspect says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,14 +71,10 @@ impl Change<'_> {
             self.end_trial(&at, *number);
             match (started.contains(hand), why_free) {
                 (true, None) => accused.push((*number, held)),
-                (true, Some(_)) if broken(Mutation::ReturnsAreCharged) => accused.push((*number, held)),
                 (true, Some(why)) => {
                     let attempt = self.attempt(&held, &run.node, AttemptEnd::Returned, why, Payer::Nobody);
                     self.note_attempt(&at, *number, attempt);
                     self.put_back(&at, *number, false);
-                }
-                (false, _) if broken(Mutation::NeighboursAccused) && why_free.is_none() => {
-                    accused.push((*number, held));
                 }
                 (false, _) => self.put_back(&at, *number, false),
             }
@@ -100,7 +95,7 @@ impl Change<'_> {
         let (id, life) = (message.content.shown_id(number), message.life());
         let payer = if mailbox.workers.get(worker)?.sick {
             Payer::Worker
-        } else if message.trouble.as_ref().is_some_and(|trouble| trouble.guilty) && !broken(Mutation::GuiltForgotten) {
+        } else if message.trouble.as_ref().is_some_and(|trouble| trouble.guilty) {
             Payer::Message
         } else {
             Payer::Undecided
@@ -131,7 +126,7 @@ impl Change<'_> {
         let Some(known) = mailbox.workers.get(worker) else { return };
         let different = known.different();
         let enough = u32::try_from(different).unwrap_or(u32::MAX) >= mailbox.spec.suspect_after;
-        if !enough || known.sick || broken(Mutation::NobodyIsSick) {
+        if !enough || known.sick {
             return;
         }
         let streak = known.streak.clone();
@@ -161,7 +156,7 @@ impl Change<'_> {
             let Trouble { life: died_in, guilty, .. } = *letter.trouble;
             letter.kind == DeathKind::Attempts && died_in == life && !guilty
         };
-        let may_be = mailbox.sweeps.is_empty() && !broken(Mutation::SickWorkerKills);
+        let may_be = mailbox.sweeps.is_empty();
         let is_back = may_be && mailbox.dead.get(&number).is_some_and(died_of_it);
         if is_back {
             mailbox.revive(number, State::Again);
@@ -187,9 +182,6 @@ impl Change<'_> {
         for (number, held) in several {
             let attempt = self.crash_attempt(held, run, cause, Payer::OneOfSeveral);
             self.note_attempt(at, *number, attempt);
-            if broken(Mutation::SeveralPay) {
-                self.charge_message(at, *number);
-            }
             self.mailbox(at).trouble(*number, |trouble| {
                 trouble.accused = true;
                 trouble.accusation = Some(name);
@@ -215,7 +207,7 @@ impl Change<'_> {
         }
         let Accusation { worker, cause, explained, .. } = accusation.clone();
         mailbox.accusations.remove(&name);
-        if !explained && !broken(Mutation::NobodyPaysLate) {
+        if !explained {
             self.charge_late(&worker, cause);
         }
     }
@@ -271,7 +263,7 @@ impl Change<'_> {
     pub fn worker_replaced(&mut self, worker: &Path) {
         let Some(at) = self.mailbox_with(worker) else { return };
         self.mail_changed(&at);
-        let payer = if broken(Mutation::ReplacedPays) { Payer::Message } else { Payer::Replaced };
+        let payer = Payer::Replaced;
         for strike in self.end_streak(&at, worker).0 {
             self.decide(&at, strike, &[(worker.clone(), strike.crashes, payer)]);
         }
@@ -316,9 +308,6 @@ impl Change<'_> {
     pub(super) fn judge(&mut self, at: &Path) {
         let is_due = |mailbox: &&Mailbox| !mailbox.queues.undecided.is_empty() && mailbox.queues.fresh.is_empty();
         let Some(mailbox) = self.cluster.mailbox(at).filter(is_due) else { return };
-        if broken(Mutation::VerdictsNeverEnd) {
-            return;
-        }
         let mut due = Vec::new();
         for number in mailbox.queues.undecided.iter() {
             let Some(life) = mailbox.messages.get(number).map(Message::life) else { continue };
@@ -346,11 +335,7 @@ impl Change<'_> {
         let stir = dice_of(at, number, message.counted());
         // Up to a quarter longer, so that what failed together is not tried together.
         let wait = wait + wait / 4 / 1024 * u32::try_from(stir % 1025).unwrap_or_default();
-        self.put_back_until(
-            at,
-            number,
-            Some(now + wait).filter(|_| delayed && !wait.is_zero() && !broken(Mutation::RetriesAtOnce)),
-        );
+        self.put_back_until(at, number, Some(now + wait).filter(|_| delayed && !wait.is_zero()));
     }
 
     pub(super) fn put_back_until(&mut self, at: &Path, number: u64, until: Option<std::time::Duration>) {
@@ -358,8 +343,7 @@ impl Change<'_> {
         mailbox.trouble(number, |trouble| trouble.handed = true);
         let Some(message) = mailbox.messages.get(number) else { return };
         let charged = message.charged();
-        let counted = if broken(Mutation::OneAttemptMore) { charged.saturating_sub(1) } else { charged };
-        if mailbox.spec.max_attempts.are_spent(counted) {
+        if mailbox.spec.max_attempts.are_spent(charged) {
             let why = format!("{charged} attempts were charged to it, and max_attempts allows no more");
             return self.die(at, number, DeathKind::Attempts, why);
         }

@@ -8,7 +8,7 @@ use pando_protocol::ids::{NodeName, Path};
 
 use super::{Held, Mailbox, Queues, State, Worker, WorkerRun};
 use crate::change::Change;
-use crate::mutation::{Mutation, broken, look};
+use crate::probes::look;
 
 /// A message and the worker that gets it.
 struct Choice {
@@ -34,8 +34,7 @@ impl Change<'_> {
         loop {
             self.judge(at);
             let Some(mailbox) = self.cluster.mailbox(at) else { return false };
-            let is_paused = mailbox.paused && !broken(Mutation::PauseIgnored);
-            if is_paused || mailbox.closed.is_some() || !mailbox.sweeps.is_empty() {
+            if mailbox.paused || mailbox.closed.is_some() || !mailbox.sweeps.is_empty() {
                 return false;
             }
             let Some(choice) = choose(mailbox, &self.tried_elsewhere(at), self.now()) else { return false };
@@ -92,9 +91,6 @@ impl Change<'_> {
 /// `elsewhere`: nodes on which another mailbox tries a message alone.
 fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Duration) -> Option<Choice> {
     let mut closed = Closed { nodes: mailbox.risky.values().collect(), worker: None };
-    if broken(Mutation::RiskyTogether) {
-        closed.nodes.clear();
-    }
     match trial(mailbox, &closed, elsewhere, now) {
         Some(Trial::Now(choice)) => return Some(choice),
         Some(Trial::OnceEmpty(node)) => _ = closed.nodes.insert(node),
@@ -141,7 +137,7 @@ fn able<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl
 /// Whether a worker was quick and has settled nothing of late: it has enough to do, and others would do more sooner.
 fn is_stuck(mailbox: &Mailbox, worker: &Worker, now: Duration) -> bool {
     let stuck = |run: &WorkerRun| has_enough(mailbox, worker) && run.pace.is_stale(now);
-    worker.run.as_ref().is_some_and(stuck) && !broken(Mutation::AheadOfTheStuck)
+    worker.run.as_ref().is_some_and(stuck)
 }
 
 /// Whether a worker holds what it may have been given, so that more would be handed ahead.
@@ -152,12 +148,9 @@ fn has_enough(mailbox: &Mailbox, worker: &Worker) -> bool {
 /// Those that may get a message that was accused: a worker with a streak gets none while another is well, for what it dies of then
 /// would say little of either. And none is handed ahead: so few of them are held by one worker that each may have been started.
 fn able_for_accused<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl Iterator<Item = &'m Path> {
-    let no_other = mailbox.well == 0 || broken(Mutation::DoubtIgnored);
+    let no_other = mailbox.well == 0;
     let would_be_ahead = |path: &Path| mailbox.workers.get(path).is_some_and(|worker| has_enough(mailbox, worker));
-    let is_able = move |path: &&Path| {
-        (no_other || !mailbox.streaks.contains(*path))
-            && (!would_be_ahead(path) || broken(Mutation::AccusedHandedAhead))
-    };
+    let is_able = move |path: &&Path| (no_other || !mailbox.streaks.contains(*path)) && !would_be_ahead(path);
     able(mailbox, closed, now).filter(is_able)
 }
 
@@ -195,7 +188,7 @@ fn trial<'m>(
     let least = candidates.iter().map(|path| held_beside(path)).min()?;
     let mut best = candidates.into_iter().filter(|path| held_beside(path) == least);
     let first = best.next()?;
-    if least > 0 && !broken(Mutation::RiskyTogether) {
+    if least > 0 {
         return node_of(first).map(Trial::OnceEmpty);
     }
     let worker = another(mailbox, number, first, best);
@@ -223,10 +216,10 @@ fn alone(mailbox: &Mailbox, closed: &Closed<'_>, now: Duration) -> (Option<Choic
     let mut candidates = able_for_accused(mailbox, closed, now);
     let Some(first) = candidates.next() else { return (None, None) };
     let is_empty = |path: &Path| mailbox.workers.get(path).is_some_and(|worker| worker.held() == 0);
-    if !is_empty(first) && !broken(Mutation::SuspectsTogether) {
+    if !is_empty(first) {
         return (None, Some(first.clone()));
     }
-    let company = if broken(Mutation::SuspectsTogether) { Company::Any } else { Company::NoneAtWorker };
+    let company = Company::NoneAtWorker;
     let worker = another(mailbox, number, first, candidates.filter(|path| is_empty(path)));
     (Some(Choice { number, worker, company }), None)
 }
@@ -236,7 +229,7 @@ fn usual(mailbox: &Mailbox, closed: &Closed<'_>, now: Duration) -> Option<Choice
     let first = able(mailbox, closed, now).next()?;
     let fresh = mailbox.queues.fresh.first();
     // A worker that crashed on something tells more by a message that is accused of nothing.
-    let in_doubt = mailbox.streaks.contains(first) && !broken(Mutation::NobodyIsSick);
+    let in_doubt = mailbox.streaks.contains(first);
     let is_next = |again: &u64| fresh.is_none_or(|fresh| *again < fresh && !in_doubt);
     if let Some(number) = mailbox.queues.again.first().filter(is_next) {
         let mut candidates = able_for_accused(mailbox, closed, now);
@@ -253,7 +246,7 @@ fn usual(mailbox: &Mailbox, closed: &Closed<'_>, now: Duration) -> Option<Choice
 /// Another worker than the one that had the message last, where one is free.
 fn another<'m>(mailbox: &Mailbox, number: u64, first: &Path, mut others: impl Iterator<Item = &'m Path>) -> Path {
     let last = mailbox.messages.get(number).and_then(|message| message.trouble.as_ref()?.last_worker.as_ref());
-    let had_it = last == Some(first) && !broken(Mutation::SameWorkerAgain);
+    let had_it = last == Some(first);
     if !had_it {
         return first.clone();
     }

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::change::Change;
 use crate::command::EventKind;
-use crate::mutation::{Mutation, broken, look};
+use crate::probes::look;
 use crate::versions::REVISED_RULES;
 
 /// Most dead letters that one request redrives or purges: with it, no entry of the log takes long.
@@ -47,11 +47,7 @@ impl Change<'_> {
         *mailbox.ledger.died.entry(kind).or_default() += 1;
         let letter = DeadLetter { content, trouble, kind, why, at: now, wall };
         mailbox.bytes += letter.weight();
-        if broken(Mutation::DeadForgotten) {
-            mailbox.bytes -= letter.weight();
-        } else {
-            mailbox.dead.insert(number, Arc::new(letter));
-        }
+        mailbox.dead.insert(number, Arc::new(letter));
     }
 
     /// A message leaves for good: it is done, or was purged.
@@ -59,7 +55,7 @@ impl Change<'_> {
         let now = self.now();
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.take(number) else { return };
-        if let Some(to) = message.content.label().asks.clone().filter(|_| !broken(Mutation::RepliesLost)) {
+        if let Some(to) = message.content.label().asks.clone() {
             mailbox.keep_reply(now, number, to, reply);
         }
         mailbox.remember_id(now, number, message.content.id());
@@ -83,7 +79,7 @@ impl Change<'_> {
         let now = self.now();
         let mailbox = self.mailbox(from);
         for (turn, number) in (0..).zip(&chosen) {
-            let state = match rate.filter(|_| turn > 0 && !broken(Mutation::PaceIgnored)) {
+            let state = match rate.filter(|_| turn > 0) {
                 Some(rate) => State::Delayed(now + Duration::from_secs(1) * turn / rate),
                 None => State::Again,
             };
@@ -128,14 +124,14 @@ impl Change<'_> {
     pub(super) fn purge(&mut self, at: &Path, number: u64) {
         self.absolve(at, number, Verdict::Unknown);
         self.end_message(at, number, Err("it was purged by an operator".into()));
-        self.mailbox(at).ledger.purged += u64::from(!broken(Mutation::PurgesUncounted));
+        self.mailbox(at).ledger.purged += 1;
     }
 
     /// What becomes of a message whose mailbox is closed.
     pub(super) fn leave_over(&mut self, at: &Path, number: u64) {
         match self.mailbox(at).closed {
-            Some(Leftover::Purge) if !broken(Mutation::LeftoverMixed) => self.purge(at, number),
-            Some(Leftover::Purge | Leftover::DeadLetter | Leftover::Refuse) | None => {
+            Some(Leftover::Purge) => self.purge(at, number),
+            Some(Leftover::DeadLetter | Leftover::Refuse) | None => {
                 self.die(at, number, DeathKind::Closed, CLOSED.into());
             }
         }
@@ -200,9 +196,7 @@ impl Trouble {
         self.life += 1;
         (self.undecided, self.node_losses, self.returns) = (0, 0, 0);
         (self.handed, self.guilty, self.accusation) = (false, false, None);
-        if !broken(Mutation::RedriveKeepsCount) {
-            self.charged = 0;
-        }
+        self.charged = 0;
     }
 }
 

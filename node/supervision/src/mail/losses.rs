@@ -20,7 +20,6 @@ use pando_protocol::mail::{AttemptEnd, DeathKind};
 
 use super::{Held, Payer};
 use crate::change::Change;
-use crate::mutation::{Mutation, broken};
 
 impl Change<'_> {
     /// A session is over without its node's word: whatever was held under it is accused of that. One that was tried alone there is
@@ -34,7 +33,7 @@ impl Change<'_> {
         for ((hand, held), before) in hands.iter().zip(before) {
             let Held { mailbox: at, message: number, worker, .. } = held;
             self.mail_changed(at);
-            let was_tried = self.end_trial(at, *number) || broken(Mutation::LossesKillTogether);
+            let was_tried = self.end_trial(at, *number);
             let is_allowed = before < self.mailbox(at).spec.max_node_losses; // It may be more by now.
             self.mailbox(at).worker(worker, |worker| {
                 if let Some(run) = &mut worker.run {
@@ -49,10 +48,7 @@ impl Change<'_> {
                 trouble.accused = true;
                 trouble.node_losses = losses;
             });
-            if broken(Mutation::LossesAreCharged) {
-                self.charge_message(at, *number);
-            }
-            if was_tried && !is_allowed && is_one && before == most && !broken(Mutation::LossesNeverKill) {
+            if was_tried && !is_allowed && is_one && before == most {
                 self.absolve(at, *number, super::blame::Verdict::Unknown);
                 let why =
                     format!("{losses} nodes were lost while they held it, the last while it was tried alone there");

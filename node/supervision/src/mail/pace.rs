@@ -8,8 +8,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::mutation::{Mutation, broken};
-
 /// A worker is handed ahead what it settles in this time of the cluster: some round trips through the log.
 pub const AHEAD_FOR: Duration = Duration::from_millis(25);
 /// Most messages that are handed ahead. So many more are accused when a node is lost.
@@ -53,9 +51,6 @@ impl Pace {
             // At its start, nobody need wait for the end of that time to know that it settles at least so many in it. Later on it may be
             // one that settles many at once, now and then.
             self.ahead = self.settled.min(MOST_AHEAD);
-        }
-        if broken(Mutation::AheadOfThePace) {
-            self.ahead = MOST_AHEAD;
         }
     }
 

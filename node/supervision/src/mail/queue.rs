@@ -6,7 +6,6 @@ use std::time::Duration;
 use pando_protocol::ids::Path;
 
 use super::{Mailbox, Message, Queues, State, Trouble, Worker, WorkerRun};
-use crate::mutation::{Mutation, broken};
 
 impl Queues {
     fn insert(&mut self, number: u64, state: State) {
@@ -101,7 +100,7 @@ impl Mailbox {
 
     /// Whether a message is accused of so many losses of nodes that it is tried alone on one. That tells of a crash, too.
     fn is_risky(&self, trouble: &Trouble) -> bool {
-        trouble.node_losses >= self.spec.max_node_losses && !broken(Mutation::LossesNeverTried)
+        trouble.node_losses >= self.spec.max_node_losses
     }
 
     /// Changes what a message went through. Only called with messages that are there.
@@ -164,9 +163,8 @@ impl Mailbox {
     pub(super) fn credit(&self, worker: &Worker) -> u32 {
         match &worker.run {
             None => 0,
-            Some(_) if worker.sick && !broken(Mutation::SickWorkerPrefetches) => 1,
+            Some(_) if worker.sick => 1,
             Some(run) if run.readiness.starts => self.allowance(run) + self.ahead(run),
-            Some(run) if broken(Mutation::CreditWithoutStarts) => run.readiness.prefetch.min(self.spec.prefetch).max(1),
             Some(_) => 1, // Getting it is starting it.
         }
     }
@@ -179,7 +177,7 @@ impl Mailbox {
     /// What is handed out beyond that. Nothing while a crash is unexplained: whether its worker is sick shows by messages that others
     /// must not have taken.
     fn ahead(&self, run: &WorkerRun) -> u32 {
-        let is_trusting = self.streaks.is_empty() || broken(Mutation::AheadInDoubt);
+        let is_trusting = self.streaks.is_empty();
         if is_trusting { run.pace.ahead } else { 0 }
     }
 

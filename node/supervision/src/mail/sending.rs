@@ -10,7 +10,6 @@ use super::{Content, Label, Mailbox, Message, State};
 use crate::change::Change;
 use crate::cluster::Cluster;
 use crate::differences::nearest;
-use crate::mutation::{Mutation, broken};
 
 impl Change<'_> {
     /// Puts messages into the mailbox at `to`.
@@ -119,7 +118,7 @@ fn sort_out(mailbox: &Mailbox, messages: &[NewMessage]) -> (Vec<Known>, u64) {
     let mut earlier = std::collections::BTreeMap::new();
     for (index, message) in (0..).zip(messages) {
         let number = message.id.as_ref().and_then(|id| mailbox.ids.get(id).or_else(|| earlier.get(id)).copied());
-        if let Some(number) = number.filter(|_| !broken(Mutation::IdsForgotten)) {
+        if let Some(number) = number {
             known.push(Known { index, number });
             continue;
         }
@@ -136,11 +135,11 @@ fn room_for(cluster: &Cluster, mailbox: &Mailbox, path: &Path, count: u64, weigh
     let full = |why: String| Err(Rejection::MailboxFull { path: path.clone(), why });
     let held = (mailbox.messages.len() + mailbox.dead.len()) as u64;
     let most = u64::from(mailbox.spec.max_messages);
-    if held + count > most && !broken(Mutation::BoundsIgnored) {
+    if held + count > most {
         let dead = mailbox.dead.len();
         return full(format!("it holds {held} messages, {dead} of them dead letters, and max_messages is {most}"));
     }
-    if mailbox.bytes + weight > mailbox.spec.max_bytes && !broken(Mutation::BytesIgnored) {
+    if mailbox.bytes + weight > mailbox.spec.max_bytes {
         let (holds, most) = (mailbox.bytes, mailbox.spec.max_bytes);
         return full(format!("it holds {holds} bytes, the request has {weight}, and max_bytes is {most}"));
     }

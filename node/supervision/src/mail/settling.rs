@@ -11,7 +11,6 @@ use pando_protocol::mail::{
 use super::blame::Verdict;
 use super::{ATTEMPTS_KEPT, Attempt, FIRST_KEPT, Held, LIFE_KEPT, Pace, Payer, SHORT_WHY, Trouble, WorkerRun};
 use crate::change::{Change, clipped};
-use crate::mutation::{Mutation, broken};
 
 /// What was given back waits so long at first.
 const FIRST_REST: Duration = Duration::from_millis(10);
@@ -102,11 +101,8 @@ impl Change<'_> {
             Word::Returned => {
                 let attempt = self.attempt(held, node, AttemptEnd::Returned, "the worker gave it back", Payer::Nobody);
                 self.note_attempt(at, *number, attempt);
-                if broken(Mutation::ReturnsAreCharged) {
-                    self.charge_message(at, *number);
-                }
                 let rest = if is_stopping { Duration::ZERO } else { self.rest(at, *number) };
-                let until = Some(now + rest).filter(|until| *until > now && !broken(Mutation::ReturnsAtOnce));
+                let until = Some(now + rest).filter(|until| *until > now);
                 self.put_back_until(at, *number, until);
             }
         }
@@ -197,9 +193,6 @@ impl Change<'_> {
 impl Trouble {
     /// Makes room for one attempt more: of each life the first and the newest stay, and of all lives together, too.
     fn make_room(&mut self) {
-        if broken(Mutation::EvidenceUnbounded) {
-            return;
-        }
         let begin = self.attempts.partition_point(|attempt| attempt.life < self.life);
         let dispensable = if self.attempts.len() - begin >= LIFE_KEPT {
             begin + FIRST_KEPT..self.attempts.len()

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::{Mailbox, Message, State};
 use crate::change::Change;
 use crate::command::EventKind;
-use crate::mutation::{Mutation, broken, swept_at_once};
+use crate::probes::swept_at_once;
 
 /// Messages that one entry of the log sweeps: some milliseconds of every voter. More wait for the next one.
 pub const SWEPT_AT_ONCE: usize = 1_000;
@@ -49,7 +49,7 @@ pub struct Sweep {
 impl Change<'_> {
     /// Goes on with the sweeps of a mailbox.
     pub(super) fn sweep(&mut self, at: &Path) {
-        let mut left = if broken(Mutation::SweepsAtOnce) { usize::MAX } else { swept_at_once() };
+        let mut left = swept_at_once();
         while left > 0 && !self.is_step_over() {
             let mailbox = self.mailbox(at);
             let Some((chore, sweep)) = mailbox.sweeps.iter().next().map(|(chore, sweep)| (*chore, *sweep)) else {
@@ -103,7 +103,7 @@ impl Change<'_> {
             Chore::PurgeWaiting => self.purge(at, number),
             Chore::SetAside => self.set_aside(at, number, DeathKind::Closed, CLOSED.into()),
             Chore::Review => {
-                if message.trouble.is_none() || broken(Mutation::LimitsNotLowered) {
+                if message.trouble.is_none() {
                     return false;
                 }
                 let charged = message.charged();

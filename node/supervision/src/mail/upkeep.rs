@@ -16,7 +16,6 @@ use super::{IDS_BYTES, IDS_KNOWN_FOR, Mailbox, REPLIES_KEPT_FOR};
 use crate::change::Change;
 use crate::cluster::Cluster;
 use crate::command::EventKind;
-use crate::mutation::{Mutation, broken};
 use crate::steps::{CHILD, NEXT_STEP};
 use crate::subtree::entries_within;
 
@@ -65,9 +64,7 @@ impl Change<'_> {
         mailbox.ids_summed = mailbox.id_bytes;
         head.id_bytes = others + mailbox.id_bytes;
         let before = std::mem::replace(&mut mailbox.summed, mailbox.bytes);
-        if !broken(Mutation::SumForgotten) {
-            head.mail_bytes = head.mail_bytes + mailbox.bytes - before;
-        }
+        head.mail_bytes = head.mail_bytes + mailbox.bytes - before;
     }
 
     /// Makes the mailboxes of a tree those of its spec. `leftover` says what becomes of the messages of others.
@@ -120,7 +117,7 @@ impl Change<'_> {
             self.cluster.mail.insert(path.clone(), Arc::default());
         }
         let was_closed = known.is_some_and(|(_, closed)| closed.is_some());
-        if was_closed && !broken(Mutation::SweepGoesOn) {
+        if was_closed {
             self.end_closing(path);
         }
         let mailbox = self.mailbox(path);
@@ -258,7 +255,7 @@ impl Mailbox {
 
     fn forget_old(&mut self, now: Duration) {
         let is_old = |at: Duration, kept: Duration| now.saturating_sub(at) >= kept;
-        for _ in 0..if broken(Mutation::IdsKnownForEver) { 0 } else { FORGOTTEN_AT_ONCE } {
+        for _ in 0..FORGOTTEN_AT_ONCE {
             if !self.ended_ids.get_min().is_some_and(|((at, _), _)| is_old(*at, IDS_KNOWN_FOR)) {
                 break;
             }

@@ -1,0 +1,36 @@
+//! Lets tests count the work of the rules without a clock. Without the feature `probes` this compiles to nothing.
+
+use std::cell::Cell;
+
+use crate::mail::SWEPT_AT_ONCE;
+
+thread_local! {
+    static LOOKS: Cell<u64> = const { Cell::new(0) };
+    static SWEPT: Cell<usize> = const { Cell::new(SWEPT_AT_ONCE) };
+}
+
+/// The rules look at a member, a worker, a dead letter or a line of a queue.
+#[inline]
+pub(crate) fn look() {
+    if cfg!(feature = "probes") {
+        LOOKS.set(LOOKS.get() + 1);
+    }
+}
+
+/// The looks on this thread so far.
+pub fn looks() -> u64 {
+    LOOKS.get()
+}
+
+/// Messages that one entry of the log sweeps on this thread.
+pub fn swept_at_once() -> usize {
+    if cfg!(feature = "probes") { SWEPT.get() } else { SWEPT_AT_ONCE }
+}
+
+/// Runs `body` with smaller sweeps, so that a few messages take several entries of the log.
+pub fn with_sweeps_of<T>(messages: usize, body: impl FnOnce() -> T) -> T {
+    let before = SWEPT.replace(messages);
+    let result = body();
+    SWEPT.set(before);
+    result
+}
