@@ -6,7 +6,7 @@ use pando_protocol::cause::ExitHow;
 use pando_protocol::message::Change;
 use pando_protocol::spec::{Attempts, Intensity};
 use pando_supervision::apply::CLIENTS_KEPT;
-use pando_supervision::change::HISTORY_KEPT;
+use pando_supervision::state::change::HISTORY_KEPT;
 use pando_supervision::{Command, report};
 use pando_tests::mail::machines::{Health, Kind};
 use pando_tests::mail::sim::{MailSim, Wanted, at};

@@ -8,8 +8,8 @@ use pando_protocol::mail::{Leftover, MAX_BATCH, MAX_PAYLOAD, NewMessage, Payload
 use pando_protocol::message::{Asked, Change, MailChanged, Write};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::Attempts;
+use pando_supervision::check::check;
 use pando_supervision::desired::desired;
-use pando_supervision::invariants::check;
 use pando_supervision::mail::report;
 use pando_supervision::parts::Part;
 use pando_supervision::probes::with_sweeps_of;

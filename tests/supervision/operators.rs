@@ -218,7 +218,7 @@ fn paths_that_are_not_there_are_refused_with_the_nearest_that_is() {
 #[test]
 fn only_a_slip_of_the_finger_is_taken_for_another_path() {
     let world = world();
-    let nearest = |text: &str| pando_supervision::trees::nearest(&world.sim.cluster, &path(text));
+    let nearest = |text: &str| pando_supervision::tree::specs::nearest(&world.sim.cluster, &path(text));
     for (typed, meant) in
         [("/t/pol", "/t/pool"), ("/t/pool/y2", "/t/pool/y"), ("/t/opol", "/t/pool"), ("/t/x", "/t/pool/x")]
     {

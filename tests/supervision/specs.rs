@@ -11,7 +11,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{AutoShutdown, ChildSpec, MAX_MEMBERS, Restart, Shutdown, TreeSpec, Work};
 use pando_protocol::view::State;
 use pando_supervision::parts::{from_parts, parts};
-use pando_supervision::trees::differences;
+use pando_supervision::tree::specs::differences;
 use pando_supervision::{Cluster, Command, Done, EventKind, Stamp, apply};
 use pando_tests::rules::specs::{budget, nested, path, permanent, process, tree, with_restart};
 use pando_tests::rules::world::World;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use pando_protocol::client::frames::FrameWriter;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::rejection::Rejection;
-use pando_supervision::trees;
+use pando_supervision::tree::specs;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -130,7 +130,7 @@ impl NodeApi {
         let cluster = control.cluster();
         if cluster.process(path).is_none() {
             return Err(match cluster.member(path) {
-                None => Rejection::NoSuchPath { path: path.clone(), nearest: trees::nearest(&cluster, path) },
+                None => Rejection::NoSuchPath { path: path.clone(), nearest: specs::nearest(&cluster, path) },
                 Some(_) => Rejection::WrongState {
                     path: path.clone(),
                     why: "is a supervisor: name one of its children".into(),

@@ -3,7 +3,7 @@
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Query};
 use pando_protocol::rejection::Rejection;
-use pando_supervision::{Cluster, mail, report, trees};
+use pando_supervision::{Cluster, mail, report, tree::specs};
 
 use crate::memory::Memory;
 use crate::memory::admission::members;
@@ -35,7 +35,7 @@ pub(super) fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> 
         Query::Asked { of, number, by } => Found::Asked(mail::report::asked(cluster, &of, number, &by)?),
         Query::Diff(spec) => {
             spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
-            Found::Differences(trees::differences(cluster, &spec)?)
+            Found::Differences(specs::differences(cluster, &spec)?)
         }
         Query::Nodes | Query::Members | Query::Cluster => {
             return Err(Rejection::Internal("the state alone cannot answer this query".into()));
@@ -96,5 +96,5 @@ fn below<'c>(cluster: &'c Cluster, path: &'c Path) -> impl Iterator<Item = &'c P
 
 fn existing<T>(cluster: &Cluster, path: &Path, view: fn(&Cluster, &Path) -> Option<T>) -> Result<T, Rejection> {
     let found = cluster.member(path).and_then(|_| view(cluster, path));
-    found.ok_or_else(|| Rejection::NoSuchPath { path: path.clone(), nearest: trees::nearest(cluster, path) })
+    found.ok_or_else(|| Rejection::NoSuchPath { path: path.clone(), nearest: specs::nearest(cluster, path) })
 }

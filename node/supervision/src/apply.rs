@@ -8,12 +8,12 @@ use pando_protocol::ids::{ClientId, Path};
 use pando_protocol::message::{Changed, Difference, Write};
 use pando_protocol::rejection::Rejection;
 
-use crate::change::Change;
-use crate::cluster::{ClientRecord, Cluster, Supervisor, SupervisorPhase};
 use crate::command::{Applied, Command, Done, EventKind, Outcome, Stamp};
-use crate::due;
-use crate::steps::CHILD;
-use crate::versions::REVISED_RULES;
+use crate::state::change::Change;
+use crate::state::cluster::{ClientRecord, Cluster, Supervisor, SupervisorPhase};
+use crate::state::steps::CHILD;
+use crate::timers;
+use crate::versions::RULES_3;
 
 /// Replies kept of one client.
 pub const REPLIES_KEPT: usize = 1_024;
@@ -37,10 +37,10 @@ pub const CLIENT_FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 /// Where `command` panics: only by a bug of ours. Whoever calls it keeps a clone, puts that back and answers *internal*, identically on every voter.
 pub fn apply(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
     // The commands of one entry share a stamp. Only the first of them takes a step of the work that is due.
-    let takes_step = stamp.at > cluster.head.now || matches!(command, Command::Tick) || !cluster.follows(REVISED_RULES);
+    let takes_step = stamp.at > cluster.head.now || matches!(command, Command::Tick) || !cluster.follows(RULES_3);
     // A stamp from a leader whose clock lags never turns time back.
     cluster.head.now = cluster.head.now.max(stamp.at);
-    let mut events = if takes_step { due::run(cluster, stamp.wall) } else { Vec::new() };
+    let mut events = if takes_step { timers::run(cluster, stamp.wall) } else { Vec::new() };
     let mut change = Change::new(cluster, stamp.wall);
     let outcome = change.command(command);
     change.settle();
@@ -265,7 +265,7 @@ mod tests {
         assert_eq!(ask_again(clients - 1), long());
         assert_eq!((cluster.clients.len() as u128, cluster.client_ages.len() as u128), (clients, clients));
         assert!(cluster.head.reply_bytes <= ALL_REPLY_BYTES_KEPT);
-        assert_eq!(crate::invariants::check(&cluster), Ok(()));
-        assert_eq!(crate::parts::from_parts(crate::parts::parts(&cluster)), Ok(cluster));
+        assert_eq!(crate::check::check(&cluster), Ok(()));
+        assert_eq!(crate::state::parts::from_parts(crate::state::parts::parts(&cluster)), Ok(cluster));
     }
 }

@@ -8,7 +8,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{Observation, SessionRequest};
 use serde::{Deserialize, Serialize};
 
-use crate::standing::Standing;
+use crate::state::leadership::Standing;
 
 /// When a batch was proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

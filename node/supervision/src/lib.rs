@@ -31,49 +31,26 @@
 //! Logs that were recorded under each version hold it to this: `tests/supervision/recorded_logs.rs`.
 
 pub mod apply;
-mod causes;
-pub mod change;
-pub mod cluster;
-mod colocation;
+pub mod check;
 pub mod command;
-mod counted;
-mod departures;
-pub mod desired;
-mod differences;
-mod due;
-mod endings;
-mod explain;
-mod gathering;
-mod groups;
-mod index;
-pub mod invariants;
+pub mod endings;
 pub mod mail;
 pub mod nodes;
-pub mod numbered;
-mod operators;
-pub mod parts;
 pub mod placement;
-mod places;
 pub mod probes;
-mod replies;
 pub mod report;
-pub mod restarts;
-mod sharing;
-pub mod standing;
-mod steps;
-mod stopping;
-mod subtree;
-mod supervisors;
-pub mod trees;
-mod unreachable;
+pub mod state;
+mod timers;
+pub mod tree;
 mod versions;
-mod waiting;
 
 pub use apply::{apply, next_deadline};
 pub use cluster::Cluster;
 pub use command::{Applied, Batch, Command, Done, EndProof, Event, EventKind, Outcome, Stamp};
-pub use endings::MAX_UNPAID;
-pub use standing::Standing;
+pub use endings::exits::MAX_UNPAID;
+pub use nodes::desired;
+pub use state::leadership::Standing;
+pub use state::{cluster, parts};
 
 /// The version of the rules that this build knows. To be raised with the first change of them after a release.
 pub const RULES: u32 = versions::RULES_4;

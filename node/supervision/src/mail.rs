@@ -19,9 +19,9 @@ use pando_protocol::mail::{AttemptEnd, DeathKind, Leftover, Payload, Readiness};
 use pando_protocol::spec::MailboxSpec;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Cluster, Supervisor};
-use crate::numbered::{Numbered, Numbers};
-use crate::restarts::Rate;
+use crate::endings::intensity::Rate;
+use crate::state::cluster::{Cluster, Supervisor};
+use crate::state::numbered::{Numbered, Numbers};
 
 mod blame;
 mod content;

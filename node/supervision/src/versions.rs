@@ -4,15 +4,15 @@ use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
 
-use crate::cluster::Cluster;
 use crate::command::Command;
 use crate::mail::MAIL_RULES;
+use crate::state::cluster::Cluster;
 
 /// What every build can read.
 const FIRST_RULES: u32 = 1;
 /// The version that holds every rule which changed after the first release (that one had version 2).
 /// Code does what is new only if [`Cluster::follows`] says so: voters of the first release apply the same log.
-pub const REVISED_RULES: u32 = 3;
+pub const RULES_3: u32 = 3;
 /// The version that brought added fields, safer changes of specs and message ids that are never used twice.
 pub const RULES_4: u32 = 4;
 

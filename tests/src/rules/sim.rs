@@ -11,7 +11,7 @@ use pando_protocol::session::{Observation, SessionRequest};
 use pando_protocol::spec::Signal;
 use pando_supervision::desired::{Local, desired};
 use pando_supervision::{
-    Applied, Cluster, Command, Done, EndProof, Event, EventKind, Stamp, apply, invariants, next_deadline,
+    Applied, Cluster, Command, Done, EndProof, Event, EventKind, Stamp, apply, check, next_deadline,
 };
 
 use super::copies::Copies;
@@ -92,8 +92,8 @@ impl Sim {
             return Err(panicked.text.clone());
         }
         let held = |broken: Result<(), Vec<String>>| broken.map_err(|broken| broken.join("; "));
-        held(invariants::check(&self.cluster))?;
-        held(invariants::check_step(before, &self.cluster))?;
+        held(check::check(&self.cluster))?;
+        held(check::check_step(before, &self.cluster))?;
         let step = Step { before, command: &command, after: &self.cluster };
         self.ledger.check(step, &applied)?;
         places::check(step, &applied)?;

@@ -25,9 +25,9 @@ use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_FAILURE};
 use super::{
     ATTEMPT_STDERR, Accusation, Attempt, DeadLetter, Held, Mailbox, Message, Payer, State, Strike, Trouble, Worker,
 };
-use crate::change::{Change, clipped};
-use crate::cluster::{Run, StopReason};
 use crate::command::EventKind;
+use crate::state::change::{Change, clipped};
+use crate::state::cluster::{Run, StopReason};
 
 /// What a trial of a suspect says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -384,5 +384,5 @@ impl Worker {
 }
 
 fn dice_of(at: &Path, number: u64, attempt: u32) -> u64 {
-    crate::restarts::dice(at, number.rotate_left(8) ^ u64::from(attempt))
+    crate::endings::intensity::dice(at, number.rotate_left(8) ^ u64::from(attempt))
 }

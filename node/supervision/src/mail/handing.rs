@@ -7,8 +7,8 @@ use std::time::Duration;
 use pando_protocol::ids::{NodeName, Path};
 
 use super::{Held, Mailbox, Queues, State, Worker, WorkerRun};
-use crate::change::Change;
 use crate::probes::look;
+use crate::state::change::Change;
 
 /// A message and the worker that gets it.
 struct Choice {

@@ -4,7 +4,7 @@ use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::mail::Hand;
 
 use super::Held;
-use crate::cluster::Cluster;
+use crate::state::cluster::Cluster;
 
 /// The messages that workers under a session hold, those after the hand of this number, in order: at most `bytes` of payloads and
 /// headers together, but at least one where there is one. Settled ones are left out.

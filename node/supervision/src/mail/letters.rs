@@ -15,10 +15,10 @@ use super::sweeps::{CLOSED, Chore};
 use super::{
     DeadLetter, ID_OVERHEAD, IDS_KEPT, IDS_KNOWN_FOR, KeptReply, MAIL_REPLIES_KEPT, Mailbox, Message, State, Trouble,
 };
-use crate::change::Change;
 use crate::command::EventKind;
 use crate::probes::look;
-use crate::versions::REVISED_RULES;
+use crate::state::change::Change;
+use crate::versions::RULES_3;
 
 /// Most dead letters that one request redrives or purges: with it, no entry of the log takes long.
 pub const MOVED_AT_ONCE: usize = 1_000;
@@ -144,7 +144,7 @@ impl Change<'_> {
         if chosen.len() > MOVED_AT_ONCE {
             let count = if *letters == Letters::default() {
                 mailbox.dead.len().to_string()
-            } else if self.cluster.follows(REVISED_RULES) {
+            } else if self.cluster.follows(RULES_3) {
                 format!("{} or more", chosen.len())
             } else {
                 (chosen.len() + meant.count()).to_string()

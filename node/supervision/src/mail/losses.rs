@@ -19,7 +19,7 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind};
 
 use super::{Held, Payer};
-use crate::change::Change;
+use crate::state::change::Change;
 
 impl Change<'_> {
     /// A session is over without its node's word: whatever was held under it is accused of that. One that was tried alone there is

@@ -8,8 +8,8 @@ use pando_protocol::rejection::Rejection;
 use super::letters::select;
 use super::sending::any_mailbox;
 use super::{Attempt, DeadLetter, Mailbox, Message, Payer, Worker};
-use crate::change::{first_few, human};
-use crate::cluster::Cluster;
+use crate::state::change::{first_few, human};
+use crate::state::cluster::Cluster;
 
 /// Most dead letters that one question is answered with.
 pub const LETTERS_SHOWN: usize = 1_000;

@@ -7,9 +7,9 @@ use pando_protocol::mail::{
 use pando_protocol::rejection::Rejection;
 
 use super::{Content, Label, Mailbox, Message, State};
-use crate::change::Change;
-use crate::cluster::Cluster;
-use crate::differences::nearest;
+use crate::state::change::Change;
+use crate::state::cluster::Cluster;
+use crate::tree::diff::nearest;
 
 impl Change<'_> {
     /// Puts messages into the mailbox at `to`.

@@ -10,7 +10,7 @@ use pando_protocol::mail::{
 
 use super::blame::Verdict;
 use super::{ATTEMPTS_KEPT, Attempt, FIRST_KEPT, Held, LIFE_KEPT, Pace, Payer, SHORT_WHY, Trouble, WorkerRun};
-use crate::change::{Change, clipped};
+use crate::state::change::{Change, clipped};
 
 /// What was given back waits so long at first.
 const FIRST_REST: Duration = Duration::from_millis(10);

@@ -15,9 +15,9 @@ use pando_protocol::mail::{DeathKind, Leftover};
 use serde::{Deserialize, Serialize};
 
 use super::{Mailbox, Message, State};
-use crate::change::Change;
 use crate::command::EventKind;
 use crate::probes::swept_at_once;
+use crate::state::change::Change;
 
 /// Messages that one entry of the log sweeps: some milliseconds of every voter. More wait for the next one.
 pub const SWEPT_AT_ONCE: usize = 1_000;

@@ -13,11 +13,11 @@ use pando_protocol::spec::{MailboxSpec, SupervisorSpec, Work};
 use super::sending::open_mailbox;
 use super::sweeps::{Chore, SWEPT_AT_ONCE};
 use super::{IDS_BYTES, IDS_KNOWN_FOR, Mailbox, REPLIES_KEPT_FOR};
-use crate::change::Change;
-use crate::cluster::Cluster;
 use crate::command::EventKind;
-use crate::steps::{CHILD, NEXT_STEP};
-use crate::subtree::entries_within;
+use crate::state::change::Change;
+use crate::state::cluster::Cluster;
+use crate::state::steps::{CHILD, NEXT_STEP};
+use crate::state::subtree::entries_within;
 
 /// What is kept for a time is forgotten in strokes of at least this, so that time alone makes few log entries.
 const FORGET_EVERY: Duration = Duration::from_secs(10);

@@ -1,0 +1,162 @@
+//! Offers free room to the children and groups that wait, and says why the others still wait.
+//!
+//! The revised rules try only the entries whose need is met (see `index.rs`). The reason that is stored with a waiting child is
+//! therefore not kept up to date, and reports compute the current one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pando_protocol::ids::{NodeName, Path, SessionId};
+
+use crate::placement::choice::{Kind, can_return, choose, stays_with};
+use crate::placement::colocation::kept_together_by;
+use crate::placement::reservations::{no_place, processes_to_start, ways_back};
+use crate::state::change::Change;
+use crate::state::cluster::{Cluster, Group, Supervisor};
+use crate::state::index::{Turn, lost_node, turn};
+use crate::state::steps::NEXT_STEP;
+use crate::state::subtree::upwards;
+use crate::versions::RULES_3;
+
+/// What a child waits for if it fits a node and the queue is paused.
+const ITS_TURN: &str = "its turn to be placed";
+
+impl Change<'_> {
+    /// Places the children and groups that began to wait, or whose delay ended.
+    pub fn place_newcomers(&mut self) {
+        if self.cluster.follows(RULES_3) && self.to_place.len() > 1 {
+            let turns = self.to_place.iter().map(|(order, path)| turn(self.cluster, path, *order));
+            for Turn { order, path, .. } in turns.filter(|turn| !turn.yields).collect::<Vec<_>>() {
+                self.to_place.remove(&(order, path.clone()));
+                self.place(&path);
+            }
+        }
+        while let Some((_, path)) = self.to_place.pop_first() {
+            self.place(&path);
+        }
+    }
+
+    /// Offers the free room to everything that waits for it.
+    pub fn offer_room(&mut self) {
+        if !self.cluster.follows(RULES_3) {
+            return self.try_each();
+        }
+        if self.cluster.queue_resumes.is_some() {
+            return;
+        }
+        self.update_index();
+        let mut pass = self.cluster.index.waiting.pass(self.cluster);
+        for group in starting_with_ways_back(self.cluster) {
+            self.cluster.index.waiting.within(&group).for_each(|turn| pass.include(turn));
+        }
+        while let Some(entry) = pass.next(self.cluster) {
+            if self.is_step_over() {
+                return self.pause_queue(NEXT_STEP);
+            }
+            self.offer_room_to(&entry);
+        }
+        self.drain_into_free_room();
+    }
+
+    fn offer_room_to(&mut self, entry: &Path) {
+        let overflow = self.cluster.index.colocated.overflow(self.cluster, entry);
+        let overflow = overflow.filter(|_| ways_back(self.cluster).all(|path| path.tree() != entry.tree()));
+        if let Some(mut pass) = overflow.and_then(|overflow| overflow.pass(self.cluster)) {
+            while let Some(child) = pass.next(self.cluster) {
+                self.place(&child);
+            }
+            return;
+        }
+        for waiter in self.cluster.index.waiters(self.cluster, entry) {
+            self.place(&waiter.path);
+        }
+    }
+
+    /// A lost node is back while the brake still holds some of its children. If other children wait too, they would take all its
+    /// slots first, so the node keeps room for its own children.
+    pub fn keep_room_for_braked(&mut self, node: &NodeName, session: SessionId) {
+        if !self.cluster.follows(RULES_3) || self.cluster.head.brake <= self.now() || self.is_drained(node) {
+            return;
+        }
+        if !self.cluster.pending.iter().any(|(order, path)| turn(self.cluster, path, *order).yields) {
+            return;
+        }
+        for (_, path) in self.cluster.timers.clone() {
+            let is_its_own =
+                lost_node(self.cluster, &path) == Some(node) && kept_together_by(self.cluster, &path).is_none();
+            let has_no_place = self.cluster.process(&path).is_some_and(|process| process.place.is_none());
+            if is_its_own && has_no_place && can_return(self.view(), &path, node, session) {
+                self.keep_place(&path, node.clone(), session);
+            }
+        }
+    }
+
+    /// The older rules store the newest reason with each waiting child, so they have to visit all of them.
+    fn try_each(&mut self) {
+        for (_, path) in self.cluster.pending.clone() {
+            if self.cluster.pending_at(&path).is_some_and(|pending| pending.not_before <= self.now()) {
+                self.place(&path);
+            }
+        }
+        self.go_on_draining();
+    }
+
+    /// Offers no room to the queue for this time.
+    pub fn pause_queue(&mut self, time: Duration) {
+        self.cluster.queue_resumes = self.cluster.queue_resumes.max(Some(self.now().saturating_add(time)));
+    }
+}
+
+/// The groups that are starting and have a member that goes back to a drained node. Their other members may use that node too,
+/// and no need says so.
+fn starting_with_ways_back(cluster: &Cluster) -> BTreeSet<Path> {
+    let is_starting = |path: &Path| cluster.supervisor(path).and_then(Supervisor::group) == Some(&Group::Starting);
+    let groups = ways_back(cluster).filter_map(|path| upwards(path).filter(is_starting).last());
+    groups.map(|group| stays_with(cluster, &group).unwrap_or(group)).collect()
+}
+
+/// A process without whose place a group below a colocated supervisor cannot start. Each try of such a group counts everything
+/// below that supervisor, whereas the answer for one process is remembered for all of its kind.
+pub(crate) fn first_to_ask(cluster: &Cluster, group: &Path) -> Option<Path> {
+    kept_together_by(cluster, group).filter(|_| cluster.follows(RULES_3) && ways_back(cluster).next().is_none())?;
+    let starting = processes_to_start(cluster, group);
+    let has_place = |path: &Path| cluster.process(path).is_some_and(|process| process.place.is_some());
+    starting.first().filter(|_| !starting.iter().any(has_place)).cloned()
+}
+
+/// The reasons that one report has computed so far.
+#[derive(Default)]
+pub(crate) struct Reasons {
+    of_processes: BTreeMap<Kind, Option<String>>,
+    of_groups: BTreeMap<Path, Option<String>>,
+}
+
+impl Reasons {
+    /// Why the member at `path`, or the group that it starts with, has no place now. `stored` is the reason in the state.
+    pub fn current(&mut self, cluster: &Cluster, path: &Path, stored: &str) -> String {
+        let waiter = upwards(path).find_map(|at| Some((cluster.pending_at(&at)?.not_before, at)));
+        let waiter = waiter.filter(|(not_before, _)| *not_before <= cluster.head.now && cluster.follows(RULES_3));
+        let Some((_, path)) = waiter else { return stored.to_owned() };
+        let reason = if cluster.process(&path).is_some() {
+            self.of_process(cluster, &path)
+        } else {
+            self.of_group(cluster, path)
+        };
+        reason.unwrap_or_else(|| ITS_TURN.into())
+    }
+
+    fn of_process(&mut self, cluster: &Cluster, path: &Path) -> Option<String> {
+        self.of_processes.entry(Kind::of(cluster, path)?).or_insert_with(|| choose(cluster.into(), path).err()).clone()
+    }
+
+    fn of_group(&mut self, cluster: &Cluster, group: Path) -> Option<String> {
+        if let Some(known) = self.of_groups.get(&group) {
+            return known.clone();
+        }
+        let of_first =
+            first_to_ask(cluster, &group).and_then(|first| Some(no_place(&first, &self.of_process(cluster, &first)?)));
+        let reason = of_first.or_else(|| Change::new(&mut cluster.clone(), 0).keep_places(&group).err());
+        self.of_groups.insert(group, reason.clone());
+        reason
+    }
+}

@@ -1,0 +1,12 @@
+//! The replicated state, its indexes and its snapshots.
+
+pub mod change;
+pub mod cluster;
+pub(crate) mod index;
+pub mod leadership;
+pub mod numbered;
+pub mod parts;
+pub(crate) mod replies;
+pub(crate) mod sharing;
+pub(crate) mod steps;
+pub(crate) mod subtree;

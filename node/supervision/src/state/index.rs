@@ -1,0 +1,232 @@
+//! Indexes that keep the cost of an event independent of the number of members.
+//!
+//! No snapshot stores them. [`Change::member`] notes each member that changes, and the entries that depend on that member are
+//! computed again before the next use. The queues are a function of the state, so a voter that loads a snapshot builds the same
+//! queues as a voter that applied the whole log.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use imbl::{OrdMap, OrdSet};
+use pando_protocol::cause::CauseClass;
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::spec::{Restart, Strategy};
+
+use crate::nodes::drain::moves_as_one;
+use crate::placement::choice::stays_with;
+use crate::placement::reservations::processes_to_start;
+use crate::state::change::Change;
+use crate::state::cluster::{Cluster, Supervisor};
+use crate::state::subtree::{entries_within, upwards, within};
+use crate::tree::strategies::is_taken_down_with;
+
+mod need;
+mod overflow;
+mod queue;
+mod siblings;
+
+use need::Need;
+pub(crate) use need::open_nodes;
+use queue::Queue;
+pub(crate) use queue::Turn;
+pub(crate) use siblings::Sought;
+
+/// The indexes of a cluster. They are no part of its state, so comparisons ignore them.
+#[derive(Clone, Default)]
+pub(crate) struct Index {
+    /// The children and groups that wait for room and for no timer.
+    due: OrdMap<Path, Turn>,
+    /// The same by what they need. A colocated supervisor has one entry for everything below it.
+    pub waiting: Queue,
+    pub colocated: overflow::Colocated,
+    /// The runs that still have to leave a drained node.
+    to_leave: OrdMap<Path, Turn>,
+    /// The same by what they need. Runs that move as one have one entry, at their supervisor.
+    pub leaving: Queue,
+    /// The supervisors of [`Cluster::apart`].
+    pub apart: Queue,
+    /// The mailboxes that try a message alone on a node, or wait to do so.
+    pub trials: OrdSet<Path>,
+    pub siblings: siblings::Candidates,
+}
+
+impl Index {
+    /// Builds the indexes of a state.
+    pub fn of(cluster: &Cluster) -> Self {
+        let mut index = Self::default();
+        index.update(cluster, cluster.members.keys());
+        cluster.mail.keys().for_each(|path| index.update_trials(cluster, path));
+        index
+    }
+
+    /// The children and groups that an entry of [`Self::waiting`] stands for, in the order of their turns.
+    pub fn waiters(&self, cluster: &Cluster, entry: &Path) -> BTreeSet<Turn> {
+        if cluster.supervisor(entry).is_some_and(|supervisor| supervisor.colocate) {
+            return self.due_within(entry).cloned().collect();
+        }
+        self.due.get(entry).cloned().into_iter().collect()
+    }
+
+    /// The runs that an entry of [`Self::leaving`] stands for, in the order of their turns.
+    pub fn leavers(&self, cluster: &Cluster, entry: &Path) -> BTreeSet<Turn> {
+        let moves_nothing = |above: &Supervisor| !above.colocate && above.strategy != Strategy::OneForAll;
+        if self.to_leave.is_empty() || cluster.supervisor(entry).is_some_and(moves_nothing) {
+            return BTreeSet::new();
+        }
+        let belongs = |turn: &&Turn| {
+            moves_as_one(cluster, &turn.path).filter(|_| !turn.yields).as_ref().unwrap_or(&turn.path) == entry
+        };
+        entries_within(&self.to_leave, entry).map(|(_, turn)| turn).filter(belongs).cloned().collect()
+    }
+
+    /// The children and groups at and below `top` that wait for room.
+    fn due_within<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Turn> {
+        entries_within(&self.due, top).map(|(_, turn)| turn)
+    }
+
+    fn update<'a>(&mut self, cluster: &Cluster, changed: impl Iterator<Item = &'a Path>) {
+        let affected: BTreeSet<Path> = changed.flat_map(upwards).collect();
+        // In reverse, because the entry of a colocated supervisor depends on the members below it.
+        for path in affected.iter().rev() {
+            let pending = cluster.pending_at(path);
+            match pending.filter(|pending| !cluster.timers.contains(&(pending.not_before, path.clone()))) {
+                Some(pending) => _ = self.due.insert(path.clone(), turn(cluster, path, pending.order)),
+                None if self.due.contains_key(path) => _ = self.due.remove(path),
+                None => {}
+            }
+            self.colocated.set(cluster, path, self.due.get(path));
+            match turn_to_leave(cluster, path) {
+                Some(turn) => _ = self.to_leave.insert(path.clone(), turn),
+                None if self.to_leave.contains_key(path) => _ = self.to_leave.remove(path),
+                None => {}
+            }
+            self.leaving.set(path, self.leaving_entry(cluster, path));
+
+            self.waiting.set(path, self.waiting_entry(cluster, path));
+            let turn = Turn { yields: false, order: 0, path: path.clone() };
+            self.apart.set(path, cluster.apart.contains(path).then(|| (turn, Need::to_gather(cluster, path))));
+        }
+    }
+
+    fn waiting_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Turn, Vec<Need>)> {
+        if let Some(overflow) = self.colocated.overflow(cluster, path) {
+            return overflow.entry(path);
+        }
+        let waiters = self.waiters(cluster, path);
+        let turn = Turn { path: path.clone(), ..*waiters.first()? };
+        match stays_with(cluster, path) {
+            None => Some((turn, vec![Need::to_start(cluster, path)])),
+            Some(by) if by == *path => Some((turn, Need::to_start_together(cluster, path, &waiters))),
+            Some(_) => None,
+        }
+    }
+
+    fn leaving_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Turn, Vec<Need>)> {
+        let leavers = self.leavers(cluster, path);
+        let turn = Turn { path: path.clone(), ..*leavers.first()? };
+        // A run that is temporary, or whose supervisor stops, needs no room elsewhere.
+        let goes_on = |run: &Path| {
+            upwards(run).take_while(|at| at != path).all(|at| cluster.supervisor(&at).is_none_or(Supervisor::is_up))
+        };
+        let moving: Vec<Path> =
+            leavers.into_iter().filter(|turn| !turn.yields).map(|turn| turn.path).filter(goes_on).collect();
+        Some((turn, vec![Need::of_all(cluster, &moving)]))
+    }
+
+    fn update_trials(&mut self, cluster: &Cluster, path: &Path) {
+        if cluster.mailbox(path).is_some_and(|mailbox| !mailbox.risky.is_empty() || !mailbox.queues.risky.is_empty()) {
+            self.trials.insert(path.clone());
+        } else {
+            self.trials.remove(path);
+        }
+    }
+}
+
+/// The turn of a child or group that waits. If its node was lost, it goes before all others.
+pub(crate) fn turn(cluster: &Cluster, path: &Path, order: u64) -> Turn {
+    let was_lost = |path: &Path| lost_node(cluster, path).is_some();
+    let goes_first = was_lost(path) || processes_to_start(cluster, path).iter().any(was_lost);
+    Turn { yields: !goes_first, order, path: path.clone() }
+}
+
+/// The node whose loss ended the last run of a child; `None` if that run ended in another way.
+pub(crate) fn lost_node<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
+    let cause = cluster.member(path)?.last_cause()?.innermost()?;
+    cause.node.as_ref().filter(|_| cause.class == CauseClass::NodeLost)
+}
+
+/// A group moves before the runs that lie deeper in it. Temporary runs come last, because they end with the others.
+fn turn_to_leave(cluster: &Cluster, path: &Path) -> Option<Turn> {
+    let run = cluster.run(path).filter(|run| run.stopping.is_none())?;
+    cluster.nodes.get(&run.node).filter(|node| node.drained)?;
+    if is_taken_down_with(cluster, path) {
+        return None;
+    }
+    let is_temporary = cluster.member(path)?.restart == Restart::Temporary;
+    Some(Turn { yields: is_temporary, order: path.depth() as u64, path: path.clone() })
+}
+
+impl Change<'_> {
+    /// Notes that the indexes have to look at a member again.
+    pub fn reindex(&mut self, path: &Path) {
+        self.unindexed.insert(path.clone());
+        self.unsearched.insert(path.clone());
+    }
+
+    /// Notes that an operator stopped or started a member. That changes what the colocated supervisors below it need.
+    pub fn reindex_below(&mut self, top: &Path) {
+        let index = &self.cluster.index;
+        self.unindexed.extend(index.due_within(top).chain(index.apart.within(top)).map(|turn| turn.path.clone()));
+    }
+
+    /// Notes that a group takes down other members than before. A run that its group stops does not wait to leave a drained node.
+    pub fn reindex_leaving(&mut self, group: &Path) {
+        let sessions = self.cluster.nodes.values().filter(|node| node.drained).flat_map(|node| node.sessions.values());
+        self.unindexed.extend(sessions.flat_map(|session| within(&session.assigned, group)).cloned());
+    }
+
+    /// Brings the indexes of members up to date.
+    pub fn update_index(&mut self) {
+        self.update_candidates();
+        if self.unindexed.is_empty() {
+            return;
+        }
+        let mut index = std::mem::take(&mut self.cluster.index);
+        index.update(self.cluster, std::mem::take(&mut self.unindexed).iter());
+        self.cluster.index = index;
+    }
+
+    /// Brings the index of trials up to date for one mailbox.
+    pub fn update_trials(&mut self, mailbox: &Path) {
+        let mut index = std::mem::take(&mut self.cluster.index);
+        index.update_trials(self.cluster, mailbox);
+        self.cluster.index = index;
+    }
+}
+
+/// The invariant that the indexes match the state.
+pub(crate) fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
+    let (Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings }, built) =
+        (&cluster.index, Index::of(cluster));
+    let kept = (due, waiting, colocated, to_leave, leaving, apart, trials);
+    let built =
+        (&built.due, &built.waiting, &built.colocated, &built.to_leave, &built.leaving, &built.apart, &built.trials);
+    if kept != built {
+        return Err(format!("the indexes hold {kept:?}, and the state gives {built:?}"));
+    }
+    siblings.check(cluster)
+}
+
+impl PartialEq for Index {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Index {}
+
+impl fmt::Debug for Index {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Index").finish_non_exhaustive()
+    }
+}

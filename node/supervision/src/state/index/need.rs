@@ -1,0 +1,182 @@
+//! The room without which it is pointless to look for a place.
+//!
+//! A need may ask for less than placement does, which costs a failed try. It must never ask for more, or a child would wait
+//! although it fits.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::spec::Label;
+
+use super::Turn;
+use crate::placement::choice::free;
+use crate::placement::colocation::{has_its_last_run, is_to_run, kept_together_by};
+use crate::placement::gathering::is_apart;
+use crate::placement::reservations::processes_to_start;
+use crate::probes::look;
+use crate::state::cluster::{Cluster, Node};
+
+/// Pieces of room that must all be free, and how many of each. The piece with the most labels comes first.
+/// The default needs nothing and is always met.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Need(Vec<(Piece, u64)>);
+
+/// Room on one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Piece {
+    /// The labels that the node must have, sorted.
+    pub labels: Vec<Label>,
+    pub slots: u64,
+    /// The only node that can provide it; `None` if any node can.
+    node: Option<NodeName>,
+}
+
+impl Need {
+    /// What the next run of a process needs, or the next generation of a group that is not colocated.
+    pub fn to_start(cluster: &Cluster, path: &Path) -> Self {
+        if let Some(process) = cluster.process(path) {
+            return if process.place.is_some() { Self::default() } else { Piece::of(cluster, [path], None).into() };
+        }
+        Self::of_all(cluster, &processes_to_start(cluster, path))
+    }
+
+    /// What these processes need if all of them must find a place at once.
+    pub fn of_all(cluster: &Cluster, starting: &[Path]) -> Self {
+        if any_has_place(cluster, starting) {
+            return Self::default();
+        }
+        let mut together: BTreeMap<Path, Vec<&Path>> = BTreeMap::new();
+        for path in starting {
+            together.entry(kept_together_by(cluster, path).unwrap_or_else(|| path.clone())).or_default().push(path);
+        }
+        let mut pieces = BTreeMap::new();
+        for paths in together.into_values() {
+            *pieces.entry(Piece::of(cluster, paths, None)).or_default() += 1;
+        }
+        let mut pieces: Vec<(Piece, u64)> = pieces.into_iter().collect();
+        pieces.sort_by_key(|(piece, _)| std::cmp::Reverse((piece.labels.len(), piece.slots)));
+        Self(pieces)
+    }
+
+    /// The alternatives below a colocated supervisor: room for everything, or room for one waiter beside the running children.
+    pub fn to_start_together(cluster: &Cluster, by: &Path, waiters: &BTreeSet<Turn>) -> Vec<Self> {
+        let starts_nothing = |Turn { path, .. }: &Turn| {
+            cluster.supervisor(path).is_some() && processes_to_start(cluster, path).is_empty()
+        };
+        if waiters.iter().any(starts_nothing) {
+            return vec![Self::default()];
+        }
+        Self::together(cluster, by, |node, _| {
+            let beside = |Turn { path, .. }: &Turn| match cluster.process(path) {
+                Some(_) => Piece::of(cluster, [path], Some(node)),
+                None => Piece::of(cluster, &processes_to_start(cluster, path), Some(node)),
+            };
+            waiters.iter().map(beside).collect()
+        })
+    }
+
+    /// The alternatives of a supervisor that is apart: room for everything, or room for the rest on one of its nodes.
+    pub fn to_gather(cluster: &Cluster, by: &Path) -> Vec<Self> {
+        if !is_apart(cluster, by) {
+            return vec![Self::default()];
+        }
+        Self::together(cluster, by, |node, all| {
+            let rest = all.iter().filter(|path| cluster.run(path).is_none_or(|run| run.node != *node));
+            [Piece::of(cluster, rest, Some(node))].into()
+        })
+    }
+
+    fn together(cluster: &Cluster, by: &Path, beside: impl Fn(&NodeName, &[Path]) -> BTreeSet<Piece>) -> Vec<Self> {
+        let mut all = cluster.walk(by);
+        if any_has_place(cluster, &all) {
+            return vec![Self::default()];
+        }
+        let nodes: BTreeSet<&NodeName> = all.iter().filter_map(|path| Some(&cluster.run(path)?.node)).collect();
+        all.retain(|path| is_to_run(cluster, path) && !has_its_last_run(cluster, path));
+        let pieces = nodes.into_iter().flat_map(|node| beside(node, &all));
+        pieces.chain([Piece::of(cluster, &all, None)]).map(Self::from).collect()
+    }
+
+    /// Room on one node for these processes and for so many times each of the other needs.
+    pub fn on_one_node<'a>(
+        cluster: &Cluster,
+        paths: impl Iterator<Item = &'a Path>,
+        others: impl Iterator<Item = (&'a Self, usize)>,
+    ) -> Self {
+        let mut all = Piece::of(cluster, paths, None);
+        for (need, times) in others {
+            for (piece, count) in &need.0 {
+                all.labels.extend(piece.labels.iter().cloned());
+                all.slots += piece.slots * count * times as u64;
+            }
+        }
+        all.labels.sort();
+        all.labels.dedup();
+        all.into()
+    }
+
+    /// The same need, which only this node can meet.
+    pub fn only_on(&self, node: &NodeName) -> Self {
+        Self(
+            self.0.iter().map(|(piece, count)| (Piece { node: Some(node.clone()), ..piece.clone() }, *count)).collect(),
+        )
+    }
+
+    /// Sorts before every need whose first piece has these labels.
+    pub fn least_with(labels: &[Label]) -> Self {
+        Self(vec![(Piece { labels: labels.to_vec(), ..Piece::default() }, 0)])
+    }
+
+    pub fn first(&self) -> Option<&Piece> {
+        self.0.first().map(|(piece, _)| piece)
+    }
+
+    /// Whether the nodes have room for each kind of piece, and enough slots for all pieces together.
+    pub fn is_met(&self, cluster: &Cluster) -> bool {
+        look();
+        let has_enough = |(piece, count): &(Piece, u64)| {
+            open_nodes(cluster).map(|(name, node)| piece.times_on(name, node).min(*count)).sum::<u64>() >= *count
+        };
+        let useful =
+            open_nodes(cluster).filter(|(name, node)| self.0.iter().any(|(piece, _)| piece.times_on(name, node) > 0));
+        let slots: u64 = self.0.iter().map(|(piece, count)| piece.slots * count).sum();
+        self.0.iter().all(has_enough) && slots <= useful.map(|(_, node)| free(node)).sum()
+    }
+}
+
+impl From<Piece> for Need {
+    fn from(piece: Piece) -> Self {
+        Self(vec![(piece, 1)])
+    }
+}
+
+impl Piece {
+    /// The room that the processes among `paths` take together.
+    fn of<'a>(cluster: &Cluster, paths: impl IntoIterator<Item = &'a Path>, node: Option<&NodeName>) -> Self {
+        let (mut labels, mut slots) = (BTreeSet::new(), 0);
+        for process in paths.into_iter().filter_map(|path| cluster.process(path)) {
+            labels.extend(&process.spec.place.require);
+            slots += u64::from(process.spec.slots);
+        }
+        Self { labels: labels.into_iter().cloned().collect(), slots, node: node.cloned() }
+    }
+
+    fn times_on(&self, name: &NodeName, node: &Node) -> u64 {
+        let suits = self.node.as_ref().is_none_or(|only| only == name)
+            && self.labels.iter().all(|label| node.labels.contains(label));
+        if suits { free(node).checked_div(self.slots).unwrap_or(u64::MAX) } else { 0 }
+    }
+}
+
+/// The nodes that take work.
+pub(crate) fn open_nodes(cluster: &Cluster) -> impl Iterator<Item = (&NodeName, &Node)> {
+    cluster
+        .nodes
+        .iter()
+        .map(|(name, node)| (name, node.as_ref()))
+        .filter(|(_, node)| node.current.is_some() && !node.drained)
+}
+
+fn any_has_place(cluster: &Cluster, paths: &[Path]) -> bool {
+    paths.iter().any(|path| cluster.process(path).is_some_and(|process| process.place.is_some()))
+}

@@ -1,0 +1,78 @@
+//! Children that wait below a colocated supervisor whose other children already run, as after scaling a pool beyond its node.
+//!
+//! The running children end and start all the time. Each such supervisor therefore has a queue of its own, from which its needs
+//! follow without a look at each waiting child.
+
+use imbl::OrdMap;
+use pando_protocol::ids::{NodeName, Path};
+
+use super::need::Need;
+use super::queue::{Pass, Queue, Turn};
+use crate::placement::choice::stays_with;
+use crate::placement::colocation::{has_its_last_run, is_to_run, only_node};
+use crate::state::cluster::Cluster;
+use crate::state::subtree::{upwards, within};
+
+/// The waiting children and groups of each colocated supervisor.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Colocated(OrdMap<Path, Queue>);
+
+impl Colocated {
+    /// Replaces the entry of a member; `None` if it does not wait.
+    pub(super) fn set(&mut self, cluster: &Cluster, path: &Path, turn: Option<&Turn>) {
+        let holds = |by: &Path| self.0.get(by).is_some_and(|queue| queue.contains(path));
+        if !self.0.is_empty()
+            && let Some(by) = upwards(path).find(holds)
+        {
+            let queue = self.0.entry(by.clone()).or_default();
+            queue.set(path, None);
+            if queue.lines().next().is_none() {
+                self.0.remove(&by);
+            }
+        }
+        if let Some(turn) = turn
+            && let Some(by) = stays_with(cluster, path)
+        {
+            let is_plain = cluster.process(path).is_some() && is_to_run(cluster, path);
+            let need = if is_plain { Need::to_start(cluster, path) } else { Need::default() };
+            self.0.entry(by).or_default().set(path, Some((turn.clone(), vec![need])));
+        }
+    }
+
+    /// The overflow of a supervisor. `None` unless it runs on one node, keeps no places, and only single processes wait.
+    pub fn overflow(&self, cluster: &Cluster, by: &Path) -> Option<Overflow> {
+        let queue = self.0.get(by).filter(|queue| queue.lines().all(|(need, _)| need.first().is_some()))?;
+        let sessions = || cluster.nodes.values().flat_map(|node| node.sessions.values());
+        if sessions().any(|session| within(&session.kept, by).next().is_some()) {
+            return None;
+        }
+        let node = only_node(cluster, by, by)?.clone();
+        let running = sessions().flat_map(|session| within(&session.assigned, by));
+        let lasting = running.filter(|path| is_to_run(cluster, path) && !has_its_last_run(cluster, path));
+        let to_move = Need::on_one_node(cluster, lasting, queue.lines().map(|(need, line)| (need, line.len())));
+        Some(Overflow { queue: queue.clone(), node, to_move })
+    }
+}
+
+/// The children that wait for room beside the running ones.
+pub(crate) struct Overflow {
+    queue: Queue,
+    /// The node of the running children.
+    node: NodeName,
+    /// The least that another node needs to take all children.
+    to_move: Need,
+}
+
+impl Overflow {
+    /// The entry of the supervisor in the queue of the cluster.
+    pub(super) fn entry(self, by: &Path) -> Option<(Turn, Vec<Need>)> {
+        let first = self.queue.lines().filter_map(|(_, line)| line.get_min()).min()?;
+        let needs = self.queue.lines().map(|(need, _)| need.only_on(&self.node)).chain([self.to_move]);
+        Some((Turn { path: by.clone(), ..*first }, needs.collect()))
+    }
+
+    /// A pass over the children that fit beside the running ones. `None` if all children may be able to move instead.
+    pub fn pass(self, cluster: &Cluster) -> Option<Pass> {
+        (!self.to_move.is_met(cluster)).then(|| self.queue.pass(cluster).only_on(self.node))
+    }
+}

@@ -1,0 +1,142 @@
+//! A queue with one line for each need. If a need is not met, the whole line is skipped.
+
+use std::collections::BTreeSet;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::spec::Label;
+
+use super::need::{Need, open_nodes};
+use crate::placement::choice::free;
+use crate::state::cluster::{Cluster, Node};
+use crate::state::subtree::entries_within;
+
+/// A position in a queue. The least turn goes first.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Turn {
+    /// Whether it comes after all turns that do not yield.
+    pub yields: bool,
+    pub order: u64,
+    pub path: Path,
+}
+
+/// Members that wait for room. A member with alternative needs stands in several lines.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Queue {
+    lines: OrdMap<Arc<Need>, OrdSet<Turn>>,
+    entries: OrdMap<Path, (Turn, Vec<Arc<Need>>)>,
+}
+
+impl Queue {
+    /// Replaces the entry of a member; `None` removes it.
+    pub(super) fn set(&mut self, path: &Path, entry: Option<(Turn, Vec<Need>)>) {
+        self.remove(path);
+        let Some((turn, needs)) = entry else { return };
+        let mut shared = Vec::with_capacity(needs.len());
+        for need in needs {
+            let need = self.lines.get_key_value(&need).map_or_else(|| Arc::new(need), |(known, _)| known.clone());
+            self.lines.entry(need.clone()).or_default().insert(turn.clone());
+            shared.push(need);
+        }
+        self.entries.insert(path.clone(), (turn, shared));
+    }
+
+    fn remove(&mut self, path: &Path) {
+        // Removing from a shared map copies nodes even if the key is missing.
+        let Some((turn, needs)) = self.entries.get(path).cloned() else { return };
+        self.entries.remove(path);
+        for need in needs {
+            let Some(line) = self.lines.get_mut(&need) else { continue };
+            line.remove(&turn);
+            if line.is_empty() {
+                self.lines.remove(&need);
+            }
+        }
+    }
+
+    pub(super) fn contains(&self, path: &Path) -> bool {
+        self.entries.contains_key(path)
+    }
+
+    pub(super) fn lines(&self) -> impl Iterator<Item = (&Need, &OrdSet<Turn>)> {
+        self.lines.iter().map(|(need, line)| (need.as_ref(), line))
+    }
+
+    /// The entries at and below `top`.
+    pub fn within<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Turn> {
+        entries_within(&self.entries, top).map(|(_, (turn, _))| turn)
+    }
+
+    /// Begins a pass over the entries that the queue has now.
+    pub fn pass(&self, cluster: &Cluster) -> Pass {
+        let mut needs = BTreeSet::new();
+        if let Some((least, _)) = self.lines.get_min() {
+            needs.insert(least); // The line that needs nothing sorts first, and it is met even if no node is up.
+            open_nodes(cluster).for_each(|(_, node)| self.find_needs(node, &mut Vec::new(), &mut needs));
+        }
+        let head = |need: &Arc<Need>| Some((self.lines.get(need)?.get_min()?.clone(), Some(need.clone())));
+        Pass { heads: needs.into_iter().filter_map(head).collect(), lines: self.lines.clone(), last: None, node: None }
+    }
+
+    /// Finds the needs whose first piece fits `node` and has a list of labels that begins with `labels`. The search follows the
+    /// labels of the node, so it never visits the needs for other labels.
+    fn find_needs<'a>(&'a self, node: &Node, labels: &mut Vec<Label>, found: &mut BTreeSet<&'a Arc<Need>>) {
+        let from = self.lines.range(Arc::new(Need::least_with(labels))..);
+        let mut from = from.filter_map(|(need, _)| Some((need, need.first()?))).peekable();
+        if from.peek().is_none_or(|(_, piece)| !piece.labels.starts_with(labels)) {
+            return;
+        }
+        found.extend(
+            from.take_while(|(_, piece)| piece.labels == *labels && piece.slots <= free(node)).map(|(need, _)| need),
+        );
+        for label in &node.labels {
+            if labels.last() < Some(label) {
+                labels.push(label.clone());
+                self.find_needs(node, labels, found);
+                labels.pop();
+            }
+        }
+    }
+}
+
+/// One pass over a queue, in the order of the turns.
+pub(crate) struct Pass {
+    lines: OrdMap<Arc<Need>, OrdSet<Turn>>,
+    /// The next turn of each line that is still open.
+    heads: BTreeSet<(Turn, Option<Arc<Need>>)>,
+    last: Option<Turn>,
+    /// The only node whose room counts; `None` for all nodes.
+    node: Option<NodeName>,
+}
+
+impl Pass {
+    pub(super) fn only_on(self, node: NodeName) -> Self {
+        Self { node: Some(node), ..self }
+    }
+
+    /// Visits an entry even if its need is not met.
+    pub fn include(&mut self, turn: &Turn) {
+        self.heads.insert((turn.clone(), None));
+    }
+
+    /// The next entry whose need is met now.
+    pub fn next(&mut self, cluster: &Cluster) -> Option<Path> {
+        loop {
+            let (turn, need) = self.heads.pop_first()?;
+            if let Some(need) = need {
+                let narrowed = self.node.as_ref().map(|node| need.only_on(node));
+                if !narrowed.as_ref().unwrap_or(&need).is_met(cluster) {
+                    continue;
+                }
+                let next =
+                    self.lines.get(&need).and_then(|line| line.range((Excluded(turn.clone()), Unbounded)).next());
+                self.heads.extend(next.map(|next| (next.clone(), Some(need))));
+            }
+            if self.last.replace(turn.clone()).as_ref() != Some(&turn) {
+                return Some(turn.path);
+            }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Finds the child that a supervisor waits for, without looking at the same siblings again in each step.
+//!
+//! The first search takes all children as candidates. A search drops each candidate that does not match, and a child becomes a
+//! candidate again when it changes. The result is always that of a search through all children, so a voter that has just loaded a
+//! snapshot needs no candidates.
+
+use imbl::{OrdMap, OrdSet};
+use pando_protocol::ids::Path;
+
+use crate::state::change::Change;
+use crate::state::cluster::{Cluster, Group};
+use crate::tree::strategies::is_settled;
+use crate::tree::supervisors::is_finished;
+
+/// What a search looks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Sought {
+    /// The first child that later members of a group have to wait for.
+    FirstUnsettled,
+    /// The last child that is not down.
+    LastUp,
+    /// A significant child that has not finished.
+    Unfinished,
+}
+
+impl Sought {
+    const ALL: [Self; 3] = [Self::FirstUnsettled, Self::LastUp, Self::Unfinished];
+
+    fn matches(self, cluster: &Cluster, child: &Path) -> bool {
+        cluster.member(child).is_some_and(|member| match self {
+            Self::FirstUnsettled => !is_settled(cluster, child),
+            Self::LastUp => !member.is_down(),
+            Self::Unfinished => member.significant && !member.removed && !is_finished(member),
+        })
+    }
+}
+
+/// The positions of the children that may match, by supervisor and search.
+#[derive(Clone, Default)]
+pub(crate) struct Candidates(OrdMap<(Path, Sought), OrdSet<usize>>);
+
+impl Candidates {
+    /// Forgets the searches of a supervisor that is gone or has a new list of children.
+    pub fn forget(&mut self, supervisor: &Path) {
+        for sought in Sought::ALL {
+            self.0.remove(&(supervisor.clone(), sought));
+        }
+    }
+
+    /// Checks that every child that matches is a candidate.
+    pub(super) fn check(&self, cluster: &Cluster) -> Result<(), String> {
+        for ((path, sought), candidates) in &self.0 {
+            let children =
+                &cluster.supervisor(path).ok_or_else(|| format!("{path} is gone and has candidates"))?.children;
+            for (position, id) in children.positions().zip(children.iter()) {
+                if !candidates.contains(&position) && sought.matches(cluster, &path.child(id)) {
+                    return Err(format!("a search for {sought:?} would miss {path}/{id}"));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Cluster {
+    /// Searches the children of a supervisor between two commands. Reports use this: it takes the candidates and leaves them as they are.
+    pub(crate) fn peek_child(&self, path: &Path, sought: Sought) -> Option<Path> {
+        let children = &self.supervisor(path)?.children;
+        let mut ids: Box<dyn DoubleEndedIterator<Item = _>> = match self.index.siblings.0.get(&(path.clone(), sought)) {
+            Some(candidates) => Box::new(candidates.iter().filter_map(|position| children.at(*position))),
+            None => Box::new(children.iter()),
+        };
+        let matching = |id| Some(path.child(id)).filter(|child| sought.matches(self, child));
+        if sought == Sought::LastUp { ids.rev().find_map(matching) } else { ids.find_map(matching) }
+    }
+}
+
+impl Change<'_> {
+    /// Searches the children of the supervisor at `path`.
+    pub fn find_child(&mut self, path: &Path, sought: Sought) -> Option<Path> {
+        self.update_candidates();
+        let children = self.cluster.supervisor(path)?.children.clone();
+        let key = (path.clone(), sought);
+        let mut candidates =
+            self.cluster.index.siblings.0.remove(&key).unwrap_or_else(|| children.positions().collect());
+        let found = loop {
+            let next = if sought == Sought::LastUp { candidates.get_max() } else { candidates.get_min() };
+            let Some(&position) = next else { break None };
+            let child = children.at(position).map(|id| path.child(id));
+            if child.as_ref().is_some_and(|child| self.is_sought(child, sought)) {
+                break child;
+            }
+            candidates.remove(&position);
+        };
+        self.cluster.index.siblings.0.insert(key, candidates);
+        found
+    }
+
+    fn is_sought(&mut self, child: &Path, sought: Sought) -> bool {
+        let depends_on_children = sought == Sought::FirstUnsettled
+            && self.cluster.supervisor(child).is_some_and(|below| below.group() == Some(&Group::Settled))
+            && self.cluster.member(child).is_some_and(|member| !member.removed);
+        if depends_on_children { self.find_child(child, sought).is_some() } else { sought.matches(self.cluster, child) }
+    }
+
+    /// Makes each member that changed, and each supervisor above it, a candidate again.
+    pub(super) fn update_candidates(&mut self) {
+        if self.cluster.index.siblings.0.is_empty() {
+            return self.unsearched.clear();
+        }
+        while let Some(path) = self.unsearched.pop_last() {
+            let Some(parent) = path.parent() else { continue };
+            for sought in Sought::ALL {
+                let key = (parent.clone(), sought);
+                if self.cluster.index.siblings.0.contains_key(&key)
+                    && let Some(position) =
+                        self.cluster.supervisor(&parent).and_then(|above| above.children.position(path.name()))
+                {
+                    self.cluster.index.siblings.0.entry(key).or_default().insert(position);
+                }
+            }
+            self.unsearched.insert(parent);
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Who leads, and who votes: in the state only so that events tell of it. Nothing is decided by it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use pando_protocol::ids::NodeName;
+use serde::{Deserialize, Serialize};
+
+use crate::command::{Done, EventKind};
+use crate::state::change::Change;
+
+/// Who leads and who takes part in Raft.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standing {
+    /// The leader; `None` before any was told of.
+    pub leader: Option<NodeName>,
+    /// Everybody who gets the log, and whether it votes.
+    pub members: BTreeMap<NodeName, bool>,
+}
+
+impl Change<'_> {
+    /// Takes note of who leads and who votes, with an event for each change.
+    pub fn stand(&mut self, now: Standing) -> Done {
+        let before = std::mem::replace(&mut self.cluster.head.standing, Arc::new(now.clone()));
+        if before.leader != now.leader
+            && let Some(leader) = &now.leader
+        {
+            let after = before.leader.as_ref().map(|before| format!(", after {before}")).unwrap_or_default();
+            self.event(EventKind::LeaderElected, None, Some(leader), format!("{leader} leads{after}"));
+        }
+        let is_first = before.members.is_empty();
+        let names: BTreeSet<_> = before.members.keys().chain(now.members.keys()).filter(|_| !is_first).collect();
+        for name in names {
+            let what = match (before.members.get(name), now.members.get(name)) {
+                (was, is) if was == is => continue,
+                (_, Some(true)) => "votes from now on",
+                (_, Some(false)) => "gets the log, and has no vote",
+                (Some(false), None) => "gets the log no more",
+                (_, None) => "has no vote any more, and gets no log",
+            };
+            self.event(EventKind::MemberChanged, None, Some(name), format!("{name} {what}"));
+        }
+        Done::Ticked
+    }
+}

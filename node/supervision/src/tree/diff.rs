@@ -1,0 +1,254 @@
+//! What differs between a spec and what there is: for `diff`, `--dry-run`, and to see that nothing does.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use pando_protocol::ids::{ChildId, Path};
+use pando_protocol::message::{Difference, DifferenceKind};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::spec::{ChildSpec, ProcessSpec, SupervisorSpec, TreeSpec, Work};
+
+use crate::placement::choice::has_labels;
+use crate::state::cluster::{Body, Cluster, Member, Node, Supervisor};
+
+/// What applying a spec would do, in tree order. Empty: everything is so already.
+///
+/// # Errors
+/// A tree that is being deleted, and a process that would become a supervisor or the other way round.
+pub fn differences(cluster: &Cluster, spec: &TreeSpec) -> Result<Vec<Difference>, Rejection> {
+    let root = Path::root(&spec.name);
+    if cluster.member(&root).is_some_and(|member| member.removed) {
+        return Err(Rejection::BeingDeleted(spec.name.clone()));
+    }
+    let mut found = Vec::new();
+    compare_supervisor(cluster, &root, &spec.root, None, &mut found)?;
+    Ok(found)
+}
+
+fn compare_supervisor(
+    cluster: &Cluster,
+    path: &Path,
+    spec: &SupervisorSpec,
+    child: Option<&ChildSpec>,
+    found: &mut Vec<Difference>,
+) -> Result<(), Rejection> {
+    match cluster.member(path) {
+        None => found.push(difference(path, DifferenceKind::Added)),
+        Some(member) => {
+            let Body::Supervisor(known) = &member.body else {
+                return Err(kind_changed(path, member, "process", "supervisor"));
+            };
+            let mut keys = own_keys(member, child);
+            supervisor_keys(known, spec, &mut keys);
+            if member.removed {
+                found.push(difference(path, DifferenceKind::Added));
+            } else if !keys.is_empty() {
+                found.push(Difference { path: path.clone(), what: DifferenceKind::Changed, keys });
+            }
+            let named = names(spec);
+            for gone in known.children.iter().filter(|id| !named.contains(id)).map(|id| path.child(id)) {
+                if cluster.member(&gone).is_some_and(|member| !member.removed) {
+                    found.push(difference(&gone, DifferenceKind::Removed));
+                }
+            }
+        }
+    }
+    let mut compared = Compared::default();
+    for child in &spec.children {
+        let below = path.child(&child.id);
+        match &child.work {
+            Work::Supervisor(spec) => compare_supervisor(cluster, &below, spec, Some(child), found)?,
+            Work::Process(spec) => compare_process(cluster, &below, child, spec, &mut compared, found)?,
+            Work::Pool(_) => {
+                let pool = child.as_supervisor().unwrap_or_else(|| unreachable!("a pool"));
+                compare_supervisor(cluster, &below, &pool, Some(child), found)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn compare_process(
+    cluster: &Cluster,
+    path: &Path,
+    child: &ChildSpec,
+    spec: &Arc<ProcessSpec>,
+    compared: &mut Compared,
+    found: &mut Vec<Difference>,
+) -> Result<(), Rejection> {
+    let Some(member) = cluster.member(path) else {
+        found.push(difference(path, DifferenceKind::Added));
+        return Ok(());
+    };
+    let Body::Process(process) = &member.body else {
+        return Err(kind_changed(path, member, "supervisor", "process"));
+    };
+    let mut keys = own_keys(member, Some(child));
+    keys.extend(compared.keys(&process.spec, spec));
+    if member.removed {
+        found.push(difference(path, DifferenceKind::Added));
+    } else if !keys.is_empty() {
+        let what =
+            if restarts_not(&process.spec, spec, &keys) { DifferenceKind::Changed } else { DifferenceKind::Restarted };
+        if keys.iter().any(|key| matches!(key.as_str(), "place" | "slots")) {
+            refuse_to_strand(cluster, path, spec)?;
+        }
+        found.push(Difference { path: path.clone(), what, keys });
+    }
+    Ok(())
+}
+
+/// Refuses to stop a child that runs for the sake of a spec under which it could not start again: nobody wants that by applying.
+fn refuse_to_strand(cluster: &Cluster, path: &Path, spec: &ProcessSpec) -> Result<(), Rejection> {
+    let runs = cluster.run(path).is_some_and(|run| run.stopping.is_none());
+    let could_take = |node: &Node| node.current.is_some() && has_labels(node, spec) && spec.slots <= node.slots;
+    if !runs || cluster.nodes.values().any(|node| could_take(node)) {
+        return Ok(());
+    }
+    let labels: Vec<String> = spec.place.require.iter().map(ToString::to_string).collect();
+    let why = format!(
+        "runs, and would be stopped for a spec under which it cannot start again: no node that is up can take it (slots = {}, \
+         require = [{}]). Start one that can, or `pando stop {path}` before you apply",
+        spec.slots,
+        labels.join(", ")
+    );
+    Err(Rejection::WrongState { path: path.clone(), why })
+}
+
+fn names(spec: &SupervisorSpec) -> BTreeSet<&ChildId> {
+    spec.children.iter().map(|child| &child.id).collect()
+}
+
+fn own_keys(member: &Member, child: Option<&ChildSpec>) -> Vec<String> {
+    let mut keys = Vec::new();
+    if let Some(ChildSpec { id: _, restart, backoff, significant, work: _ }) = child {
+        push_if(&mut keys, member.restart != *restart, "restart");
+        push_if(&mut keys, member.backoff != *backoff, "backoff");
+        push_if(&mut keys, member.significant != *significant, "significant");
+    }
+    keys
+}
+
+fn supervisor_keys(known: &Supervisor, spec: &SupervisorSpec, keys: &mut Vec<String>) {
+    let SupervisorSpec { strategy, intensity, auto_shutdown, colocate, children } = spec;
+    push_if(keys, known.strategy != *strategy, "strategy");
+    push_if(keys, known.intensity != *intensity, "intensity");
+    push_if(keys, known.auto_shutdown != *auto_shutdown, "auto_shutdown");
+    push_if(keys, known.colocate != *colocate, "colocate");
+    // Their order only: what is added and removed has lines of its own.
+    let named = names(spec);
+    let staying = known.children.iter().filter(|id| named.contains(id));
+    let known_too = children.iter().map(|child| &child.id).filter(|id| known.children.contains(id));
+    push_if(keys, !staying.eq(known_too), "children");
+}
+
+fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>) {
+    let ProcessSpec {
+        command,
+        env,
+        cwd,
+        shutdown,
+        stop_signal,
+        normal_exit,
+        intensity,
+        slots,
+        ready,
+        place,
+        on_exit,
+        on_disconnect,
+        mailbox,
+    } = spec;
+    push_if(keys, known.command != *command, "command");
+    push_if(keys, known.env != *env, "env");
+    push_if(keys, known.cwd != *cwd, "cwd");
+    push_if(keys, known.shutdown != *shutdown, "shutdown");
+    push_if(keys, known.stop_signal != *stop_signal, "stop_signal");
+    push_if(keys, known.normal_exit != *normal_exit, "normal_exit");
+    push_if(keys, known.intensity != *intensity, "intensity");
+    push_if(keys, known.slots != *slots, "slots");
+    push_if(keys, known.ready != *ready, "ready");
+    push_if(keys, known.place != *place, "place");
+    push_if(keys, known.on_exit != *on_exit, "on_exit");
+    push_if(keys, known.on_disconnect != *on_disconnect, "on_disconnect");
+    push_if(keys, known.mailbox != *mailbox, "mailbox");
+}
+
+/// Whether a process need not be restarted for another spec: they differ at most in a mailbox that both have.
+/// `keys` are the keys that differ.
+pub(crate) fn restarts_not(known: &ProcessSpec, spec: &ProcessSpec, keys: &[String]) -> bool {
+    known.mailbox.is_some() == spec.mailbox.is_some() && keys.iter().all(|key| key == "mailbox")
+}
+
+/// The last comparison of two process specs. The workers of a pool share a spec of up to 64 KiB, which is compared only once.
+#[derive(Default)]
+pub(crate) struct Compared {
+    specs: Option<[Arc<ProcessSpec>; 2]>,
+    keys: Vec<String>,
+}
+
+impl Compared {
+    /// The keys in which two specs differ.
+    pub fn keys(&mut self, known: &Arc<ProcessSpec>, spec: &Arc<ProcessSpec>) -> Vec<String> {
+        if !self.specs.as_ref().is_some_and(|[old, new]| Arc::ptr_eq(old, known) && Arc::ptr_eq(new, spec)) {
+            self.specs = Some([known.clone(), spec.clone()]);
+            self.keys.clear();
+            process_keys(known, spec, &mut self.keys);
+        }
+        self.keys.clone()
+    }
+}
+
+fn push_if(keys: &mut Vec<String>, differs: bool, key: &str) {
+    if differs {
+        keys.push(key.to_owned());
+    }
+}
+
+fn difference(path: &Path, what: DifferenceKind) -> Difference {
+    Difference { path: path.clone(), what, keys: Vec::new() }
+}
+
+fn kind_changed(path: &Path, member: &Member, from: &str, to: &str) -> Rejection {
+    if member.removed {
+        let why = format!("is still being removed as a {from}: wait until it is gone, then apply again");
+        return Rejection::WrongState { path: path.clone(), why };
+    }
+    Rejection::KindChanged { path: path.clone(), from: from.into(), to: to.into() }
+}
+
+/// The known path that somebody who typed `path` may have meant: one of the same last name elsewhere, or a sibling whose name is
+/// a slip of the finger away. `None` where nothing looks alike.
+pub fn nearest(cluster: &Cluster, path: &Path) -> Option<Path> {
+    let (above, name) = split(path);
+    let common = |known: &Path| known.as_str().bytes().zip(path.as_str().bytes()).take_while(|(a, b)| a == b).count();
+    let distance = |known: &Path| match split(known) {
+        (_, other) if other == name => Some(0),
+        (other_above, other) if other_above == above => {
+            (1..=allowed(name)).find(|slips| is_within_slips(name.as_bytes(), other.as_bytes(), *slips))
+        }
+        _ => None,
+    };
+    let alike = cluster.members.keys().filter_map(|known| Some((distance(known)?, known)));
+    alike.min_by_key(|(distance, known)| (*distance, std::cmp::Reverse(common(known)))).map(|(_, known)| known.clone())
+}
+
+fn split(path: &Path) -> (&str, &str) {
+    path.as_str().rsplit_once('/').unwrap_or(("", path.as_str()))
+}
+
+/// In a short word two slips make another word.
+fn allowed(name: &str) -> usize {
+    if name.len() < 5 { 1 } else { 2 }
+}
+
+/// Whether at most `slips` letters are wrong, missing, too many or exchanged with their neighbour.
+fn is_within_slips(one: &[u8], other: &[u8], slips: usize) -> bool {
+    let same = one.iter().zip(other).take_while(|(a, b)| a == b).count();
+    let (one, other) = (&one[same..], &other[same..]);
+    if one.is_empty() || other.is_empty() || slips == 0 {
+        return one.len().max(other.len()) <= slips;
+    }
+    let after = |ours: usize, theirs: usize| is_within_slips(&one[ours..], &other[theirs..], slips - 1);
+    let is_exchange = one.get(1) == other.first() && one.first() == other.get(1);
+    after(1, 1) || after(1, 0) || after(0, 1) || (is_exchange && after(2, 2))
+}
