@@ -41,7 +41,6 @@ fn a_recorded_log_comes_to_the_state_that_it_came_to_when_its_version_of_the_rul
     if std::env::var(SWITCH).is_ok_and(|mode| mode == "rewrite") {
         record(&newest);
     }
-    assert!(newest.is_dir(), "nothing is recorded of version {RULES} of the rules: {}", how_to_record());
     for file in files(&root).into_iter().flat_map(|version| files(&version)) {
         let text = fs::read_to_string(&file).expect("it can be read");
         let (state, log) = text.split_once('\n').expect("the state stands above the log");
@@ -58,6 +57,7 @@ fn a_recorded_log_comes_to_the_state_that_it_came_to_when_its_version_of_the_rul
             how_to_record()
         );
     }
+    assert!(newest.is_dir(), "nothing is recorded of version {RULES} of the rules: {}", how_to_record());
 }
 
 fn how_to_record() -> String {
