@@ -14,6 +14,7 @@ use pando_protocol::view::{MemberRow, VoterRow};
 use pando_supervision::{Cluster, Command, Outcome};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
+use crate::builds::Builds;
 use crate::instruments::Instruments;
 pub(crate) use crate::raft::leadership::until;
 pub use crate::raft::state_machine::{EventFeed, Published};
@@ -52,12 +53,26 @@ pub struct Control<R: AsyncRuntime> {
     pub instruments: Instruments,
     /// What this voter keeps on disk.
     pub kept: watch::Receiver<OnDisk>,
+    /// Which program each node runs.
+    pub builds: Builds,
 }
 
 impl<R: AsyncRuntime> Clone for Control<R> {
     fn clone(&self) -> Self {
-        let Self { own, proposals, mail, proofs, questions, changes, published, leadership, events, instruments, kept } =
-            self;
+        let Self {
+            own,
+            proposals,
+            mail,
+            proofs,
+            questions,
+            changes,
+            published,
+            leadership,
+            events,
+            instruments,
+            kept,
+            builds,
+        } = self;
         Self {
             own: own.clone(),
             proposals: proposals.clone(),
@@ -70,6 +85,7 @@ impl<R: AsyncRuntime> Clone for Control<R> {
             events: events.clone(),
             instruments: instruments.clone(),
             kept: kept.clone(),
+            builds: builds.clone(),
         }
     }
 }
@@ -233,7 +249,8 @@ fn mail_bytes(command: &Command) -> Option<u64> {
         | Command::EndSession { .. }
         | Command::Observe { .. }
         | Command::RaiseRules(_)
-        | Command::Stand(_) => None,
+        | Command::Stand(_)
+        | Command::NodeKnows { .. } => None,
     }
 }
 

@@ -11,6 +11,7 @@
 //! them with handles and channels.
 
 pub mod api;
+pub mod builds;
 pub mod config;
 pub mod control;
 pub mod directory;

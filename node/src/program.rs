@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Parser;
 
 use crate::config::{Arguments, Config};
-use crate::{guard, launcher, node, telemetry, threads};
+use crate::{builds, guard, launcher, node, telemetry, threads};
 
 /// Whoever supervises a node starts it again when it ends with this.
 const START_AGAIN: u8 = 70;
@@ -33,7 +33,7 @@ pub fn main(rules: u32) -> ExitCode {
             ExitCode::SUCCESS
         }
         Some("--version" | "-V") => {
-            _ = writeln!(io::stdout(), "pando-node {}", env!("CARGO_PKG_VERSION"));
+            _ = writeln!(io::stdout(), "pando-node {}", builds::declare(rules).name);
             ExitCode::SUCCESS
         }
         Some("run") => run(Arguments::parse_from(std::iter::once(program).chain(words)), rules),
@@ -52,6 +52,7 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
             return ExitCode::from(USAGE);
         }
     };
+    builds::declare(rules);
     telemetry::start_logging();
     let runtime = match threads::start() {
         Ok(runtime) => runtime,

@@ -107,6 +107,7 @@ impl Voter {
         let (led, leadership) = watch::channel(leadership::unknown());
         let (keeps, kept) = watch::channel(OnDisk::default());
         let control = Control {
+            builds: Default::default(),
             own: config.name.clone(),
             proposals,
             mail,

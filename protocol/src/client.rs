@@ -380,7 +380,7 @@ fn has_port(endpoint: &str) -> bool {
 
 fn random() -> Result<u128, ClientError> {
     let mut bytes = [0; 16];
-    rustls::crypto::ring::default_provider()
+    tls::provider()
         .secure_random
         .fill(&mut bytes)
         .map_err(|_| ClientError::Unusable("the system gives no random numbers".to_owned()))?;

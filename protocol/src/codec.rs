@@ -1,22 +1,29 @@
 //! The one codec: values to bytes and back, for wire and disk. Nothing else in Pando names bincode.
 //!
 //! ```text
-//!   frame = length (u32, little endian) | body          body = version byte | bincode(value)
+//!   frame = length (u32, little endian) | body          body = version byte | bincode(value) | appendix, in version 2
 //! ```
 //!
 //! Untrusted bytes can neither panic nor allocate beyond a stated multiple of the limit of their class
-//! ([`MEMORY_FACTOR`]); bytes left over are an error. The format is positional, so a shipped struct never changes and enum
-//! variants are only ever appended.
+//! ([`MEMORY_FACTOR`]); bytes left over are an error. The format is positional, so enum variants are only ever appended,
+//! and a new field is declared in [`crate::added`]. A body has version 2 only if such a field differs from its default.
 
-use std::io;
+use std::fmt::Display;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-mod reader;
+use self::appendix::Appendix;
+use crate::added::{Feature, Field, Kind};
 
-/// The version byte of every body written today.
+mod appendix;
+mod reader;
+mod writer;
+
+/// The version byte of a body without added fields. Every release reads it.
 pub const VERSION: u8 = 1;
+/// The version byte of a body with added fields.
+pub const EXTENDED_VERSION: u8 = 2;
 /// Bytes of the length before each frame.
 pub const LENGTH_BYTES: usize = 4;
 /// Most bytes in the body of a frame between processes: a spec of 1 MiB with room around it.
@@ -43,7 +50,7 @@ pub enum CodecError {
         limit: usize,
     },
     /// There is no byte, or its version is not ours.
-    #[error("bytes begin with version {found:?}, expected {VERSION}: the other side runs another version of pando")]
+    #[error("bytes begin with version {found:?}, expected 1 or 2: the other side runs another version of pando")]
     Version {
         /// The first byte, if there was one.
         found: Option<u8>,
@@ -54,6 +61,18 @@ pub enum CodecError {
     /// Bytes were left over after the value.
     #[error("{0} bytes left over after the value")]
     Trailing(usize),
+    /// The bytes ask for something that this build does not know.
+    #[error("this build of pando is too old for feature {0}: upgrade it")]
+    UnknownField(u32),
+    /// The value asks for something that its reader does not know.
+    #[error("{} needs version {} of the rules, which the other side does not know: upgrade it", .0.name, .0.since)]
+    TooNew(Feature),
+}
+
+impl CodecError {
+    fn malformed(why: impl Display) -> Self {
+        Self::Malformed(why.to_string())
+    }
 }
 
 /// Writes `value` as a body (version byte and bincode).
@@ -71,9 +90,23 @@ pub fn encode<const LIMIT: usize>(value: &impl Serialize) -> Result<Vec<u8>, Cod
 /// # Errors
 /// As [`encode`]; `bytes` then ends with a part of it.
 pub fn encode_behind<const LIMIT: usize>(bytes: &mut Vec<u8>, value: &impl Serialize) -> Result<usize, CodecError> {
+    encode_under::<LIMIT>(u32::MAX, bytes, value)
+}
+
+/// Works like [`encode_behind`] for readers that know only this version of the rules. Newer details are left out.
+///
+/// # Errors
+/// As [`encode`], and [`CodecError::TooNew`] if the value holds a newer demand.
+pub fn encode_under<const LIMIT: usize>(
+    rules: u32,
+    bytes: &mut Vec<u8>,
+    value: &impl Serialize,
+) -> Result<usize, CodecError> {
     let before = bytes.len();
-    bytes.push(VERSION);
-    bincode::serde::encode_into_std_write(value, bytes, config()).map_err(|e| CodecError::Malformed(e.to_string()))?;
+    let demand = writer::write(bytes, value, rules).map_err(CodecError::malformed)?;
+    if let Some(feature) = demand.filter(|feature| feature.since > rules) {
+        return Err(CodecError::TooNew(feature));
+    }
     let length = bytes.len() - before;
     if length > LIMIT { Err(CodecError::TooLarge { limit: LIMIT }) } else { Ok(length) }
 }
@@ -83,22 +116,31 @@ pub fn encode_behind<const LIMIT: usize>(bytes: &mut Vec<u8>, value: &impl Seria
 /// # Errors
 /// [`CodecError::Malformed`] where the value cannot be written.
 pub fn encoded_length(value: &impl Serialize) -> Result<usize, CodecError> {
-    let mut body = Counted(1); // The version byte.
-    bincode::serde::encode_into_std_write(value, &mut body, config())
-        .map_err(|e| CodecError::Malformed(e.to_string()))?;
-    Ok(body.0)
+    Ok(writer::measure(value).map_err(CodecError::malformed)?.0)
 }
 
-/// Counts bytes and keeps none.
-struct Counted(usize);
+/// The newest added field in `value` that must not be left out.
+pub fn newest_demand(value: &impl Serialize) -> Option<Feature> {
+    writer::measure(value).ok()?.1
+}
 
-impl io::Write for Counted {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0 += bytes.len();
-        Ok(bytes.len())
-    }
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+/// The added fields that a body sets.
+///
+/// # Errors
+/// [`CodecError`] if these bytes are no body.
+pub fn added_fields(body: &[u8]) -> Result<Vec<Field>, CodecError> {
+    Ok(Appendix::split(body)?.1.unread().collect())
+}
+
+/// The same body without its added fields, for a reader of version 1.
+///
+/// # Errors
+/// [`CodecError::TooNew`] if one of them is a demand.
+pub fn to_version_1(body: &[u8]) -> Result<Vec<u8>, CodecError> {
+    let (value, appendix) = Appendix::split(body)?;
+    match appendix.unread().find(|field| field.kind == Kind::Demand) {
+        Some(field) => Err(CodecError::TooNew(field.feature)),
+        None => Ok([&[VERSION], value].concat()),
     }
 }
 
@@ -108,14 +150,12 @@ impl io::Write for Counted {
 /// Every kind of [`CodecError`]; never panics, and allocates at most [`MEMORY_FACTOR`] × `LIMIT` bytes, whatever the bytes
 /// claim to hold. A container of elements that take no byte each cannot be read.
 pub fn decode<T: DeserializeOwned, const LIMIT: usize>(body: &[u8]) -> Result<T, CodecError> {
-    let Some((&VERSION, bytes)) = body.split_first() else {
-        return Err(CodecError::Version { found: body.first().copied() });
-    };
+    let (bytes, appendix) = Appendix::split(body)?;
     if body.len() > LIMIT {
         return Err(CodecError::TooLarge { limit: LIMIT });
     }
     let memory = LIMIT.saturating_mul(MEMORY_FACTOR);
-    let (value, used) = reader::read(bytes, config(), memory).map_err(|e| CodecError::Malformed(e.to_string()))?;
+    let (value, used) = reader::read(bytes, appendix, config(), memory).map_err(CodecError::malformed)?;
     if used == bytes.len() { Ok(value) } else { Err(CodecError::Trailing(bytes.len() - used)) }
 }
 
@@ -128,15 +168,14 @@ pub fn frame(value: &impl Serialize) -> Result<Vec<u8>, CodecError> {
 }
 
 /// Writes as a whole frame what begins with `value` and goes on with `rest`, which is encoded already.
+/// If `rest` is not empty, `value` must not have added fields.
 ///
 /// # Errors
 /// As [`frame`].
 pub fn frame_behind(value: &impl Serialize, rest: &[u8]) -> Result<Vec<u8>, CodecError> {
     let mut frame = Vec::with_capacity(USUAL + rest.len());
     frame.extend_from_slice(&[0; LENGTH_BYTES]);
-    frame.push(VERSION);
-    bincode::serde::encode_into_std_write(value, &mut frame, config())
-        .map_err(|e| CodecError::Malformed(e.to_string()))?;
+    writer::write(&mut frame, value, u32::MAX).map_err(CodecError::malformed)?;
     frame.extend_from_slice(rest);
     let body = frame.len() - LENGTH_BYTES;
     if body > FRAME_LIMIT {
@@ -240,6 +279,7 @@ mod tests {
             bytes::Bytes::from_static(b"payload"),
         );
         let body = encode::<1024>(&value).unwrap();
+        assert_eq!(body[1..], bincode::serde::encode_to_vec(&value, config()).unwrap());
         let back: (Vec<Shape>, Empty, (), bytes::Bytes) = decode::<_, 1024>(&body).unwrap();
         assert_eq!(back, value);
         for length in 0..body.len() {

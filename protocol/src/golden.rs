@@ -6,8 +6,7 @@
 //!   lines ──survey─► variants, options, containers met ──► all of them  a new variant without a sample fails
 //! ```
 //!
-//! The folder is that of [`VERSION`]. When that is raised, the folders of older versions stay, and whoever raises it tests
-//! that they are read.
+//! The folder is that of [`VERSION`]. Samples that set added fields stand beside the others.
 
 mod survey;
 
@@ -74,11 +73,15 @@ impl Golden {
         let written: Vec<_> = written.collect();
         for (number, body) in self.bytes(name, &written).iter().enumerate() {
             let read = codec::decode::<T, ENTRY_LIMIT>(body).map_err(|error| error.to_string());
-            let surveyed = self.survey.read::<T>(name, &body[1..]);
+            // The survey knows the positional part of the format.
+            let is_positional = body[0] == VERSION;
+            let surveyed = is_positional.then(|| self.survey.read::<T>(name, &body[1..])).transpose();
             let fault = match (read, surveyed) {
                 (Err(why), _) => format!("cannot be read any more: {why}"),
                 (_, Err(why)) => format!("is not in the format that is described: {why}"),
-                (Ok(read), Ok(surveyed)) if read != surveyed => format!("is read as {read:?} and as {surveyed:?}"),
+                (Ok(read), Ok(Some(surveyed))) if read != surveyed => {
+                    format!("is read as {read:?} and as {surveyed:?}")
+                }
                 (Ok(read), _) if !samples.contains(&read) => format!("is read as what no sample is: {read:?}"),
                 _ => continue,
             };
@@ -191,8 +194,8 @@ const SHOWN: usize = 160;
 
 const ADVICE: &str = "What is sent is read by nodes of another build, and what is kept by the next one. So:
 - A new variant, appended at the end of its enum: give it a sample, then PANDO_GOLDEN=append adds its line.
-- Anything else (a field, an order, a type): undo it and append a variant, or a new message, instead. Where that is not
-  possible, raise codec::VERSION and message::ALPN, keep the old files, and test that what is kept is still read.
+- A new field: declare it in pando_protocol::added, keep its default in the old samples, and append a sample that sets it.
+- Anything else (an order, a type): undo it, and add a field or a variant instead.
 - Lines of a version that was released are never edited or removed. Before that, PANDO_GOLDEN=rewrite makes them anew:
   PANDO_GOLDEN=rewrite cargo test -p pando-tests -p pando-node --test wire --lib golden";
 

@@ -10,6 +10,7 @@
 //! and QUIC with mutual TLS, the feature `spec-files` the reader of TOML and JSON specs, the feature `worker` what
 //! workers and nodes say to each other and the worker's side of it; `golden` is for tests.
 
+pub mod added;
 pub mod cause;
 #[cfg(feature = "client")]
 pub mod client;

@@ -15,14 +15,18 @@ use crate::rejection::Rejection;
 use crate::spec::{Signal, TreeSpec};
 use crate::view::{ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, TreeRow, Verdict};
 
-/// The ALPN of a connection: the protocol's version. Another version is refused before a byte of it is read.
-pub const ALPN: &[u8] = b"pando/1";
+/// The current version of the protocol, as the ALPN of a connection.
+pub const ALPN: &[u8] = b"pando/2";
+/// The previous version of the protocol. Its bodies have no added fields.
+pub const PREVIOUS_ALPN: &[u8] = b"pando/1";
+/// The versions that this build speaks, the preferred one first. Any other is refused before a byte of it is read.
+pub const SPOKEN: [&[u8]; 2] = [ALPN, PREVIOUS_ALPN];
 
 /// The ALPNs to which whoever accepts QUIC agrees, ours first. The others only so that it can say which versions meet when it
 /// closes the connection: a handshake that fails tells no version. A peer of a version beyond these fails in it all the same.
 pub fn versions_to_answer() -> Vec<Vec<u8>> {
     let others = (1..=VERSIONS_TO_ANSWER).map(|version| format!("pando/{version}").into_bytes());
-    std::iter::once(ALPN.to_vec()).chain(others.filter(|other| other != ALPN)).collect()
+    SPOKEN.into_iter().map(Vec::from).chain(others.filter(|other| !SPOKEN.contains(&other.as_slice()))).collect()
 }
 
 /// Versions of the protocol that are answered in words. More cost a comparison each, for each handshake.

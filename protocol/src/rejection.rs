@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::added;
 use crate::ids::{NodeName, Path, TreeName};
 use crate::role::Role;
 use crate::spec::SpecMistake;
@@ -165,8 +166,8 @@ pub enum Rejection {
     },
     /// The rules that the cluster goes by do not have this yet.
     #[error(
-        "{what} needs the rules of version {needed}, but the cluster uses version {current}: it switches by itself \
-         once every voter runs a newer pando; `pando cluster members` shows the voters"
+        "{what} needs the rules of version {needed}, but the cluster uses version {current}: {}; \
+         `pando cluster status` shows the version of each node", upgrade(.too_old)
     )]
     RulesTooOld {
         /// What was asked for.
@@ -175,6 +176,9 @@ pub enum Rejection {
         needed: u32,
         /// The version that holds.
         current: u32,
+        /// The voters that do not know the needed version.
+        #[serde(default, with = "added::NodesTooOld")]
+        too_old: Vec<NodeName>,
     },
     /// The node has too much to do and did nothing. The same request may be sent again. This is never stored.
     #[error("node {node} is busy: {why}; try again in a moment")]
@@ -188,6 +192,13 @@ pub enum Rejection {
 
 fn did_you_mean(path: &Option<Path>) -> String {
     path.as_ref().map(|path| format!(" (did you mean {path}?)")).unwrap_or_default()
+}
+
+fn upgrade(nodes: &[NodeName]) -> String {
+    match nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ").as_str() {
+        "" => "it switches by itself once every voter is up and runs a newer pando".into(),
+        nodes => format!("start a newer pando on {nodes}, and the cluster switches by itself"),
+    }
 }
 
 fn permission(role: &str) -> String {

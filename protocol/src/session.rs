@@ -54,6 +54,17 @@ pub enum RunnerWord {
         /// The newest hand of it that has come: those after it are missing.
         hand: u64,
     },
+    /// The first word on a session stream, from protocol version 2 on.
+    Build(Build),
+}
+
+/// The program that a node runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Build {
+    /// The version of the package and the id of the executable, as `pando-node --version` prints them.
+    pub name: String,
+    /// The newest version of the rules that the program knows.
+    pub rules: u32,
 }
 
 /// What a node brings when it asks for a session.

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::added;
 use crate::cause::{Cause, CauseChain, CauseClass};
 use crate::ids::{Incarnation, NodeName, Path, SessionId};
 use crate::session::NodeRole;
@@ -252,6 +253,21 @@ pub struct ClusterRow {
     pub cluster_time_ms: u64,
     /// The voters.
     pub voters: Vec<VoterRow>,
+    /// The version of the rules that the cluster uses. It is `None` in answers of the first release.
+    #[serde(default, with = "added::ClusterRules")]
+    pub rules: Option<u32>,
+    /// The build of each node, in order of name.
+    #[serde(default, with = "added::Builds")]
+    pub builds: Vec<BuildRow>,
+}
+
+/// The build of one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BuildRow {
+    /// The node.
+    pub node: NodeName,
+    /// The build with which the node last connected to the answering voter. It is `None` if the node has not connected.
+    pub build: Option<crate::session::Build>,
 }
 
 /// One voter.

@@ -5,7 +5,7 @@ mod members;
 use clap::{Args, Subcommand};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::ViewAge;
-use pando_protocol::view::{ClusterRow, VoterRow};
+use pando_protocol::view::{BuildRow, ClusterRow, VoterRow};
 use serde::{Serialize, Serializer};
 
 use crate::connection::{Read, Reading, with};
@@ -23,7 +23,7 @@ pub struct Cluster {
 
 #[derive(Debug, Subcommand)]
 enum ClusterVerb {
-    /// Shows the leader, the voters with their lag, and the age of this view
+    /// Shows the leader, the voters with their lag, the build of each node, and the age of this view
     Status {
         #[command(flatten)]
         reading: Reading,
@@ -59,6 +59,8 @@ pub fn for_programs<S: Serializer>(cluster: &ClusterRow, serializer: S) -> Resul
         applied: u64,
         cluster_time_ms: u64,
         voters: Vec<Voter<'a>>,
+        rules: Option<u32>,
+        builds: &'a [BuildRow],
     }
     #[derive(Serialize)]
     struct Voter<'a> {
@@ -72,7 +74,7 @@ pub fn for_programs<S: Serializer>(cluster: &ClusterRow, serializer: S) -> Resul
         let VoterRow { name, raft_id, address, lag } = row;
         Voter { name, raft_id: raft_id.to_string(), address, lag: *lag }
     }
-    let ClusterRow { cluster, leader, term, applied, cluster_time_ms, voters } = cluster;
+    let ClusterRow { cluster, leader, term, applied, cluster_time_ms, voters, rules, builds } = cluster;
     Row {
         cluster,
         leader: leader.as_ref(),
@@ -80,6 +82,8 @@ pub fn for_programs<S: Serializer>(cluster: &ClusterRow, serializer: S) -> Resul
         applied: *applied,
         cluster_time_ms: *cluster_time_ms,
         voters: voters.iter().map(voter).collect(),
+        rules: *rules,
+        builds,
     }
     .serialize(serializer)
 }
@@ -111,7 +115,7 @@ async fn status(target: &Target, reading: Reading) -> Result<(), Failure> {
 }
 
 fn render(read: &Read<ClusterRow>, colour: bool) -> String {
-    let ClusterRow { cluster, leader, term, applied, cluster_time_ms, voters } = &read.value;
+    let ClusterRow { cluster, leader, term, applied, cluster_time_ms, voters, rules, builds } = &read.value;
     let leader_name = leader.as_ref().map_or("none", NodeName::as_str);
     let age = if read.view.confirmed { "confirmed".into() } else { format!("{} old", human::millis(read.view.age_ms)) };
     let mut table = Table::new(["VOTER", "LAG", "ADDRESS", "RAFT ID"]);
@@ -120,11 +124,22 @@ fn render(read: &Read<ClusterRow>, colour: bool) -> String {
     }
     format!(
         "cluster {cluster}: leader {leader_name}, term {term}, entry {applied} applied, cluster time {up}\n\
-         view of {by}, {age}\n\n{table}",
+         view of {by}, {age}\n\n{table}{builds}",
+        builds = rules.map(|rules| render_builds(rules, builds, colour)).unwrap_or_default(),
         up = human::millis(*cluster_time_ms),
         by = read.view.answered_by,
         table = table.render(colour)
     )
+}
+
+fn render_builds(rules: u32, builds: &[BuildRow], colour: bool) -> String {
+    let mut table = Table::new(["NODE", "BUILD", "KNOWS VERSION"]);
+    for BuildRow { node, build } in builds {
+        let (name, known) =
+            build.as_ref().map_or(("unknown", "unknown".into()), |build| (&build.name, build.rules.to_string()));
+        table.row([node.as_str().into(), name.into(), known.into()]);
+    }
+    format!("\nthe cluster uses version {rules} of the rules\n{}", table.render(colour))
 }
 
 fn cells(voter: &VoterRow, leader: Option<&NodeName>) -> [Cell; 4] {
@@ -151,6 +166,8 @@ mod tests {
         };
         let leader = Some("n1".parse().unwrap());
         let cluster = ClusterRow {
+            rules: None,
+            builds: vec![],
             cluster: "grove".into(),
             leader: leader.clone(),
             term: 3,

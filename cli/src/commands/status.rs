@@ -119,6 +119,8 @@ mod tests {
         let mut failed = TreeRow { state: State::Failed, verdict: Verdict::Failed, ..row("/ladder", Kind::Supervisor) };
         (failed.alive, failed.restart_rate) = (0, 12);
         let cluster = ClusterRow {
+            rules: None,
+            builds: vec![],
             cluster: "grove".into(),
             leader: Some("n2".parse().unwrap()),
             term: 2,

@@ -22,6 +22,7 @@ mod read;
 mod relay;
 pub mod reports;
 mod serve;
+mod versions;
 mod write;
 
 use openraft::AsyncRuntime;

@@ -11,7 +11,7 @@ use pando_supervision::{Cluster, report};
 
 use super::forward::{Forwarded, Led};
 use super::write::no_leader;
-use super::{Api, reports};
+use super::{Api, reports, versions};
 use crate::control::{Control, members_of};
 use crate::peer::OtherNodes;
 
@@ -31,10 +31,16 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
                 if is_roots && let Ok(Reply::Found { found: Found::Tree(rows), .. }) = &mut answer {
                     rows.retain(|row| row.path.depth() == 1);
                 }
+                if let Ok(Reply::Found { found: Found::Cluster(row), .. }) = &mut answer {
+                    versions::add_builds(control, row);
+                }
                 return answer;
             }
         }
         let mut found = self.find(control, query).await?;
+        if let Found::Cluster(row) = &mut found {
+            versions::add_builds(control, row);
+        }
         let unanswered = asked.elapsed();
         let mut view = self.view(control, false);
         if freshness == Freshness::Linearizable {
@@ -91,6 +97,8 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
             applied,
             cluster_time_ms: u64::try_from(cluster.head.now.as_millis()).unwrap_or(u64::MAX),
             voters,
+            rules: Some(cluster.head.rules),
+            builds: Vec::new(),
         }
     }
 

@@ -118,6 +118,7 @@ impl Grove {
         let (mail, _) = MailLane::new();
         let (instruments, (_, kept)) = (Instruments::default(), watch::channel(OnDisk::default()));
         let control = Control {
+            builds: Default::default(),
             own: name,
             proposals,
             mail,

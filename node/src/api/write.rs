@@ -8,8 +8,8 @@ use pando_protocol::message::{Answer, Call, Reply, Write};
 use pando_protocol::rejection::Rejection;
 use pando_supervision::{Command, Done, Outcome};
 
-use super::Api;
 use super::forward::{Forwarded, Led};
+use super::{Api, versions};
 use crate::control::{Control, NotProposed, Urgency};
 use crate::peer::OtherNodes;
 
@@ -22,6 +22,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     /// Has the leader apply a write. It carries the client's id and number, so that it may be tried again with each leader.
     pub(super) async fn write(&self, mut write: Write) -> Answer {
         let Some(control) = &self.control else { return Err(Rejection::BadRequest("an agent applies nothing".into())) };
+        versions::admit(control, &write.change).await?;
         let sending = self.traces.send(&mut write);
         let answer = match self.to_leader(control, &Call::Write(write), SEARCH_LIMIT, WRITE_LIMIT).await {
             Forwarded::Answered(answer) => answer,
@@ -35,7 +36,11 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     /// Has the leader apply several writes, each by itself: what has to be tried again holds up no other, only the answer.
     pub(super) async fn write_each(&self, writes: Vec<Write>) -> Answer {
         let answers = match &self.control {
-            Some(control) if control.leads() && control.prove(Urgency::OfLate).await => {
+            Some(control)
+                if control.leads()
+                    && writes.iter().all(|write| versions::is_plain(control, &write.change))
+                    && control.prove(Urgency::OfLate).await =>
+            {
                 self.write_at_once(control, writes).await
             }
             _ => join_all(writes.into_iter().map(|write| self.write(write))).await,

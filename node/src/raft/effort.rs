@@ -44,7 +44,8 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         | Command::GrantSession(_)
         | Command::Observe { .. }
         | Command::RaiseRules(_)
-        | Command::Stand(_) => return 1,
+        | Command::Stand(_)
+        | Command::NodeKnows { .. } => return 1,
     };
     match change {
         Change::Apply(spec) | Change::ApplyLeaving(spec, _) => members(&spec.root).max(of_tree(&spec.name)),

@@ -167,7 +167,7 @@ impl<S> Link<S> {
 
     async fn beat_on(&mut self, stream: (FrameWriter, FrameReader), frames: &[u8]) -> io::Result<Appended> {
         let (mut writer, mut reader) = stream;
-        writer.send_frames(frames).await?;
+        writer.send_unchanged(frames).await?;
         let result = wire::append_result(reader.expect::<AppendAnswer>().await?).map_err(io::Error::other)?;
         // After a conflict or a higher vote the follower takes nothing more from this stream.
         self.beats = result.is_ok().then_some((writer, reader));
@@ -242,7 +242,7 @@ async fn send_appends(
         // Before it is written, so that an answer never comes for what was not counted.
         sent.requests.fetch_add(1, Ordering::SeqCst);
         let written = match encode(to, &request) {
-            Ok(frames) => timeout(deadlines.append, writer.send_frames(&frames)).await.map_err(io::Error::from),
+            Ok(frames) => timeout(deadlines.append, writer.send_unchanged(&frames)).await.map_err(io::Error::from),
             Err(error) => {
                 // An entry beyond the limit of a frame can never be replicated: the proposer must not write one.
                 tracing::error!(%error, "an append cannot be sent");

@@ -191,7 +191,8 @@ impl<R: AsyncRuntime> Proposer<R> {
         let stamp = Stamp { at: clock.now(), wall: (self.wall)() };
         let handed_over = R::Instant::now();
         let (responder, outcome) = OneshotResponder::<Types<R>, _>::new_pair();
-        let sealed = match Sealed::new(&Batch { stamp, commands }) {
+        let rules = self.published.borrow().cluster.head.rules;
+        let sealed = match Sealed::under(rules, &Batch { stamp, commands }) {
             Ok(sealed) => sealed,
             Err(error) => {
                 tracing::error!(%error, "a batch cannot be written");
@@ -320,7 +321,8 @@ fn weight(command: &Command) -> usize {
         | Command::GrantSession(_)
         | Command::EndSession { .. }
         | Command::RaiseRules(_)
-        | Command::Stand(_) => USUAL_BYTES,
+        | Command::Stand(_)
+        | Command::NodeKnows { .. } => USUAL_BYTES,
     }
 }
 

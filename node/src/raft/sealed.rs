@@ -19,8 +19,6 @@ use serde::{Deserialize, Serialize};
 
 /// Before a batch, where an entry could carry something else: the number of [`Written::Batch`].
 const MARK: u8 = 1;
-/// The codec's version, and the mark.
-const HEAD: [u8; 2] = [codec::VERSION, MARK];
 
 /// The beginning of [`super::wire::Payload`] and of what the log stores.
 #[derive(Serialize)]
@@ -40,7 +38,7 @@ enum Written {
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(from = "Bytes", into = "Bytes")]
 pub struct Sealed {
-    /// [`HEAD`], then the batch.
+    /// The codec's version, [`MARK`], then the batch.
     bytes: Bytes,
     open: Arc<Mutex<Option<Batch>>>,
 }
@@ -51,21 +49,30 @@ impl Sealed {
     /// # Errors
     /// [`CodecError::TooLarge`] where it takes more than [`ENTRY_LIMIT`] bytes.
     pub fn new(batch: &Batch) -> Result<Self, CodecError> {
-        let bytes = codec::encode::<ENTRY_LIMIT>(&Writing::Batch(batch))?;
+        Self::under(u32::MAX, batch)
+    }
+
+    /// Seals a batch for voters that may know only this version of the rules. Newer details are left out.
+    ///
+    /// # Errors
+    /// As [`Self::new`], and [`CodecError::TooNew`].
+    pub fn under(rules: u32, batch: &Batch) -> Result<Self, CodecError> {
+        let mut bytes = Vec::with_capacity(256);
+        codec::encode_under::<ENTRY_LIMIT>(rules, &mut bytes, &Writing::Batch(batch))?;
         // Cut to its length: the log keeps it for long, and counts no more than that.
         Ok(Self::from(Bytes::from(bytes.into_boxed_slice())))
     }
 
     /// What the log has, if it is a batch. It is opened later.
     pub fn stored(bytes: &Bytes) -> Option<Self> {
-        bytes.starts_with(&HEAD).then(|| Self::from(bytes.clone()))
+        matches!(**bytes, [codec::VERSION | codec::EXTENDED_VERSION, MARK, ..]).then(|| Self::from(bytes.clone()))
     }
 
     /// What came over the network behind a log id, and what it was found to be. `None` where it is not written as [`Self::new`]
     /// does.
-    pub fn received(behind_the_id: &[u8], batch: Batch) -> Option<Self> {
+    pub fn received(version: u8, behind_the_id: &[u8], batch: Batch) -> Option<Self> {
         let written = behind_the_id.strip_prefix(&[MARK])?;
-        let bytes = [&HEAD, written].concat().into();
+        let bytes = [&[version, MARK], written].concat().into();
         Some(Self { bytes, open: Arc::new(Mutex::new(Some(batch))) })
     }
 
@@ -76,7 +83,7 @@ impl Sealed {
 
     /// As it stands in a frame, behind the log id.
     pub fn behind_the_id(&self) -> &[u8] {
-        &self.bytes[HEAD.len() - 1..]
+        &self.bytes[1..]
     }
 
     /// Whether it is open already.

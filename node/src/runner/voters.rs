@@ -100,7 +100,9 @@ impl Way {
                 self.unacknowledged.fetch_add(1, Ordering::Relaxed);
                 _ = self.lease.try_send(word.clone());
             }
-            RunnerWord::Ask(_) | RunnerWord::Observe { .. } => _ = self.session.try_send(word.clone()),
+            RunnerWord::Ask(_) | RunnerWord::Observe { .. } | RunnerWord::Build(_) => {
+                _ = self.session.try_send(word.clone());
+            }
             RunnerWord::Holds { .. } => {
                 _ = self.session.try_send(word.clone());
                 _ = self.mail.try_send(word.clone());
@@ -356,7 +358,12 @@ impl Link {
     }
 
     async fn open(&self, channel: Channel) -> io::Result<Stream> {
-        self.peers.open(Lane::Session, channel, &self.name, &self.address, self.dial).await
+        let (mut writer, reader) =
+            self.peers.open(Lane::Session, channel, &self.name, &self.address, self.dial).await?;
+        if channel == Channel::Session && !writer.is_for_version_1() {
+            writer.send(&RunnerWord::Build(crate::builds::own().clone())).await?;
+        }
+        Ok((writer, reader))
     }
 
     /// Reads and writes one stream side by side: if both sides could only do one at a time, each might wait for ever for the

@@ -63,6 +63,7 @@ impl Plane {
         let (mail, mut mailed) = MailLane::new();
         let (instruments, (_, kept)) = (Instruments::default(), watch::channel(OnDisk::default()));
         let control = Control {
+            builds: Default::default(),
             own,
             proposals,
             mail,

@@ -14,6 +14,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, Instant};
+use pando_protocol::added::NODE_KNOWS;
 use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::client::quic::Purpose;
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
@@ -55,6 +56,9 @@ pub async fn serve<R: AsyncRuntime>(
     };
     let IncomingStream { reader, writer, channel, purpose, .. } = stream;
     writer.rank(channel);
+    if writer.is_for_version_1() {
+        control.builds.note(&node, crate::builds::of_protocol_1(purpose.is_some()));
+    }
     let (hear, words) = mpsc::channel(WORDS_WAITING);
     let (say, said) = mpsc::channel(if channel == Channel::Mail { 1 } else { WORDS_WAITING });
     let attending = async {
@@ -137,6 +141,8 @@ pub async fn attend<R: AsyncRuntime>(
         takes_changes,
         told: None,
         told_members: None,
+        rules: None,
+        recorded: None,
         asking: None,
         first_asked: None,
         under_way: VecDeque::new(),
@@ -159,6 +165,10 @@ struct Attendant<R: AsyncRuntime> {
     told: Option<Sent>,
     /// The leadership in which the members were last told, and the log index of their entry.
     told_members: Option<(u64, u64)>,
+    /// The version of the rules that the runner knows, once it has said so.
+    rules: Option<u32>,
+    /// The session and the leadership for which that version is in the log, or on its way there.
+    recorded: Option<(SessionId, u64)>,
     /// A request for a session that waits for the proof that this node leads.
     asking: Option<Asking>,
     /// The leadership that is asked for a session, and since when.
@@ -235,6 +245,7 @@ impl<R: AsyncRuntime> Attendant<R> {
                 // Only a leader tells; whoever begins to lead hears of that.
                 changed = published.changed(), if leads => if changed.is_ok() { [self.tell(), None] } else { return },
             };
+            self.record_version().await;
             let members = self.tell_members();
             for answer in members.into_iter().chain(answers.into_iter().flatten()) {
                 if self.say.send(answer).await.is_err() {
@@ -262,10 +273,33 @@ impl<R: AsyncRuntime> Attendant<R> {
                     self.take(session, number, observation).await;
                 }
             }
+            RunnerWord::Build(build) => {
+                self.rules = Some(build.rules);
+                self.control.builds.note(&self.node, build);
+            }
             // Beats go over a stream of their own.
             RunnerWord::Ask(_) | RunnerWord::Beat { .. } => {}
         }
         None
+    }
+
+    /// Puts the runner's version into the log. The grant cannot do that, because it may be older than the rules that allow it.
+    async fn record_version(&mut self) {
+        let (Some(rules), Some(session), Some(round)) = (self.rules, self.session, self.control.led_round()) else {
+            return;
+        };
+        if self.recorded == Some((session, round)) {
+            return;
+        }
+        let cluster = self.control.cluster();
+        if cluster.head.rules < NODE_KNOWS.since {
+            return;
+        }
+        self.recorded = Some((session, round));
+        if cluster.nodes.get(&self.node).is_some_and(|node| node.current == Some(session) && node.rules != rules) {
+            // If this leadership ends first, the next one tries again.
+            drop(self.control.submit_in(round, Command::NodeKnows { node: self.node.clone(), session, rules }).await);
+        }
     }
 
     /// A leader that lost its majority does not know it, and what it proposes is committed when the majority is back: one

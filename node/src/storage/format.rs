@@ -96,13 +96,15 @@ pub fn decode_payload(bytes: &Bytes) -> Result<Payload, CodecError> {
 /// Which format, and which one is known, where the bytes are a newer build's.
 pub fn newer_codec(error: &CodecError) -> Option<String> {
     match error {
-        CodecError::Version { found: Some(found) } if *found > codec::VERSION => {
-            Some(format!("codec version {found} (newer than {})", codec::VERSION))
+        CodecError::UnknownField(number) => Some(format!("feature {number}")),
+        CodecError::Version { found: Some(found) } if *found > codec::EXTENDED_VERSION => {
+            Some(format!("codec version {found} (newer than {})", codec::EXTENDED_VERSION))
         }
         CodecError::Version { .. }
         | CodecError::TooLarge { .. }
         | CodecError::Malformed(_)
-        | CodecError::Trailing(_) => None,
+        | CodecError::Trailing(_)
+        | CodecError::TooNew(_) => None,
     }
 }
 

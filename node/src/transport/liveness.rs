@@ -421,25 +421,30 @@ mod tests {
         let name: NodeName = "n1".parse().unwrap();
 
         let mut newer = (*tls::client(&near)).clone();
-        newer.alpn_protocols = vec![b"pando/2".to_vec()];
+        newer.alpn_protocols = vec![b"pando/3".to_vec()];
         let server_name = ServerName::try_from(near.server_name(&name)).unwrap();
         let [accepted, _] = handshake(async { accept(&far, listener.accept().await?.0).await }, async {
             TlsConnector::from(Arc::new(newer)).connect(server_name, TcpStream::connect(address).await?).await
         })
         .await;
         assert!(
-            accepted.contains("the connecting side speaks pando/2, the accepting side speaks pando/1; run the same"),
+            accepted.contains(
+                "the connecting side speaks pando/3, the accepting side speaks pando/2 or pando/1; run the same"
+            ),
             "{accepted}"
         );
 
         let mut newer = (*tls::server(&far)).clone();
-        newer.alpn_protocols = vec![b"pando/2".to_vec()];
+        newer.alpn_protocols = vec![b"pando/3".to_vec()];
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(newer));
         let [_, connected] = handshake(async { acceptor.accept(listener.accept().await?.0).await }, async {
             greet(&near, &name, TcpStream::connect(address).await?).await
         })
         .await;
-        assert!(connected.contains("another version of the protocol than pando/1: run the same"), "{connected}");
+        assert!(
+            connected.contains("another version of the protocol than pando/2 or pando/1: run the same"),
+            "{connected}"
+        );
     }
 
     #[tokio::test]

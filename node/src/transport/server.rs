@@ -103,7 +103,7 @@ async fn connection(
             Ok(pair) => pair,
             Err(lost) => return debug!(%peer, why = quic::describe(&lost), "connection ended"),
         };
-        let stream = (FrameWriter::new(send), FrameReader::new(receive));
+        let stream = (FrameWriter::on(&connection, send), FrameReader::new(receive));
         tasks.spawn(
             hand_on(peer.clone(), purpose, connection.clone(), stream, streams.clone(), stop.clone()).in_current_span(),
         );
@@ -239,7 +239,7 @@ mod tests {
             endpoint.set_default_client_config(quinn::ClientConfig::new(Arc::new(crypto)));
             quic::dial(&endpoint, &node.address, &server_name, LIMIT).await
         };
-        let connection = dial("pando/2").await.unwrap();
+        let connection = dial("pando/3").await.unwrap();
         let said = async {
             let (mut writer, _) = frames::open(&connection, Channel::Peer).await?;
             writer.send(&7u32).await
@@ -251,12 +251,15 @@ mod tests {
         assert!(quic::is_refusal(&closed), "{closed}");
         assert!(
             told.contains(
-                "the connecting side speaks pando/2, the accepting side speaks pando/1; run the same version"
+                "the connecting side speaks pando/3, the accepting side speaks pando/2 or pando/1; run the same version"
             ),
             "{told}"
         );
-        let unheard_of = dial("pando/200").await.unwrap_err().to_string();
-        assert!(unheard_of.contains("another version of the protocol than pando/1: run the same"), "{unheard_of}");
+        let unheard_of = dial("pando/300").await.unwrap_err().to_string();
+        assert!(
+            unheard_of.contains("another version of the protocol than pando/2 or pando/1: run the same"),
+            "{unheard_of}"
+        );
         assert!(node.streams.try_recv().is_err());
         node.stop.cancel();
         timeout(LIMIT, node.serving).await.unwrap().unwrap();

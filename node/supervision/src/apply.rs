@@ -94,6 +94,7 @@ impl Change<'_> {
             }
             Command::RaiseRules(version) => Ok(self.raise_rules(version)),
             Command::Stand(standing) => Ok(self.stand(standing)),
+            Command::NodeKnows { node, session, rules } => self.node_knows(&node, session, rules),
         }
     }
 

@@ -61,6 +61,15 @@ pub enum Command {
     RaiseRules(u32),
     /// Who leads and who votes has changed.
     Stand(Standing),
+    /// The program behind this session knows this version of the rules, so it can run children that need it.
+    NodeKnows {
+        /// The node.
+        node: NodeName,
+        /// Its current session.
+        session: SessionId,
+        /// The version.
+        rules: u32,
+    },
 }
 
 /// How it is known that nothing of a session runs any more.

@@ -1,15 +1,13 @@
 //! From which version of the rules on a command may stand in the log: a voter of an older build could not read it.
 
-use pando_protocol::message::Change;
+use pando_protocol::added::{self, Feature};
+use pando_protocol::codec;
 use pando_protocol::rejection::Rejection;
-use pando_protocol::session::Observation;
+use pando_protocol::spec::ProcessSpec;
 
 use crate::command::Command;
-use crate::mail::MAIL_RULES;
-use crate::state::cluster::Cluster;
+use crate::state::cluster::{Cluster, Node};
 
-/// What every build can read.
-const FIRST_RULES: u32 = 1;
 /// The version that holds every rule which changed after the first release (that one had version 2).
 /// Code does what is new only if [`Cluster::follows`] says so: voters of the first release apply the same log.
 pub const RULES_3: u32 = 3;
@@ -23,64 +21,33 @@ impl Cluster {
     }
 }
 
+impl Node {
+    /// The feature of this child for which the node's program is too old.
+    pub fn too_old_for(&self, spec: &ProcessSpec) -> Option<Feature> {
+        (self.rules < crate::RULES).then(|| codec::newest_demand(spec))?.filter(|feature| feature.since > self.rules)
+    }
+}
+
 impl Command {
     /// Refuses what a voter may not be able to read that knows no newer rules than `current`, those of the state.
     ///
     /// # Errors
     /// [`Rejection::RulesTooOld`].
     pub fn readable_under(&self, current: u32) -> Result<(), Rejection> {
-        let needed = self.rules_needed();
-        if needed <= current {
+        if current >= crate::RULES {
             return Ok(());
         }
-        let what = match self {
-            Self::Write(_) => "this request".into(),
-            Self::Observe { node, .. } => format!("what {node} tells of its workers"),
-            Self::Tick | Self::GrantSession(_) | Self::EndSession { .. } | Self::RaiseRules(_) | Self::Stand(_) => {
-                "what the leader found".into()
-            }
+        let kind = match self {
+            Self::Tick | Self::GrantSession(_) | Self::EndSession { .. } | Self::RaiseRules(_) | Self::Stand(_) => None,
+            Self::NodeKnows { .. } => Some(added::NODE_KNOWS),
+            Self::Write(write) => added::of_change(&write.change),
+            Self::Observe { observation, .. } => added::of_observation(observation),
         };
-        Err(Rejection::RulesTooOld { what, needed, current })
-    }
-
-    /// A new variant of anything here, or below it, names the version that it came with.
-    fn rules_needed(&self) -> u32 {
-        match self {
-            Self::Tick | Self::GrantSession(_) | Self::EndSession { .. } | Self::RaiseRules(_) | Self::Stand(_) => {
-                FIRST_RULES
+        match kind.max(codec::newest_demand(self)).filter(|feature| feature.since > current) {
+            Some(Feature { since, name }) => {
+                Err(Rejection::RulesTooOld { what: name.into(), needed: since, current, too_old: Vec::new() })
             }
-            Self::Write(write) => match &write.change {
-                Change::Apply(_)
-                | Change::Delete(_)
-                | Change::Start(_)
-                | Change::Stop(_)
-                | Change::Restart(_)
-                | Change::Drain(_)
-                | Change::Undrain(_)
-                | Change::RemoveNode(_)
-                | Change::RemoveDeadNode(_)
-                | Change::Quarantine(_) => FIRST_RULES,
-                Change::ApplyLeaving(..)
-                | Change::DeleteLeaving(..)
-                | Change::Scale { .. }
-                | Change::Send { .. }
-                | Change::Pause(_)
-                | Change::Resume(_)
-                | Change::Redrive { .. }
-                | Change::PurgeDead { .. }
-                | Change::PurgeWaiting(_) => MAIL_RULES,
-            },
-            Self::Observe { observation, .. } => match observation {
-                Observation::Started { .. }
-                | Observation::Ready { .. }
-                | Observation::Exited { .. }
-                | Observation::NeverStarted { .. }
-                | Observation::Leaving
-                | Observation::Left
-                | Observation::Kept { .. }
-                | Observation::Stopping { .. } => FIRST_RULES,
-                Observation::WorkerReady { .. } | Observation::Settled(_) => MAIL_RULES,
-            },
+            None => Ok(()),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod parts;
 
+use std::borrow::Cow;
 use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -9,8 +10,8 @@ use quinn::{ReadError, RecvStream, SendStream, VarInt, WriteError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::quic::describe;
-use crate::codec::{self, CodecError, FRAME_LIMIT, LENGTH_BYTES};
+use super::quic::{describe, speaks_previous_version};
+use crate::codec::{self, CodecError, EXTENDED_VERSION, FRAME_LIMIT, LENGTH_BYTES};
 use crate::message::Channel;
 
 /// Most bytes taken from a stream at once: what a reader may hold beyond one frame.
@@ -199,12 +200,24 @@ impl FrameReader {
 #[derive(Debug)]
 pub struct FrameWriter {
     stream: SendStream,
+    /// Whether the reader knows only bodies of version 1.
+    is_for_version_1: bool,
 }
 
 impl FrameWriter {
     /// A writer to a stream from its present place on.
     pub fn new(stream: SendStream) -> Self {
-        Self { stream }
+        Self { stream, is_for_version_1: false }
+    }
+
+    /// A writer that leaves added fields out if the other side of the connection is too old for them.
+    pub fn on(connection: &quinn::Connection, stream: SendStream) -> Self {
+        Self { stream, is_for_version_1: speaks_previous_version(connection) }
+    }
+
+    /// Whether the other side speaks only the previous version of the protocol.
+    pub fn is_for_version_1(&self) -> bool {
+        self.is_for_version_1
     }
 
     /// Writes one value. Waits while the other side takes nothing: put it under a deadline.
@@ -230,8 +243,17 @@ impl FrameWriter {
     /// Writes whole frames that are encoded already.
     ///
     /// # Errors
-    /// [`FrameError::Lost`].
+    /// [`FrameError::Lost`], or [`CodecError::TooNew`] before anything is written.
     pub async fn send_frames(&mut self, frames: &[u8]) -> Result<(), FrameError> {
+        let frames = if self.is_for_version_1 { Cow::Owned(to_version_1(frames)?) } else { Cow::Borrowed(frames) };
+        self.send_unchanged(&frames).await
+    }
+
+    /// Writes frames as they are, even if the other side cannot read them. Log entries must be the same on every node.
+    ///
+    /// # Errors
+    /// [`FrameError::Lost`].
+    pub async fn send_unchanged(&mut self, frames: &[u8]) -> Result<(), FrameError> {
         Ok(self.stream.write_all(frames).await?)
     }
 
@@ -260,6 +282,22 @@ impl FrameWriter {
     }
 }
 
+/// The same frames without added fields.
+fn to_version_1(mut frames: &[u8]) -> Result<Vec<u8>, CodecError> {
+    let mut older = Vec::with_capacity(frames.len());
+    while let Some((length, rest)) = frames.split_first_chunk::<LENGTH_BYTES>()
+        && let Some((body, rest)) = rest.split_at_checked(codec::frame_length(*length)?)
+    {
+        let is_extended = body.first() == Some(&EXTENDED_VERSION);
+        let body = if is_extended { Cow::Owned(codec::to_version_1(body)?) } else { Cow::Borrowed(body) };
+        older.extend((body.len() as u32).to_le_bytes()); // At most FRAME_LIMIT.
+        older.extend_from_slice(&body);
+        frames = rest;
+    }
+    older.extend_from_slice(frames);
+    Ok(older)
+}
+
 /// Opens a stream for a channel. Waits silently while the other side allows no more streams: put it under a deadline.
 ///
 /// # Errors
@@ -267,7 +305,7 @@ impl FrameWriter {
 pub async fn open(connection: &quinn::Connection, channel: Channel) -> Result<(FrameWriter, FrameReader), FrameError> {
     let (mut send, receive) = connection.open_bi().await.map_err(|lost| FrameError::Lost(describe(&lost)))?;
     send.write_all(&[channel as u8]).await?;
-    let writer = FrameWriter::new(send);
+    let writer = FrameWriter::on(connection, send);
     writer.rank(channel);
     Ok((writer, FrameReader::new(receive)))
 }
@@ -282,7 +320,10 @@ pub async fn ask(
     channel: Channel,
     question: &impl Serialize,
 ) -> Result<FrameReader, FrameError> {
-    let question = codec::frame(question)?;
+    let mut question = codec::frame(question)?;
+    if question[LENGTH_BYTES] == EXTENDED_VERSION && speaks_previous_version(connection) {
+        question = to_version_1(&question)?;
+    }
     let (send, receive) = connection.open_bi().await.map_err(|lost| FrameError::Lost(describe(&lost)))?;
     let mut writer = FrameWriter::new(send);
     writer.rank(channel);

@@ -325,8 +325,17 @@ pub fn is_refusal(lost: &ConnectionError) -> bool {
 /// Why a peer is refused that shook hands as another version of the protocol; `None` where it speaks ours. To be asked of each
 /// connection that was accepted, before anything on it is read.
 pub fn other_version(connection: &Connection) -> Option<String> {
-    let agreed = connection.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol?;
+    let agreed = agreed_version(connection)?;
     (!tls::is_our_protocol(Some(&agreed))).then(|| tls::versions_meet(&String::from_utf8_lossy(&agreed)))
+}
+
+/// Whether the other side speaks only the previous version of the protocol.
+pub fn speaks_previous_version(connection: &Connection) -> bool {
+    agreed_version(connection).is_some_and(|agreed| agreed == crate::message::PREVIOUS_ALPN)
+}
+
+fn agreed_version(connection: &Connection) -> Option<Vec<u8>> {
+    connection.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
 }
 
 /// QUIC carries the alerts of TLS as 256 and the alert.

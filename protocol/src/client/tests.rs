@@ -276,7 +276,7 @@ async fn another_version_of_the_protocol_is_refused_in_words() {
     let address = endpoint.local_addr().unwrap().to_string();
     let accepting = tokio::spawn(async move { endpoint.accept().await.unwrap().await.map(drop) });
     let text = client(folder.path(), &[&address]).call(read(), LIMIT).await.unwrap_err().to_string();
-    assert!(text.contains("another version of the protocol than pando/1: run the same version"), "{text}");
+    assert!(text.contains("another version of the protocol than pando/2 or pando/1: run the same version"), "{text}");
     let theirs = describe_error(accepting.await.unwrap().unwrap_err());
     assert!(theirs.contains("another version of the protocol"), "{theirs}");
 }
@@ -294,7 +294,9 @@ async fn a_node_that_answers_other_versions_in_words_is_quoted_to_whoever_asked(
     });
     let text = client(folder.path(), &[&address]).call(read(), LIMIT).await.unwrap_err().to_string();
     assert!(
-        text.contains("the connecting side speaks pando/7, the accepting side speaks pando/1; run the same version"),
+        text.contains(
+            "the connecting side speaks pando/7, the accepting side speaks pando/2 or pando/1; run the same version"
+        ),
         "{text}"
     );
     refusing.await.unwrap();
@@ -305,7 +307,7 @@ fn our_own_version_is_the_first_that_is_answered_and_named_once() {
     let versions = versions_to_answer();
     assert_eq!(versions[0], ALPN);
     assert_eq!(versions.iter().filter(|version| *version == ALPN).count(), 1);
-    assert!(versions.contains(&b"pando/2".to_vec()));
+    assert!(versions.contains(&b"pando/3".to_vec()));
 }
 
 fn describe_error(lost: quinn::ConnectionError) -> String {

@@ -13,7 +13,7 @@ use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{AlertDescription, ClientConfig, RootCertStore, ServerConfig};
 
 use super::identity::Identity;
-use crate::message::{ALPN, versions_to_answer};
+use crate::message::{SPOKEN, versions_to_answer};
 
 /// Everything that an identity's files are needed for, made once when it is loaded.
 pub(super) struct Configurations {
@@ -33,15 +33,15 @@ pub fn server(identity: &Identity) -> Arc<ServerConfig> {
     identity.configurations().server.clone()
 }
 
-/// Whether both sides agreed on this version of the protocol. TLS over TCP lets a peer pass that names none, and whoever accepts
+/// Whether both sides agreed on a version that this build speaks. TLS over TCP lets a peer pass that names none, and whoever accepts
 /// QUIC agrees to others too: see [`versions_to_answer`].
 pub fn is_our_protocol(agreed: Option<&[u8]>) -> bool {
-    agreed == Some(ALPN)
+    agreed.is_some_and(|agreed| SPOKEN.contains(&agreed))
 }
 
 /// Which versions of the protocol met where one connected and this process accepted, and what to do; for both sides.
 pub fn versions_meet(theirs: &str) -> String {
-    let ours = String::from_utf8_lossy(ALPN);
+    let ours = SPOKEN.map(String::from_utf8_lossy).join(" or ");
     format!(
         "the protocol versions differ: the connecting side speaks {theirs}, the accepting side speaks {ours}; run the \
          same version of pando on both sides, and on all nodes of a cluster"
@@ -50,7 +50,7 @@ pub fn versions_meet(theirs: &str) -> String {
 
 /// That the other side speaks another version, where a handshake told no more, and what to do.
 pub fn another_version() -> String {
-    let ours = String::from_utf8_lossy(ALPN);
+    let ours = SPOKEN.map(String::from_utf8_lossy).join(" or ");
     format!("the other side speaks another version of the protocol than {ours}: run the same version of pando on both")
 }
 
@@ -65,12 +65,18 @@ pub fn in_words(error: io::Error) -> io::Error {
     error
 }
 
+/// The cryptography of all connections.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but it is what released nodes use")]
+pub(super) fn provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 pub(super) fn configurations(
     authority: &CertificateDer<'static>,
     certificate: &CertificateDer<'static>,
     key: &PrivateKeyDer<'static>,
 ) -> Result<Configurations, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(provider());
     let mut roots = RootCertStore::empty();
     roots.add(authority.clone())?;
     let roots = Arc::new(roots);
@@ -98,7 +104,7 @@ fn client_config(
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, key)?;
-    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.alpn_protocols = SPOKEN.map(Vec::from).into();
     // Each connection shows and checks certificates anew; early data could be replayed.
     config.resumption = Resumption::disabled();
     Ok(config)
@@ -117,7 +123,7 @@ fn server_config(
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, key)?;
-    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.alpn_protocols = SPOKEN.map(Vec::from).into();
     config.send_tls13_tickets = 0;
     Ok(config)
 }

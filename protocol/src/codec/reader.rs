@@ -6,13 +6,16 @@
 
 use bincode::config::Config;
 use bincode::de::read::{BorrowReader, Reader};
-use bincode::de::{BorrowDecode, Decode, DecoderImpl};
+use bincode::de::{BorrowDecode, Decode, Decoder, DecoderImpl};
 use bincode::error::DecodeError;
 use serde::de::value::U32Deserializer;
 use serde::de::{
     DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error, IntoDeserializer, MapAccess, SeqAccess,
     VariantAccess, Visitor,
 };
+
+use super::appendix::Appendix;
+use crate::added::MARK;
 
 /// How many times its own size an element is charged: a vector that grows holds its former half as well, and a tree keeps
 /// its leaves half full.
@@ -26,11 +29,14 @@ const TEXT: usize = 32;
 /// bytes it was read from.
 pub(super) fn read<T: DeserializeOwned>(
     bytes: &[u8],
+    appendix: Appendix<'_>,
     config: impl Config,
     memory: usize,
 ) -> Result<(T, usize), DecodeError> {
-    let mut source = Source { decoder: DecoderImpl::new(Bytes(bytes), config, ()), memory, slot: size_of::<T>() };
+    let decoder = DecoderImpl::new(Bytes(bytes), config, ());
+    let mut source = Source { decoder, appendix, memory, slot: size_of::<T>() };
     let value = T::deserialize(&mut source)?;
+    source.appendix.finish()?;
     Ok((value, bytes.len() - source.remaining()))
 }
 
@@ -39,6 +45,7 @@ struct Bytes<'de>(&'de [u8]);
 
 struct Source<'de, C: Config> {
     decoder: DecoderImpl<Bytes<'de>, C, ()>,
+    appendix: Appendix<'de>,
     /// Bytes that may still be taken on the heap.
     memory: usize,
     /// The size of the place that is kept for the value to come; a larger value must live on the heap.
@@ -85,6 +92,21 @@ impl<'de, C: Config> Source<'de, C> {
     fn value<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, DecodeError> {
         self.slot = size_of::<S::Value>();
         seed.deserialize(self)
+    }
+
+    /// Reads an added field from the appendix. Its memory counts toward that of the whole value.
+    fn added<V: Visitor<'de>>(&mut self, number: usize, visitor: V) -> Result<V::Value, DecodeError> {
+        let Some(body) = self.appendix.next(number)? else { return visitor.visit_none() };
+        let (bytes, appendix) = Appendix::split(body).map_err(DecodeError::custom)?;
+        let decoder = DecoderImpl::new(Bytes(bytes), *self.decoder.config(), ());
+        let mut field = Source { decoder, appendix, memory: self.memory, slot: self.slot };
+        let value = visitor.visit_some(&mut field)?;
+        field.appendix.finish()?;
+        self.memory = field.memory;
+        if field.remaining() > 0 {
+            return Err(DecodeError::custom(format_args!("bytes are left over in added field {number}")));
+        }
+        Ok(value)
     }
 
     fn fields<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value, DecodeError> {
@@ -178,11 +200,11 @@ impl<'de, C: Config> Deserializer<'de> for &mut Source<'de, C> {
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
         self,
-        _: &'static str,
+        name: &'static str,
         length: usize,
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        self.fields(length, visitor)
+        if name == MARK { self.added(length, visitor) } else { self.fields(length, visitor) }
     }
 
     fn deserialize_struct<V: Visitor<'de>>(

@@ -213,6 +213,9 @@ impl<'de> Deserializer<'de> for &mut Reader<'_, 'de> {
         length: usize,
         visitor: V,
     ) -> Result<V::Value, Error> {
+        if name == crate::added::MARK {
+            return visitor.visit_none();
+        }
         name.clone_into(&mut self.place);
         self.deserialize_tuple(length, visitor)
     }

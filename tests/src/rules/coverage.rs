@@ -80,6 +80,7 @@ impl Coverage {
                 }
             }
             Command::RaiseRules(_) => self.count("command raise_rules".into()),
+            Command::NodeKnows { .. } => {}
             Command::Stand(_) => self.count("command stand".into()),
         }
     }

@@ -145,7 +145,7 @@ pub fn rejections() -> Vec<Rejection> {
         Rejection::NoMailbox { path: path(), nearest: Some(path()) },
         Rejection::MailboxFull { path: path(), why: "it holds 100000 messages".into() },
         Rejection::BadMessage { index: 300, why: "its id is empty".into() },
-        Rejection::RulesTooOld { what: "tree shop".into(), needed: 2, current: 1 },
+        Rejection::RulesTooOld { what: "tree shop".into(), needed: 2, current: 1, too_old: vec![] },
     ]
 }
 

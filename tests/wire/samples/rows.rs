@@ -144,6 +144,8 @@ pub fn node_rows() -> Vec<NodeRow> {
 pub fn cluster_row() -> ClusterRow {
     let voter = VoterRow { name: node(), raft_id: u64::MAX, address: "n1:7000".into(), lag: Some(3) };
     ClusterRow {
+        rules: None,
+        builds: vec![],
         cluster: "dev".into(),
         leader: Some(node()),
         term: 4,

@@ -262,6 +262,7 @@ fn nodes() -> Vec<(NodeName, Node)> {
         last_hand: 300,
     };
     let node = |role| Node {
+        rules: 0,
         address: "n1:7400".into(),
         role,
         labels: BTreeSet::from(["zone=a".parse().unwrap()]),

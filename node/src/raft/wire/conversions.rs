@@ -56,7 +56,12 @@ impl From<Vote> for types::Vote {
 pub fn entry_frame(types::Entry { log_id, payload }: &types::Entry) -> Result<Vec<u8>, CodecError> {
     let log_id = LogId::from(*log_id);
     let payload = match payload {
-        EntryPayload::Normal(sealed) => return codec::frame_behind(&log_id, sealed.behind_the_id()),
+        EntryPayload::Normal(sealed) => {
+            let mut frame = codec::frame_behind(&log_id, sealed.behind_the_id())?;
+            // The appendix of the batch ends the frame, so the frame has the version of the batch.
+            frame[codec::LENGTH_BYTES] = sealed.bytes()[0];
+            return Ok(frame);
+        }
         EntryPayload::Blank => Payload::Blank,
         EntryPayload::Membership(membership) => Payload::Membership(membership.into()),
     };
@@ -74,7 +79,7 @@ pub fn entry_in(body: &[u8]) -> Result<types::Entry, Senseless> {
         Payload::Blank => EntryPayload::Blank,
         Payload::Batch(batch) => {
             let id = codec::encode::<FRAME_LIMIT>(&log_id).map_err(said)?;
-            let sealed = body.strip_prefix(id.as_slice()).and_then(|rest| Sealed::received(rest, batch));
+            let sealed = body[1..].strip_prefix(&id[1..]).and_then(|rest| Sealed::received(body[0], rest, batch));
             EntryPayload::Normal(
                 sealed.ok_or_else(|| Senseless("a number that takes more bytes than it needs".into()))?,
             )

@@ -250,7 +250,7 @@ impl World {
                 RunnerWord::Beat { session, number, .. } if self.answers => {
                     self.tell(LeaderWord::Answer { session, number }).await;
                 }
-                RunnerWord::Beat { .. } | RunnerWord::Holds { .. } => {}
+                RunnerWord::Beat { .. } | RunnerWord::Holds { .. } | RunnerWord::Build(_) => {}
                 word => return word,
             }
         }

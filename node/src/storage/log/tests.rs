@@ -306,7 +306,7 @@ async fn a_log_whose_newest_entry_is_of_a_newer_format_is_refused_in_words_and_s
     append(&mut log, vec![entry(1, 0, 1)]).await;
     let (id, RecordedPayload(payload)) = record(&entry(1, 1, 1)).unwrap();
     let mut newer = payload.to_vec();
-    newer[0] = pando_protocol::codec::VERSION + 1;
+    newer[0] = pando_protocol::codec::EXTENDED_VERSION + 1;
     {
         let mut log = log.lock().unwrap();
         log.append([(id, RecordedPayload(newer.into()))]).unwrap();

@@ -172,7 +172,7 @@ fn a_snapshot_of_a_newer_format_is_refused_in_words_and_the_folder_stays_as_it_i
     // The header's block, with a body that the next version of the codec wrote: both checksums fit.
     let length = usize::from(good[8]);
     let mut body = good[16..16 + length].to_vec();
-    body[1] = pando_protocol::codec::VERSION + 1;
+    body[1] = pando_protocol::codec::EXTENDED_VERSION + 1;
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&0u64.to_le_bytes()), &body).to_le_bytes();
     let codec = [&good[..16], &body, &checksum, &good[16 + length + 4..]].concat();
     for (bytes, what) in [(magic, "snapshot format 2 (newer than 1)"), (codec, "codec version 2 (newer than 1)")] {

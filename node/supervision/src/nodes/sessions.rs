@@ -79,7 +79,7 @@ impl Change<'_> {
         sessions.retain(|_, older| !older.assigned.is_empty());
         sessions.insert(id, session);
         let labels = labels.into_iter().collect();
-        let node = Node { address, role, labels, slots, pid, current: Some(id), drained, sessions, losses };
+        let node = Node { address, role, labels, slots, pid, current: Some(id), drained, sessions, losses, rules: 0 };
         self.counted.void();
         let others_may_come = self.others_may_come(&name);
         self.cluster.nodes.insert(name.clone(), Arc::new(node));
@@ -90,6 +90,14 @@ impl Change<'_> {
         }
         self.event(EventKind::NodeUp, None, Some(&name), format!("{name} is up (session {id})"));
         id
+    }
+
+    /// Records the version of a node. Children that waited for a newer node may fit now.
+    pub fn node_knows(&mut self, name: &NodeName, session: SessionId, rules: u32) -> Outcome {
+        let node = self.cluster.nodes.get_mut(name).filter(|node| node.current == Some(session));
+        Arc::make_mut(node.ok_or(Rejection::SessionOver(session))?).rules = rules;
+        self.room_changed = true;
+        Ok(Done::Rules(rules))
     }
 
     /// Whether no node is up, and others than this one are known that could take children.

@@ -7,6 +7,8 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use pando_protocol::added::Feature;
+use pando_protocol::codec;
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId, TreeName};
 use pando_protocol::spec::{Label, OnDisconnect, ProcessSpec, Strategy};
 
@@ -27,6 +29,7 @@ use crate::versions::RULES_3;
 pub(crate) struct Kind {
     slots: u32,
     require: BTreeSet<Label>,
+    feature: Option<Feature>,
     /// The supervisor for whose sake it stays together with others.
     together: Option<Path>,
 }
@@ -35,7 +38,12 @@ impl Kind {
     /// The kind of the process at `path`.
     pub fn of(cluster: &Cluster, path: &Path) -> Option<Self> {
         let spec = &cluster.process(path)?.spec;
-        Some(Self { slots: spec.slots, require: spec.place.require.clone(), together: kept_together_by(cluster, path) })
+        Some(Self {
+            slots: spec.slots,
+            require: spec.place.require.clone(),
+            feature: codec::newest_demand(spec),
+            together: kept_together_by(cluster, path),
+        })
     }
 }
 
@@ -388,6 +396,9 @@ pub(crate) fn lacking_labels(node: &Node, spec: &ProcessSpec) -> Option<String> 
     if has_labels(node, spec) {
         return None;
     }
+    if let Some(feature) = node.too_old_for(spec) {
+        return Some(format!("is too old for {} (upgrade it)", feature.name));
+    }
     let missing: Vec<_> = spec.place.require.difference(&node.labels).map(ToString::to_string).collect();
     Some(format!("lacks the label {}", missing.join(" and ")))
 }
@@ -441,7 +452,7 @@ fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
 }
 
 pub(crate) fn has_labels(node: &Node, spec: &ProcessSpec) -> bool {
-    spec.place.require.is_subset(&node.labels)
+    spec.place.require.is_subset(&node.labels) && node.too_old_for(spec).is_none()
 }
 
 fn has_room(node: &Node, spec: &ProcessSpec) -> bool {

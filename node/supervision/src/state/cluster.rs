@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::{OrdMap, OrdSet};
+use pando_protocol::added;
 use pando_protocol::ids::{ClientId, NodeName, Path, SessionId, TreeName};
 use pando_protocol::session::NodeRole;
 use pando_protocol::spec::{Label, TreeSpec};
@@ -130,6 +131,9 @@ pub struct Node {
     pub drained: bool,
     /// How often it was lost.
     pub losses: u64,
+    /// The version of the rules that its program knows; 0 if its newest session has not said so.
+    #[serde(default, with = "added::NodeRules")]
+    pub rules: u32,
 }
 
 /// A node's standing.

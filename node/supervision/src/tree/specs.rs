@@ -101,7 +101,7 @@ impl Change<'_> {
         let current = self.cluster.head.rules;
         if current < MAIL_RULES && uses_mail(&spec.root) {
             let what = format!("tree {} with its mailboxes and pools", spec.name);
-            return Err(Rejection::RulesTooOld { what, needed: MAIL_RULES, current });
+            return Err(Rejection::RulesTooOld { what, needed: MAIL_RULES, current, too_old: Vec::new() });
         }
         Ok(())
     }

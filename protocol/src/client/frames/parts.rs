@@ -20,6 +20,9 @@ impl FrameWriter {
     /// # Errors
     /// [`FrameError::Lost`].
     pub async fn send_answer(&mut self, mut body: Bytes) -> Result<(), FrameError> {
+        if self.is_for_version_1 && body.first() == Some(&codec::EXTENDED_VERSION) {
+            body = codec::to_version_1(&body)?.into();
+        }
         if body.len() <= FRAME_LIMIT {
             return self.send_piece(&[], body).await;
         }

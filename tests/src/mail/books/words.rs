@@ -62,7 +62,7 @@ impl Books {
                 self.lost(node, *session, step.now());
                 Ok(None)
             }
-            Command::Tick | Command::RaiseRules(_) | Command::Stand(_) => Ok(None),
+            Command::Tick | Command::RaiseRules(_) | Command::Stand(_) | Command::NodeKnows { .. } => Ok(None),
         }
     }
 

@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pando_protocol::added::Feature;
+use pando_protocol::codec;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Label;
 
@@ -29,6 +31,8 @@ pub(super) struct Piece {
     pub slots: u64,
     /// The only node that can provide it; `None` if any node can.
     node: Option<NodeName>,
+    /// The newest feature that the node must know.
+    feature: Option<Feature>,
 }
 
 impl Need {
@@ -107,6 +111,7 @@ impl Need {
         for (need, times) in others {
             for (piece, count) in &need.0 {
                 all.labels.extend(piece.labels.iter().cloned());
+                all.feature = all.feature.max(piece.feature);
                 all.slots += piece.slots * count * times as u64;
             }
         }
@@ -153,16 +158,18 @@ impl From<Piece> for Need {
 impl Piece {
     /// The room that the processes among `paths` take together.
     fn of<'a>(cluster: &Cluster, paths: impl IntoIterator<Item = &'a Path>, node: Option<&NodeName>) -> Self {
-        let (mut labels, mut slots) = (BTreeSet::new(), 0);
+        let (mut labels, mut slots, mut feature) = (BTreeSet::new(), 0, None);
         for process in paths.into_iter().filter_map(|path| cluster.process(path)) {
             labels.extend(&process.spec.place.require);
+            feature = feature.max(codec::newest_demand(&process.spec));
             slots += u64::from(process.spec.slots);
         }
-        Self { labels: labels.into_iter().cloned().collect(), slots, node: node.cloned() }
+        Self { labels: labels.into_iter().cloned().collect(), slots, node: node.cloned(), feature }
     }
 
     fn times_on(&self, name: &NodeName, node: &Node) -> u64 {
         let suits = self.node.as_ref().is_none_or(|only| only == name)
+            && self.feature.is_none_or(|feature| feature.since <= node.rules)
             && self.labels.iter().all(|label| node.labels.contains(label));
         if suits { free(node).checked_div(self.slots).unwrap_or(u64::MAX) } else { 0 }
     }

@@ -124,6 +124,7 @@ fn node(hands: u32) -> Node {
         address: "n:1".into(),
         role: NodeRole::Agent,
         labels: BTreeSet::new(),
+        rules: 0,
         slots: u32::MAX,
         pid: u32::MAX,
         current: Some(SessionId(1)),

@@ -1,0 +1,53 @@
+//! Which program each node runs. Every runner tells every voter when it connects.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::session::Build;
+
+/// The builds with which nodes last connected to this voter. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct Builds(Arc<Mutex<BTreeMap<NodeName, Build>>>);
+
+impl Builds {
+    /// Remembers the build of a node.
+    pub fn note(&self, node: &NodeName, build: Build) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node.clone(), build);
+    }
+
+    /// The build of a node, if it has connected since this voter started.
+    pub fn of(&self, node: &NodeName) -> Option<Build> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(node).cloned()
+    }
+}
+
+/// The build of this process.
+pub fn own() -> &'static Build {
+    declare(pando_supervision::RULES)
+}
+
+/// States which version of the rules this program knows. Only the first call counts.
+pub fn declare(rules: u32) -> &'static Build {
+    static OWN: OnceLock<Build> = OnceLock::new();
+    OWN.get_or_init(|| {
+        let id = executable_id().map(|id| format!("+{id:08x}")).unwrap_or_default();
+        Build { name: format!("{}{id}", env!("CARGO_PKG_VERSION")), rules }
+    })
+}
+
+/// A build of protocol version 1 cannot introduce itself. It knows version 3 of the rules if its connections state a purpose.
+pub fn of_protocol_1(states_purpose: bool) -> Build {
+    Build { name: "0.1.0".into(), rules: if states_purpose { 3 } else { 2 } }
+}
+
+/// The beginning of the build id that the linker wrote into the first page of the executable.
+fn executable_id() -> Option<u32> {
+    const NT_GNU_BUILD_ID: u32 = 3;
+    let note = [&NT_GNU_BUILD_ID.to_ne_bytes()[..], b"GNU\0"].concat();
+    let mut page = [0; 4096];
+    std::fs::File::open("/proc/self/exe").ok()?.read_exact(&mut page).ok()?;
+    let at = page.windows(note.len()).position(|bytes| bytes == note)?;
+    page[at + note.len()..].first_chunk().copied().map(u32::from_be_bytes)
+}

@@ -1,0 +1,85 @@
+//! The table of features: every field, spec key and command that was added, and the version of the rules that brought it.
+//!
+//! To add a field to a struct that is sent or stored, give it a row here and name that row at the field:
+//!
+//! ```text
+//!   #[serde(default, with = "added::Nice")]
+//!   pub nice: i8,
+//! ```
+//!
+//! Data without the field gives it the default value of its type. The codec, the gate before the log and the placement of
+//! children all read this table, so nothing else has to check versions. A row serves one field. Its number and the type of
+//! its field never change after a release.
+
+mod field;
+
+pub(crate) use self::field::MARK;
+use self::field::fields;
+pub use self::field::{Feature, Field, Kind};
+use crate::message::Change;
+use crate::session::Observation;
+
+fields! {
+    // Nodes and versions: 1 to 19.
+    1 NodeRules: Detail since 4, "the version that a node knows";
+    2 Builds: Detail since 4, "the builds of the nodes";
+    3 ClusterRules: Detail since 4, "the version that the cluster uses";
+    4 NodesTooOld: Detail since 4, "the nodes that are too old for a request";
+
+    // Supervision: 20 to 39.
+
+    // Processes: 40 to 59.
+
+    // Mailboxes: 60 to 79.
+
+    // Logs: 80 to 99.
+
+    // Input: 100 to 109.
+
+    // Placement: 110 to 119.
+}
+
+/// The command with which the leader records the version of a node.
+pub const NODE_KNOWS: Feature = Feature { since: 4, name: "recording the version of a node" };
+
+/// The feature that brought this kind of change. It is `None` if every version has it.
+pub fn of_change(change: &Change) -> Option<Feature> {
+    let (since, name) = match change {
+        Change::Apply(_)
+        | Change::Delete(_)
+        | Change::Start(_)
+        | Change::Stop(_)
+        | Change::Restart(_)
+        | Change::Drain(_)
+        | Change::Undrain(_)
+        | Change::RemoveNode(_)
+        | Change::RemoveDeadNode(_)
+        | Change::Quarantine(_) => return None,
+        Change::Scale { .. } => (2, "scaling a pool"),
+        Change::ApplyLeaving(..)
+        | Change::DeleteLeaving(..)
+        | Change::Send { .. }
+        | Change::Pause(_)
+        | Change::Resume(_)
+        | Change::Redrive { .. }
+        | Change::PurgeDead { .. }
+        | Change::PurgeWaiting(_) => (2, "a request about mailboxes"),
+    };
+    Some(Feature { since, name })
+}
+
+/// The feature that brought this kind of observation. It is `None` if every version has it.
+pub fn of_observation(observation: &Observation) -> Option<Feature> {
+    let (since, name) = match observation {
+        Observation::Started { .. }
+        | Observation::Ready { .. }
+        | Observation::Exited { .. }
+        | Observation::NeverStarted { .. }
+        | Observation::Leaving
+        | Observation::Left
+        | Observation::Kept { .. }
+        | Observation::Stopping { .. } => return None,
+        Observation::WorkerReady { .. } | Observation::Settled(_) => (2, "a report about workers"),
+    };
+    Some(Feature { since, name })
+}

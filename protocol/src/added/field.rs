@@ -1,0 +1,129 @@
+//! How a row of the table tells the codec that a field was added.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use serde::de::Visitor;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// Something that older builds do not know. Features are ordered by their version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Feature {
+    /// The version of the rules that brought it.
+    pub since: u32,
+    /// What a refusal calls it.
+    pub name: &'static str,
+}
+
+/// What happens to a field if the reader is too old for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// The field only informs, so it is left out.
+    Detail,
+    /// The field asks for something, so the whole request is refused.
+    Demand,
+}
+
+/// One added field.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Field {
+    /// The number that stands for the field in bytes.
+    pub number: u32,
+    /// Whether the field may be left out.
+    pub kind: Kind,
+    /// The version and the name.
+    pub feature: Feature,
+}
+
+/// The type name by which the codec recognizes an added field. No Rust type can have this name.
+pub(crate) const MARK: &str = "+";
+
+/// Makes a type for `#[serde(with)]` from each row, and the function that finds a row by its number.
+macro_rules! fields {
+    ($($number:literal $row:ident: $kind:ident since $since:literal, $name:literal;)*) => {
+        $(
+            #[doc = concat!("Writes and reads ", $name, ".")]
+            #[derive(Debug)]
+            pub struct $row;
+
+            impl $row {
+                #[doc(hidden)]
+                pub fn serialize<T, S>(value: &T, to: S) -> Result<S::Ok, S::Error>
+                where
+                    T: serde::Serialize + Default + PartialEq,
+                    S: serde::Serializer,
+                {
+                    Field::write($number, value, to)
+                }
+
+                #[doc(hidden)]
+                pub fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
+                where
+                    T: serde::Deserialize<'de> + Default,
+                    D: serde::Deserializer<'de>,
+                {
+                    Field::read($number, from)
+                }
+            }
+        )*
+
+        /// The row with this number. It is `None` if the field is newer than this build.
+        #[deny(unreachable_patterns, reason = "two rows must not share a number")]
+        pub fn field(number: u32) -> Option<Field> {
+            let (kind, since, name) = match number {
+                $($number => (Kind::$kind, $since, $name),)*
+                _ => return None,
+            };
+            Some(Field { number, kind, feature: Feature { since, name } })
+        }
+    };
+}
+pub(super) use fields;
+
+impl Field {
+    /// Formats with named fields, such as JSON, get the plain value. The codec also gets the number of the row.
+    pub(super) fn write<T, S>(number: u32, value: &T, to: S) -> Result<S::Ok, S::Error>
+    where
+        T: Serialize + Default + PartialEq,
+        S: Serializer,
+    {
+        if to.is_human_readable() {
+            value.serialize(to)
+        } else if *value == T::default() {
+            to.serialize_unit_variant(MARK, number, "")
+        } else {
+            to.serialize_newtype_variant(MARK, number, "", value)
+        }
+    }
+
+    /// The number of the row takes the place of a length, which is the only number that serde passes to a reader.
+    pub(super) fn read<'de, T, D>(number: u32, from: D) -> Result<T, D::Error>
+    where
+        T: Deserialize<'de> + Default,
+        D: Deserializer<'de>,
+    {
+        if from.is_human_readable() {
+            T::deserialize(from)
+        } else {
+            from.deserialize_tuple_struct(MARK, number as usize, OrDefault(PhantomData))
+        }
+    }
+}
+
+struct OrDefault<T>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de> + Default> Visitor<'de> for OrDefault<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an added field")
+    }
+
+    fn visit_none<E>(self) -> Result<T, E> {
+        Ok(T::default())
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<T, D::Error> {
+        T::deserialize(from)
+    }
+}
