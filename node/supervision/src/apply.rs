@@ -78,7 +78,7 @@ impl Change<'_> {
         }
         self.tell_who_waits();
         self.begin_step();
-        self.settle_mail();
+        self.mail().settle_mail();
         self.update_index();
         debug_assert!(self.counted.is_true(self.cluster), "something changed that was counted, and was not noted");
     }

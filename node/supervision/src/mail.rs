@@ -25,6 +25,7 @@ use crate::state::numbered::{Numbered, Numbers};
 
 mod blame;
 mod content;
+pub(crate) mod context;
 mod handing;
 pub mod hands;
 mod letters;

@@ -103,7 +103,7 @@ impl Timer {
     fn run(&self, change: &mut Change<'_>) {
         match self {
             Self::Member(_, path) => change.delay_is_over(path),
-            Self::Mailbox(_, path) => change.mail_due(path),
+            Self::Mailbox(_, path) => change.mail().mail_due(path),
         }
     }
 }

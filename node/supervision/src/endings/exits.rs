@@ -61,7 +61,10 @@ impl Change<'_> {
         *self.member(path).endings.entry(class).or_default() += 1;
         let cause = chain(cause);
         let started = if let Over::Exited { started, .. } = &over { started.as_slice() } else { &[] };
-        let message = self.worker_over(path, &run, started, &cause, is_ruled);
+        if self.mail().has_succeeded(path, &run) {
+            self.member(path).delays = 0; // A worker that was of use begins with the base delay again.
+        }
+        let message = self.mail().worker_over(path, &run, started, &cause, is_ruled);
         let brake = match over {
             Over::Lost { brake, .. } | Over::Stopped { brake } => brake,
             Over::Exited { .. } | Over::NeverStarted => Duration::ZERO,

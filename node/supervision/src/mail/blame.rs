@@ -22,11 +22,12 @@ use pando_protocol::cause::CauseChain;
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_FAILURE};
 
+use super::context::Mail;
 use super::{
     ATTEMPT_STDERR, Accusation, Attempt, DeadLetter, Held, Mailbox, Message, Payer, State, Strike, Trouble, Worker,
 };
 use crate::command::EventKind;
-use crate::state::change::{Change, clipped};
+use crate::state::change::clipped;
 use crate::state::cluster::{Run, StopReason};
 
 /// What a trial of a suspect says.
@@ -40,7 +41,7 @@ pub(super) enum Verdict {
     Unknown,
 }
 
-impl Change<'_> {
+impl Mail<'_> {
     /// A worker's run is over: what it held goes back, and what it had started is accused where nobody asked for the ending and no rule
     /// of `on_exit` says what follows from it. Who pays for the ending where it is not the worker.
     pub fn worker_over(
@@ -58,13 +59,11 @@ impl Change<'_> {
             let is_it = worker.run.as_ref().is_some_and(|known| known.incarnation == run.incarnation);
             if is_it { worker.run.take() } else { None }
         })?;
-        if ended.succeeded {
-            self.member(worker).delays = 0; // It was of use: the delay begins at its base again.
-        }
         let started: BTreeSet<&u64> = started.iter().collect();
         let mut accused = Vec::new();
         for (hand, number) in &ended.held {
-            let Some(held) = self.session(&run.node, run.session).and_then(|standing| standing.hands.remove(hand))
+            let Some(held) =
+                self.cluster.session_mut(&run.node, run.session).and_then(|standing| standing.hands.remove(hand))
             else {
                 continue;
             };
@@ -137,7 +136,7 @@ impl Change<'_> {
             "{worker} crashed on {different} different messages of {at} with no success between: it is taken for sick, gets one message \
              at a time, and pays for its crashes itself until it succeeds or is replaced by another version{back}"
         );
-        self.event(EventKind::WorkerSick, Some(worker), None, text);
+        self.event(EventKind::WorkerSick, worker, text);
     }
 
     /// What a worker crashed on before it was taken for sick goes on as if it had not. Whether it was a dead letter for that.
@@ -208,7 +207,7 @@ impl Change<'_> {
         let Accusation { worker, cause, explained, .. } = accusation.clone();
         mailbox.accusations.remove(&name);
         if !explained {
-            self.charge_late(&worker, cause);
+            self.effects.late_charges.push((worker, cause));
         }
     }
 
@@ -243,7 +242,7 @@ impl Change<'_> {
             let text = format!(
                 "{worker} is well again: nobody pays for its crashes, and a message of {at} that does it again pays at once"
             );
-            self.event(EventKind::WorkerWell, Some(worker), None, text);
+            self.event(EventKind::WorkerWell, worker, text);
         }
     }
 

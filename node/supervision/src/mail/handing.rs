@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path};
 
+use super::context::Mail;
 use super::{Held, Mailbox, Queues, State, Worker, WorkerRun};
 use crate::probes::look;
-use crate::state::change::Change;
 
 /// A message and the worker that gets it.
 struct Choice {
@@ -27,7 +27,7 @@ enum Company {
     NoneOnNode,
 }
 
-impl Change<'_> {
+impl Mail<'_> {
     /// Hands out of a mailbox whatever can be, after judging the workers whose streak nothing can decide any more.
     /// Returns whether the step ended before everything was handed out.
     pub fn hand_out(&mut self, at: &Path) -> bool {
@@ -41,7 +41,7 @@ impl Change<'_> {
             if self.is_step_over() {
                 return true;
             }
-            self.work += 1;
+            *self.work += 1;
             if self.give(at, choice).is_none() {
                 return false; // No session: only a bug of ours. Nothing is handed out, rather than for ever.
             }
@@ -53,7 +53,7 @@ impl Change<'_> {
         let (began, now) = (self.wall, self.now());
         let run = self.cluster.mailbox(at).and_then(|mailbox| mailbox.workers.get(&worker)?.run.clone());
         let WorkerRun { incarnation, node, session, .. } = run?;
-        let standing = self.session(&node, session)?;
+        let standing = self.cluster.session_mut(&node, session)?;
         standing.last_hand += 1;
         let hand = standing.last_hand;
         let held = Held { mailbox: at.clone(), message: number, worker: worker.clone(), incarnation, began, at: now };

@@ -10,6 +10,7 @@ use pando_protocol::mail::{DeathKind, Leftover, Letters, Payload};
 use pando_protocol::rejection::Rejection;
 
 use super::blame::Verdict;
+use super::context::Mail;
 use super::sending::any_mailbox;
 use super::sweeps::{CLOSED, Chore};
 use super::{
@@ -17,20 +18,19 @@ use super::{
 };
 use crate::command::EventKind;
 use crate::probes::look;
-use crate::state::change::Change;
 use crate::versions::RULES_3;
 
 /// Most dead letters that one request redrives or purges: with it, no entry of the log takes long.
 pub const MOVED_AT_ONCE: usize = 1_000;
 
-impl Change<'_> {
+impl Mail<'_> {
     /// Sets a message aside, and says so.
     pub(super) fn die(&mut self, at: &Path, number: u64, kind: DeathKind, why: String) {
         let Some(message) = self.mailbox(at).messages.get(number) else { return };
         let id = message.content.shown_id(number);
         let text = format!("message {id} of {at} is a dead letter: {why}");
         self.set_aside(at, number, kind, why);
-        self.event(EventKind::MessageDead, Some(at), None, text);
+        self.event(EventKind::MessageDead, at, text);
     }
 
     /// Sets a message aside, with all its evidence.
@@ -89,7 +89,7 @@ impl Change<'_> {
         if count > 0 {
             let pace = rate.map_or_else(|| "at once".to_owned(), |rate| format!("at {rate} a second"));
             let text = format!("{count} dead letters of {from} were redriven by an operator, {pace}");
-            self.event(EventKind::LettersRedriven, Some(from), None, text);
+            self.event(EventKind::LettersRedriven, from, text);
         }
         self.mail_changed(from);
         Ok(count)
@@ -106,7 +106,7 @@ impl Change<'_> {
         let count = chosen.len() as u64;
         if count > 0 {
             let text = format!("{count} dead letters of {from} were purged by an operator");
-            self.event(EventKind::MailPurged, Some(from), None, text);
+            self.event(EventKind::MailPurged, from, text);
         }
         self.mail_changed(from);
         Ok(count)

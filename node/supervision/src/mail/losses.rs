@@ -18,14 +18,14 @@ use std::collections::BTreeSet;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind};
 
+use super::context::Mail;
 use super::{Held, Payer};
-use crate::state::change::Change;
 
-impl Change<'_> {
+impl Mail<'_> {
     /// A session is over without its node's word: whatever was held under it is accused of that. One that was tried alone there is
     /// set aside, unless a message of another mailbox is accused of as much.
     pub fn mail_lost(&mut self, node: &NodeName, session: SessionId, how: &str) {
-        let Some(standing) = self.session(node, session) else { return };
+        let Some(standing) = self.cluster.session_mut(node, session) else { return };
         let hands: Vec<(u64, Held)> = std::mem::take(&mut standing.hands).into_iter().collect();
         let before: Vec<u32> = hands.iter().map(|(_, held)| self.losses_of(held)).collect();
         let most = before.iter().copied().max().unwrap_or_default();

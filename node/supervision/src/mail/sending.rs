@@ -6,12 +6,12 @@ use pando_protocol::mail::{
 };
 use pando_protocol::rejection::Rejection;
 
+use super::context::Mail;
 use super::{Content, Label, Mailbox, Message, State};
-use crate::state::change::Change;
 use crate::state::cluster::Cluster;
 use crate::tree::diff::nearest;
 
-impl Change<'_> {
+impl Mail<'_> {
     /// Puts messages into the mailbox at `to`.
     pub fn send(&mut self, to: &Path, messages: Vec<NewMessage>, asks: Option<NodeName>) -> Result<Sent, Rejection> {
         let mailbox = open_mailbox(self.cluster, to)?;

@@ -3,45 +3,42 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
+use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::{
     AttemptEnd, DeathKind, MAX_FAILURE, MAX_MAIL_BYTES, MAX_PAYLOAD, Payload, Readiness, Settlement, Word,
 };
 
 use super::blame::Verdict;
+use super::context::Mail;
 use super::{ATTEMPTS_KEPT, Attempt, FIRST_KEPT, Held, LIFE_KEPT, Pace, Payer, SHORT_WHY, Trouble, WorkerRun};
-use crate::state::change::{Change, clipped};
+use crate::state::change::clipped;
+use crate::state::cluster::Run;
 
 /// What was given back waits so long at first.
 const FIRST_REST: Duration = Duration::from_millis(10);
 /// And no longer than this, however often it was: it costs one hand-out a second.
 const LONGEST_REST: Duration = Duration::from_secs(1);
 
-impl Change<'_> {
+impl Mail<'_> {
     /// A worker is ready for messages.
-    pub fn worker_ready(
-        &mut self,
-        worker: &Path,
-        incarnation: Incarnation,
-        node: &NodeName,
-        session: SessionId,
-        readiness: Readiness,
-    ) {
-        let Some(run) = self.run_of(worker, incarnation, node, session) else { return };
-        let leaving = self.cluster.session(node, session).is_some_and(|session| session.leaving);
+    pub fn worker_ready(&mut self, worker: &Path, run: &Run, readiness: Readiness) {
+        let (incarnation, node, session) = (run.incarnation, run.node.clone(), run.session);
+        let leaving = self.cluster.session(&node, session).is_some_and(|session| session.leaving);
         let Some(at) = self.cluster.mailbox_of(worker).filter(|at| self.cluster.mail.contains_key(at)) else { return };
         let (stopping, pace) = (run.stopping.is_some() || leaving, Pace::new(self.now()));
-        self.mailbox(&at).worker(worker, |worker| {
-            let known = worker.run.as_mut().filter(|known| known.incarnation == incarnation);
-            if known.is_some() {
-                return; // Told twice: what it said first holds.
-            }
-            let (alone, succeeded, held) = (false, false, Default::default());
-            let node = node.clone();
-            worker.run =
-                Some(WorkerRun { incarnation, node, session, readiness, stopping, alone, succeeded, pace, held });
+        let (alone, succeeded, held) = Default::default();
+        let new = WorkerRun { incarnation, node, session, readiness, stopping, alone, succeeded, pace, held };
+        self.mailbox(&at).worker(worker, |worker| match &mut worker.run {
+            Some(known) if known.incarnation == incarnation => {}
+            run => *run = Some(new),
         });
         self.mail_changed(&at);
+    }
+
+    /// Whether this run of a worker has handled a message.
+    pub fn has_succeeded(&self, worker: &Path, run: &Run) -> bool {
+        let known = self.mailbox_with(worker).and_then(|at| self.cluster.mailbox(&at)?.workers[worker].run.as_ref());
+        known.is_some_and(|known| known.incarnation == run.incarnation && known.succeeded)
     }
 
     /// A worker gets nothing more: it is being stopped, or its node goes.
@@ -55,17 +52,18 @@ impl Change<'_> {
         self.mail_changed(&at);
     }
 
-    /// Workers under a session settled what they hold. Words about what they do not hold any more are late, and change nothing.
-    pub fn settled(&mut self, node: &NodeName, session: SessionId, settlements: Vec<Settlement>) {
-        for Settlement { hand, word } in settlements {
-            let Some(held) = self.session(node, session).and_then(|standing| standing.hands.remove(&hand)) else {
-                continue;
-            };
-            self.settle_one(node, hand, &held, word);
+    /// Takes the delivery that a result is about. Returns `None` if the result is late.
+    pub fn take_delivery(&mut self, node: &NodeName, session: SessionId, result: &Settlement) -> Option<Held> {
+        let held = self.cluster.session_mut(node, session)?.hands.remove(&result.hand)?;
+        if !matches!(result.word, Word::Returned | Word::Untouched) {
+            self.absolve(&held.mailbox, held.message, Verdict::Innocent); // The worker survived it.
         }
+        Some(held)
     }
 
-    fn settle_one(&mut self, node: &NodeName, hand: u64, held: &Held, word: Word) {
+    /// Applies the result of a delivery.
+    pub fn settle(&mut self, node: &NodeName, held: &Held, result: Settlement) {
+        let Settlement { hand, word } = result;
         let Held { mailbox: at, message: number, worker, .. } = held;
         let now = self.now();
         self.mail_changed(at);
@@ -87,14 +85,12 @@ impl Change<'_> {
             Word::Failed { error } => {
                 let attempt = self.attempt(held, node, AttemptEnd::Failed, &error, Payer::Message);
                 self.note_attempt(at, *number, attempt);
-                self.absolve(at, *number, Verdict::Innocent);
                 self.charge_message(at, *number);
                 self.put_back(at, *number, true);
             }
             Word::Rejected { error } => {
                 let attempt = self.attempt(held, node, AttemptEnd::Rejected, &error, Payer::Nobody);
                 self.note_attempt(at, *number, attempt);
-                self.absolve(at, *number, Verdict::Innocent);
                 let why = format!("{worker} said that it can never be handled: {}", clipped(&error, 200));
                 self.die(at, *number, DeathKind::Rejected, why);
             }
@@ -123,7 +119,6 @@ impl Change<'_> {
         let Held { mailbox: at, message: number, worker, at: handed, .. } = held;
         let (number, now) = (*number, self.now());
         let reply = reply.filter(|reply| reply.len() <= MAX_PAYLOAD);
-        self.absolve(at, number, Verdict::Innocent);
         self.end_message(at, number, Ok(reply));
         let mailbox = self.mailbox(at);
         mailbox.ledger.done += 1;

@@ -14,10 +14,10 @@ use pando_protocol::ids::Path;
 use pando_protocol::mail::{DeathKind, Leftover};
 use serde::{Deserialize, Serialize};
 
+use super::context::Mail;
 use super::{Mailbox, Message, State};
 use crate::command::EventKind;
 use crate::probes::swept_at_once;
-use crate::state::change::Change;
 
 /// Messages that one entry of the log sweeps: some milliseconds of every voter. More wait for the next one.
 pub const SWEPT_AT_ONCE: usize = 1_000;
@@ -46,7 +46,7 @@ pub struct Sweep {
     pub count: u64,
 }
 
-impl Change<'_> {
+impl Mail<'_> {
     /// Goes on with the sweeps of a mailbox.
     pub(super) fn sweep(&mut self, at: &Path) {
         let mut left = swept_at_once();
@@ -58,7 +58,7 @@ impl Change<'_> {
             let numbers = mailbox.unswept(chore, sweep, left);
             let is_last = numbers.len() < left;
             left -= numbers.len();
-            self.work += numbers.len();
+            *self.work += numbers.len();
             let mut count = sweep.count;
             for number in &numbers {
                 count += u64::from(self.swept(at, chore, *number));
@@ -136,7 +136,7 @@ impl Change<'_> {
                 (EventKind::MessageDead, format!("{count} messages of {at} are dead letters: {why}"))
             }
         };
-        self.event(kind, Some(at), None, text);
+        self.event(kind, at, text);
     }
 }
 

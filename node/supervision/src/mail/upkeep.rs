@@ -10,11 +10,11 @@ use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{MailboxSpec, SupervisorSpec, Work};
 
+use super::context::Mail;
 use super::sending::open_mailbox;
 use super::sweeps::{Chore, SWEPT_AT_ONCE};
 use super::{IDS_BYTES, IDS_KNOWN_FOR, Mailbox, REPLIES_KEPT_FOR};
 use crate::command::EventKind;
-use crate::state::change::Change;
 use crate::state::cluster::Cluster;
 use crate::state::steps::{CHILD, NEXT_STEP};
 use crate::state::subtree::entries_within;
@@ -24,33 +24,15 @@ const FORGET_EVERY: Duration = Duration::from_secs(10);
 /// Ids that one stroke forgets. More are known for a stroke longer, which does no harm.
 const FORGOTTEN_AT_ONCE: usize = 20_000;
 
-impl Change<'_> {
-    /// The mailbox at `path`, to be changed. Only called with paths that are known to have one.
-    pub(super) fn mailbox(&mut self, path: &Path) -> &mut Mailbox {
-        let mailbox = self.cluster.mail.get_mut(path).unwrap_or_else(|| panic!("no mailbox {path}"));
-        Arc::make_mut(mailbox)
-    }
-
-    /// The mailbox that knows the worker at `path`, whatever its spec says by now.
-    pub(super) fn mailbox_with(&self, worker: &Path) -> Option<Path> {
-        let knows =
-            |path: &Path| self.cluster.mailbox(path).is_some_and(|mailbox| mailbox.workers.contains_key(worker));
-        [Some(worker.clone()), worker.parent()].into_iter().flatten().find(knows)
-    }
-
-    /// Notes that a mailbox changed: it is looked at before this application ends.
-    pub(super) fn mail_changed(&mut self, path: &Path) {
-        self.mail_to_hand_out.insert(path.clone());
-    }
-
+impl Mail<'_> {
     /// Hands out of every mailbox that changed, and notes when each is due next.
     pub fn settle_mail(&mut self) {
-        while let Some(path) = self.mail_to_hand_out.pop_first() {
+        while let Some(path) = self.effects.changed.pop_first() {
             if self.cluster.mail.contains_key(&path) {
                 let is_unfinished = self.hand_out(&path);
                 self.sum_up(&path);
                 self.reschedule(&path, is_unfinished);
-                self.update_trials(&path);
+                self.cluster.update_trials(&path);
             }
         }
     }
@@ -149,7 +131,7 @@ impl Change<'_> {
             }
             Leftover::DeadLetter | Leftover::Refuse => mailbox.begin_sweep(Chore::SetAside),
         }
-        self.event(EventKind::MailboxClosed, Some(path), None, format!("the mailbox {path} was taken out of its tree"));
+        self.event(EventKind::MailboxClosed, path, format!("the mailbox {path} was taken out of its tree"));
         self.sweep(path);
         self.mail_changed(path);
     }
@@ -175,7 +157,7 @@ impl Change<'_> {
         if std::mem::replace(&mut self.mailbox(path).paused, paused) == paused {
             return Ok(Vec::new());
         }
-        self.event(kind, Some(path), None, format!("the mailbox {path} {text}"));
+        self.event(kind, path, format!("the mailbox {path} {text}"));
         self.mail_changed(path);
         Ok(vec![Difference { path: path.clone(), what: DifferenceKind::Changed, keys: vec!["paused".into()] }])
     }
@@ -193,14 +175,14 @@ impl Change<'_> {
         mailbox.forget_old(now);
         let forgotten = before - remembered(mailbox);
         self.sweep(path);
-        self.work += CHILD + forgotten;
+        *self.work += CHILD + forgotten;
         // What failed together is due together: no entry of the log takes long for it. Nothing is handed out before all is swept.
         let most = if self.mailbox(path).sweeps.is_empty() { SWEPT_AT_ONCE } else { 0 };
         for _ in 0..most {
             let first = self.mailbox(path).queues.delayed.get_min().copied();
             let Some((_, number)) = first.filter(|(until, _)| *until <= now) else { break };
             self.stand_again(path, number, None);
-            self.work += 1;
+            *self.work += 1;
         }
         self.mail_changed(path);
     }

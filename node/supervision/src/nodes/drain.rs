@@ -35,7 +35,7 @@ impl Change<'_> {
         session.leaving = true;
         let runs: Vec<Path> = session.assigned.iter().cloned().collect();
         for path in &runs {
-            self.worker_stops(path);
+            self.mail().worker_stops(path);
         }
         let node = self.node(name);
         if node.current == Some(id) {

@@ -146,7 +146,7 @@ impl Change<'_> {
             self.release_places_on(name);
             self.room_changed = true; // Groups that looked at it first may do without it.
         }
-        self.mail_lost(name, id, how);
+        self.mail().mail_lost(name, id, how);
         for (path, brake) in lost.iter().zip(brakes) {
             let Some(run) = self.cluster.run(path).cloned() else { continue };
             self.run_over(path, run, Over::Lost { how: how.to_owned(), brake });
@@ -220,7 +220,9 @@ impl Change<'_> {
             Observation::Left => self.left(node, id),
             Observation::Kept { sessions, runs } => self.take_over(node, id, &sessions, &runs),
             Observation::WorkerReady { path, incarnation, readiness } => {
-                self.worker_ready(&path, incarnation, node, id, readiness);
+                if let Some(run) = self.run_of(&path, incarnation, node, id) {
+                    self.mail().worker_ready(&path, &run, readiness);
+                }
             }
             Observation::Settled(settlements) => self.settled(node, id, settlements),
         }

@@ -9,6 +9,7 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::spec::Intensity;
 
 use crate::command::{Event, EventKind};
+use crate::mail::context::{Mail, MailEffects};
 use crate::placement::choice::Kind;
 use crate::placement::counted::Counted;
 use crate::probes::look;
@@ -38,8 +39,8 @@ pub(crate) struct Change<'a> {
     pub room_changed: bool,
     /// Members that changed: the groups they belong to are looked at before this application ends.
     pub unsettled: BTreeSet<Path>,
-    /// Mailboxes that changed: they are handed out of before this application ends.
-    pub mail_to_hand_out: BTreeSet<Path>,
+    /// What the rules for mailboxes have left to do.
+    pub mail_effects: MailEffects,
     /// What those wait for that no node can take, since room was last freed.
     pub without_room: BTreeMap<Kind, String>,
     /// What was counted of the members.
@@ -59,7 +60,7 @@ pub(crate) struct Change<'a> {
 impl<'a> Change<'a> {
     pub fn new(cluster: &'a mut Cluster, wall: u64) -> Self {
         let (to_place, begin_to_wait, to_gather) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-        let (unsettled, mail_to_hand_out) = (BTreeSet::new(), BTreeSet::new());
+        let (unsettled, mail_effects) = (BTreeSet::new(), MailEffects::default());
         let (events, room_changed) = (Vec::new(), false);
         let (without_room, counted) = (BTreeMap::new(), Counted::default());
         Self {
@@ -71,7 +72,7 @@ impl<'a> Change<'a> {
             to_gather,
             room_changed,
             unsettled,
-            mail_to_hand_out,
+            mail_effects,
             without_room,
             counted,
             to_gather_later: BTreeSet::new(),
@@ -120,8 +121,7 @@ impl<'a> Change<'a> {
     }
 
     pub fn session(&mut self, node: &NodeName, id: SessionId) -> Option<&mut Session> {
-        let node = self.cluster.nodes.get_mut(node)?;
-        Arc::make_mut(node).sessions.get_mut(&id)
+        self.cluster.session_mut(node, id)
     }
 
     /// Notes that what should run under a session changed.
@@ -132,17 +132,13 @@ impl<'a> Change<'a> {
     }
 
     pub fn event(&mut self, kind: EventKind, path: Option<&Path>, node: Option<&NodeName>, text: String) {
-        let number = self.cluster.head.next_event;
-        self.cluster.head.next_event += 1;
-        let (at, wall) = (self.now(), self.wall);
-        let event = Event { number, at, wall, path: path.cloned(), node: node.cloned(), kind, text };
-        self.cluster.events.insert(number, Arc::new(event.clone()));
-        if self.cluster.events.len() > EVENTS_KEPT
-            && let Some(&(oldest, _)) = self.cluster.events.get_min()
-        {
-            self.cluster.events.remove(&oldest);
-        }
-        self.events.push(event);
+        self.events.push(self.cluster.add_event(kind, path, node, text, self.wall));
+    }
+
+    /// The rules for mailboxes.
+    pub fn mail(&mut self) -> Mail<'_> {
+        let Self { cluster, wall, events, work, mail_effects: effects, .. } = self;
+        Mail { cluster, wall: *wall, events, work, effects }
     }
 
     /// Adds an ending to the history of a member, folded with the one before where they are equal.
@@ -162,6 +158,32 @@ impl<'a> Change<'a> {
                 member.history.push(Arc::new(entry));
             }
         }
+    }
+}
+
+impl Cluster {
+    pub(crate) fn session_mut(&mut self, node: &NodeName, id: SessionId) -> Option<&mut Session> {
+        Arc::make_mut(self.nodes.get_mut(node)?).sessions.get_mut(&id)
+    }
+
+    pub(crate) fn add_event(
+        &mut self,
+        kind: EventKind,
+        path: Option<&Path>,
+        node: Option<&NodeName>,
+        text: String,
+        wall: u64,
+    ) -> Event {
+        let number = self.head.next_event;
+        self.head.next_event += 1;
+        let event = Event { number, at: self.head.now, wall, path: path.cloned(), node: node.cloned(), kind, text };
+        self.events.insert(number, Arc::new(event.clone()));
+        if self.events.len() > EVENTS_KEPT
+            && let Some(&(oldest, _)) = self.events.get_min()
+        {
+            self.events.remove(&oldest);
+        }
+        event
     }
 }
 

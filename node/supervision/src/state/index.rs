@@ -195,12 +195,14 @@ impl Change<'_> {
         index.update(self.cluster, std::mem::take(&mut self.unindexed).iter());
         self.cluster.index = index;
     }
+}
 
+impl Cluster {
     /// Brings the index of trials up to date for one mailbox.
-    pub fn update_trials(&mut self, mailbox: &Path) {
-        let mut index = std::mem::take(&mut self.cluster.index);
-        index.update_trials(self.cluster, mailbox);
-        self.cluster.index = index;
+    pub(crate) fn update_trials(&mut self, mailbox: &Path) {
+        let mut index = std::mem::take(&mut self.index);
+        index.update_trials(self, mailbox);
+        self.index = index;
     }
 }
 

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use crate::state::change::Change;
+use crate::state::cluster::Cluster;
 use crate::versions::RULES_3;
 
 /// The work after which a step ends. The largest batch of messages is still handed out in one step.
@@ -22,6 +23,11 @@ impl Change<'_> {
 
     /// Whether further work must wait for the next step.
     pub fn is_step_over(&self) -> bool {
-        self.work >= STEP && self.cluster.follows(RULES_3)
+        is_over(self.work, self.cluster)
     }
+}
+
+/// Whether this much work fills a step.
+pub(crate) fn is_over(work: usize, cluster: &Cluster) -> bool {
+    work >= STEP && cluster.follows(RULES_3)
 }

@@ -35,22 +35,22 @@ impl Change<'_> {
             Request::ApplyLeaving(spec, leftover) => self.apply_spec(spec, leftover)?,
             Request::DeleteLeaving(tree, leftover) => self.delete(&tree, leftover)?,
             Request::Scale { pool, count } => self.scale(&pool, count)?,
-            Request::Pause(path) => self.pause(&path)?,
-            Request::Resume(path) => self.resume(&path)?,
+            Request::Pause(path) => self.mail().pause(&path)?,
+            Request::Resume(path) => self.mail().resume(&path)?,
             Request::Send { to, messages, asks } => {
-                mail = Some(MailChanged::Sent(self.send(&to, messages, asks)?));
+                mail = Some(MailChanged::Sent(self.mail().send(&to, messages, asks)?));
                 Vec::new()
             }
             Request::Redrive { from, letters, rate } => {
-                mail = Some(MailChanged::Moved(self.redrive(&from, &letters, rate)?));
+                mail = Some(MailChanged::Moved(self.mail().redrive(&from, &letters, rate)?));
                 Vec::new()
             }
             Request::PurgeDead { from, letters } => {
-                mail = Some(MailChanged::Moved(self.purge_dead(&from, &letters)?));
+                mail = Some(MailChanged::Moved(self.mail().purge_dead(&from, &letters)?));
                 Vec::new()
             }
             Request::PurgeWaiting(from) => {
-                mail = Some(MailChanged::Moved(self.purge_waiting(&from)?));
+                mail = Some(MailChanged::Moved(self.mail().purge_waiting(&from)?));
                 Vec::new()
             }
             Request::Start(path) => self.operator_start(&path)?,
@@ -72,7 +72,7 @@ impl Change<'_> {
         let differences = differences(self.cluster, &spec)?;
         let root = Path::root(&spec.name);
         if leftover == Leftover::Refuse {
-            self.refuse_to_lose_mail(&root, Some(&spec.root))?;
+            self.mail().refuse_to_lose_mail(&root, Some(&spec.root))?;
         }
         let added = differences.iter().filter(|difference| difference.what == DifferenceKind::Added).count();
         let paths = self.cluster.members.len() + added;
@@ -89,7 +89,7 @@ impl Change<'_> {
         let text = format!("tree {} applied: {} differences", spec.name, differences.len());
         self.event(EventKind::TreeApplied, Some(&root), None, text);
         self.put_supervisor(&root, &spec.root, None);
-        self.put_mailboxes(&root, Some(&spec.root), leftover);
+        self.mail().put_mailboxes(&root, Some(&spec.root), leftover);
         self.rouse_root(&root);
         self.end_delays(&differences);
         self.note_apart(&root);
@@ -263,7 +263,7 @@ impl Change<'_> {
             return;
         }
         self.forgive(path);
-        self.worker_replaced(path);
+        self.mail().worker_replaced(path);
         let way_back = self.keeps_way_back(path).then(|| self.take_place(path)).flatten();
         self.release_place(path); // The new spec may need more room, or another node.
         self.process(path).spec = spec.clone();
@@ -369,13 +369,13 @@ impl Change<'_> {
         let root = Path::root(tree);
         let Some(member) = self.cluster.member(&root) else { return Err(Rejection::NoSuchTree(tree.clone())) };
         if member.removed {
-            self.put_mailboxes(&root, None, leftover); // It may be said only now that they are to be purged.
+            self.mail().put_mailboxes(&root, None, leftover); // It may be said only now that they are to be purged.
             return Ok(Vec::new());
         }
         if leftover == Leftover::Refuse {
-            self.refuse_to_lose_mail(&root, None)?;
+            self.mail().refuse_to_lose_mail(&root, None)?;
         }
-        self.put_mailboxes(&root, None, leftover);
+        self.mail().put_mailboxes(&root, None, leftover);
         self.remove(&root);
         Ok(vec![Difference { path: root, what: DifferenceKind::Removed, keys: Vec::new() }])
     }
@@ -385,7 +385,7 @@ impl Change<'_> {
         self.release_places_below(path);
         self.unsettled.insert(path.clone());
         for gone in self.cluster.walk(path) {
-            self.worker_gone(&gone);
+            self.mail().worker_gone(&gone);
             self.counted.void();
             self.cluster.members.remove(&gone);
             self.cluster.index.siblings.forget(&gone);

@@ -30,7 +30,7 @@ impl Change<'_> {
             run.stopping = Some(reason);
         }
         self.touch(&node, session);
-        self.worker_stops(path);
+        self.mail().worker_stops(path);
         // Who waited to be where this one runs may be free to go elsewhere.
         self.room_changed |= outermost(self.cluster, path).is_some();
     }
