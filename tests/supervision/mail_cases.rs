@@ -139,9 +139,9 @@ fn t18_a_lower_limit_sets_aside_at_once_and_a_higher_one_revives_nothing() {
     story.advance(ms(10));
     story.change(Change::Pause(at())).expect("it is paused");
     story.say(1, Word::Returned);
-    let handed = story.mailbox().ledger.handed;
+    let handed = story.mailbox().ledger.delivered;
     story.set(|wanted| wanted.mailbox.max_attempts = Attempts::Limited(3));
-    assert_eq!((story.dead(), story.charged(1), story.mailbox().ledger.handed), (vec![1], 4, handed));
+    assert_eq!((story.dead(), story.charged(1), story.mailbox().ledger.delivered), (vec![1], 4, handed));
     story.set(|wanted| wanted.mailbox.max_attempts = Attempts::Limited(10));
     story.change(Change::Resume(at())).expect("it is resumed");
     assert_eq!(story.dead(), [1]);

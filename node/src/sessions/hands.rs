@@ -6,7 +6,7 @@
 use openraft::AsyncRuntime;
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::session::{LeaderWord, RunnerWord};
-use pando_supervision::mail::hands::hands;
+use pando_supervision::mail::deliveries;
 use tokio::sync::mpsc;
 
 use crate::control::Control;
@@ -72,15 +72,15 @@ impl<R: AsyncRuntime> Teller<R> {
         self.control.led_round()?;
         let cluster = {
             let published = self.control.published.borrow();
-            if published.cluster.session(&self.node, *session)?.last_hand <= *newest {
+            if published.cluster.session(&self.node, *session)?.last_delivery <= *newest {
                 return None;
             }
             published.cluster.clone()
         };
-        let hands = hands(&cluster, &self.node, *session, *newest, HANDS_AT_ONCE);
+        let hands = deliveries(&cluster, &self.node, *session, *newest, HANDS_AT_ONCE);
         *newest = match hands.last() {
             Some(hand) => hand.number,
-            None => cluster.session(&self.node, *session)?.last_hand, // All of them are settled by now.
+            None => cluster.session(&self.node, *session)?.last_delivery, // All of them are settled by now.
         };
         (!hands.is_empty()).then_some(LeaderWord::Hands { session: *session, hands })
     }

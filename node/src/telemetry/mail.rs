@@ -71,7 +71,7 @@ pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
         ("mailbox_enqueued", "Messages that the mailbox accepted", |ledger| ledger.enqueued),
         ("mailbox_done", "Messages handled", |ledger| ledger.done),
         ("mailbox_purged", "Messages that operators purged", |ledger| ledger.purged),
-        ("mailbox_hand_outs", "Messages handed to workers", |ledger| ledger.handed),
+        ("mailbox_hand_outs", "Messages handed to workers", |ledger| ledger.delivered),
         (
             "mailbox_ids_forgotten",
             "Message ids that were forgotten for lack of room less than ten minutes after their message was done or \

@@ -1,9 +1,11 @@
 //! Mailboxes: what is in them, who works on it, and what became of it. See `docs/design.md#mailboxes`.
 //!
 //! ```text
-//!   sending ──► queue ──► handing ──► (worker) ──► settling ──► done
-//!                 ▲                       │            └──────► letters: dead, redriven, purged
-//!                 └──── blame, losses ◄───┘ its run ended
+//!   sending ──► queue ──► delivery ──► (worker) ──► results ──► done: replies, ids
+//!                 ▲                       │            │
+//!                 │           crashes, node_losses  failures
+//!                 │                       ▼            ▼
+//!                 └──────── retry ─────── attempts ────────► dead_letters ──► purging
 //! ```
 //!
 //! A message and its attempts change in the same log entry as the run that ended, so no count can be lost with a node.
@@ -23,23 +25,29 @@ use crate::endings::intensity::Rate;
 use crate::state::cluster::{Cluster, Supervisor};
 use crate::state::numbered::{Numbered, Numbers};
 
-mod blame;
+mod attempts;
 mod content;
 pub(crate) mod context;
-mod handing;
-pub mod hands;
-mod letters;
-mod losses;
+mod crashes;
+mod dead_letters;
+mod delivery;
+mod ids;
+mod mailboxes;
+mod node_losses;
 mod pace;
+mod purging;
 mod queue;
+mod replies;
 pub mod report;
+mod results;
 mod sending;
-mod settling;
 mod sweeps;
 mod upkeep;
+mod workers;
 
 pub use content::{Content, Label};
-pub(crate) use letters::id_weight;
+pub use delivery::deliveries;
+pub(crate) use ids::id_weight;
 pub use pace::{MOST_AHEAD, Pace};
 pub use sweeps::{Chore, SWEPT_AT_ONCE, Sweep};
 
@@ -74,11 +82,11 @@ pub const MAIL_REPLIES_KEPT: usize = 1_000;
 pub struct Mailbox {
     /// What the spec says of it.
     pub spec: MailboxSpec,
-    /// An operator paused it: nothing is handed out.
+    /// An operator paused it: nothing is delivered.
     pub paused: bool,
     /// Its worker is gone from the tree, and this becomes of what is in it.
     pub closed: Option<Leftover>,
-    /// What is still to be done with all that is in it. Nothing is handed out before.
+    /// What is still to be done with all that is in it. Nothing is delivered before.
     pub sweeps: BTreeMap<Chore, Sweep>,
     /// Messages that were named so far.
     pub named: u64,
@@ -105,7 +113,7 @@ pub struct Mailbox {
     /// What of that is in the sum of the cluster; between two commands, all of it.
     pub ids_summed: u64,
     /// What became of messages whose senders wait for a reply, by when and number.
-    pub replies: OrdMap<(Duration, u64), Arc<KeptReply>>,
+    pub replies: OrdMap<(Duration, u64), Arc<StoredReply>>,
     /// When the newest of these became so, by number.
     pub replied: OrdMap<u64, Duration>,
     /// Everyone who works on it or did, by path.
@@ -139,9 +147,9 @@ pub struct Ledger {
     pub purged: u64,
     /// Charged attempts, of all messages there ever were.
     pub charged: u64,
-    /// Hand-outs.
-    pub handed: u64,
-    /// Hand-outs beyond the first of each life.
+    /// Deliveries.
+    pub delivered: u64,
+    /// Deliveries beyond the first of each life.
     pub redelivered: u64,
     /// Messages that became dead letters, by cause.
     pub died: BTreeMap<DeathKind, u64>,
@@ -152,7 +160,7 @@ pub struct Ledger {
     /// Attempts that nobody paid for: given back, rejected, crashed by a worker that was sick or was replaced, or of a message that was
     /// gone before there was a verdict on its worker.
     pub unpaid: u64,
-    /// Over the first hand-outs of all messages: the time that the message was in the mailbox before, in cluster time.
+    /// Over the first deliveries of all messages: the time that the message was in the mailbox before, in cluster time.
     pub waited: Duration,
     /// Over all messages done: the time that the worker held the message, in cluster time.
     pub worked: Duration,
@@ -171,7 +179,7 @@ pub struct Queues {
     pub again: Numbers,
     /// Accused of as many losses of nodes as the mailbox allows: each is tried alone on a node.
     pub risky: Numbers,
-    /// Accused of a crash together with others: handed out alone.
+    /// Accused of a crash together with others: delivered alone.
     pub suspects: Numbers,
     /// In a retry delay, or waiting for a redrive's turn.
     pub delayed: OrdSet<(Duration, u64)>,
@@ -222,8 +230,8 @@ pub struct Trouble {
     pub node_losses: u32,
     /// Whether it was ever accused of a crash or a loss.
     pub accused: bool,
-    /// Whether it was handed out in this life.
-    pub handed: bool,
+    /// Whether it was delivered in this life.
+    pub delivered: bool,
     /// It crashed a worker that was well afterwards: whatever it crashes from then on, it pays at once.
     pub guilty: bool,
     /// The accusation that it is part of.
@@ -246,7 +254,7 @@ impl Default for Trouble {
             undecided: 0,
             node_losses: 0,
             accused: false,
-            handed: false,
+            delivered: false,
             guilty: false,
             accusation: None,
             returns: 0,
@@ -268,7 +276,7 @@ pub struct Attempt {
     pub node: NodeName,
     /// Its run.
     pub incarnation: Incarnation,
-    /// When it was handed out, in milliseconds since the Unix epoch.
+    /// When it was delivered, in milliseconds since the Unix epoch.
     pub began: u64,
     /// When it ended, in milliseconds since the Unix epoch.
     pub ended: u64,
@@ -291,7 +299,7 @@ pub enum Payer {
     Message,
     /// The message, unless its worker turns out to be sick.
     Undecided,
-    /// One of several messages, or the worker: each is handed out alone to see.
+    /// One of several messages, or the worker: each is delivered alone to see.
     OneOfSeveral,
     /// The budget of the worker, which is taken for sick.
     Worker,
@@ -322,7 +330,7 @@ pub struct DeadLetter {
 
 /// What became of a message whose sender waits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptReply {
+pub struct StoredReply {
     /// Who gets it.
     pub to: NodeName,
     /// The worker's reply, or why there will be none.
@@ -361,7 +369,7 @@ pub struct WorkerRun {
     pub succeeded: bool,
     /// How quickly it settles.
     pub pace: Pace,
-    /// The numbers of the messages that it holds, by the number of the hand.
+    /// The numbers of the messages that it holds, by the number of the delivery.
     pub held: OrdMap<u64, u64>,
 }
 
@@ -376,7 +384,7 @@ pub struct Strike {
     pub crashes: u32,
 }
 
-/// A crash on several messages at once: each is handed out alone. Who dies alone did it; if none does, the worker did.
+/// A crash on several messages at once: each is delivered alone. Who dies alone did it; if none does, the worker did.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Accusation {
     /// The worker that crashed.
@@ -389,9 +397,9 @@ pub struct Accusation {
     pub explained: bool,
 }
 
-/// A message in the hands of a runner, as its session has it.
+/// A message held by a runner, as its session has it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
+pub struct Delivery {
     /// Its mailbox.
     pub mailbox: Path,
     /// Its number there.
@@ -400,7 +408,7 @@ pub struct Held {
     pub worker: Path,
     /// The run it is for.
     pub incarnation: Incarnation,
-    /// When it was handed out, in milliseconds since the Unix epoch.
+    /// When it was delivered, in milliseconds since the Unix epoch.
     pub began: u64,
     /// The same in cluster time.
     pub at: Duration,

@@ -221,8 +221,8 @@ fn is_dead(entry: &Entry) -> bool {
 /// Every hand of a mailbox in the state, by message.
 fn hands(cluster: &Cluster, of: Option<&Path>) -> Vec<(u64, Hand)> {
     let of_session = |node: &NodeName, id: SessionId, session: &Session| -> Vec<(u64, Hand)> {
-        let held = session.hands.iter().filter(|(_, held)| Some(&held.mailbox) == of);
-        let hand = |(number, held): (&u64, &pando_supervision::mail::Held)| {
+        let held = session.deliveries.iter().filter(|(_, held)| Some(&held.mailbox) == of);
+        let hand = |(number, held): (&u64, &pando_supervision::mail::Delivery)| {
             let (worker, incarnation) = (held.worker.clone(), held.incarnation);
             (held.message, Hand { node: node.clone(), session: id, number: *number, worker, incarnation })
         };

@@ -14,7 +14,7 @@ use pando_protocol::spec::{
     Work,
 };
 use pando_supervision::desired::desired;
-use pando_supervision::mail::hands::hands;
+use pando_supervision::mail::deliveries;
 use pando_supervision::mail::{DeadLetter, Mailbox};
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::{Applied, Cluster, Command, Done, EndProof, EventKind, Stamp, apply, check, next_deadline};
@@ -278,7 +278,7 @@ impl MailSim {
             return Ok(());
         };
         machine.runner.act(&desired, self.now)?;
-        machine.take(hands(&self.cluster, node, session, machine.seen, 1 << 20), self.health.starts);
+        machine.take(deliveries(&self.cluster, node, session, machine.seen, 1 << 20), self.health.starts);
         machine.go_on(&self.health, stop, self.now, &mut self.copies)
     }
 

@@ -229,7 +229,7 @@ impl Payers {
 
 /// Whether messages that a worker had started pay for its ending, or are tried alone first.
 fn message_pays(step: Step<'_>, path: &Path, run: &Run, started: &[u64]) -> bool {
-    let hands = step.before.session(&run.node, run.session).map(|session| &session.hands);
+    let hands = step.before.session(&run.node, run.session).map(|session| &session.deliveries);
     let held = |hand: &&u64| hands.and_then(|hands| hands.get(*hand)).is_some_and(|held| held.worker == *path);
     let mailbox = step.before.mailbox_of(path).and_then(|at| step.before.mailbox(&at));
     let is_sick = mailbox.and_then(|mailbox| mailbox.workers.get(path)).is_some_and(|worker| worker.sick);

@@ -258,8 +258,8 @@ fn nodes() -> Vec<(NodeName, Node)> {
         used: 3,
         revision: 12,
         silent: true,
-        hands: Default::default(),
-        last_hand: 300,
+        deliveries: Default::default(),
+        last_delivery: 300,
     };
     let node = |role| Node {
         rules: 0,

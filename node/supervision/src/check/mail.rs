@@ -59,13 +59,13 @@ pub(super) fn no_message_is_held_by_a_run_that_is_over(cluster: &Cluster) -> Res
     let mut listed = BTreeSet::new();
     for (name, node) in &cluster.nodes {
         for (id, session) in &node.sessions {
-            if session.hands.get_max().is_some_and(|(hand, _)| *hand > session.last_hand) {
-                return Err(format!("{name} {id} has hands beyond {}", session.last_hand));
+            if session.deliveries.get_max().is_some_and(|(delivery, _)| *delivery > session.last_delivery) {
+                return Err(format!("{name} {id} has deliveries beyond {}", session.last_delivery));
             }
-            for (hand, held) in &session.hands {
-                let mailbox = cluster.mailbox(&held.mailbox).ok_or_else(|| format!("{hand} is of no mailbox"))?;
+            for (delivery, held) in &session.deliveries {
+                let mailbox = cluster.mailbox(&held.mailbox).ok_or_else(|| format!("{delivery} is of no mailbox"))?;
                 let state = mailbox.messages.get(held.message).map(|message| message.state);
-                if state != Some(State::Held(*hand)) {
+                if state != Some(State::Held(*delivery)) {
                     return Err(format!("{name} {id} holds {} of {}, which is {state:?}", held.message, held.mailbox));
                 }
                 let run = cluster.run(&held.worker).ok_or_else(|| format!("{} holds and has no run", held.worker))?;
@@ -73,7 +73,7 @@ pub(super) fn no_message_is_held_by_a_run_that_is_over(cluster: &Cluster) -> Res
                     return Err(format!("{} holds {} and {} runs", held.incarnation, held.message, run.incarnation));
                 }
                 let known = mailbox.workers.get(&held.worker).and_then(|worker| worker.run.as_ref());
-                if known.and_then(|known| known.held.get(hand)) != Some(&held.message) {
+                if known.and_then(|known| known.held.get(delivery)) != Some(&held.message) {
                     return Err(format!("{} does not know that it holds {}", held.worker, held.message));
                 }
                 listed.insert((held.mailbox.clone(), held.message));
@@ -93,10 +93,10 @@ pub(super) fn no_message_is_held_by_a_run_that_is_over(cluster: &Cluster) -> Res
             if run != Some((*incarnation, node, *session)) {
                 return Err(format!("{worker} is known as {incarnation}, and {run:?} runs"));
             }
-            let hands = cluster.session(node, *session).map(|standing| &standing.hands);
-            let is_known = |hand: &u64| hands.is_some_and(|hands| hands.contains_key(hand));
+            let deliveries = cluster.session(node, *session).map(|session| &session.deliveries);
+            let is_known = |delivery: &u64| deliveries.is_some_and(|deliveries| deliveries.contains_key(delivery));
             if !held.keys().all(is_known) {
-                return Err(format!("{worker} holds {held:?}, and its session {hands:?}"));
+                return Err(format!("{worker} holds {held:?}, and its session {deliveries:?}"));
             }
         }
         Ok(())
@@ -202,7 +202,7 @@ pub(super) fn what_is_tried_alone_on_a_node_is(cluster: &Cluster) -> Result<(), 
     }
 }
 
-/// A suspect is handed out alone, and a worker that is taken for sick holds one message.
+/// A suspect is delivered alone, and a worker that is taken for sick holds one message.
 pub(super) fn a_suspect_is_alone_with_its_worker(cluster: &Cluster) -> Result<(), Broken> {
     each(cluster, |_, mailbox| {
         for (path, worker) in &mailbox.workers {
@@ -251,7 +251,7 @@ pub(super) fn nothing_waits_that_a_free_worker_could_take(cluster: &Cluster) -> 
             if worker.held() >= prefetch && run.pace.is_stale(cluster.head.now) {
                 continue;
             }
-            // What was accused is kept from a worker in doubt while another one is well, and never handed ahead.
+            // What was accused is kept from a worker in doubt while another one is well, and never delivered ahead.
             let takes_accused = (!one_is_well || worker.streak.is_empty()) && worker.held() < prefetch;
             let is_empty = held.get(&run.node) == Some(&0) && !tried_elsewhere.contains(&run.node);
             if let Some(number) = trial.filter(|_| takes_accused && is_empty) {
@@ -455,7 +455,7 @@ pub(super) fn counts_of_a_mailbox_only_grow(before: &Cluster, after: &Cluster) -
                 ledger.done,
                 ledger.purged,
                 ledger.charged,
-                ledger.handed,
+                ledger.delivered,
                 ledger.redelivered,
                 mailbox.named,
             ]
@@ -466,8 +466,8 @@ pub(super) fn counts_of_a_mailbox_only_grow(before: &Cluster, after: &Cluster) -
     }
     for (name, node) in &before.nodes {
         for (id, session) in &node.sessions {
-            if after.session(name, *id).is_some_and(|now| now.last_hand < session.last_hand) {
-                return Err(format!("the hands of {name} {id} fell"));
+            if after.session(name, *id).is_some_and(|now| now.last_delivery < session.last_delivery) {
+                return Err(format!("the deliveries of {name} {id} fell"));
             }
         }
     }

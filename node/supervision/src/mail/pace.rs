@@ -1,6 +1,6 @@
-//! How much a worker is handed beyond its prefetch: what it works off while one hand-out goes through the log.
+//! How much a worker is handed beyond its prefetch: what it works off while one delivery goes through the log.
 //!
-//! A hand-out is in the log of a majority before its worker has it, and so is a settlement before the next hand-out. A quick worker
+//! A delivery is in the log of a majority before its worker has it, and so is a settlement before the next delivery. A quick worker
 //! would have worked off its prefetch long before more comes. So its runner is handed more ahead, which waits at the worker's
 //! desk: the worker itself never has more than its prefetch. A slow worker gets nothing ahead, since others could do it sooner.
 
@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A worker is handed ahead what it settles in this time of the cluster: some round trips through the log.
+/// A worker is delivered ahead what it settles in this time of the cluster: some round trips through the log.
 pub const AHEAD_FOR: Duration = Duration::from_millis(25);
-/// Most messages that are handed ahead. So many more are accused when a node is lost.
+/// Most messages that are delivered ahead. So many more are accused when a node is lost.
 pub const MOST_AHEAD: u32 = 1_000;
 /// Of a worker that settled nothing for so long nothing is known: it gets nothing more ahead.
 const REST: Duration = AHEAD_FOR.saturating_mul(4);
@@ -22,7 +22,7 @@ pub struct Pace {
     pub since: Duration,
     /// Messages settled since.
     pub settled: u32,
-    /// Messages that it is handed ahead.
+    /// Messages that it is delivered ahead.
     pub ahead: u32,
     /// Messages were counted once for as long as it takes: its pace is known.
     pub known: bool,
@@ -34,7 +34,7 @@ impl Pace {
         Self { since: now, settled: 0, ahead: 0, known: false }
     }
 
-    /// Of a run that left what it was handed ahead.
+    /// Of a run that left what it was delivered ahead.
     pub fn slow(now: Duration) -> Self {
         Self { known: true, ..Self::new(now) }
     }

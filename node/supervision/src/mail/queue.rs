@@ -1,11 +1,11 @@
-//! Where a message that waits stands, and which workers can take one.
+//! The queues in which messages wait.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
 
-use super::{Mailbox, Message, Queues, State, Trouble, Worker, WorkerRun};
+use super::{Mailbox, Message, Queues, State, Trouble, Worker};
 
 impl Queues {
     fn insert(&mut self, number: u64, state: State) {
@@ -58,7 +58,7 @@ impl Mailbox {
     }
 
     /// Moves a message to where `state` says.
-    pub(super) fn stand(&mut self, number: u64, state: State) {
+    pub(super) fn move_to(&mut self, number: u64, state: State) {
         let Some(message) = self.messages.get_mut(number) else { return };
         self.queues.remove(number, message.state);
         self.queues.insert(number, state);
@@ -110,80 +110,5 @@ impl Mailbox {
         let result = change(Arc::make_mut(message.trouble.get_or_insert_default()));
         self.bytes += message.weight();
         Some(result)
-    }
-
-    /// Changes a worker, and keeps the lists of workers that are free or have a streak.
-    pub(super) fn worker<T>(&mut self, path: &Path, change: impl FnOnce(&mut Worker) -> T) -> T {
-        let was_trusting = self.streaks.is_empty();
-        let mut worker = self.workers.get(path).cloned().unwrap_or_default();
-        if self.is_free(&worker) {
-            self.free.remove(&(worker.held(), path.clone()));
-        }
-        self.well -= u64::from(worker.is_well());
-        let result = change(Arc::make_mut(&mut worker));
-        self.well += u64::from(worker.is_well());
-        if self.is_free(&worker) {
-            self.free.insert((worker.held(), path.clone()));
-        }
-        if worker.streak.is_empty() {
-            self.streaks.remove(path);
-        } else {
-            self.streaks.insert(path.clone());
-        }
-        self.workers.insert(path.clone(), worker);
-        self.recount_where(was_trusting);
-        result
-    }
-
-    /// Forgets a worker that is gone.
-    pub(super) fn forget_worker(&mut self, path: &Path) {
-        let was_trusting = self.streaks.is_empty();
-        if let Some(worker) = self.workers.remove(path) {
-            self.free.remove(&(worker.held(), path.clone()));
-            self.streaks.remove(path);
-            self.well -= u64::from(worker.is_well());
-        }
-        self.recount_where(was_trusting);
-    }
-
-    /// The first streak, and the end of the last one, change what all workers may hold.
-    fn recount_where(&mut self, was_trusting: bool) {
-        if self.streaks.is_empty() != was_trusting {
-            self.recount_free();
-        }
-    }
-
-    /// Whether a worker can take a message more.
-    pub(super) fn is_free(&self, worker: &Worker) -> bool {
-        let Some(run) = &worker.run else { return false };
-        !run.stopping && !run.alone && worker.held() < u64::from(self.credit(worker))
-    }
-
-    /// Most messages that a worker may hold now.
-    pub(super) fn credit(&self, worker: &Worker) -> u32 {
-        match &worker.run {
-            None => 0,
-            Some(_) if worker.sick => 1,
-            Some(run) if run.readiness.starts => self.allowance(run) + self.ahead(run),
-            Some(_) => 1, // Getting it is starting it.
-        }
-    }
-
-    /// Most messages that a worker which says what it starts may have been given.
-    pub(super) fn allowance(&self, run: &WorkerRun) -> u32 {
-        run.readiness.prefetch.min(self.spec.prefetch).max(1)
-    }
-
-    /// What is handed out beyond that. Nothing while a crash is unexplained: whether its worker is sick shows by messages that others
-    /// must not have taken.
-    fn ahead(&self, run: &WorkerRun) -> u32 {
-        let is_trusting = self.streaks.is_empty();
-        if is_trusting { run.pace.ahead } else { 0 }
-    }
-
-    /// Makes the list of free workers anew, after what they may hold has changed.
-    pub(crate) fn recount_free(&mut self) {
-        let free = self.workers.iter().filter(|(_, worker)| self.is_free(worker));
-        self.free = free.map(|(path, worker)| (worker.held(), path.clone())).collect();
     }
 }

@@ -5,7 +5,7 @@ use pando_protocol::mail::{AttemptEnd, AttemptRow, DeadLetterRow, Letters, Mailb
 use pando_protocol::message::Asked;
 use pando_protocol::rejection::Rejection;
 
-use super::letters::select;
+use super::dead_letters::select;
 use super::sending::any_mailbox;
 use super::{Attempt, DeadLetter, Mailbox, Message, Payer, Worker};
 use crate::state::change::{first_few, human};
@@ -183,7 +183,7 @@ pub fn dead_letter(cluster: &Cluster, of: &Path, id: &str) -> Result<DeadLetterR
     }
     let why = match mailbox.messages.get(number) {
         Some(Message { state: super::State::Held(_), .. }) => {
-            format!("has message {id:?} in the hands of a worker: it is no dead letter")
+            format!("has message {id:?} held by a worker: it is no dead letter")
         }
         Some(_) => format!("has message {id:?} waiting for a worker: it is no dead letter"),
         None => format!("has no message {id:?} any more: it is done, or was purged"),

@@ -7,7 +7,7 @@
 //!                                   one event with the count
 //! ```
 //!
-//! Nothing is handed out meanwhile. A message that a worker gives back meanwhile is swept too, where its turn is still to come.
+//! Nothing is delivered meanwhile. A message that a worker gives back meanwhile is swept too, where its turn is still to come.
 //! What closed a mailbox ends where it is opened again: what is there by then stays.
 
 use pando_protocol::ids::Path;
@@ -111,7 +111,7 @@ impl Mail<'_> {
                     let until = if let State::Delayed(until) = message.state { Some(until) } else { None };
                     // Where it is closed, all that waits has its own sweep.
                     if mailbox.closed.is_none() {
-                        self.stand_again(at, number, until.filter(|until| *until > now));
+                        self.requeue(at, number, until.filter(|until| *until > now));
                     }
                     return false;
                 }

@@ -70,8 +70,8 @@ impl Change<'_> {
             used: 0,
             revision: 0,
             silent: false,
-            hands: Default::default(),
-            last_hand: 0,
+            deliveries: Default::default(),
+            last_delivery: 0,
         };
         let known = self.cluster.nodes.get(&name);
         let (losses, drained) = known.map_or((0, false), |known| (known.losses, known.drained));

@@ -15,7 +15,7 @@ use pando_protocol::spec::{Label, TreeSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::command::Event;
-use crate::mail::{Held, Mailbox};
+use crate::mail::{Delivery, Mailbox};
 use crate::probes::look;
 use crate::state::index::Index;
 use crate::state::leadership::Standing;
@@ -159,9 +159,9 @@ pub struct Session {
     /// more; a later session of the same node process takes over what still runs.
     pub silent: bool,
     /// The messages that its workers hold, by the number of the hand.
-    pub hands: OrdMap<u64, Held>,
+    pub deliveries: OrdMap<u64, Delivery>,
     /// The newest hand.
-    pub last_hand: u64,
+    pub last_delivery: u64,
 }
 
 /// What a client was answered.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::Event;
 use crate::endings::intensity::{Crash, Window};
-use crate::mail::{Accusation, DeadLetter, Held, KeptReply, Mailbox, Message, Worker};
+use crate::mail::{Accusation, DeadLetter, Delivery, Mailbox, Message, StoredReply, Worker};
 use crate::state::cluster::{Body, ClientRecord, Cluster, Head, HistoryEntry, Member, Node, Session};
 use crate::state::index::Index;
 use crate::state::sharing::{share, share_with};
@@ -45,7 +45,7 @@ pub enum Part {
     /// The id of a message that is done or purged, with when.
     EndedId(Path, (Duration, u64), Arc<str>),
     /// What became of a message whose sender waits, with when.
-    Reply(Path, (Duration, u64), Arc<KeptReply>),
+    Reply(Path, (Duration, u64), Arc<StoredReply>),
     /// How a run of a member ended, the oldest first.
     Ended(Path, Arc<HistoryEntry>),
     /// A crash that counts against the budget of a member, the oldest first.
@@ -55,7 +55,7 @@ pub enum Part {
     /// A child for which room is kept under a session.
     RoomKept(NodeName, SessionId, Path),
     /// A message that a worker under a session holds, by the number of the hand.
-    Hand(NodeName, SessionId, u64, Held),
+    Hand(NodeName, SessionId, u64, Delivery),
     /// A worker of a mailbox without what it holds, which its session has.
     Worker(Path, Path, Arc<Worker>),
     /// A crash on several messages of a mailbox.
@@ -157,7 +157,7 @@ pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, Stri
             Part::Crash(path, crash) => window(member(&mut cluster, &path)?).crashes.push_back(crash),
             Part::Assigned(node, id, path) => _ = session(&mut cluster, &node, id)?.assigned.insert(path),
             Part::RoomKept(node, id, path) => _ = session(&mut cluster, &node, id)?.kept.insert(path),
-            Part::Hand(node, id, number, held) => _ = session(&mut cluster, &node, id)?.hands.insert(number, held),
+            Part::Hand(node, id, number, held) => _ = session(&mut cluster, &node, id)?.deliveries.insert(number, held),
             Part::Worker(path, name, worker) => _ = mailbox(&mut cluster, &path)?.workers.insert(name, worker),
             Part::Accusation(path, number, accusation) => {
                 mailbox(&mut cluster, &path)?.accusations.insert(number, accusation);
@@ -188,7 +188,9 @@ pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, Stri
 fn give_workers_what_they_hold(cluster: &mut Cluster) -> Result<(), String> {
     let nodes = cluster.nodes.clone();
     let sessions = nodes.values().flat_map(|node| node.sessions.values());
-    for (number, Held { mailbox: at, message, worker, incarnation, .. }) in sessions.flat_map(|known| &known.hands) {
+    for (number, Delivery { mailbox: at, message, worker, incarnation, .. }) in
+        sessions.flat_map(|known| &known.deliveries)
+    {
         let workers = &mut mailbox(cluster, at)?.workers;
         let known = workers.get_mut(worker).and_then(|known| Arc::make_mut(known).run.as_mut());
         match known.filter(|run| run.incarnation == *incarnation) {
@@ -229,12 +231,12 @@ fn node_parts(name: NodeName, node: &Node) -> impl Iterator<Item = Part> + use<>
 /// Takes what has parts of its own out of a session.
 fn session_parts(node: &NodeName, id: SessionId, session: &mut Session) -> impl Iterator<Item = Part> + use<> {
     let (assigned, kept) = (std::mem::take(&mut session.assigned), std::mem::take(&mut session.kept));
-    let hands = std::mem::take(&mut session.hands);
+    let deliveries = std::mem::take(&mut session.deliveries);
     let [of_run, of_room, of_hand] = [(); 3].map(|()| node.clone());
     let assigned = assigned.into_iter().map(move |path| Part::Assigned(of_run.clone(), id, path));
     assigned
         .chain(kept.into_iter().map(move |path| Part::RoomKept(of_room.clone(), id, path)))
-        .chain(hands.into_iter().map(move |(number, held)| Part::Hand(of_hand.clone(), id, number, held)))
+        .chain(deliveries.into_iter().map(move |(number, held)| Part::Hand(of_hand.clone(), id, number, held)))
 }
 
 /// A mailbox in pieces. What follows from them is not written.

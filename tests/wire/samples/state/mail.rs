@@ -9,8 +9,8 @@ use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind, Leftover, Readiness};
 use pando_supervision::endings::intensity::Rate;
 use pando_supervision::mail::{
-    Accusation, Attempt, Chore, Content, DeadLetter, Held, KeptReply, Label, Ledger, Mailbox, Message, Pace, Payer,
-    State, Strike, Sweep, Trouble, Worker, WorkerRun,
+    Accusation, Attempt, Chore, Content, DeadLetter, Delivery, Label, Ledger, Mailbox, Message, Pace, Payer, State,
+    StoredReply, Strike, Sweep, Trouble, Worker, WorkerRun,
 };
 use pando_supervision::parts::{Part, from_parts};
 
@@ -32,7 +32,7 @@ pub fn parts() -> Vec<Part> {
     parts.push(Part::EndedId(open.clone(), (Duration::from_secs(2), 30), "order-30".into()));
     let replies = [Ok(Some("done".into())), Ok(None), Err("it was purged by an operator".to_owned())];
     let replies = (31..).zip(replies).map(|(number, reply)| {
-        Part::Reply(open.clone(), (Duration::from_secs(3), number), Arc::new(KeptReply { to: node(), reply }))
+        Part::Reply(open.clone(), (Duration::from_secs(3), number), Arc::new(StoredReply { to: node(), reply }))
     });
     parts.extend(replies);
     let leftovers = [Leftover::Refuse, Leftover::DeadLetter, Leftover::Purge];
@@ -50,9 +50,9 @@ pub fn whole() -> Mailbox {
     Mailbox { free: [(1_u64, path(20))].into_iter().collect(), ..mailbox }
 }
 
-pub fn held() -> Held {
+pub fn held() -> Delivery {
     let (incarnation, began, at) = (Incarnation(5), 1_700_000_000_000, Duration::from_millis(61_500));
-    Held { mailbox: path(20), message: 8, worker: path(20), incarnation, began, at }
+    Delivery { mailbox: path(20), message: 8, worker: path(20), incarnation, began, at }
 }
 
 /// Without what has parts of its own, and without what follows from them.
@@ -83,7 +83,7 @@ fn ledger() -> Ledger {
         done: 280,
         purged: 1,
         charged: 9,
-        handed: 310,
+        delivered: 310,
         redelivered: 7,
         died: [(DeathKind::Attempts, 3), (DeathKind::Rejected, 1)].into(),
         worker_paid: 2,
@@ -152,7 +152,7 @@ fn trouble() -> Trouble {
         undecided: 1,
         node_losses: 1,
         accused: true,
-        handed: true,
+        delivered: true,
         guilty: true,
         accusation: Some(2),
         returns: 4,

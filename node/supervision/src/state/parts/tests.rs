@@ -97,9 +97,9 @@ fn pool() -> Member {
 }
 
 /// A node with all workers of the pool, which hold as much as one worker can, each.
-fn node(hands: u32) -> Node {
+fn node(deliveries: u32) -> Node {
     let all: OrdSet<Path> = (0..number(MAX_MEMBERS)).map(path).collect();
-    let at = |hand: u64| Held {
+    let at = |hand: u64| Delivery {
         mailbox: path(0),
         message: hand,
         worker: path(number(hand % MAX_MEMBERS as u64)),
@@ -117,8 +117,8 @@ fn node(hands: u32) -> Node {
         used: u32::MAX,
         revision: u64::MAX,
         silent: false,
-        hands: (0..u64::from(hands)).map(|hand| (hand, at(hand))).collect(),
-        last_hand: hands.into(),
+        deliveries: (0..u64::from(deliveries)).map(|hand| (hand, at(hand))).collect(),
+        last_delivery: deliveries.into(),
     };
     Node {
         address: "n:1".into(),
@@ -151,10 +151,10 @@ fn trouble() -> Trouble {
     Trouble { attempts: std::iter::repeat_n(Arc::new(attempt), ATTEMPTS_KEPT).collect(), ..Trouble::default() }
 }
 
-fn full_mailbox(hands: u32) -> Mailbox {
+fn full_mailbox(deliveries: u32) -> Mailbox {
     let all = || (0..number(MAX_MEMBERS)).map(path);
     let mut held: BTreeMap<Path, imbl::OrdMap<u64, u64>> = BTreeMap::new();
-    for hand in 0..u64::from(hands) {
+    for hand in 0..u64::from(deliveries) {
         held.entry(path(number(hand % MAX_MEMBERS as u64))).or_default().insert(hand, hand);
     }
     let strike = Strike { message: u64::MAX, life: u32::MAX, crashes: u32::MAX };
@@ -187,12 +187,12 @@ fn full_mailbox(hands: u32) -> Mailbox {
     };
     let content = Content::new(vec![0; MAX_PAYLOAD].into(), label, Duration::MAX, u64::MAX);
     let message = Message { content, trouble: Some(Arc::new(trouble())), state: State::Held(0) };
-    let reply = KeptReply { to: name(), reply: Ok(Some(vec![0; MAX_PAYLOAD].into())) };
+    let reply = StoredReply { to: name(), reply: Ok(Some(vec![0; MAX_PAYLOAD].into())) };
     let mut mailbox = Mailbox {
         workers: all().map(|at| (at.clone(), Arc::new(worker(&at)))).collect(),
         streaks: all().collect(),
         accusations: (0..100_u64).map(|number| (number, Arc::new(accusation.clone()))).collect(),
-        risky: (0..u64::from(hands)).map(|message| (message, name())).collect(),
+        risky: (0..u64::from(deliveries)).map(|message| (message, name())).collect(),
         replies: [((Duration::MAX, 1), Arc::new(reply))].into_iter().collect(),
         replied: [(1_u64, Duration::MAX)].into_iter().collect(),
         ..Mailbox::default()
@@ -204,11 +204,11 @@ fn full_mailbox(hands: u32) -> Mailbox {
 
 /// Everything that a member, node or mailbox can have many of, far more of it than one part could take.
 fn full() -> Cluster {
-    let hands = 3 * MAX_PREFETCH;
+    let deliveries = 3 * MAX_PREFETCH;
     let mut cluster = Cluster::default();
     cluster.members.insert(path(0).parent().unwrap(), Arc::new(pool()));
-    cluster.nodes.insert(name(), Arc::new(node(hands)));
-    cluster.mail.insert(path(0), Arc::new(full_mailbox(hands)));
+    cluster.nodes.insert(name(), Arc::new(node(deliveries)));
+    cluster.mail.insert(path(0), Arc::new(full_mailbox(deliveries)));
     cluster
 }
 

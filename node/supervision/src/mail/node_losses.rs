@@ -2,13 +2,13 @@
 //! See `docs/failed-messages.md`.
 //!
 //! ```text
-//!   fewer losses than max_node_losses ──► handed out as ever, but never ahead
+//!   fewer losses than max_node_losses ──► delivered as ever, but never ahead
 //!   as many                           ──► tried alone on a node ── done ──► acquitted
 //!                                                               └─ the node is lost, too ──► a dead letter
 //! ```
 //!
 //! The log cannot tell what a worker had started: what it settled last may have been lost with its node, so that it was further on
-//! than its prefetch says. So all are accused, which costs them nothing but being handed ahead. Of those that are accused again
+//! than its prefetch says. So all are accused, which costs them nothing but being delivered ahead. Of those that are accused again
 //! each worker held no more than its prefetch, and these are the few that are tried alone. So a message that ends every node it
 //! is on ends one node more than `max_node_losses`, or a few where others like it were about; and one that only was there when
 //! nodes were lost dies of that only where its trial itself was hit.
@@ -19,25 +19,25 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind};
 
 use super::context::Mail;
-use super::{Held, Payer};
+use super::{Delivery, Payer};
 
 impl Mail<'_> {
     /// A session is over without its node's word: whatever was held under it is accused of that. One that was tried alone there is
     /// set aside, unless a message of another mailbox is accused of as much.
     pub fn mail_lost(&mut self, node: &NodeName, session: SessionId, how: &str) {
-        let Some(standing) = self.cluster.session_mut(node, session) else { return };
-        let hands: Vec<(u64, Held)> = std::mem::take(&mut standing.hands).into_iter().collect();
-        let before: Vec<u32> = hands.iter().map(|(_, held)| self.losses_of(held)).collect();
+        let Some(session) = self.cluster.session_mut(node, session) else { return };
+        let deliveries: Vec<(u64, Delivery)> = std::mem::take(&mut session.deliveries).into_iter().collect();
+        let before: Vec<u32> = deliveries.iter().map(|(_, held)| self.losses_of(held)).collect();
         let most = before.iter().copied().max().unwrap_or_default();
         let is_one = before.iter().filter(|losses| **losses == most).count() == 1;
-        for ((hand, held), before) in hands.iter().zip(before) {
-            let Held { mailbox: at, message: number, worker, .. } = held;
+        for ((delivery, held), before) in deliveries.iter().zip(before) {
+            let Delivery { mailbox: at, message: number, worker, .. } = held;
             self.mail_changed(at);
             let was_tried = self.end_trial(at, *number);
             let is_allowed = before < self.mailbox(at).spec.max_node_losses; // It may be more by now.
             self.mailbox(at).worker(worker, |worker| {
                 if let Some(run) = &mut worker.run {
-                    run.held.remove(hand);
+                    run.held.remove(delivery);
                 }
             });
             let why = format!("node {node} was lost: {how}");
@@ -49,7 +49,7 @@ impl Mail<'_> {
                 trouble.node_losses = losses;
             });
             if was_tried && !is_allowed && is_one && before == most {
-                self.absolve(at, *number, super::blame::Verdict::Unknown);
+                self.absolve(at, *number, super::crashes::Finding::Unknown);
                 let why =
                     format!("{losses} nodes were lost while they held it, the last while it was tried alone there");
                 self.die(at, *number, DeathKind::NodeLosses, why);
@@ -59,7 +59,7 @@ impl Mail<'_> {
         }
     }
 
-    /// A message leaves its worker's hands. Whether it was tried alone on its node; then other mailboxes may have waited for that.
+    /// A message leaves its worker. Whether it was tried alone on its node; then other mailboxes may have waited for that.
     pub(super) fn end_trial(&mut self, at: &Path, number: u64) -> bool {
         let was_tried = self.cluster.mailbox(at).is_some_and(|mailbox| mailbox.risky.contains_key(&number));
         if was_tried {
@@ -84,7 +84,7 @@ impl Mail<'_> {
             .collect()
     }
 
-    fn losses_of(&self, held: &Held) -> u32 {
+    fn losses_of(&self, held: &Delivery) -> u32 {
         let message = self.cluster.mailbox(&held.mailbox).and_then(|mailbox| mailbox.messages.get(held.message));
         message.and_then(|message| message.trouble.as_ref()).map_or(0, |trouble| trouble.node_losses)
     }

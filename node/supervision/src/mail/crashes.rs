@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   started  one      ──► a strike of its worker: nobody has paid yet
-//!            several  ──► each is handed out alone; none dies alone ──► the worker's budget pays
+//!            several  ──► each is delivered alone; none dies alone ──► the worker's budget pays
 //!            none     ──► the worker's budget pays
 //!
 //!   strikes  their worker succeeds                      ──► the messages pay, and at once when they do it again
@@ -24,7 +24,7 @@ use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_FAILURE};
 
 use super::context::Mail;
 use super::{
-    ATTEMPT_STDERR, Accusation, Attempt, DeadLetter, Held, Mailbox, Message, Payer, State, Strike, Trouble, Worker,
+    ATTEMPT_STDERR, Accusation, Attempt, DeadLetter, Delivery, Mailbox, Message, Payer, State, Strike, Trouble, Worker,
 };
 use crate::command::EventKind;
 use crate::state::change::clipped;
@@ -32,7 +32,7 @@ use crate::state::cluster::{Run, StopReason};
 
 /// What a trial of a suspect says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum Finding {
     /// It did no harm alone.
     Innocent,
     /// It killed a worker alone.
@@ -61,14 +61,16 @@ impl Mail<'_> {
         })?;
         let started: BTreeSet<&u64> = started.iter().collect();
         let mut accused = Vec::new();
-        for (hand, number) in &ended.held {
-            let Some(held) =
-                self.cluster.session_mut(&run.node, run.session).and_then(|standing| standing.hands.remove(hand))
+        for (delivery, number) in &ended.held {
+            let Some(held) = self
+                .cluster
+                .session_mut(&run.node, run.session)
+                .and_then(|session| session.deliveries.remove(delivery))
             else {
                 continue;
             };
             self.end_trial(&at, *number);
-            match (started.contains(hand), why_free) {
+            match (started.contains(delivery), why_free) {
                 (true, None) => accused.push((*number, held)),
                 (true, Some(why)) => {
                     let attempt = self.attempt(&held, &run.node, AttemptEnd::Returned, why, Payer::Nobody);
@@ -86,9 +88,9 @@ impl Mail<'_> {
     }
 
     /// A worker ended while it worked on one message.
-    fn blame(&mut self, at: &Path, number: u64, held: &Held, run: &Run, cause: &Arc<CauseChain>) -> Option<String> {
+    fn blame(&mut self, at: &Path, number: u64, held: &Delivery, run: &Run, cause: &Arc<CauseChain>) -> Option<String> {
         let worker = &held.worker;
-        self.absolve(at, number, Verdict::Guilty);
+        self.absolve(at, number, Finding::Guilty);
         let mailbox = self.cluster.mailbox(at)?;
         let message = mailbox.messages.get(number)?;
         let (id, life) = (message.content.shown_id(number), message.life());
@@ -163,12 +165,12 @@ impl Mail<'_> {
         is_back
     }
 
-    /// A worker ended while it worked on several messages: each is handed out alone.
+    /// A worker ended while it worked on several messages: each is delivered alone.
     fn accuse(
         &mut self,
         at: &Path,
         worker: &Path,
-        several: &[(u64, Held)],
+        several: &[(u64, Delivery)],
         run: &Run,
         cause: &Arc<CauseChain>,
     ) -> String {
@@ -192,7 +194,7 @@ impl Mail<'_> {
     }
 
     /// A suspect was alone with a worker, or cannot be any more.
-    pub(super) fn absolve(&mut self, at: &Path, number: u64, verdict: Verdict) {
+    pub(super) fn absolve(&mut self, at: &Path, number: u64, verdict: Finding) {
         let mailbox = self.mailbox(at);
         let name = mailbox.messages.get(number).and_then(|message| message.trouble.as_ref()?.accusation);
         let Some(name) = name else { return };
@@ -200,7 +202,7 @@ impl Mail<'_> {
         let Some(accusation) = mailbox.accusations.get_mut(&name) else { return };
         let accusation = Arc::make_mut(accusation);
         accusation.open.remove(&number);
-        accusation.explained |= verdict != Verdict::Innocent;
+        accusation.explained |= verdict != Finding::Innocent;
         if !accusation.open.is_empty() {
             return;
         }
@@ -211,7 +213,7 @@ impl Mail<'_> {
         }
     }
 
-    fn crash_attempt(&self, held: &Held, run: &Run, cause: &CauseChain, payer: Payer) -> Attempt {
+    fn crash_attempt(&self, held: &Delivery, run: &Run, cause: &CauseChain, payer: Payer) -> Attempt {
         let mut attempt = self.attempt(held, &run.node, AttemptEnd::Crashed, "", payer);
         if let Some(cause) = cause.outermost() {
             attempt.class = Some(cause.class);
@@ -268,13 +270,6 @@ impl Mail<'_> {
         }
     }
 
-    /// A worker is forgotten.
-    pub fn worker_gone(&mut self, worker: &Path) {
-        let Some(at) = self.mailbox_with(worker) else { return };
-        self.worker_replaced(worker);
-        self.mailbox(&at).forget_worker(worker);
-    }
-
     fn end_streak(&mut self, at: &Path, worker: &Path) -> (Vec<Strike>, bool) {
         self.mailbox(at).worker(worker, |worker| (std::mem::take(&mut worker.streak), std::mem::take(&mut worker.sick)))
     }
@@ -324,34 +319,6 @@ impl Mail<'_> {
             }
         }
     }
-
-    /// Puts a message that nobody holds where it belongs: dead where it has had all its attempts. `delayed`: its retry delay begins.
-    pub(super) fn put_back(&mut self, at: &Path, number: u64, delayed: bool) {
-        let now = self.now();
-        let mailbox = self.mailbox(at);
-        let Some(message) = mailbox.messages.get(number) else { return };
-        let wait = mailbox.spec.retry_after(message.counted().max(1));
-        let stir = dice_of(at, number, message.counted());
-        // Up to a quarter longer, so that what failed together is not tried together.
-        let wait = wait + wait / 4 / 1024 * u32::try_from(stir % 1025).unwrap_or_default();
-        self.put_back_until(at, number, Some(now + wait).filter(|_| delayed && !wait.is_zero()));
-    }
-
-    pub(super) fn put_back_until(&mut self, at: &Path, number: u64, until: Option<std::time::Duration>) {
-        let mailbox = self.mailbox(at);
-        mailbox.trouble(number, |trouble| trouble.handed = true);
-        let Some(message) = mailbox.messages.get(number) else { return };
-        let charged = message.charged();
-        if mailbox.spec.max_attempts.are_spent(charged) {
-            let why = format!("{charged} attempts were charged to it, and max_attempts allows no more");
-            return self.die(at, number, DeathKind::Attempts, why);
-        }
-        if mailbox.closed.is_some() {
-            return self.leave_over(at, number);
-        }
-        let state = mailbox.place_of(number, message, until);
-        mailbox.stand(number, state);
-    }
 }
 
 impl Trouble {
@@ -380,8 +347,4 @@ impl Worker {
         let of_it = |strike: &&mut Strike| (strike.message, strike.life) == (message, life);
         self.streak.iter_mut().filter(of_it).for_each(|strike| strike.crashes = 0);
     }
-}
-
-fn dice_of(at: &Path, number: u64, attempt: u32) -> u64 {
-    crate::endings::intensity::dice(at, number.rotate_left(8) ^ u64::from(attempt))
 }

@@ -1,14 +1,16 @@
-//! Handing out: which message goes to which worker next. In the log before any worker sees it.
+//! Delivery: which message goes to which worker next. In the log before any worker sees it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::ids::{NodeName, Path, SessionId};
+use pando_protocol::mail::Hand;
 
 use super::context::Mail;
-use super::{Held, Mailbox, Queues, State, Worker, WorkerRun};
+use super::{Delivery, Mailbox, Queues, State, Worker, WorkerRun};
 use crate::probes::look;
+use crate::state::cluster::Cluster;
 
 /// A message and the worker that gets it.
 struct Choice {
@@ -28,9 +30,9 @@ enum Company {
 }
 
 impl Mail<'_> {
-    /// Hands out of a mailbox whatever can be, after judging the workers whose streak nothing can decide any more.
-    /// Returns whether the step ended before everything was handed out.
-    pub fn hand_out(&mut self, at: &Path) -> bool {
+    /// Delivers from a mailbox whatever can be, after judging the workers whose streak nothing can decide any more.
+    /// Returns whether the step ended before everything was delivered.
+    pub fn deliver(&mut self, at: &Path) -> bool {
         loop {
             self.judge(at);
             let Some(mailbox) = self.cluster.mailbox(at) else { return false };
@@ -43,7 +45,7 @@ impl Mail<'_> {
             }
             *self.work += 1;
             if self.give(at, choice).is_none() {
-                return false; // No session: only a bug of ours. Nothing is handed out, rather than for ever.
+                return false; // No session: only a bug of ours. Nothing is delivered, rather than for ever.
             }
         }
     }
@@ -53,28 +55,29 @@ impl Mail<'_> {
         let (began, now) = (self.wall, self.now());
         let run = self.cluster.mailbox(at).and_then(|mailbox| mailbox.workers.get(&worker)?.run.clone());
         let WorkerRun { incarnation, node, session, .. } = run?;
-        let standing = self.cluster.session_mut(&node, session)?;
-        standing.last_hand += 1;
-        let hand = standing.last_hand;
-        let held = Held { mailbox: at.clone(), message: number, worker: worker.clone(), incarnation, began, at: now };
-        standing.hands.insert(hand, held);
+        let session = self.cluster.session_mut(&node, session)?;
+        session.last_delivery += 1;
+        let delivery = session.last_delivery;
+        let held =
+            Delivery { mailbox: at.clone(), message: number, worker: worker.clone(), incarnation, began, at: now };
+        session.deliveries.insert(delivery, held);
         let mailbox = self.mailbox(at);
-        mailbox.stand(number, State::Held(hand));
+        mailbox.move_to(number, State::Held(delivery));
         mailbox.worker(&worker, |worker| {
             if let Some(run) = &mut worker.run {
                 if run.held.is_empty() {
                     run.pace.begin(now);
                 }
-                run.held.insert(hand, number);
+                run.held.insert(delivery, number);
                 run.alone = company != Company::Any;
             }
         });
-        mailbox.ledger.handed += 1;
+        mailbox.ledger.delivered += 1;
         if company == Company::NoneOnNode {
             mailbox.risky.insert(number, node);
         }
         let message = mailbox.messages.get(number)?;
-        if message.trouble.as_ref().is_some_and(|trouble| trouble.handed) {
+        if message.trouble.as_ref().is_some_and(|trouble| trouble.delivered) {
             mailbox.ledger.redelivered += 1;
             return Some(());
         }
@@ -82,10 +85,39 @@ impl Mail<'_> {
             mailbox.ledger.waited += now.saturating_sub(message.content.at);
         }
         if let Some(trouble) = mailbox.messages.get_mut(number).and_then(|message| message.trouble.as_mut()) {
-            Arc::make_mut(trouble).handed = true; // Of a message without trouble, whatever ends the attempt notes it.
+            Arc::make_mut(trouble).delivered = true; // Of a message without trouble, whatever ends the attempt notes it.
         }
         Some(())
     }
+}
+
+/// The messages that workers under a session hold, those after the delivery of this number, in order: at most `bytes` of payloads and
+/// headers together, but at least one where there is one. Settled ones are left out.
+pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after: u64, bytes: u64) -> Vec<Hand> {
+    let Some(session) = cluster.session(node, session) else { return Vec::new() };
+    let (mut found, mut weight) = (Vec::new(), 0);
+    for (number, held) in session.deliveries.range(after + 1..) {
+        let Delivery { mailbox, message, worker, incarnation, began: _, at: _ } = held;
+        let Some(known) = cluster.mailbox(mailbox).and_then(|mailbox| mailbox.messages.get(*message)) else { continue };
+        // As a frame has it: the worker's path, and the lengths around each header, too.
+        let label = known.content.label();
+        weight += known.content.weight() + worker.as_str().len() as u64 + 18 * label.headers.len() as u64;
+        if weight > bytes && !found.is_empty() {
+            break;
+        }
+        found.push(Hand {
+            number: *number,
+            worker: worker.clone(),
+            incarnation: *incarnation,
+            id: known.content.shown_id(*message),
+            attempt: known.counted() + 1,
+            life: known.life(),
+            asks: label.asks.is_some(),
+            headers: label.headers.clone(),
+            payload: known.content.payload.clone(),
+        });
+    }
+    found
 }
 
 /// `elsewhere`: nodes on which another mailbox tries a message alone.
@@ -140,13 +172,13 @@ fn is_stuck(mailbox: &Mailbox, worker: &Worker, now: Duration) -> bool {
     worker.run.as_ref().is_some_and(stuck)
 }
 
-/// Whether a worker holds what it may have been given, so that more would be handed ahead.
+/// Whether a worker holds what it may have been given, so that more would be delivered ahead.
 fn has_enough(mailbox: &Mailbox, worker: &Worker) -> bool {
     worker.run.as_ref().is_some_and(|run| worker.held() >= mailbox.allowance(run).into())
 }
 
 /// Those that may get a message that was accused: a worker with a streak gets none while another is well, for what it dies of then
-/// would say little of either. And none is handed ahead: so few of them are held by one worker that each may have been started.
+/// would say little of either. And none is delivered ahead: so few of them are held by one worker that each may have been started.
 fn able_for_accused<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl Iterator<Item = &'m Path> {
     let no_other = mailbox.well == 0;
     let would_be_ahead = |path: &Path| mailbox.workers.get(path).is_some_and(|worker| has_enough(mailbox, worker));

@@ -1,0 +1,128 @@
+//! Failed attempts: their evidence, and the retry that follows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_FAILURE, MAX_MAIL_BYTES};
+
+use super::context::Mail;
+use super::{ATTEMPTS_KEPT, Attempt, Delivery, FIRST_KEPT, LIFE_KEPT, Payer, SHORT_WHY, Trouble};
+use crate::endings::intensity::dice;
+use crate::state::change::clipped;
+
+impl Mail<'_> {
+    /// An attempt that ended now.
+    pub(super) fn attempt(
+        &self,
+        held: &Delivery,
+        node: &NodeName,
+        how: AttemptEnd,
+        why: &str,
+        payer: Payer,
+    ) -> Attempt {
+        let Delivery { mailbox, message, worker, incarnation, began, at: _ } = held;
+        let life = self.cluster.mailbox(mailbox).and_then(|mailbox| Some(mailbox.messages.get(*message)?.life()));
+        Attempt {
+            life: life.unwrap_or(1),
+            worker: worker.clone(),
+            node: node.clone(),
+            incarnation: *incarnation,
+            began: *began,
+            ended: self.wall,
+            how,
+            class: None,
+            why: clipped(why, MAX_FAILURE).to_owned(),
+            stderr: String::new(),
+            payer,
+        }
+    }
+
+    /// Adds an attempt to the evidence of a message.
+    pub(super) fn note_attempt(&mut self, at: &Path, number: u64, mut attempt: Attempt) {
+        let ledger = &mut self.mailbox(at).ledger;
+        match attempt.payer {
+            Payer::Worker => ledger.worker_paid += 1,
+            Payer::NodeLoss => ledger.node_losses += 1,
+            Payer::Nobody => ledger.unpaid += 1,
+            Payer::OneOfSeveral => ledger.several += 1,
+            Payer::Message | Payer::Undecided | Payer::Replaced => {} // Counted once that is decided.
+        }
+        // What is kept of an attempt cannot be refused: where there is no room for it, it is short.
+        let is_full = self.cluster.head.mail_bytes >= MAX_MAIL_BYTES;
+        let mailbox = self.mailbox(at);
+        if is_full || mailbox.bytes >= mailbox.spec.max_bytes {
+            attempt.stderr.clear();
+            attempt.why.truncate(attempt.why.floor_char_boundary(SHORT_WHY));
+        }
+        mailbox.trouble(number, |trouble| {
+            trouble.last_worker = Some(attempt.worker.clone());
+            trouble.returns = if attempt.how == AttemptEnd::Returned { trouble.returns } else { 0 };
+            trouble.make_room();
+            trouble.attempts.push(Arc::new(attempt));
+        });
+    }
+
+    /// A message pays for its newest attempt.
+    pub(super) fn charge_message(&mut self, at: &Path, number: u64) {
+        let mailbox = self.mailbox(at);
+        mailbox.ledger.charged += 1;
+        mailbox.trouble(number, |trouble| trouble.charged += 1);
+    }
+
+    /// Puts a message that nobody holds where it belongs: dead where it has had all its attempts. `delayed`: its retry delay begins.
+    pub(super) fn put_back(&mut self, at: &Path, number: u64, delayed: bool) {
+        let now = self.now();
+        let mailbox = self.mailbox(at);
+        let Some(message) = mailbox.messages.get(number) else { return };
+        let wait = mailbox.spec.retry_after(message.counted().max(1));
+        let stir = dice(at, number.rotate_left(8) ^ u64::from(message.counted()));
+        // Up to a quarter longer, so that what failed together is not tried together.
+        let wait = wait + wait / 4 / 1024 * u32::try_from(stir % 1025).unwrap_or_default();
+        self.put_back_until(at, number, Some(now + wait).filter(|_| delayed && !wait.is_zero()));
+    }
+
+    pub(super) fn put_back_until(&mut self, at: &Path, number: u64, until: Option<Duration>) {
+        let mailbox = self.mailbox(at);
+        mailbox.trouble(number, |trouble| trouble.delivered = true);
+        let Some(message) = mailbox.messages.get(number) else { return };
+        let charged = message.charged();
+        if mailbox.spec.max_attempts.are_spent(charged) {
+            let why = format!("{charged} attempts were charged to it, and max_attempts allows no more");
+            return self.die(at, number, DeathKind::Attempts, why);
+        }
+        if mailbox.closed.is_some() {
+            return self.leave_over(at, number);
+        }
+        let state = mailbox.place_of(number, message, until);
+        mailbox.move_to(number, state);
+    }
+
+    /// Puts a message that waits to where it belongs now.
+    pub(super) fn requeue(&mut self, path: &Path, number: u64, until: Option<Duration>) {
+        let Some(message) = self.mailbox(path).messages.get(number) else { return };
+        let was_delivered = message.trouble.as_ref().is_some_and(|trouble| trouble.delivered);
+        self.put_back_until(path, number, until);
+        // Waiting is no delivery: one of a new life has had none yet.
+        self.mailbox(path).trouble(number, |trouble| trouble.delivered = was_delivered);
+    }
+}
+
+impl Trouble {
+    /// Makes room for one attempt more: of each life the first and the newest stay, and of all lives together, too.
+    fn make_room(&mut self) {
+        let begin = self.attempts.partition_point(|attempt| attempt.life < self.life);
+        let dispensable = if self.attempts.len() - begin >= LIFE_KEPT {
+            begin + FIRST_KEPT..self.attempts.len()
+        } else if self.attempts.len() >= ATTEMPTS_KEPT {
+            FIRST_KEPT..begin.max(FIRST_KEPT + 1)
+        } else {
+            return;
+        };
+        let first = dispensable.start;
+        // What was given back says least.
+        let least = self.attempts[dispensable].iter().position(|kept| kept.payer == Payer::Nobody);
+        self.attempts.remove(first + least.unwrap_or(0));
+        self.left_out += 1;
+    }
+}

@@ -1,0 +1,167 @@
+//! Dead letters: how a message becomes one, and how it is redriven.
+
+use std::collections::BTreeSet;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::ids::Path;
+use pando_protocol::mail::{DeathKind, Leftover, Letters};
+use pando_protocol::rejection::Rejection;
+
+use super::context::Mail;
+use super::crashes::Finding;
+use super::sending::any_mailbox;
+use super::sweeps::CLOSED;
+use super::{DeadLetter, Mailbox, Message, State, Trouble};
+use crate::command::EventKind;
+use crate::probes::look;
+use crate::versions::RULES_3;
+
+/// Most dead letters that one request redrives or purges: with it, no entry of the log takes long.
+pub const MOVED_AT_ONCE: usize = 1_000;
+
+impl Mail<'_> {
+    /// Sets a message aside, and says so.
+    pub(super) fn die(&mut self, at: &Path, number: u64, kind: DeathKind, why: String) {
+        let Some(message) = self.mailbox(at).messages.get(number) else { return };
+        let id = message.content.shown_id(number);
+        let text = format!("message {id} of {at} is a dead letter: {why}");
+        self.set_aside(at, number, kind, why);
+        self.event(EventKind::MessageDead, at, text);
+    }
+
+    /// Sets a message aside, with all its evidence.
+    pub(super) fn set_aside(&mut self, at: &Path, number: u64, kind: DeathKind, why: String) {
+        let (now, wall) = (self.now(), self.wall);
+        self.absolve(at, number, Finding::Unknown);
+        let mailbox = self.mailbox(at);
+        let Some(message) = mailbox.take(number) else { return };
+        let Message { content, trouble, state: _ } = message;
+        if let Some(to) = content.label().asks.clone() {
+            mailbox.keep_reply(now, number, to, Err(format!("it is a dead letter: {why}")));
+        }
+        let trouble = trouble.unwrap_or_default();
+        *mailbox.ledger.died.entry(kind).or_default() += 1;
+        let letter = DeadLetter { content, trouble, kind, why, at: now, wall };
+        mailbox.bytes += letter.weight();
+        mailbox.dead.insert(number, Arc::new(letter));
+    }
+
+    /// Gives dead letters another life.
+    pub fn redrive(&mut self, from: &Path, letters: &Letters, rate: Option<u32>) -> Result<u64, Rejection> {
+        let mailbox = any_mailbox(self.cluster, from)?;
+        if mailbox.closed.is_some() {
+            let why = "was taken out of its tree: apply a spec that has it, then redrive";
+            return Err(Rejection::WrongState { path: from.clone(), why: why.into() });
+        }
+        if !mailbox.sweeps.is_empty() {
+            let why = "is being swept: what is done with all that is in it takes a moment, so redrive then";
+            return Err(Rejection::WrongState { path: from.clone(), why: why.into() });
+        }
+        if rate == Some(0) {
+            return Err(Rejection::BadRequest("a rate of 0 redrives nothing: say 1 or more a second".into()));
+        }
+        let chosen = self.chosen(from, letters)?;
+        let now = self.now();
+        let mailbox = self.mailbox(from);
+        for (turn, number) in (0..).zip(&chosen) {
+            let state = match rate.filter(|_| turn > 0) {
+                Some(rate) => State::Delayed(now + Duration::from_secs(1) * turn / rate),
+                None => State::Again,
+            };
+            mailbox.revive(*number, state);
+        }
+        let count = chosen.len() as u64;
+        if count > 0 {
+            let pace = rate.map_or_else(|| "at once".to_owned(), |rate| format!("at {rate} a second"));
+            let text = format!("{count} dead letters of {from} were redriven by an operator, {pace}");
+            self.event(EventKind::LettersRedriven, from, text);
+        }
+        self.mail_changed(from);
+        Ok(count)
+    }
+
+    /// What becomes of a message whose mailbox is closed.
+    pub(super) fn leave_over(&mut self, at: &Path, number: u64) {
+        match self.mailbox(at).closed {
+            Some(Leftover::Purge) => self.purge(at, number),
+            Some(Leftover::DeadLetter | Leftover::Refuse) | None => {
+                self.die(at, number, DeathKind::Closed, CLOSED.into());
+            }
+        }
+    }
+
+    pub(super) fn chosen(&self, from: &Path, letters: &Letters) -> Result<Vec<u64>, Rejection> {
+        let mailbox = any_mailbox(self.cluster, from)?;
+        let mut meant = select(mailbox, letters, 0, self.now());
+        let chosen: Vec<u64> = meant.by_ref().take(MOVED_AT_ONCE + 1).collect();
+        if chosen.len() > MOVED_AT_ONCE {
+            let count = if *letters == Letters::default() {
+                mailbox.dead.len().to_string()
+            } else if self.cluster.follows(RULES_3) {
+                format!("{} or more", chosen.len())
+            } else {
+                (chosen.len() + meant.count()).to_string()
+            };
+            let what = format!("{count} dead letters in one request (say which, by cause or age, in several)");
+            return Err(Rejection::TooMany { what, limit: MOVED_AT_ONCE as u64 });
+        }
+        Ok(chosen)
+    }
+}
+
+/// The numbers of the dead letters that are meant and lie above `after`, in order.
+pub fn select<'m>(
+    mailbox: &'m Mailbox,
+    letters: &'m Letters,
+    after: u64,
+    now: Duration,
+) -> impl Iterator<Item = u64> + 'm {
+    // Those that are named are looked up; only a filter looks at all.
+    let all = letters.ids.is_empty().then(|| mailbox.dead.range((Excluded(after), Unbounded))).into_iter().flatten();
+    let named: BTreeSet<u64> = letters.ids.iter().filter_map(|id| mailbox.number_of(id)).collect();
+    let named = named
+        .into_iter()
+        .filter(move |number| *number > after)
+        .filter_map(|number| mailbox.dead.get_key_value(&number));
+    all.chain(named)
+        .inspect(|_| look())
+        .filter(move |(_, letter)| is_meant(letter, letters, now))
+        .map(|(number, _)| *number)
+}
+
+fn is_meant(letter: &DeadLetter, letters: &Letters, now: Duration) -> bool {
+    let Letters { ids: _, cause, worker, older_than, text } = letters;
+    let age = now.saturating_sub(letter.at);
+    let says = |text: &String| {
+        let mut attempts = letter.trouble.attempts.iter();
+        letter.why.contains(text) || attempts.any(|one| one.why.contains(text) || one.stderr.contains(text))
+    };
+    let last = letter.trouble.attempts.last().map(|attempt| &attempt.worker);
+    cause.is_none_or(|cause| letter.kind == cause)
+        && worker.as_ref().is_none_or(|worker| last == Some(worker))
+        && older_than.is_none_or(|least| age >= least)
+        && text.as_ref().is_none_or(says)
+}
+
+impl Trouble {
+    /// Attempts from zero, what happened before is kept.
+    fn begin_life(&mut self) {
+        self.life += 1;
+        (self.undecided, self.node_losses, self.returns) = (0, 0, 0);
+        (self.delivered, self.guilty, self.accusation) = (false, false, None);
+        self.charged = 0;
+    }
+}
+
+impl Mailbox {
+    /// A dead letter begins another life.
+    pub(super) fn revive(&mut self, number: u64, state: State) {
+        let Some(letter) = self.dead.remove(&number) else { return };
+        self.bytes -= letter.weight();
+        let mut trouble = letter.trouble.as_ref().clone();
+        trouble.begin_life();
+        self.put(number, Message { content: letter.content.clone(), trouble: Some(Arc::new(trouble)), state });
+    }
+}

@@ -1,0 +1,143 @@
+//! Specs open and close mailboxes. Operators pause and resume them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use pando_protocol::ids::Path;
+use pando_protocol::mail::Leftover;
+use pando_protocol::message::{Difference, DifferenceKind};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::spec::{MailboxSpec, SupervisorSpec, Work};
+
+use super::context::Mail;
+use super::sending::open_mailbox;
+use super::sweeps::Chore;
+use crate::command::EventKind;
+use crate::state::subtree::entries_within;
+
+impl Mail<'_> {
+    /// Makes the mailboxes of a tree those of its spec. `leftover` says what becomes of the messages of others.
+    pub fn put_mailboxes(&mut self, root: &Path, spec: Option<&SupervisorSpec>, leftover: Leftover) {
+        let mut wanted = BTreeMap::new();
+        if let Some(spec) = spec {
+            mailboxes(root, spec, &mut wanted);
+        }
+        for path in self.mailboxes_below(root) {
+            if !wanted.contains_key(&path) {
+                self.close(&path, leftover);
+            }
+        }
+        for (path, spec) in wanted {
+            self.open(&path, spec);
+        }
+    }
+
+    /// Refuses a change that would take away mailboxes with something in them.
+    pub fn refuse_to_lose_mail(&self, root: &Path, spec: Option<&SupervisorSpec>) -> Result<(), Rejection> {
+        let mut wanted = BTreeMap::new();
+        if let Some(spec) = spec {
+            mailboxes(root, spec, &mut wanted);
+        }
+        let holds =
+            |path: &Path| self.cluster.mailbox(path).filter(|mailbox| mailbox.closed.is_none() && !mailbox.is_empty());
+        for path in self.mailboxes_below(root).iter().filter(|path| !wanted.contains_key(path)) {
+            if let Some(mailbox) = holds(path) {
+                let (messages, dead) = (mailbox.messages.len(), mailbox.dead.len());
+                let why = format!(
+                    "would lose its mailbox, which holds {messages} messages and {dead} dead letters: nothing was changed. Say \
+                     --dead-letter to keep them all as dead letters, or --purge to forget them"
+                );
+                return Err(Rejection::WrongState { path: path.clone(), why });
+            }
+        }
+        Ok(())
+    }
+
+    fn mailboxes_below(&self, root: &Path) -> BTreeSet<Path> {
+        entries_within(&self.cluster.mail, root).map(|(path, _)| path.clone()).collect()
+    }
+
+    fn open(&mut self, path: &Path, spec: &MailboxSpec) {
+        let known = self.cluster.mailbox(path).map(|mailbox| (mailbox.spec.clone(), mailbox.closed));
+        if known == Some((spec.clone(), None)) {
+            return;
+        }
+        if known.is_none() {
+            self.cluster.mail.insert(path.clone(), Arc::default());
+        }
+        let was_closed = known.is_some_and(|(_, closed)| closed.is_some());
+        if was_closed {
+            self.end_closing(path);
+        }
+        let mailbox = self.mailbox(path);
+        // Those that have had as many attempts as are allowed now are set aside, and those that wait for a verdict may not need it,
+        // or a trial; what was left when it was closed was not looked at meanwhile.
+        let limits = |spec: &MailboxSpec| (spec.max_attempts, spec.max_node_losses);
+        if was_closed || limits(&mailbox.spec) != limits(spec) {
+            mailbox.begin_sweep(Chore::Review);
+        }
+        (mailbox.spec, mailbox.closed) = (spec.clone(), None);
+        mailbox.recount_free();
+        self.sweep(path);
+        self.mail_changed(path);
+    }
+
+    /// Takes a mailbox away. Workers that hold messages may still settle them.
+    fn close(&mut self, path: &Path, leftover: Leftover) {
+        let mailbox = self.mailbox(path);
+        if mailbox.closed.is_some() && leftover != Leftover::Purge {
+            return;
+        }
+        mailbox.closed = Some(leftover);
+        match leftover {
+            Leftover::Purge => {
+                self.end_sweep(path, Chore::SetAside);
+                let mailbox = self.mailbox(path);
+                mailbox.begin_sweep(Chore::PurgeWaiting);
+                mailbox.begin_sweep(Chore::PurgeDead);
+            }
+            Leftover::DeadLetter | Leftover::Refuse => mailbox.begin_sweep(Chore::SetAside),
+        }
+        self.event(EventKind::MailboxClosed, path, format!("the mailbox {path} was taken out of its tree"));
+        self.sweep(path);
+        self.mail_changed(path);
+    }
+
+    /// Delivers nothing from a mailbox until it is resumed.
+    pub fn pause(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
+        self.set_paused(path, true, EventKind::MailboxPaused, "was paused by an operator: nothing is handed out")
+    }
+
+    /// Delivers from a mailbox again.
+    pub fn resume(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
+        self.set_paused(path, false, EventKind::MailboxResumed, "was resumed by an operator")
+    }
+
+    fn set_paused(
+        &mut self,
+        path: &Path,
+        paused: bool,
+        kind: EventKind,
+        text: &str,
+    ) -> Result<Vec<Difference>, Rejection> {
+        open_mailbox(self.cluster, path)?;
+        if std::mem::replace(&mut self.mailbox(path).paused, paused) == paused {
+            return Ok(Vec::new());
+        }
+        self.event(kind, path, format!("the mailbox {path} {text}"));
+        self.mail_changed(path);
+        Ok(vec![Difference { path: path.clone(), what: DifferenceKind::Changed, keys: vec!["paused".into()] }])
+    }
+}
+
+/// The mailboxes of a spec, by path.
+fn mailboxes<'s>(at: &Path, spec: &'s SupervisorSpec, found: &mut BTreeMap<Path, &'s MailboxSpec>) {
+    for child in &spec.children {
+        let path = at.child(&child.id);
+        match &child.work {
+            Work::Supervisor(below) => mailboxes(&path, below, found),
+            Work::Process(process) => found.extend(process.mailbox.as_ref().map(|mailbox| (path, mailbox))),
+            Work::Pool(pool) => found.extend(pool.process.mailbox.as_ref().map(|mailbox| (path, mailbox))),
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! The replies that a mailbox stores until the senders that asked have fetched them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::mail::Payload;
+
+use super::{MAIL_REPLIES_KEPT, Mailbox, StoredReply};
+
+impl Mailbox {
+    pub(super) fn keep_reply(
+        &mut self,
+        now: Duration,
+        number: u64,
+        to: NodeName,
+        reply: Result<Option<Payload>, String>,
+    ) {
+        let reply = StoredReply { to, reply };
+        self.bytes += reply.weight();
+        self.replied.insert(number, now);
+        // One that was redriven may end twice at one time.
+        if let Some(former) = self.replies.insert((now, number), Arc::new(reply)) {
+            self.bytes -= former.weight();
+        }
+        // Replies take the room of messages, and never more than there is: the newest one stays, so that its sender gets it.
+        let is_over = |mailbox: &Self| mailbox.bytes > mailbox.spec.max_bytes && mailbox.replies.len() > 1;
+        while self.replies.len() > MAIL_REPLIES_KEPT || is_over(self) {
+            self.forget_oldest_reply();
+        }
+    }
+
+    pub(super) fn forget_oldest_reply(&mut self) {
+        let Some(oldest) = self.replies.get_min().map(|(key, _)| *key) else { return };
+        if let Some(reply) = self.replies.remove(&oldest) {
+            self.bytes -= reply.weight();
+        }
+        if self.replied.get(&oldest.1) == Some(&oldest.0) {
+            self.replied.remove(&oldest.1);
+        }
+    }
+}
+
+impl StoredReply {
+    /// What it counts against bounds of bytes.
+    pub fn weight(&self) -> u64 {
+        let bytes = match &self.reply {
+            Ok(reply) => reply.as_ref().map_or(0, Payload::len),
+            Err(why) => why.len(),
+        };
+        bytes as u64 + pando_protocol::mail::MESSAGE_OVERHEAD
+    }
+}

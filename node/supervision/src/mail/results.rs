@@ -1,0 +1,110 @@
+//! The results that workers report: done, failed, rejected or returned.
+
+use std::time::Duration;
+
+use pando_protocol::ids::{NodeName, Path, SessionId};
+use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_PAYLOAD, Payload, Settlement, Word};
+
+use super::context::Mail;
+use super::crashes::Finding;
+use super::{Delivery, Pace, Payer};
+use crate::state::change::clipped;
+
+/// What was given back waits so long at first.
+const FIRST_REST: Duration = Duration::from_millis(10);
+/// And no longer than this, however often it was: it costs one delivery a second.
+const LONGEST_REST: Duration = Duration::from_secs(1);
+
+impl Mail<'_> {
+    /// Takes the delivery that a result is about. Returns `None` if the result is late.
+    pub fn take_delivery(&mut self, node: &NodeName, session: SessionId, result: &Settlement) -> Option<Delivery> {
+        let held = self.cluster.session_mut(node, session)?.deliveries.remove(&result.hand)?;
+        if !matches!(result.word, Word::Returned | Word::Untouched) {
+            self.absolve(&held.mailbox, held.message, Finding::Innocent); // The worker survived it.
+        }
+        Some(held)
+    }
+
+    /// Applies the result of a delivery.
+    pub fn settle(&mut self, node: &NodeName, held: &Delivery, result: Settlement) {
+        let Settlement { hand: delivery, word } = result;
+        let Delivery { mailbox: at, message: number, worker, .. } = held;
+        let now = self.now();
+        self.mail_changed(at);
+        self.end_trial(at, *number);
+        let is_stopping = self.mailbox(at).worker(worker, |worker| {
+            if let Some(run) = &mut worker.run {
+                run.held.remove(&delivery);
+                match word {
+                    Word::Untouched => run.pace = Pace::slow(now),
+                    _ => run.pace.settle(now),
+                }
+                run.alone &= !run.held.is_empty();
+            }
+            worker.run.as_ref().is_some_and(|run| run.stopping)
+        });
+        match word {
+            Word::Done { reply } => self.done(held, reply),
+            Word::Untouched => self.put_back(at, *number, false),
+            Word::Failed { error } => {
+                let attempt = self.attempt(held, node, AttemptEnd::Failed, &error, Payer::Message);
+                self.note_attempt(at, *number, attempt);
+                self.charge_message(at, *number);
+                self.put_back(at, *number, true);
+            }
+            Word::Rejected { error } => {
+                let attempt = self.attempt(held, node, AttemptEnd::Rejected, &error, Payer::Nobody);
+                self.note_attempt(at, *number, attempt);
+                let why = format!("{worker} said that it can never be handled: {}", clipped(&error, 200));
+                self.die(at, *number, DeathKind::Rejected, why);
+            }
+            Word::Returned => {
+                let attempt = self.attempt(held, node, AttemptEnd::Returned, "the worker gave it back", Payer::Nobody);
+                self.note_attempt(at, *number, attempt);
+                let rest = if is_stopping { Duration::ZERO } else { self.rest(at, *number) };
+                let until = Some(now + rest).filter(|until| *until > now);
+                self.put_back_until(at, *number, until);
+            }
+        }
+    }
+
+    /// How long a message waits that its worker gave back though nobody asked it to: longer each time, or it would go round for ever at
+    /// the speed of the log.
+    fn rest(&mut self, at: &Path, number: u64) -> Duration {
+        let returns = self.mailbox(at).trouble(number, |trouble| {
+            trouble.returns = trouble.returns.saturating_add(1);
+            trouble.returns
+        });
+        let doublings = returns.unwrap_or_default().saturating_sub(1);
+        FIRST_REST.saturating_mul(2u32.saturating_pow(doublings)).min(LONGEST_REST)
+    }
+
+    fn done(&mut self, held: &Delivery, reply: Option<Payload>) {
+        let Delivery { mailbox: at, message: number, worker, at: delivered, .. } = held;
+        let (number, now) = (*number, self.now());
+        let reply = reply.filter(|reply| reply.len() <= MAX_PAYLOAD);
+        self.end_message(at, number, Ok(reply));
+        let mailbox = self.mailbox(at);
+        mailbox.ledger.done += 1;
+        mailbox.ledger.worked += now.saturating_sub(*delivered);
+        mailbox.done_rate.count_many(now, 1);
+        mailbox.worker(worker, |worker| {
+            worker.done += 1;
+            if let Some(run) = &mut worker.run {
+                run.succeeded = true;
+            }
+        });
+        self.worker_is_well(at, worker);
+    }
+
+    /// A message leaves for good: it is done, or was purged.
+    pub(super) fn end_message(&mut self, at: &Path, number: u64, reply: Result<Option<Payload>, String>) {
+        let now = self.now();
+        let mailbox = self.mailbox(at);
+        let Some(message) = mailbox.take(number) else { return };
+        if let Some(to) = message.content.label().asks.clone() {
+            mailbox.keep_reply(now, number, to, reply);
+        }
+        mailbox.remember_id(now, number, message.content.id());
+    }
+}

@@ -1,0 +1,128 @@
+//! The workers of a mailbox: they become ready, stop and go, and each may hold a number of messages.
+
+use std::sync::Arc;
+
+use pando_protocol::ids::Path;
+use pando_protocol::mail::Readiness;
+
+use super::context::Mail;
+use super::{Mailbox, Pace, Worker, WorkerRun};
+use crate::state::cluster::Run;
+
+impl Mail<'_> {
+    /// A worker is ready for messages.
+    pub fn worker_ready(&mut self, worker: &Path, run: &Run, readiness: Readiness) {
+        let (incarnation, node, session) = (run.incarnation, run.node.clone(), run.session);
+        let leaving = self.cluster.session(&node, session).is_some_and(|session| session.leaving);
+        let Some(at) = self.cluster.mailbox_of(worker).filter(|at| self.cluster.mail.contains_key(at)) else { return };
+        let (stopping, pace) = (run.stopping.is_some() || leaving, Pace::new(self.now()));
+        let (alone, succeeded, held) = Default::default();
+        let new = WorkerRun { incarnation, node, session, readiness, stopping, alone, succeeded, pace, held };
+        self.mailbox(&at).worker(worker, |worker| match &mut worker.run {
+            Some(known) if known.incarnation == incarnation => {}
+            run => *run = Some(new),
+        });
+        self.mail_changed(&at);
+    }
+
+    /// Whether this run of a worker has handled a message.
+    pub fn has_succeeded(&self, worker: &Path, run: &Run) -> bool {
+        let known = self.mailbox_with(worker).and_then(|at| self.cluster.mailbox(&at)?.workers[worker].run.as_ref());
+        known.is_some_and(|known| known.incarnation == run.incarnation && known.succeeded)
+    }
+
+    /// A worker gets nothing more: it is being stopped, or its node goes.
+    pub fn worker_stops(&mut self, worker: &Path) {
+        let Some(at) = self.mailbox_with(worker) else { return };
+        self.mailbox(&at).worker(worker, |worker| {
+            if let Some(run) = &mut worker.run {
+                run.stopping = true;
+            }
+        });
+        self.mail_changed(&at);
+    }
+
+    /// A worker is forgotten.
+    pub fn worker_gone(&mut self, worker: &Path) {
+        let Some(at) = self.mailbox_with(worker) else { return };
+        self.worker_replaced(worker);
+        self.mailbox(&at).forget_worker(worker);
+    }
+}
+
+impl Mailbox {
+    /// Changes a worker, and keeps the lists of workers that are free or have a streak.
+    pub(super) fn worker<T>(&mut self, path: &Path, change: impl FnOnce(&mut Worker) -> T) -> T {
+        let was_trusting = self.streaks.is_empty();
+        let mut worker = self.workers.get(path).cloned().unwrap_or_default();
+        if self.is_free(&worker) {
+            self.free.remove(&(worker.held(), path.clone()));
+        }
+        self.well -= u64::from(worker.is_well());
+        let result = change(Arc::make_mut(&mut worker));
+        self.well += u64::from(worker.is_well());
+        if self.is_free(&worker) {
+            self.free.insert((worker.held(), path.clone()));
+        }
+        if worker.streak.is_empty() {
+            self.streaks.remove(path);
+        } else {
+            self.streaks.insert(path.clone());
+        }
+        self.workers.insert(path.clone(), worker);
+        self.recount_if_changed(was_trusting);
+        result
+    }
+
+    /// Forgets a worker that is gone.
+    pub(super) fn forget_worker(&mut self, path: &Path) {
+        let was_trusting = self.streaks.is_empty();
+        if let Some(worker) = self.workers.remove(path) {
+            self.free.remove(&(worker.held(), path.clone()));
+            self.streaks.remove(path);
+            self.well -= u64::from(worker.is_well());
+        }
+        self.recount_if_changed(was_trusting);
+    }
+
+    /// The first streak, and the end of the last one, change what all workers may hold.
+    fn recount_if_changed(&mut self, was_trusting: bool) {
+        if self.streaks.is_empty() != was_trusting {
+            self.recount_free();
+        }
+    }
+
+    /// Whether a worker can take a message more.
+    pub(super) fn is_free(&self, worker: &Worker) -> bool {
+        let Some(run) = &worker.run else { return false };
+        !run.stopping && !run.alone && worker.held() < u64::from(self.credit(worker))
+    }
+
+    /// Most messages that a worker may hold now.
+    pub(super) fn credit(&self, worker: &Worker) -> u32 {
+        match &worker.run {
+            None => 0,
+            Some(_) if worker.sick => 1,
+            Some(run) if run.readiness.starts => self.allowance(run) + self.ahead(run),
+            Some(_) => 1, // Getting it is starting it.
+        }
+    }
+
+    /// Most messages that a worker which says what it starts may have been given.
+    pub(super) fn allowance(&self, run: &WorkerRun) -> u32 {
+        run.readiness.prefetch.min(self.spec.prefetch).max(1)
+    }
+
+    /// What is delivered beyond that. Nothing while a crash is unexplained: whether its worker is sick shows by messages that others
+    /// must not have taken.
+    fn ahead(&self, run: &WorkerRun) -> u32 {
+        let is_trusting = self.streaks.is_empty();
+        if is_trusting { run.pace.ahead } else { 0 }
+    }
+
+    /// Makes the list of free workers anew, after what they may hold has changed.
+    pub(crate) fn recount_free(&mut self) {
+        let free = self.workers.iter().filter(|(_, worker)| self.is_free(worker));
+        self.free = free.map(|(path, worker)| (worker.held(), path.clone())).collect();
+    }
+}
