@@ -30,12 +30,6 @@ pub fn ago(at: u64, now: u64) -> String {
     }
 }
 
-/// The time of day in UTC of milliseconds since the Unix epoch: `12:03:04.120`.
-pub fn time_of_day(at: u64) -> String {
-    let seconds = at / 1000 % 86_400;
-    format!("{:02}:{:02}:{:02}.{:03}", seconds / 3_600, seconds / 60 % 60, seconds % 60, at % 1000)
-}
-
 /// Milliseconds since the Unix epoch by this machine's clock.
 pub fn now() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
@@ -82,7 +76,6 @@ mod tests {
         assert_eq!(shown, ["12 ms", "999 ms", "3.4 s", "42 s", "2 m", "2 h", "2 d"]);
         assert_eq!(ago(5_000, 4_000), "now");
         assert_eq!(ago(5_000, 6_500), "1.5 s ago");
-        assert_eq!(time_of_day(1_796_040_184_120), "12:03:04.120");
     }
 
     #[test]

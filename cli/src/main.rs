@@ -22,6 +22,7 @@ mod output;
 mod scripted_node;
 mod stderr;
 mod terminal;
+mod timestamp;
 mod waiting;
 
 use std::process::ExitCode;

@@ -1,11 +1,18 @@
 //! What a person or program reads: data to standard output, everything else to standard error.
+//!
+//! [`emit`] and [`say`] remove what would control a terminal. Tables and [`Style::paint`] also keep text in one line.
+//! If you format text from a child or a message into a line yourself, pass it through [`safe_text::one_line`].
+
+mod table;
 
 use std::io::{self, IsTerminal, Write};
 
 use clap::ValueEnum;
+use pando_protocol::safe_text;
 use pando_protocol::view::Verdict;
 use serde::Serialize;
 
+pub use self::table::{Cell, Table};
 use crate::exit::Failure;
 pub use crate::stderr::say;
 
@@ -19,19 +26,27 @@ pub enum Format {
     Json,
 }
 
-/// Writes data to standard output as it is, and flushes.
+/// Writes text to standard output without control characters, and flushes.
 ///
 /// # Errors
 /// Standard output cannot be written.
 pub fn emit(text: &str) -> Result<(), Failure> {
-    emit_bytes(text.as_bytes())
+    emit_unfiltered(safe_text::lines(text, wants_colour()).as_bytes())
 }
 
-/// Writes data that may be no text to standard output as it is, and flushes.
+/// Writes a payload to standard output. A file or a pipe gets the exact bytes, and a terminal gets safe text.
 ///
 /// # Errors
 /// Standard output cannot be written.
 pub fn emit_bytes(bytes: &[u8]) -> Result<(), Failure> {
+    if io::stdout().is_terminal() { emit(&String::from_utf8_lossy(bytes)) } else { emit_unfiltered(bytes) }
+}
+
+/// Writes bytes that the caller has made safe, and flushes.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn emit_unfiltered(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(Failure::from_output)
 }
@@ -42,7 +57,7 @@ pub fn emit_bytes(bytes: &[u8]) -> Result<(), Failure> {
 /// Standard output cannot be written.
 pub fn emit_json(value: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(value).map_err(Failure::failed)?;
-    emit(&(text + "\n"))
+    emit_unfiltered((escape_controls(text) + "\n").as_bytes())
 }
 
 /// Writes one value as JSON in one line, for streams.
@@ -58,7 +73,15 @@ pub fn emit_json_line(value: &impl Serialize) -> Result<(), Failure> {
 /// # Errors
 /// The value has no form in JSON.
 pub fn json_line(value: &impl Serialize) -> Result<String, Failure> {
-    Ok(serde_json::to_string(value).map_err(Failure::failed)? + "\n")
+    Ok(escape_controls(serde_json::to_string(value).map_err(Failure::failed)?) + "\n")
+}
+
+/// Escapes the control characters that JSON allows in strings. The value stays the same.
+fn escape_controls(mut json: String) -> String {
+    while let Some(raw) = json.chars().find(|c| *c != '\n' && safe_text::is_unsafe(*c)) {
+        json = json.replace(raw, &format!("\\u{:04x}", u32::from(raw)));
+    }
+    json
 }
 
 /// A text as one word of a shell, so that a command that is shown works as it is typed.
@@ -102,11 +125,17 @@ impl Style {
         }
     }
 
-    /// `text` in this style, or as it is where `colour` is off.
+    /// `text` as one safe line, in this style if `colour` is set.
     pub fn paint(self, text: &str, colour: bool) -> String {
+        let mut painted = String::new();
+        self.append(&safe_text::one_line(text), colour, &mut painted);
+        painted
+    }
+
+    fn append(self, text: &str, colour: bool, line: &mut String) {
         let code = match self {
-            Self::Plain => return text.into(),
-            _ if !colour || text.is_empty() => return text.into(),
+            Self::Plain => return line.push_str(text),
+            _ if !colour || text.is_empty() => return line.push_str(text),
             Self::Green => "32",
             Self::Yellow => "33",
             Self::Red => "1;31",
@@ -114,125 +143,21 @@ impl Style {
             Self::Dim => "2",
             Self::Bold => "1",
         };
-        format!("\x1b[{code}m{text}\x1b[0m")
+        line.extend(["\x1b[", code, "m", text, "\x1b[0m"]);
     }
 }
 
 /// Whether standard output wants colours: a terminal, and neither NO_COLOR nor TERM=dumb.
 pub fn wants_colour() -> bool {
+    io::stdout().is_terminal() && allows_colour()
+}
+
+/// Whether the environment allows colours.
+pub fn allows_colour() -> bool {
     let refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
-    io::stdout().is_terminal() && !refused && !dumb
+    !refused && !dumb
 }
-
-/// One cell of a [`Table`].
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Cell {
-    text: String,
-    style: Style,
-}
-
-impl Cell {
-    /// A cell with a style.
-    pub fn styled(text: impl Into<String>, style: Style) -> Self {
-        Self { text: text.into(), style }
-    }
-
-    /// What stands in it.
-    pub fn text(&self) -> &str {
-        &self.text
-    }
-
-    /// How it looks.
-    pub fn style(&self) -> Style {
-        self.style
-    }
-}
-
-impl<T: Into<String>> From<T> for Cell {
-    fn from(text: T) -> Self {
-        Self { text: text.into(), style: Style::Plain }
-    }
-}
-
-/// Rows under headings, each column as wide as its widest cell. A row may be followed by lines that belong to it.
-#[derive(Debug, Clone, Default)]
-pub struct Table {
-    headings: Vec<&'static str>,
-    rows: Vec<Row>,
-}
-
-#[derive(Debug, Clone)]
-enum Row {
-    Cells(Vec<Cell>),
-    Note(String),
-}
-
-impl Table {
-    /// An empty table.
-    pub fn new<const N: usize>(headings: [&'static str; N]) -> Self {
-        Self { headings: headings.to_vec(), rows: Vec::new() }
-    }
-
-    /// Adds a row with a cell for each heading.
-    pub fn row<const N: usize>(&mut self, cells: [Cell; N]) {
-        self.rows.push(Row::Cells(cells.into()));
-    }
-
-    /// Adds a line below the last row, outside the columns.
-    pub fn note(&mut self, line: impl Into<String>) {
-        self.rows.push(Row::Note(line.into()));
-    }
-
-    /// The table as text, each line with its end and without trailing blanks. Columns in which nothing stands are left out.
-    pub fn render(&self, colour: bool) -> String {
-        let widths: Vec<usize> = (0..self.headings.len()).map(|column| self.width(column)).collect();
-        let headings: Vec<Cell> = self.headings.iter().map(|heading| Cell::styled(*heading, Style::Dim)).collect();
-        let mut text = String::new();
-        add_line(&mut text, &headings, &widths, colour);
-        for row in &self.rows {
-            match row {
-                Row::Cells(cells) => add_line(&mut text, cells, &widths, colour),
-                Row::Note(note) => text.push_str(&format!("{}\n", Style::Dim.paint(note, colour))),
-            }
-        }
-        text
-    }
-
-    /// The width of a column; 0 where nothing stands in it.
-    fn width(&self, column: usize) -> usize {
-        let cells = self.rows.iter().filter_map(|row| match row {
-            Row::Cells(cells) => cells.get(column),
-            Row::Note(_) => None,
-        });
-        match cells.map(|cell| cell.text.chars().count()).max() {
-            None | Some(0) => 0,
-            Some(widest) => widest.max(self.headings[column].len()),
-        }
-    }
-}
-
-fn add_line(line: &mut String, cells: &[Cell], widths: &[usize], colour: bool) {
-    let mut owed = 0;
-    for (cell, &width) in cells.iter().zip(widths) {
-        if width == 0 {
-            continue;
-        }
-        if !cell.text.is_empty() {
-            line.extend(std::iter::repeat_n(' ', owed));
-            match colour {
-                true => line.push_str(&cell.style.paint(&cell.text, colour)),
-                false => line.push_str(&cell.text),
-            }
-            owed = 0;
-        }
-        owed += width - cell.text.chars().count() + GAP;
-    }
-    line.push('\n');
-}
-
-/// Blanks between two columns.
-const GAP: usize = 2;
 
 #[cfg(test)]
 mod tests {
@@ -252,24 +177,8 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_aligned_and_empty_ones_left_out() {
-        let mut table = Table::new(["PATH", "NODE", "PID", "STATE"]);
-        table.row(["├─ web".into(), "n1".into(), "".into(), "running".into()]);
-        table.row(["└─ connection".into(), "".into(), "".into(), "waiting".into()]);
-        table.note("   no node has disk=ssd");
-        let expected = "\
-PATH           NODE  STATE
-├─ web         n1    running
-└─ connection        waiting
-   no node has disk=ssd
-";
-        assert_eq!(table.render(false), expected);
-    }
-
-    #[test]
-    fn colours_do_not_move_columns() {
-        let mut table = Table::new(["A", "B"]);
-        table.row([Cell::styled("x", Style::Red), "y".into()]);
-        assert_eq!(table.render(true), "\x1b[2mA\x1b[0m  \x1b[2mB\x1b[0m\n\x1b[1;31mx\x1b[0m  y\n");
+    fn json_keeps_its_value_without_raw_control_characters() {
+        let line = json_line(&"ä\n\u{9b}\u{202e}").unwrap();
+        assert_eq!(line, "\"ä\\n\\u009b\\u202e\"\n");
     }
 }

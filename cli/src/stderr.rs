@@ -1,9 +1,16 @@
-//! Notes and errors for people, on standard error.
+//! Notes and errors for people, on standard error. A command continues if they cannot be written.
 
 use std::fmt;
 use std::io::{self, Write};
 
-/// Prints a message on standard error. The command continues if that fails.
+use pando_protocol::safe_text;
+
+/// Prints one message. Its further lines are shown as a quotation, so that they cannot pass for other messages.
 pub fn say(what: impl fmt::Display) {
-    let _ = writeln!(io::stderr(), "{what}");
+    say_lines(&what.to_string().trim_end().replace('\n', "\n  │ "));
+}
+
+/// Prints lines that Pando has laid out itself, without control characters.
+pub fn say_lines(text: &str) {
+    let _ = writeln!(io::stderr(), "{}", safe_text::lines(text, false));
 }

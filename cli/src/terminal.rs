@@ -3,6 +3,8 @@
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 
+use pando_protocol::safe_text;
+
 use crate::exit::Failure;
 use crate::output;
 
@@ -47,7 +49,7 @@ impl Progress {
         }
         let (_, columns) = size_of(io::stderr()).unwrap_or(UNKNOWN_SIZE);
         // One column is left free: a full line makes some terminals begin the next one.
-        let line = clip(line, columns - 1);
+        let line = clip(&safe_text::one_line(line).replace('\t', " "), columns - 1);
         // A terminal that went away is no reason to stop.
         let _ = write!(io::stderr(), "\r\x1b[K{line}").and_then(|()| io::stderr().flush());
         self.shown = true;
@@ -82,10 +84,10 @@ impl Picture {
     pub fn draw(&mut self, text: &str) -> Result<(), Failure> {
         let Some((rows, columns)) = size() else { return output::emit(text) };
         let back = if self.lines > 0 { format!("\x1b[{}A\r", self.lines) } else { String::new() };
-        let (frame, lines) = fit(text, rows, columns);
+        let (frame, lines) = fit(&safe_text::lines(text, output::wants_colour()).replace('\t', " "), rows, columns);
         self.lines = lines;
         // Written over line by line, and cleared only where something else stood: nothing flickers.
-        output::emit(&(back + &frame.replace('\n', "\x1b[K\n") + "\x1b[J"))
+        output::emit_unfiltered((back + &frame.replace('\n', "\x1b[K\n") + "\x1b[J").as_bytes())
     }
 }
 

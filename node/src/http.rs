@@ -16,6 +16,7 @@ use axum::routing::get;
 use openraft::impls::TokioRuntime;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Query;
+use pando_protocol::safe_text::one_line;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -83,7 +84,7 @@ async fn ready(State(told): State<Arc<Told>>) -> Response {
     };
     match telemetry::failed_trees(control).as_slice() {
         [] => format!("ok: {leader} leads\n").into_response(),
-        failed => not_ready(&failed.join("\n")),
+        failed => not_ready_for(failed),
     }
 }
 
@@ -154,5 +155,11 @@ fn confirmed<'a>(node: &NodeName, view: &'a View<TokioRuntime>) -> Result<&'a No
 }
 
 fn not_ready(why: &str) -> Response {
-    (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response()
+    not_ready_for(&[why.into()])
+}
+
+/// Gives each reason one line. A reason may quote a child.
+fn not_ready_for(reasons: &[String]) -> Response {
+    let body: String = reasons.iter().map(|why| one_line(why).into_owned() + "\n").collect();
+    (StatusCode::SERVICE_UNAVAILABLE, body).into_response()
 }

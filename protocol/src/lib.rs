@@ -22,6 +22,7 @@ pub mod mail;
 pub mod message;
 pub mod rejection;
 pub mod role;
+pub mod safe_text;
 pub mod session;
 pub mod spec;
 #[cfg(feature = "spec-files")]

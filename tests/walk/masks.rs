@@ -106,9 +106,11 @@ fn is_session(word: &str) -> bool {
     word.strip_prefix('s').is_some_and(is_digits)
 }
 
-/// `12:03:04.120`
+/// `2026-11-30T12:03:04.120Z`
 fn is_clock(word: &str) -> bool {
-    word.len() == 12 && word.matches(':').count() == 2 && word.chars().all(|c| c.is_ascii_digit() || ":.".contains(c))
+    word.len() == 24
+        && word.matches(':').count() == 2
+        && word.chars().all(|c| c.is_ascii_digit() || "-T:.Z".contains(c))
 }
 
 const LOOPBACK: &str = "127.0.0.1:";
@@ -137,7 +139,7 @@ mod tests {
                 "  n1  voter  127.0.0.1:7  http://127.0.0.1:41617/metrics",
                 "n1 voter 127.0.0.1:PORT http://127.0.0.1:PORT/metrics",
             ),
-            ("    27  12:35:11.719  node_lost  n3 lost", "N CLOCK node_lost n3 lost"),
+            ("    27  2026-11-30T12:35:11.719Z  node_lost  n3 lost", "N CLOCK node_lost n3 lost"),
             ("n2 2 | gap of 217 ms: n1/6 -> n3/9", "n2 N | gap of TIME: n1/N -> n3/N"),
             ("The cluster is up: 3 voters, leader n2.", "The cluster is up: 3 voters, leader NODE."),
             ("  pando dev kill n3   kill a node", "pando dev kill NODE kill a node"),

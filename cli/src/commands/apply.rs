@@ -106,6 +106,6 @@ pub fn read_spec(file: &FilePath) -> Result<TreeSpec, Failure> {
 
 /// Says the mistakes as they are: each line begins with its place, which editors understand.
 fn refuse(error: SpecFileError) -> Failure {
-    output::say(format_args!("{:#}", anyhow::Error::new(error)));
+    crate::stderr::say_lines(&format!("{:#}", anyhow::Error::new(error)));
     Failure::said(Code::Usage)
 }

@@ -4,13 +4,14 @@ use std::cell::Cell;
 
 use clap::Args;
 use pando_protocol::message::{Call, Item};
+use pando_protocol::safe_text::one_line;
 use pando_protocol::view::EventRow;
 
 use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{Format, Style};
-use crate::{arguments, following, human, output};
+use crate::{arguments, following, output, timestamp};
 
 /// Shows what happened in the cluster, the oldest first; times are UTC
 #[derive(Debug, Args)]
@@ -57,8 +58,8 @@ fn event_number(text: &str) -> Result<u64, String> {
 
 fn line(row: &EventRow, colour: bool) -> String {
     let number = Style::Dim.paint(&format!("{:>6}", row.number), colour);
-    let time = Style::Dim.paint(&human::time_of_day(row.at), colour);
-    format!("{number}  {time}  {kind:<18}  {text}\n", kind = row.kind, text = row.text)
+    let time = Style::Dim.paint(&timestamp::full(row.at), colour);
+    format!("{number}  {time}  {kind:<18}  {text}\n", kind = row.kind, text = one_line(&row.text))
 }
 
 #[cfg(test)]
@@ -76,6 +77,9 @@ mod tests {
             node: Some("n2".parse().unwrap()),
             text: "n2 lost: process died (obituary)".into(),
         };
-        assert_eq!(line(&row, false), "    12  12:03:04.120  node_lost           n2 lost: process died (obituary)\n");
+        assert_eq!(
+            line(&row, false),
+            "    12  2026-11-30T12:03:04.120Z  node_lost           n2 lost: process died (obituary)\n"
+        );
     }
 }

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use clap::Args;
 use pando_protocol::cause::{Cause, CauseChain};
 use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::safe_text::one_line;
 use pando_protocol::view::{Explanation, Kind, TreeRow};
 
 use crate::commands::tree::{mailbox_depth, state_name, verdict_name};
@@ -46,7 +47,7 @@ pub fn render(explanation: &Explanation, colour: bool) -> String {
     let mut text = headline(row, colour);
     for (label, sentence) in [("now", now), ("next", next), ("gives up", gives_up)] {
         if !sentence.is_empty() {
-            text.push_str(&format!("  {label:<10}{sentence}\n"));
+            text.push_str(&format!("  {label:<10}{}\n", one_line(sentence)));
         }
     }
     if let Some(depth) = &row.mailbox {
@@ -128,14 +129,14 @@ fn refused_starts(failures: &[(NodeName, String)], colour: bool) -> String {
     }
     let mut text = heading("nodes on which it could not be started", colour);
     for (node, why) in failures {
-        text.push_str(&format!("  {node}: {why}\n"));
+        text.push_str(&format!("  {node}: {}\n", one_line(why)));
     }
     text
 }
 
 /// A cause in a line: what ended, how, which run, where.
 fn sentence(cause: &Cause) -> String {
-    let mut text = format!("{}: {} [{}]", cause.path, cause.message, cause.class);
+    let mut text = format!("{}: {} [{}]", cause.path, one_line(&cause.message), cause.class);
     if let Some(incarnation) = cause.incarnation {
         text.push_str(&format!(", incarnation {incarnation}"));
     }
@@ -149,7 +150,7 @@ fn sentence(cause: &Cause) -> String {
 fn quote(text: &mut String, indent: &str, stderr: &str) {
     for line in stderr.lines() {
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "{indent}│ {line}");
+        let _ = writeln!(text, "{indent}│ {}", one_line(line));
     }
 }
 

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{AttemptEnd, AttemptRow, DeadLetterRow};
+use pando_protocol::safe_text::one_line;
 
 use crate::human;
 use crate::output::{Cell, Style, Table};
@@ -24,7 +25,7 @@ pub fn list(path: &Path, letters: &[DeadLetterRow], now: u64, colour: bool) -> S
             charged(letter).to_string().into(),
             last.map(|attempt| attempt.worker.to_string()).unwrap_or_default().into(),
             letter.bytes.to_string().into(),
-            plain(&letter.why).into(),
+            one_line(&letter.why).into(),
         ]);
     }
     table.render(colour)
@@ -34,7 +35,7 @@ pub fn list(path: &Path, letters: &[DeadLetterRow], now: u64, colour: bool) -> S
 pub fn one(letter: &DeadLetterRow, now: u64, colour: bool) -> String {
     let DeadLetterRow { id, number: _, mailbox, life, cause, why, died, enqueued, headers, bytes, attempts, .. } =
         letter;
-    let (bold, why) = (Style::Bold.paint(id, colour), plain(why));
+    let (bold, why) = (Style::Bold.paint(id, colour), one_line(why));
     let mut text = format!("message {bold} of {mailbox}: {why} [{cause}]\n");
     let (sent, died) = (human::ago(*enqueued, now), human::ago(*died, now));
     // Those that are not kept may have been charged, too.
@@ -42,7 +43,7 @@ pub fn one(letter: &DeadLetterRow, now: u64, colour: bool) -> String {
     let charged = human::count(u64::from(charged(letter)), "attempt");
     text.push_str(&format!("  sent {sent}, dead {died} in life {life}, {least}{charged} of it charged\n"));
     for (name, value) in headers {
-        text.push_str(&format!("  header {}: {}\n", plain(name), plain(value)));
+        text.push_str(&format!("  header {}: {}\n", one_line(name), one_line(value)));
     }
     text.push_str(&payload(letter, *bytes, colour));
     if attempts.is_empty() {
@@ -82,11 +83,13 @@ fn story(attempt: &AttemptRow, now: u64) -> String {
         AttemptEnd::Returned => "returned",
     };
     let paid = if *charged { "charged".to_owned() } else { format!("not charged: {payer}") };
-    let why = plain(why);
+
     let (when, took) = (human::ago(*ended, now), human::millis(ended.saturating_sub(*began)));
-    let mut text = format!(
-        "  life {life}, {worker} on {node}, incarnation {incarnation}: {how} {when} after {took}; {paid}\n    {why}\n"
-    );
+    let mut text =
+        format!("  life {life}, {worker} on {node}, incarnation {incarnation}: {how} {when} after {took}; {paid}\n");
+    let (first, further) = why.split_once('\n').unwrap_or((why, ""));
+    text.push_str(&format!("    {}\n", one_line(first)));
+    quote(&mut text, "    ", further);
     quote(&mut text, "    ", stderr);
     text
 }
@@ -95,13 +98,8 @@ fn story(attempt: &AttemptRow, now: u64) -> String {
 fn quote(text: &mut String, indent: &str, quoted: &str) {
     for line in quoted.lines() {
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "{indent}│ {}", plain(line));
+        let _ = writeln!(text, "{indent}│ {}", one_line(line));
     }
-}
-
-/// What others wrote in one line, without what a terminal would obey.
-fn plain(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() && c != '\t' { '\u{fffd}' } else { c }).collect()
 }
 
 /// Attempts of its last life that it was charged with.

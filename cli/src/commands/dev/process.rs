@@ -164,7 +164,7 @@ fn last_words(folder: &Path, node: &NodeName, start: u64) -> String {
     let text = tail(&layout::log_file(folder, node), start).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
     let shown = &lines[lines.len().saturating_sub(LAST_LINES)..];
-    shown.iter().map(|line| format!("\n  │ {line}")).collect()
+    shown.iter().map(|line| format!("\n{line}")).collect()
 }
 
 fn tail(file: &Path, start: u64) -> io::Result<String> {
@@ -211,8 +211,8 @@ mod tests {
         let node: NodeName = "n1".parse().unwrap();
         fs::create_dir_all(layout::node_folder(folder.path(), &node)).unwrap();
         fs::write(layout::log_file(folder.path(), &node), "old\nnew\n1\n2\n3\n4\n5\n").unwrap();
-        assert_eq!(last_words(folder.path(), &node, 4), "\n  │ 1\n  │ 2\n  │ 3\n  │ 4\n  │ 5");
-        assert_eq!(last_words(folder.path(), &node, 16), "\n  │ 5");
+        assert_eq!(last_words(folder.path(), &node, 4), "\n1\n2\n3\n4\n5");
+        assert_eq!(last_words(folder.path(), &node, 16), "\n5");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Mailboxes as tables.
 
 use pando_protocol::mail::{MailboxRow, WorkerRow};
+use pando_protocol::safe_text::one_line;
 
 use crate::human;
 use crate::output::{Cell, Style, Table};
@@ -42,7 +43,7 @@ pub fn one(row: &MailboxRow, colour: bool) -> String {
     let path = Style::Bold.paint(row.path.as_str(), colour);
     let mut text = format!("{path}: {} waiting, {} in flight, {} dead\n", row.waiting, row.in_flight, row.dead);
     for (label, sentence) in sentences(row) {
-        text.push_str(&format!("  {label:<10}{sentence}\n"));
+        text.push_str(&format!("  {label:<10}{}\n", one_line(&sentence)));
     }
     if row.workers.is_empty() {
         return text;

@@ -191,9 +191,9 @@ pando top: leader n1, 3 of 3 nodes up, 1 tree, 4 of 4 ready                     
   n2    voter   up     2         3 of 64  held, 0.1 s old  4711  127.0.0.1:7601
   n3    voter   up     2         3 of 64  held, 0.1 s old  4711  127.0.0.1:7601
 ── Events ───────────────────────────────────────────────────────────────────────────────────────── 3 ──
-  12:03:04.120  /shop/ingest/feed: exit code 1
-  12:03:04.120  /shop/ingest/feed: exit code 2
-  12:03:04.120  /shop/ingest/feed: exit code 3
+  2026-11-30T12:03:04.120Z  /shop/ingest/feed: exit code 1
+  2026-11-30T12:03:04.120Z  /shop/ingest/feed: exit code 2
+  2026-11-30T12:03:04.120Z  /shop/ingest/feed: exit code 3
 
 
 
@@ -223,9 +223,9 @@ pando top: leader n1, 3 of 3 nodes up, 1 tre…  under 1 s old
   └─ orders         running  n3    0          healthy
 
 ── Events ───────────────────────────────────────────── 3 ──
-  12:03:04.120  /shop/ingest/feed: exit code 1
-  12:03:04.120  /shop/ingest/feed: exit code 2
-  12:03:04.120  /shop/ingest/feed: exit code 3
+  2026-11-30T12:03:04.120Z  /shop/ingest/feed: exit code 1
+  2026-11-30T12:03:04.120Z  /shop/ingest/feed: exit code 2
+  2026-11-30T12:03:04.120Z  /shop/ingest/feed: exit code 3
 
 Tab pane  ↑↓ choose  Enter explain  l logs  r restart  d dr…
 ";

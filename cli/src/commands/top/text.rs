@@ -1,5 +1,6 @@
 //! Text in less room than it would take.
 
+use pando_protocol::safe_text::one_line;
 use ratatui::text::Span;
 
 /// Columns that a text takes on a terminal.
@@ -32,7 +33,7 @@ pub fn wrapped(text: &str, columns: usize) -> Vec<String> {
     let mut lines = Vec::new();
     for line in text.lines() {
         // A terminal would move on to a place of its own.
-        let line = line.replace('\t', "    ");
+        let line = one_line(line).replace('\t', "    ");
         let indent = line.len() - line.trim_start_matches(' ').len();
         let indent = if indent * 2 > columns { 0 } else { indent };
         let mut rest = line.as_str();

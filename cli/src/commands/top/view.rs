@@ -5,6 +5,7 @@ mod table;
 
 use std::time::Duration;
 
+use pando_protocol::safe_text::one_line;
 use pando_protocol::view::{NodeState, TreeRow};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -119,7 +120,7 @@ fn over(model: &Model, sheet: &Sheet, look: Look, buffer: &mut Buffer) {
     let inside = usize::from(area.height.saturating_sub(2));
     let last = lines.len().saturating_sub(inside);
     let top = sheet.top.unwrap_or(last).min(last);
-    let title = format!(" {} ", text::cut_end(&sheet.title(), usize::from(area.width).saturating_sub(6)));
+    let title = format!(" {} ", text::cut_end(&one_line(&sheet.title()), usize::from(area.width).saturating_sub(6)));
     let mut block = Block::bordered().border_type(BorderType::Rounded).title(title);
     if lines.len() > inside {
         let place = format!(" {} to {} of {} ", top + 1, (top + inside).min(lines.len()), lines.len());
@@ -140,5 +141,5 @@ fn line(text: &str, style: Style, area: Rect, buffer: &mut Buffer) {
     if area.is_empty() {
         return;
     }
-    buffer.set_stringn(area.x, area.y, text, usize::from(area.width), style);
+    buffer.set_stringn(area.x, area.y, one_line(text), usize::from(area.width), style);
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Call, Freshness, Item};
+use pando_protocol::safe_text::one_line;
 use pando_protocol::view::{EventRow, TreeRow};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -15,6 +16,7 @@ use crate::exit::{Code, Failure};
 use crate::human;
 use crate::output::{self, Format, Style};
 use crate::terminal::{self, Picture};
+use crate::timestamp;
 
 /// Uptimes grow without events: redrawn at least this often.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
@@ -166,8 +168,8 @@ impl Screen {
         }
         drawing.push('\n');
         for event in &self.latest {
-            let time = Style::Dim.paint(&human::time_of_day(event.at), colour);
-            drawing.push_str(&format!("{time}  {}\n", event.text));
+            let time = Style::Dim.paint(&timestamp::short(event.at, human::now()), colour);
+            drawing.push_str(&format!("{time}  {}\n", one_line(&event.text)));
         }
         drawing + &Style::Dim.paint("Ctrl-C quits; the trees keep running", colour) + "\n"
     }

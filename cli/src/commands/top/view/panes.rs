@@ -1,5 +1,6 @@
 //! The panes: a line with the name, the headings, and the rows around the chosen one.
 
+use pando_protocol::safe_text::one_line;
 use pando_protocol::session::NodeRole;
 use pando_protocol::view::NodeRow;
 use ratatui::buffer::Buffer;
@@ -12,8 +13,8 @@ use super::super::{layout, text};
 use super::table::{self, Column};
 use super::{Look, line};
 use crate::commands::{mailbox, node, tree};
-use crate::human;
 use crate::output::{Cell, Style};
+use crate::{human, timestamp};
 
 /// How soon the columns of a tree are left out: see [`Column`].
 const TREE: [u8; 9] = [0, 4, 1, 7, 6, 2, 0, 5, 3];
@@ -141,7 +142,7 @@ fn events(model: &Model, is_chosen: bool, look: Look, area: Rect, buffer: &mut B
         if is_chosen {
             line(">", look.style(Style::Bold), row, buffer);
         }
-        let time = human::time_of_day(event.at);
+        let time = timestamp::short(event.at, human::now());
         let begin = Rect { x: row.x + 2, width: row.width.saturating_sub(2), ..row };
         line(&time, look.style(Style::Dim), begin, buffer);
         let room = usize::from(begin.width).saturating_sub(time.len() + 2);
@@ -150,7 +151,12 @@ fn events(model: &Model, is_chosen: bool, look: Look, area: Rect, buffer: &mut B
         if is_chosen {
             style = style.add_modifier(Modifier::BOLD | Modifier::REVERSED);
         }
-        line(&text::cut_end(&event.text, room), style, Rect { x: right, width: room as u16, ..begin }, buffer);
+        line(
+            &text::cut_end(&one_line(&event.text), room),
+            style,
+            Rect { x: right, width: room as u16, ..begin },
+            buffer,
+        );
     }
 }
 

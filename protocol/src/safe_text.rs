@@ -1,0 +1,106 @@
+//! Makes text from children and messages safe to show in a terminal.
+//!
+//! Such text must not move the cursor, change the direction of writing or begin a line of its own. Pando stores and
+//! sends it unchanged, and filters it only when it is shown.
+
+use std::borrow::Cow;
+
+const RESET: &str = "\x1b[0m";
+
+/// The text as one line without colours. `⏎` stands for a line break and `�` for any other control character.
+pub fn one_line(text: &str) -> Cow<'_, str> {
+    line(text, false)
+}
+
+/// Like [`one_line`], but keeps colours if `colour` is set. No colour lasts beyond the line.
+pub fn line(text: &str, colour: bool) -> Cow<'_, str> {
+    if !text.contains(is_unsafe) {
+        return text.into();
+    }
+    let mut rest = text.trim_end_matches(['\r', '\n']);
+    let (mut safe, mut is_coloured) = (String::with_capacity(rest.len()), false);
+    while let Some((at, found)) = rest.char_indices().find(|(_, c)| is_unsafe(*c)) {
+        safe.push_str(&rest[..at]);
+        rest = &rest[at..];
+        if let Some(sequence) = style_sequence(rest) {
+            if colour && is_readable(sequence) {
+                safe.push_str(sequence);
+                is_coloured = sequence != RESET;
+            }
+            rest = &rest[sequence.len()..];
+        } else {
+            safe.push_str(if matches!(found, '\r' | '\n') { " ⏎ " } else { "\u{fffd}" });
+            rest = rest.strip_prefix("\r\n").unwrap_or(&rest[found.len_utf8()..]);
+        }
+    }
+    (safe + rest + if is_coloured { RESET } else { "" }).into()
+}
+
+/// Applies [`line()`] to each line of the text, and keeps the line breaks.
+pub fn lines(text: &str, colour: bool) -> Cow<'_, str> {
+    if !text.contains(|c| c != '\n' && is_unsafe(c)) {
+        return text.into();
+    }
+    text.split('\n').map(|each| line(each, colour)).collect::<Vec<_>>().join("\n").into()
+}
+
+/// Whether a terminal would obey the character instead of showing it. Tabs are harmless.
+#[inline]
+pub fn is_unsafe(c: char) -> bool {
+    match c {
+        ' '..='~' | '\t' => false,
+        // Unicode's line separators, and the characters that set the direction of writing.
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => true,
+        _ => c.is_control(),
+    }
+}
+
+/// The sequence at the start of `text` that sets a style, or that erases the line as compilers do after each colour.
+fn style_sequence(text: &str) -> Option<&str> {
+    let after = text.strip_prefix("\x1b[")?.trim_start_matches(|c| matches!(c, '0'..='9' | ';' | ':'));
+    Some(&text[..text.len() - after.strip_prefix(['m', 'K'])?.len()])
+}
+
+/// Whether a sequence only sets colours and emphasis. Others hide text, let it blink or switch the font.
+fn is_readable(sequence: &str) -> bool {
+    let Some(codes) = sequence[2..].strip_suffix('m') else { return false };
+    let mut codes = codes.split(';');
+    while let Some(code) = codes.next() {
+        match code.parse::<u8>() {
+            Ok(38 | 48) => match codes.next() {
+                Some("5") => _ = codes.next(),
+                Some("2") => _ = codes.nth(2),
+                _ => return false,
+            },
+            Ok(0..=4 | 7 | 9 | 21..=49 | 90..=107) => {}
+            _ if code.is_empty() || code.starts_with("38:") || code.starts_with("48:") => {}
+            _ => return false,
+        }
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_cannot_leave_its_line() {
+        for (text, shown) in [
+            ("größe\t日本 👩\u{200d}💻", "größe\t日本 👩\u{200d}💻"),
+            ("a\r\nb\nc\rd\r\n", "a ⏎ b ⏎ c ⏎ d"),
+            ("\x1b]0;title\x07\x1b[1A\x08\x1b[", "�]0;title��[1A��["),
+            ("\u{9b}2J\u{85}\u{202e}\u{2067}\u{2028}\x7f", "�2J�����"),
+            ("\x1b[31m\x1b[Kred\x1b[m", "red"),
+        ] {
+            assert_eq!(one_line(text), shown);
+        }
+    }
+
+    #[test]
+    fn colours_end_with_their_line_and_cannot_conceal_text() {
+        assert_eq!(lines("\x1b[38;5;8ma\nb\n", true), "\x1b[38;5;8ma\x1b[0m\nb\n");
+        assert_eq!(line("\x1b[1;31ma\x1b[0m", true), "\x1b[1;31ma\x1b[0m");
+        assert_eq!(line("\x1b[1;08ma\x1b[2K", true), "a");
+    }
+}
