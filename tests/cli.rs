@@ -13,6 +13,8 @@ mod changing;
 mod dev;
 #[path = "cli/exit_codes.rs"]
 mod exit_codes;
+#[path = "cli/logs.rs"]
+mod logs;
 #[path = "cli/mail.rs"]
 mod mail;
 #[path = "cli/reading.rs"]

@@ -1,4 +1,4 @@
-//! Streams of events and log lines, which go on at another node when the one that sent them goes away.
+//! Streams of events and log lines, which continue at another node if their node goes away.
 
 use std::time::Duration;
 
@@ -17,19 +17,21 @@ use crate::{human, output};
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Items that have arrived together are printed together, up to so many bytes.
 const PRINTED_AT_ONCE: usize = 64 << 10;
+/// A stream that lasts so long was working, even if it had nothing to send.
+const WORKING: Duration = Duration::from_secs(10);
 /// Pause before a broken stream is begun again.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// How one stream ended.
-enum End {
+enum StreamEnd {
     /// All was sent.
     Finished,
     /// It broke; why.
     Broke(ClientError),
 }
 
-/// Prints the text that `take` makes of each item. With `follow`, a stream that ends or breaks is begun again with what `call` says
-/// then; `call` is told whether it is called again.
+/// Prints the text that `take` makes of each item. That text must be safe for a terminal. With `follow`, a stream that
+/// ends or breaks is opened again. `call` makes each request, and its argument says whether a stream has broken before.
 ///
 /// # Errors
 /// The cluster refuses, cannot be reached (with `follow`: for 30 s), or `take` fails.
@@ -41,27 +43,28 @@ pub async fn run(
 ) -> Result<(), Failure> {
     let mut heard = Instant::now();
     let mut again = false;
-    let mut is_told = false;
+    let mut has_warned = false;
     loop {
-        let end = once(connection, call(again), &mut |item| {
-            heard = Instant::now();
-            is_told = false;
+        let end = once(connection, call(again), &mut heard, &mut |item| {
+            has_warned = false;
             take(item)
         })
         .await?;
         // A busy node has sent nothing, so the same question is asked again.
         if follow
-            && matches!(end, End::Broke(ClientError::Refused(Rejection::Busy { .. })))
+            && matches!(end, StreamEnd::Broke(ClientError::Refused(Rejection::Busy { .. })))
             && heard.elapsed() <= PATIENCE
         {
             sleep(PAUSE).await;
             continue;
         }
         let why = match end {
-            End::Finished if !follow => return Ok(()),
-            End::Finished => "the node closed the stream".into(),
-            End::Broke(error) if !follow || !may_pass(&error) || heard.elapsed() > PATIENCE => return Err(error.into()),
-            End::Broke(error) => format!("{:#}", anyhow!(error)),
+            StreamEnd::Finished if !follow => return Ok(()),
+            StreamEnd::Finished => "the node closed the stream".into(),
+            StreamEnd::Broke(error) if !follow || !is_temporary(&error) || heard.elapsed() > PATIENCE => {
+                return Err(error.into());
+            }
+            StreamEnd::Broke(error) => format!("{:#}", anyhow!(error)),
         };
         if heard.elapsed() > PATIENCE {
             return Err(Failure::unreached(anyhow!(
@@ -69,7 +72,7 @@ pub async fn run(
                 human::duration(PATIENCE)
             )));
         }
-        if !std::mem::replace(&mut is_told, true) {
+        if !std::mem::replace(&mut has_warned, true) {
             output::say("pando: lost the connection to the node; continuing with another node");
         }
         again = true;
@@ -80,36 +83,46 @@ pub async fn run(
 async fn once(
     connection: &Connection,
     call: Call,
+    heard: &mut Instant,
     take: &mut impl FnMut(Item) -> Result<String, Failure>,
-) -> Result<End, Failure> {
+) -> Result<StreamEnd, Failure> {
     let mut items = match connection.stream(call).await {
         Ok(items) => items,
-        Err(error) => return Ok(End::Broke(error)),
+        Err(error) => return Ok(StreamEnd::Broke(error)),
     };
-    let mut text = String::new();
+    let (mut text, opened) = (String::new(), Instant::now());
     loop {
-        let at_hand = if text.len() < PRINTED_AT_ONCE { items.next().now_or_never() } else { None };
-        if !text.is_empty() && !matches!(at_hand, Some(Ok(Some(Item::Log(_) | Item::Event(_))))) {
+        let ready = if text.len() < PRINTED_AT_ONCE { items.next().now_or_never() } else { None };
+        if !text.is_empty() && !matches!(ready, Some(Ok(Some(Item::Log(_) | Item::Event(_))))) {
             // Another thread waits for a slow reader such as a pager, so that this one keeps the connection alive.
             let text = std::mem::take(&mut text);
-            tokio::task::spawn_blocking(move || output::emit(&text)).await.map_err(Failure::failed)??;
+            tokio::task::spawn_blocking(move || output::emit_unfiltered(text.as_bytes()))
+                .await
+                .map_err(Failure::failed)??;
         }
-        let item = match at_hand {
+        let item = match ready {
             Some(item) => item,
             None => items.next().await,
         };
+        if matches!(item, Ok(Some(_))) || opened.elapsed() >= WORKING {
+            *heard = Instant::now();
+        }
         match item {
-            Ok(Some(Item::Failed(rejection))) => return Ok(End::Broke(ClientError::Refused(rejection))),
-            Ok(Some(Item::Note(note))) => output::say(format_args!("pando: {note}")),
+            Ok(Some(Item::Failed(rejection))) => return Ok(StreamEnd::Broke(ClientError::Refused(rejection))),
+            Ok(Some(Item::Note(note))) => {
+                tokio::task::spawn_blocking(move || output::say(format_args!("pando: {note}")))
+                    .await
+                    .map_err(Failure::failed)?;
+            }
             Ok(Some(item)) => text += &take(item)?,
-            Ok(None) => return Ok(End::Finished),
-            Err(error) => return Ok(End::Broke(error)),
+            Ok(None) => return Ok(StreamEnd::Finished),
+            Err(error) => return Ok(StreamEnd::Broke(error)),
         }
     }
 }
 
 /// Whether another try may succeed.
-fn may_pass(error: &ClientError) -> bool {
+fn is_temporary(error: &ClientError) -> bool {
     match error {
         ClientError::Unreachable { .. } | ClientError::TimedOut { .. } | ClientError::Protocol { .. } => true,
         ClientError::Refused(rejection) => {

@@ -22,6 +22,54 @@ pub fn short(at: u64, now: u64) -> String {
     if at / DAY == now / DAY { time_of_day(at) } else { full(at) }
 }
 
+/// Reads a date, a time of day, or both. The zone is UTC unless the text names another one. A time without a date is
+/// the last such time before `now`.
+pub fn parse(text: &str, now: u64) -> Option<u64> {
+    let text = text.trim().to_ascii_uppercase();
+    let text = text.trim_end_matches("UTC").trim_end_matches('Z').trim_end();
+    let (date, time) = match text.split_once(['T', ' ']) {
+        Some((date, time)) => (Some(date), time),
+        None if text.contains(':') => (None, text),
+        None => (Some(text), "00:00"),
+    };
+    let (time, zone) = time.split_at(time.find(['+', '-']).unwrap_or(time.len()));
+    let utc = parse_time(time.trim_end())? - parse_zone(zone)?;
+    match date {
+        Some(date) => Some((parse_date(date)? * DAY).saturating_add_signed(utc)),
+        None => now.checked_sub(((now % DAY) as i64 - utc).rem_euclid(DAY as i64) as u64),
+    }
+}
+
+/// Days since the epoch.
+fn parse_date(text: &str) -> Option<u64> {
+    let [year @ 1970..=9999, month @ 1..=12, day @ 1..=31] = numbers(text, '-')?[..] else { return None };
+    let before = days_before(year) + (1..month).map(|month| days_in(month, year)).sum::<u64>();
+    (day <= days_in(month, year)).then(|| before + day - 1)
+}
+
+/// Milliseconds since midnight.
+fn parse_time(text: &str) -> Option<i64> {
+    let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, "0"));
+    let seconds = match numbers(whole, ':')?[..] {
+        [hour @ 0..24, minute @ 0..60] if whole == text => hour * 3_600 + minute * 60,
+        [hour @ 0..24, minute @ 0..60, second @ 0..=60] => hour * 3_600 + minute * 60 + second,
+        _ => return None,
+    };
+    let millis: i64 = format!("{fraction:0<3.3}").parse().ok()?;
+    fraction.bytes().all(|byte| byte.is_ascii_digit()).then_some(seconds as i64 * 1000 + millis)
+}
+
+/// Milliseconds ahead of UTC, from `+02:00`, `+0200` or `+02`.
+fn parse_zone(text: &str) -> Option<i64> {
+    let Some((sign, digits)) = text.split_at_checked(1) else { return Some(0) };
+    let (hours, minutes) = digits.split_once(':').or(digits.split_at_checked(2))?;
+    parse_time(&format!("{hours}:0{minutes}")).map(|offset| if sign == "-" { -offset } else { offset })
+}
+
+fn numbers(text: &str, separator: char) -> Option<Vec<u64>> {
+    text.split(separator).map(|number| number.parse().ok()).collect()
+}
+
 fn time_of_day(at: u64) -> String {
     let seconds = at % DAY / 1000;
     format!("{:02}:{:02}:{:02}.{:03}Z", seconds / 3_600, seconds / 60 % 60, seconds % 60, at % 1000)
@@ -47,6 +95,23 @@ mod tests {
     use super::*;
 
     const NOW: u64 = 1_796_040_184_120;
+
+    #[test]
+    fn times_are_read_as_people_and_programs_write_them() {
+        for (text, meant) in [
+            ("2026-11-30T12:03:04.120Z", "2026-11-30T12:03:04.120Z"),
+            ("2024-02-29", "2024-02-29T00:00:00.000Z"),
+            ("2026-01-01 01:00+02:00", "2025-12-31T23:00:00.000Z"),
+            ("2026-01-01 01:00:00.123456 -0530", "2026-01-01T06:30:00.123Z"),
+            ("12:00 UTC", "2026-11-30T12:00:00.000Z"),
+            ("23:00:01.5", "2026-11-29T23:00:01.500Z"),
+        ] {
+            assert_eq!(parse(text, NOW).map(full).as_deref(), Some(meant), "{text}");
+        }
+        for bad in ["", "soon", "2026-02-29", "2026-13-01", "24:00", "12:00+", "12:00 CET", "-5m", "12:00:00.123x"] {
+            assert_eq!(parse(bad, NOW), None, "{bad}");
+        }
+    }
 
     #[test]
     fn a_time_has_its_zone_and_another_day_has_its_date() {

@@ -14,6 +14,7 @@ use openraft::{EntryPayload, RaftLogReader};
 use pando_protocol::codec;
 use pando_protocol::golden::Golden;
 use pando_protocol::ids::{Incarnation, SessionId};
+use pando_protocol::logs::LogPosition;
 use pando_protocol::message::{Call, LogLine};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{self, Members, Obituary};
@@ -188,7 +189,7 @@ fn words_between_nodes(golden: &mut Golden) {
     let calls = [
         PeerCall::Lead(call),
         PeerCall::Signal { path: path.clone(), signal: Signal(10) },
-        PeerCall::Logs { path, tail: 100, follow: true },
+        PeerCall::Logs { path, tail: 100, follow: true, options: None },
         PeerCall::Capacity,
     ];
     golden.values("PeerCall", &calls);
@@ -207,8 +208,20 @@ fn words_between_nodes(golden: &mut Golden) {
         at: Duration::new(1_700_000_000, 5),
         is_stderr: true,
         line: "words".into(),
+        path: None,
+        continues: false,
+        position: None,
     };
-    golden.values("PeerItem", &[PeerItem::Line(line), PeerItem::Failed("the disk is gone".into())]);
+    golden.values(
+        "PeerItem",
+        &[
+            PeerItem::Line(line),
+            PeerItem::Failed("the disk is gone".into()),
+            PeerItem::Start([("/shop/web".parse().unwrap(), LogPosition { series: 7, offset: 300 })].into()),
+            PeerItem::Missing("a gap".into()),
+            PeerItem::Note("a note".into()),
+        ],
+    );
     let obituary = Obituary { node: "n1".parse().unwrap(), session: SessionId(3), how: "signal 9".into() };
     golden.values("FirstWord", &[FirstWord::Hold, FirstWord::Obituary(obituary)]);
 }

@@ -2,13 +2,13 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::message::LogLine;
+use pando_protocol::logs::LogRequest;
 use pando_protocol::spec::Signal;
 
 use crate::disk::{self, Room};
+use crate::peer::PeerItem;
 pub use crate::runner::{Presence, Signalled};
 use crate::runner::{RunnerHandle, logs};
 use crate::threads::Pool;
@@ -25,6 +25,11 @@ impl LocalChildren {
     /// Those of `node`, with logs in the folder `data`.
     pub fn new(node: NodeName, data: PathBuf, runner: RunnerHandle) -> Self {
         Self { node, data, runner }
+    }
+
+    /// The name of this node.
+    pub fn node(&self) -> &NodeName {
+        &self.node
     }
 
     /// Whether this node holds a session, and how much runs here.
@@ -45,42 +50,38 @@ impl LocalChildren {
         self.runner.signal(path, signal).await
     }
 
-    /// The last `tail` lines that a child wrote here, the oldest first. With `follow`, new lines come after them.
+    /// The lines on this node that `request` asks for, the oldest first.
     ///
     /// # Errors
-    /// A log exists and cannot be read.
-    pub async fn lines(&self, path: Path, tail: u32, follow: bool) -> io::Result<Lines> {
+    /// The folders of the logs cannot be listed.
+    pub async fn lines(&self, request: LogRequest) -> io::Result<LocalLines> {
         let Self { node, data, .. } = self.clone();
-        let reader =
-            Pool::Read.blocking(move || logs::LogReader::open(&data, &node, &path, tail as usize, follow)).await?;
-        Ok(Lines { reader: Some(reader), follow })
+        let reader = Pool::Read.blocking(move || logs::LogReader::open(&data, node, request)).await?;
+        Ok(LocalLines { reader: Some(reader) })
     }
 }
 
-/// The lines of a child, which are read from disk as they are asked for.
+/// Log lines that are read from disk as they are asked for.
 #[derive(Debug)]
-pub struct Lines {
+pub struct LocalLines {
     reader: Option<logs::LogReader>,
-    follow: bool,
 }
 
-impl Lines {
-    /// The next block of lines, or `None` at the end. This is not cancel-safe.
+impl LocalLines {
+    /// The next block of items, or `None` at the end. This is not cancel-safe.
     ///
     /// # Errors
-    /// The log cannot be read.
-    pub async fn next(&mut self) -> io::Result<Option<Vec<LogLine>>> {
+    /// The folders of the logs cannot be listed.
+    pub async fn next(&mut self) -> io::Result<Option<Vec<PeerItem>>> {
         while let Some(mut reader) = self.reader.take() {
-            let block;
-            (block, self.reader) = Pool::Read.blocking(move || (reader.next_block(), Some(reader))).await;
-            match block? {
-                None if self.follow => tokio::time::sleep(LOOK_EVERY).await,
-                block => return Ok(block),
+            let (block, reader) = Pool::Read.blocking(move || (reader.next_block(), reader)).await;
+            let pause = reader.poll_interval();
+            self.reader = Some(reader);
+            match (block?, pause) {
+                (None, Some(pause)) => tokio::time::sleep(pause).await,
+                (block, _) => return Ok(block),
             }
         }
         Ok(None)
     }
 }
-
-/// How often a followed log is checked for new lines.
-const LOOK_EVERY: Duration = Duration::from_millis(50);

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use pando_protocol::ids::{Incarnation, NodeName, Path};
+use pando_protocol::logs::{LogOptions, LogPositions};
 use pando_protocol::message::{Answer, Call, Channel, LogLine, Query};
 use pando_protocol::spec::Signal;
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,9 @@ pub enum PeerCall {
         tail: u32,
         /// Whether to go on with new ones.
         follow: bool,
+        /// Further options. A node that sends none gets only [`PeerItem::Line`] and [`PeerItem::Failed`].
+        #[serde(default, with = "pando_protocol::added::LogPeerOptions")]
+        options: Option<LogOptions>,
     },
     /// Say how large a state you can hold. Nodes of the first release do not answer this.
     Capacity,
@@ -65,6 +69,12 @@ pub enum PeerItem {
     Line(LogLine),
     /// The stream cannot go on; why.
     Failed(String),
+    /// The position before the first line of each log. This is the first item.
+    Start(LogPositions),
+    /// Says which of the requested lines cannot be sent. The stream continues.
+    Missing(String),
+    /// A remark for the user.
+    Note(String),
 }
 
 /// The way to other nodes for a [`PeerCall`] with one answer: the network, or one that a test plays on virtual time.

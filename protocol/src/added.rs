@@ -33,6 +33,11 @@ fields! {
     // Mailboxes: 60 to 79.
 
     // Logs: 80 to 99.
+    80 LogCallOptions: Detail since 4, "the options of a client's request for logs";
+    81 LogPeerOptions: Detail since 4, "the options of a node's request for logs";
+    82 LogLinePath: Detail since 4, "the child that wrote a log line";
+    83 LogLineContinues: Detail since 4, "log lines in several parts";
+    84 LogLinePosition: Detail since 4, "the position of a log line";
 
     // Input: 100 to 109.
 

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::added;
 use crate::ids::{ClientId, Incarnation, NodeName, Path, TreeName};
+use crate::logs::{LogOptions, LogPosition, LogPositions};
 use crate::mail::{DeadLetterRow, Leftover, Letters, MailboxRow, NewMessage, Payload, Sent};
 use crate::rejection::Rejection;
 use crate::spec::{Signal, TreeSpec};
@@ -107,6 +109,9 @@ pub enum Call {
         tail: u32,
         /// Whether to go on with new ones as they are written.
         follow: bool,
+        /// Further options. Older clients send none, and older nodes ignore them.
+        #[serde(default, with = "added::LogCallOptions")]
+        options: Option<LogOptions>,
     },
     /// Moves leadership.
     Transfer {
@@ -507,6 +512,13 @@ pub enum Item {
     Failed(Rejection),
     /// A remark that is neither: a node whose logs cannot be reached, events that are no longer kept.
     Note(String),
+    /// Says where the lines of a node begin. Only a client that sent [`LogOptions`] gets it.
+    LogStart {
+        /// The node.
+        node: NodeName,
+        /// The position before the first line of each log.
+        positions: LogPositions,
+    },
 }
 
 /// A line that a child wrote.
@@ -522,4 +534,13 @@ pub struct LogLine {
     pub is_stderr: bool,
     /// The line, without its end; what is no UTF-8 is replaced.
     pub line: String,
+    /// The child that wrote it, if that is not the path that was asked for.
+    #[serde(default, with = "added::LogLinePath")]
+    pub path: Option<Path>,
+    /// Whether the rest of the line follows later, because it is long or has not ended yet.
+    #[serde(default, with = "added::LogLineContinues")]
+    pub continues: bool,
+    /// The position after the line. Older nodes send none.
+    #[serde(default, with = "added::LogLinePosition")]
+    pub position: Option<LogPosition>,
 }

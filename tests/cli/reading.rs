@@ -100,7 +100,7 @@ async fn streams_are_one_object_a_line_and_a_difference_names_its_keys() {
     let written = async || pando(&cluster, "logs /t/once --output json").with_code(0);
     let logs = wait_until("the last words in the log", SOON, written, words).await.json_lines();
     let line = logs.iter().find(|line| line["line"] == json!("last words")).expect("waited for");
-    has_fields(line, "node incarnation at stream line");
+    has_fields(line, "node incarnation at stream line path continues");
     assert_eq!((&line["node"], &line["stream"]), (&json!("n1"), &json!("stderr")));
 
     spec_file(&cluster, "t.toml", &TREE.replace("hello", "good day"));

@@ -64,5 +64,5 @@ async fn a_long_log_comes_whole_and_in_order_and_an_unreadable_one_is_an_error()
     let other = cluster.others(&cluster.home("/t/talker").await).remove(0);
     std::fs::create_dir_all(cluster.node(&other).data().join("logs/t/talker/output.log/folder")).unwrap();
     let (code, text) = said(&cluster.cli(&["logs", "/t/talker"]));
-    assert!(code == Some(4) && text.contains("450000") && text.contains("the log is incomplete"), "{text}");
+    assert!(code == Some(1) && text.contains("450000") && text.contains("the log is incomplete"), "{text}");
 }

@@ -1,30 +1,49 @@
-//! `pando logs`: what a child wrote, on every node that ran it.
+//! `pando logs`: what children wrote, on every node that ran them.
+
+use std::cell::RefCell;
+use std::io::{self, IsTerminal};
+use std::time::Duration;
 
 use clap::Args;
 use pando_protocol::ids::Path;
-use pando_protocol::message::{Call, Item, LogLine};
+use pando_protocol::logs::{CONTINUES_MARK, LogOptions, LogProgress, LogRequest};
+use pando_protocol::message::{Item, LogLine};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::safe_text;
 use serde::Serialize;
 
 use crate::connection::with;
 use crate::context::Target;
-use crate::exit::Failure;
+use crate::exit::{Code, Failure};
 use crate::output::{Format, Style};
-use crate::{arguments, following, output};
+use crate::{arguments, following, human, output, timestamp};
 
-/// Shows what a child wrote, on every node that ran it
+const DEFAULT_TAIL: u32 = 100;
+
+/// Shows the output of a child, or of all children of a tree, supervisor or pool
 ///
-/// Each line begins with node and incarnation, then `|` for standard output or `!` for standard error.
+/// Each line shows node and incarnation, then `|` for standard output or `!` for standard error. The time in UTC comes
+/// first, unless the lines of a single child go to a pipe or a file.
 #[derive(Debug, Args)]
 pub struct Logs {
-    /// The child
+    /// Tree, supervisor, pool or child
     #[arg(value_parser = arguments::path)]
     path: Path,
     /// Keep printing new lines as they are written
     #[arg(long, short)]
     follow: bool,
-    /// Show only this many of the newest lines from each node
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = lines)]
-    tail: u32,
+    /// Show only this many of the newest lines of each child on each node [default: 100, or all with --since]
+    #[arg(long, value_name = "N", value_parser = lines)]
+    tail: Option<u32>,
+    /// Show only lines since this time: an age such as 10m, or a time in UTC such as 14:30 or 2026-12-24T14:30:00Z
+    #[arg(long, value_name = "TIME", value_parser = since)]
+    since: Option<Duration>,
+    /// Show the time of each line, also in a pipe or a file
+    #[arg(long, short, alias = "timestamps", overrides_with = "no_times")]
+    times: bool,
+    /// Do not show times
+    #[arg(long)]
+    no_times: bool,
     /// How data is shown; JSON is one object per line
     #[arg(long, value_enum, default_value_t)]
     output: Format,
@@ -39,58 +58,101 @@ struct LogRow {
     at: u64,
     stream: &'static str,
     line: String,
+    path: Path,
+    /// Whether the rest of the line follows in a later row.
+    continues: bool,
 }
 
 impl Logs {
-    /// Shows them.
+    /// Prints the lines.
     ///
     /// # Errors
-    /// There is no such child, or the cluster cannot be reached.
+    /// No node knows the path, the cluster cannot be reached, or lines are missing.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let Self { path, follow, tail, output } = self;
-        let colour = output::wants_colour();
-        with(target, async |connection| {
-            // Begun again, old lines would come twice; what was written between the two is in the files of its node.
-            let call = |again| Call::Logs { path: path.clone(), tail: if again { 0 } else { tail }, follow };
-            following::run(connection, follow, call, |item| {
-                let Item::Log(line) = item else { return Ok(String::new()) };
-                match output {
-                    Format::Table => Ok(text(&line, colour)),
-                    Format::Json => output::json_line(&row(line)),
+        let Self { path, follow, tail, since, times, no_times, output } = self;
+        let tail = tail.unwrap_or(if since.is_some() { u32::MAX } else { DEFAULT_TAIL });
+        let progress = RefCell::new(progress(path.clone(), tail, follow, since));
+        let layout = LogLayout {
+            times: (no_times || times || io::stdout().is_terminal()).then_some(!no_times),
+            colour: output::wants_colour(),
+            child_colour: output::allows_colour(),
+        };
+        let mut new = Vec::new();
+        let take = |item| {
+            progress.borrow_mut().receive(item, &mut new);
+            let mut text = String::new();
+            for item in new.drain(..) {
+                match (item, output) {
+                    (Item::Log(line), Format::Table) => text += &layout.text(&line),
+                    (Item::Log(line), Format::Json) => text += &output::json_line(&row(line, &path))?,
+                    (Item::Note(note), _) => output::say(format_args!("pando: {note}")),
+                    (Item::LogStart { .. } | Item::Event(_) | Item::Failed(_), _) => {}
                 }
-            })
-            .await
+            }
+            Ok(text)
+        };
+        let call = |again| progress.borrow_mut().request(again).into();
+        let shown = with(target, async |connection| following::run(connection, follow, call, take).await).await;
+        shown.map_err(|failure| match failure.rejection() {
+            // The request was accepted, but a node did not send all its lines.
+            Some(Rejection::WrongNodeState { .. }) => Failure { code: Some(Code::Failed), ..failure },
+            _ => failure,
         })
-        .await
     }
+}
+
+/// The progress of a stream that begins now and has the lines at and below `path`.
+pub fn progress(path: Path, tail: u32, follow: bool, since: Option<Duration>) -> LogProgress {
+    let options = LogOptions { since, recursive: true, resume: None };
+    LogProgress::new(LogRequest { path, tail, follow, options }, Duration::from_millis(human::now()))
+}
+
+fn since(text: &str) -> Result<Duration, String> {
+    let now = human::now();
+    let by_age = human::parse_duration(text).ok().map(|age| Duration::from_millis(now).saturating_sub(age));
+    let expected = "expected an age such as 10m or 2h, or a time such as 14:30, 2026-12-24 or 2026-12-24T14:30:00Z";
+    by_age.or_else(|| timestamp::parse(text, now).map(Duration::from_millis)).ok_or_else(|| expected.into())
 }
 
 fn lines(text: &str) -> Result<u32, String> {
     arguments::number(text, "how many lines")
 }
 
-/// A line with where it comes from.
-pub fn text(line: &LogLine, colour: bool) -> String {
-    let (sign, style) = if line.is_stderr { ("!", Style::Yellow) } else { ("|", Style::Dim) };
-    let origin = style.paint(&format!("{} {} {sign}", line.node, line.incarnation), colour);
-    format!("{origin} {}\n", line.line)
+/// How lines are shown to people.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LogLayout {
+    /// With `None`, only the lines below a supervisor have times. Scripts rely on the columns of a single child.
+    times: Option<bool>,
+    colour: bool,
+    /// Whether the colours that a child wrote are kept.
+    child_colour: bool,
 }
 
-fn row(line: LogLine) -> LogRow {
-    let LogLine { node, incarnation, at, is_stderr, line } = line;
-    let at = u64::try_from(at.as_millis()).unwrap_or(u64::MAX);
-    LogRow {
-        node: node.to_string(),
-        incarnation: incarnation.0,
-        at,
-        stream: if is_stderr { "stderr" } else { "stdout" },
-        line,
+impl LogLayout {
+    /// A line after its origin, safe for a terminal.
+    pub fn text(self, line: &LogLine) -> String {
+        let has_time = self.times.unwrap_or(line.path.is_some());
+        let time = if has_time { timestamp::full(millis(line.at)) + " " } else { String::new() };
+        let path = line.path.as_ref().map(|path| format!("{path} ")).unwrap_or_default();
+        let (sign, style) = if line.is_stderr { ("!", Style::Yellow) } else { ("|", Style::Dim) };
+        let origin = style.paint(&format!("{time}{path}{} {} {sign}", line.node, line.incarnation), self.colour);
+        let mark = Style::Dim.paint(if line.continues { CONTINUES_MARK } else { "" }, self.colour);
+        format!("{origin} {}{mark}\n", safe_text::line(&line.line, self.child_colour))
     }
+}
+
+fn row(line: LogLine, asked: &Path) -> LogRow {
+    let LogLine { node, incarnation, at, is_stderr, line, path, continues, position: _ } = line;
+    let (stream, path) = (if is_stderr { "stderr" } else { "stdout" }, path.unwrap_or_else(|| asked.clone()));
+    LogRow { node: node.to_string(), incarnation: incarnation.0, at: millis(at), stream, line, path, continues }
+}
+
+fn millis(at: Duration) -> u64 {
+    u64::try_from(at.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use pando_protocol::ids::Incarnation;
 
@@ -104,10 +166,16 @@ mod tests {
             at: Duration::from_millis(1_500),
             is_stderr,
             line: "connected".into(),
+            path: None,
+            continues: false,
+            position: None,
         };
-        assert_eq!(text(&line(false), false), "n2 7 | connected\n");
-        assert_eq!(text(&line(true), false), "n2 7 ! connected\n");
-        let json = serde_json::to_string(&row(line(true))).unwrap();
-        assert_eq!(json, r#"{"node":"n2","incarnation":7,"at":1500,"stream":"stderr","line":"connected"}"#);
+        assert_eq!(LogLayout::default().text(&line(false)), "n2 7 | connected\n");
+        assert_eq!(LogLayout::default().text(&line(true)), "n2 7 ! connected\n");
+        let json = serde_json::to_string(&row(line(true), &"/t/a".parse().unwrap())).unwrap();
+        assert_eq!(
+            json,
+            r#"{"node":"n2","incarnation":7,"at":1500,"stream":"stderr","line":"connected","path":"/t/a","continues":false}"#
+        );
     }
 }

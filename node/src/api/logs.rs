@@ -1,4 +1,4 @@
-//! Streams what a child wrote, from every node that may have run it.
+//! Streams what children wrote, from every node that may have run them.
 //!
 //! ```text
 //!   this node's files ── blocks ──┐
@@ -7,160 +7,148 @@
 //!
 //! A stream holds a few blocks of each node however many lines are asked for, and runs at the priority of long reads.
 
+mod collector;
 mod merge;
+mod sender;
 mod source;
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use pando_protocol::client::frames::FrameWriter;
-use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::ids::Path;
+use pando_protocol::logs::{LogOptions, LogRequest};
+use pando_protocol::message::{Item, Query};
 use pando_protocol::rejection::Rejection;
 use pando_supervision::tree::specs;
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use self::merge::Merge;
-use self::source::{Gap, Source};
-use super::NodeApi;
+use self::collector::LogCollector;
+use self::sender::LogSender;
+use self::source::LogNodes;
 use super::serve::fail;
-use crate::local::Lines;
+use super::{NodeApi, reports};
 use crate::memory::{Reserved, Share};
 use crate::peer::PeerItem;
 use crate::read_queue::Busy;
 use crate::threads::Pool;
 use crate::transport::IncomingStream;
 
-/// If lines are followed, the first ones wait this long for those of slower nodes.
-const GATHER: Duration = Duration::from_millis(300);
 /// A longer tail counts as a large answer.
 const LONG_TAIL: u32 = 1_000;
-/// The memory that a stream is taken to need, with a short and with a long tail.
-const STREAM_BYTES: [u64; 2] = [256 << 10, 3 << 20];
+/// The memory that a stream is taken to need for one child, for a supervisor, and if it is a large answer.
+const CHILD_BYTES: u64 = 256 << 10;
+const SUPERVISOR_BYTES: u64 = 1 << 20;
+const LARGE_BYTES: u64 = 3 << 20;
 
 impl NodeApi {
-    /// Streams what a child wrote, on every node.
-    pub(super) async fn stream_logs(&self, path: Path, tail: u32, follow: bool, stream: IncomingStream) {
-        let prepared = async {
-            let nodes = self.nodes_to_ask(&path)?;
-            let turn = if tail > LONG_TAIL {
-                Some(self.reads.turn(Instant::now()).await.map_err(|busy| self.busy(busy))?)
-            } else {
-                None
-            };
-            Ok((nodes, turn, self.reserve_for(tail)?))
-        };
-        match prepared.await {
-            Ok((nodes, None, _reserved)) => self.merge_logs(nodes, path, tail, follow, stream).await,
-            Ok((nodes, Some(turn), _reserved)) => turn.during(self.merge_logs(nodes, path, tail, follow, stream)).await,
-            Err(refused) => fail(refused, stream).await,
-        }
-    }
-
-    async fn merge_logs(
+    /// Streams the lines of all nodes to a client.
+    pub(super) async fn stream_logs(
         &self,
-        nodes: BTreeMap<NodeName, String>,
         path: Path,
         tail: u32,
         follow: bool,
+        options: Option<LogOptions>,
         mut stream: IncomingStream,
     ) {
-        let (mut sources, mut feeds) = (JoinSet::new(), Vec::new());
-        for (name, address) in nodes {
-            let (blocks, feed) = mpsc::channel(1);
-            feeds.push(feed);
-            let source = Source { name, path: path.clone(), tail, follow, blocks };
-            match source.name == self.own {
-                true => sources.spawn_on(source.here(self.children.clone()), &Pool::Read.handle()),
-                false => sources.spawn_on(source.there(address, self.peers.clone()), &Pool::Read.handle()),
+        let is_older = options.is_none();
+        let mut request = LogRequest { path, tail, follow, options: options.unwrap_or_default() };
+        let prepared = async {
+            let is_known = self.resolve(&mut request)?;
+            let turn = match self.is_large(&request) {
+                true => Some(self.reads.turn(Instant::now()).await.map_err(|busy| self.busy(busy))?),
+                false => None,
             };
-        }
-        let merge = Merge::new(feeds, follow.then(|| Instant::now() + GATHER));
-        let sending = async move { send_merged(merge, &mut stream.writer).await.map(|()| stream) };
-        let Some(mut stream) = Pool::Read.run(sending).await else { return };
-        // Nobody expects the lines of a node that is down. Any other gap must not look like success.
-        let mut gaps = sources.join_all().await.into_iter().filter_map(Result::err);
-        match gaps.find(|gap| gap.has_begun || self.is_up(&gap.node)) {
-            Some(Gap { node, .. }) => {
-                let why = "did not send all of its lines, so the log is incomplete: try again".into();
-                fail(Rejection::WrongNodeState { node, why }, stream).await;
+            let reserved = self.reserve_for(&request)?;
+            if !is_known {
+                self.find_removed(&mut request, &mut stream).await?;
             }
-            None => stream.writer.finish(),
-        }
-    }
-
-    /// Streams what a child wrote here to another node.
-    pub(super) async fn own_logs(&self, path: Path, tail: u32, follow: bool, mut stream: IncomingStream) {
-        let (reserved, children) = (self.reserve_for(tail), self.children.clone());
-        let gone = stream.writer.stopped();
-        let sending = async move {
-            let sent = async {
-                let _reserved = reserved?;
-                send_own(children.lines(path, tail, follow).await?, &mut stream.writer).await
-            };
-            if let Err(error) = sent.await {
-                _ = stream.writer.send(&PeerItem::Failed(error.to_string())).await;
-            }
-            stream.writer.finish();
+            Ok((turn, reserved))
         };
-        tokio::select! {
-            biased;
-            () = gone => {}
-            () = Pool::Read.run(sending) => {}
+        let (turn, _reserved) = match prepared.await {
+            Ok(prepared) => prepared,
+            Err(refused) => return fail(refused, stream).await,
+        };
+        let collector = LogCollector::start(request, self.log_nodes());
+        let sending = Pool::Read.run(LogSender::new(stream, is_older).serve_client(collector));
+        match turn {
+            Some(turn) => turn.during(sending).await,
+            None => sending.await,
         }
     }
 
-    fn reserve_for(&self, tail: u32) -> Result<Reserved, Rejection> {
-        let reserved = self.memory.reserve(Share::Streams, STREAM_BYTES[usize::from(tail > LONG_TAIL)]);
+    /// Streams the lines of this node to another node.
+    pub(super) async fn own_logs(
+        &self,
+        path: Path,
+        tail: u32,
+        follow: bool,
+        options: Option<LogOptions>,
+        mut stream: IncomingStream,
+    ) {
+        let is_older = options.is_none();
+        let request = LogRequest { path, tail, follow, options: options.unwrap_or_default() };
+        match self.reserve_for(&request) {
+            Ok(_reserved) => {
+                Pool::Read.run(LogSender::new(stream, is_older).serve_node(request, self.children.clone())).await;
+            }
+            Err(busy) => {
+                _ = stream.writer.send(&PeerItem::Failed(busy.to_string())).await;
+                stream.writer.finish();
+            }
+        }
+    }
+
+    /// Narrows the request if its path is a process. Returns false if the cluster has no such path.
+    fn resolve(&self, request: &mut LogRequest) -> Result<bool, Rejection> {
+        let Some(control) = self.control.as_ref().filter(|_| self.holds_state()) else { return Ok(true) };
+        let cluster = control.cluster();
+        let is_known = cluster.member(&request.path).is_some();
+        if cluster.process(&request.path).is_some() {
+            request.options.recursive = false;
+        } else if is_known && !request.options.recursive {
+            let why = "is a supervisor: name one of its children".into();
+            return Err(Rejection::WrongState { path: request.path.clone(), why });
+        }
+        Ok(is_known)
+    }
+
+    /// Asks the nodes about a path that the cluster does not have. It is refused unless one of them still has a line.
+    async fn find_removed(&self, request: &mut LogRequest, stream: &mut IncomingStream) -> Result<(), Rejection> {
+        let path = request.path.clone();
+        let options = LogOptions { recursive: request.options.recursive, ..LogOptions::default() };
+        let probe = LogRequest { path: path.clone(), tail: 1, follow: false, options };
+        let (mut collector, mut notes) = (LogCollector::start(probe, self.log_nodes()), Vec::new());
+        while let Some(items) = collector.next().await {
+            for item in items {
+                match item {
+                    Item::Log(line) => {
+                        request.options.recursive = line.path.is_some();
+                        let note =
+                            format!("{path} is gone from the cluster: these lines are still on the nodes' disks");
+                        _ = stream.writer.send(&Item::Note(note)).await;
+                        return Ok(());
+                    }
+                    Item::Note(_) => notes.push(item),
+                    Item::LogStart { .. } | Item::Event(_) | Item::Failed(_) => {}
+                }
+            }
+        }
+        _ = stream.writer.send_all(&notes).await;
+        let nearest = self.control.as_ref().and_then(|control| specs::nearest(&control.cluster(), &path));
+        Err(Rejection::NoSuchPath { path, nearest })
+    }
+
+    fn is_large(&self, request: &LogRequest) -> bool {
+        let tree = Query::Tree(Some(request.path.clone()));
+        request.tail > LONG_TAIL
+            || self.control.as_ref().is_some_and(|control| reports::is_long(&control.cluster(), &tree))
+    }
+
+    fn reserve_for(&self, request: &LogRequest) -> Result<Reserved, Rejection> {
+        let small = if request.options.recursive { SUPERVISOR_BYTES } else { CHILD_BYTES };
+        let reserved = self.memory.reserve(Share::Streams, if self.is_large(request) { LARGE_BYTES } else { small });
         reserved.ok_or_else(|| self.busy(Busy("its memory for logs and events is used up".into())))
     }
 
-    fn is_up(&self, node: &NodeName) -> bool {
-        self.control.as_ref().is_some_and(|control| {
-            control.published.borrow().cluster.nodes.get(node).is_some_and(|node| node.current.is_some())
-        })
+    fn log_nodes(&self) -> LogNodes {
+        let control = self.control.clone().filter(|_| self.holds_state());
+        LogNodes { own: self.own.clone(), children: self.children.clone(), peers: self.peers.clone(), control }
     }
-
-    /// Every node that is known, down ones included: each may have run the child.
-    fn nodes_to_ask(&self, path: &Path) -> Result<BTreeMap<NodeName, String>, Rejection> {
-        let Some(control) = &self.control else {
-            return Ok(BTreeMap::from([(self.own.clone(), String::new())]));
-        };
-        let cluster = control.cluster();
-        if cluster.process(path).is_none() {
-            return Err(match cluster.member(path) {
-                None => Rejection::NoSuchPath { path: path.clone(), nearest: specs::nearest(&cluster, path) },
-                Some(_) => Rejection::WrongState {
-                    path: path.clone(),
-                    why: "is a supervisor: name one of its children".into(),
-                },
-            });
-        }
-        Ok(cluster.nodes.iter().map(|(name, node)| (name.clone(), node.address.clone())).collect())
-    }
-}
-
-/// Returns `None` if the client went away.
-async fn send_merged(mut merge: Merge, writer: &mut FrameWriter) -> Option<()> {
-    let gone = writer.stopped();
-    let sending = async {
-        while let Some(items) = merge.next().await {
-            writer.send_all(&items).await.ok()?;
-            tokio::task::yield_now().await;
-        }
-        Some(())
-    };
-    tokio::select! {
-        biased;
-        () = gone => None,
-        sent = sending => sent,
-    }
-}
-
-async fn send_own(mut lines: Lines, writer: &mut FrameWriter) -> anyhow::Result<()> {
-    while let Some(block) = lines.next().await? {
-        writer.send_all(&block.into_iter().map(PeerItem::Line).collect::<Vec<_>>()).await?;
-    }
-    Ok(())
 }

@@ -174,7 +174,7 @@ mod tests {
     fn a_viewer_looks_and_never_operates() {
         let streams = [
             Call::Events { after: 0, last: None, follow: true },
-            Call::Logs { path: "/shop/web".parse().unwrap(), tail: 10, follow: true },
+            Call::Logs { path: "/shop/web".parse().unwrap(), tail: 10, follow: true, options: None },
         ];
         for call in streams.iter().chain([&look()]) {
             assert_eq!(may(Role::Viewer, call), Ok(()), "{call:?}");

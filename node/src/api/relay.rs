@@ -93,10 +93,10 @@ impl NodeApi {
         }
         match (best, call) {
             (Some(poor), _) => say(&mut stream.writer, poor, begun.elapsed()).await,
-            (None, Call::Logs { path, tail, follow }) => {
+            (None, Call::Logs { path, tail, follow, options }) => {
                 let note = "no voter answers this node: only the lines written on this node are shown";
                 _ = stream.writer.send(&Item::Note(note.into())).await;
-                self.stream_logs(path, tail, follow, stream).await;
+                self.stream_logs(path, tail, follow, options, stream).await;
             }
             (None, call) => self.nobody(call, is_stranger, begun.elapsed(), stream).await,
         }

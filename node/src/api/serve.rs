@@ -56,7 +56,7 @@ impl NodeApi {
         }
         match call {
             Call::Events { after, last, follow } => self.stream_events(after, last, follow, stream).await,
-            Call::Logs { path, tail, follow } => self.stream_logs(path, tail, follow, stream).await,
+            Call::Logs { path, tail, follow, options } => self.stream_logs(path, tail, follow, options, stream).await,
             Call::Read { query, freshness } => self.serve_read(query, freshness, stream).await,
             call => {
                 let answer = self.answer(call).await.map_err(|refusal| readable(refusal, &stream));
@@ -132,7 +132,9 @@ impl NodeApi {
                 Ok(sent) => PeerAnswer::Signalled { incarnation: sent.incarnation, pid: sent.pid },
                 Err(error) => PeerAnswer::NotSignalled(error.to_string()),
             },
-            PeerCall::Logs { path, tail, follow } => return self.own_logs(path, tail, follow, stream).await,
+            PeerCall::Logs { path, tail, follow, options } => {
+                return self.own_logs(path, tail, follow, options, stream).await;
+            }
         };
         answer_peer(answer, stream).await;
     }

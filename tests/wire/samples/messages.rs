@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::ids::{ClientId, Incarnation, SessionId};
+use pando_protocol::logs::{LogOptions, LogPosition, LogResume};
 use pando_protocol::message::{
     Answer, Call, Change, Changed, Difference, DifferenceKind, Found, Freshness, Item, LogLine, MemberChange,
     MembersChanged, Query, Reply, Settled, ViewAge, Write,
@@ -24,7 +25,8 @@ pub fn calls() -> Vec<Call> {
         Call::Read { query: Query::Nodes, freshness: Freshness::Stale },
         Call::Kill { path: path(), signal: Signal::KILL },
         Call::Events { after: 7, last: Some(9), follow: true },
-        Call::Logs { path: path(), tail: 100, follow: false },
+        Call::Logs { path: path(), tail: 100, follow: false, options: None },
+        Call::Logs { path: path(), tail: 100, follow: true, options: Some(log_options()) },
         Call::Transfer { to: None },
         Call::Transfer { to: Some(node()) },
         Call::Members(MemberChange::Add { name: node(), address: "n4:7400".into() }),
@@ -115,10 +117,25 @@ pub fn items() -> Vec<Item> {
         at: Duration::new(1_700_000_000, 5),
         is_stderr: true,
         line: "words".into(),
+        path: None,
+        continues: false,
+        position: None,
     };
-    let mut items = vec![Item::Event(event), Item::Log(line), Item::Note("n3 does not answer".into())];
+    let position = Some(LogPosition { series: 7, offset: 300 });
+    let part = LogLine { path: Some(path()), continues: true, position, ..line.clone() };
+    let mut items = vec![Item::Event(event), Item::Log(line), Item::Log(part), Item::Note("n3 does not answer".into())];
     items.extend(rejections().into_iter().map(Item::Failed));
+    items.push(Item::LogStart {
+        node: node(),
+        positions: [("/shop/web".parse().unwrap(), LogPosition { series: 7, offset: 300 })].into(),
+    });
     items
+}
+
+fn log_options() -> LogOptions {
+    let positions = [(node(), [(path(), LogPosition { series: 7, offset: 300 })].into())].into();
+    let resume = LogResume { positions, began: Duration::from_secs(9), tail: 5 };
+    LogOptions { since: Some(Duration::from_secs(8)), recursive: true, resume: Some(resume) }
 }
 
 pub fn rejections() -> Vec<Rejection> {

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::deed::Deed;
 use super::model::{Answer, EVENTS_KEPT, News, Watched};
+use crate::commands::logs::{self, LogLayout};
 use crate::connection::{Connection, Read};
 use crate::exit::{Code, Failure};
 
@@ -149,26 +150,28 @@ async fn explain(connection: &Connection, path: Path, freshness: Freshness, news
     }
 }
 
-/// Passes on what a member writes. Begun again, old lines would come twice: see `pando logs`.
+/// Passes on what a member writes. A broken stream resumes after its last line.
 async fn follow(connection: &Connection, path: Path, news: &mpsc::Sender<News>) {
-    let mut tail = TAIL;
+    let (mut progress, mut again) = (logs::progress(path.clone(), TAIL, true, None), false);
     loop {
-        let call = Call::Logs { path: path.clone(), tail, follow: true };
+        let call = progress.request(std::mem::replace(&mut again, true)).into();
         let why = match connection.stream(call).await {
             Ok(mut items) => loop {
-                let told = match items.next().await {
-                    Ok(Some(Item::Log(line))) => {
-                        tail = 0;
-                        News::Log(path.clone(), crate::commands::logs::text(&line, false))
-                    }
-                    Ok(Some(Item::Note(note))) => News::LogRemark(path.clone(), note),
-                    Ok(Some(Item::Event(_))) => continue,
-                    Ok(Some(Item::Failed(why))) => break words(why.into()),
+                let mut new = Vec::new();
+                match items.next().await {
+                    Ok(Some(item)) => progress.receive(item, &mut new),
                     Ok(None) => break "the node closed the stream; trying another node".into(),
                     Err(error) => break words(error.into()),
-                };
-                if news.send(told).await.is_err() {
-                    return;
+                }
+                for item in new {
+                    let shown = match item {
+                        Item::Log(line) => News::Log(path.clone(), LogLayout::default().text(&line)),
+                        Item::Note(note) => News::LogRemark(path.clone(), note),
+                        Item::LogStart { .. } | Item::Event(_) | Item::Failed(_) => continue,
+                    };
+                    if news.send(shown).await.is_err() {
+                        return;
+                    }
                 }
             },
             Err(error) => words(error.into()),

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 const NEXT_BLOCK: Duration = Duration::from_millis(20);
 
 /// The merged lines. Those of one node keep their order.
+#[derive(Default)]
 pub struct Merge {
     feeds: Vec<Feed>,
 }
@@ -25,12 +26,12 @@ struct Feed {
 }
 
 impl Merge {
-    /// Merges these feeds. Feeds that never end need `awaited_until`.
-    pub fn new(feeds: Vec<mpsc::Receiver<Vec<Item>>>, awaited_until: Option<Instant>) -> Self {
-        Self { feeds: feeds.into_iter().map(|blocks| Feed { blocks, items: VecDeque::new(), awaited_until }).collect() }
+    /// Adds a feed. A feed that never ends needs `awaited_until`.
+    pub fn add(&mut self, blocks: mpsc::Receiver<Vec<Item>>, awaited_until: Option<Instant>) {
+        self.feeds.push(Feed { blocks, items: VecDeque::new(), awaited_until });
     }
 
-    /// The next items, or `None` when all feeds have ended.
+    /// The next items, or `None` when all feeds have ended. This is cancel-safe.
     pub async fn next(&mut self) -> Option<Vec<Item>> {
         self.fill().await;
         let mut merged = Vec::new();
@@ -39,7 +40,7 @@ impl Merge {
         while let Some(oldest) = self.feeds.iter_mut().filter(|feed| !feed.items.is_empty()).min_by_key(time) {
             merged.extend(oldest.items.pop_front());
             if oldest.items.is_empty() {
-                oldest.awaited_until = oldest.awaited_until.map(|_| Instant::now() + NEXT_BLOCK);
+                oldest.awaited_until = oldest.awaited_until.map(|until| until.max(Instant::now() + NEXT_BLOCK));
                 break;
             }
         }
@@ -80,6 +81,12 @@ mod tests {
 
     use super::*;
 
+    fn merge_of(feeds: Vec<mpsc::Receiver<Vec<Item>>>, awaited_until: Option<Instant>) -> Merge {
+        let mut merge = Merge::default();
+        feeds.into_iter().for_each(|feed| merge.add(feed, awaited_until));
+        merge
+    }
+
     fn lines(times: &[u64]) -> Vec<Item> {
         let line = |at: &u64| LogLine {
             node: "n1".parse().unwrap(),
@@ -87,6 +94,9 @@ mod tests {
             at: Duration::from_secs(*at),
             is_stderr: false,
             line: String::new(),
+            path: None,
+            continues: false,
+            position: None,
         };
         times.iter().map(line).map(Item::Log).collect()
     }
@@ -102,7 +112,7 @@ mod tests {
             });
             feed
         };
-        let mut merge = Merge::new(vec![feed(&[&[1, 2], &[3], &[7]]), feed(&[]), feed(&[&[4, 5], &[6, 8]])], None);
+        let mut merge = merge_of(vec![feed(&[&[1, 2], &[3], &[7]]), feed(&[]), feed(&[&[4, 5], &[6, 8]])], None);
         let mut all = Vec::new();
         while let Some(items) = merge.next().await {
             all.extend(items);
@@ -113,7 +123,7 @@ mod tests {
     #[tokio::test]
     async fn a_quiet_node_does_not_hold_up_lines_that_are_followed() {
         let ((_quiet, first), (writing, second)) = (mpsc::channel(1), mpsc::channel(1));
-        let mut merge = Merge::new(vec![first, second], Some(Instant::now()));
+        let mut merge = merge_of(vec![first, second], Some(Instant::now()));
         writing.send(lines(&[1])).await.unwrap();
         assert_eq!(merge.next().await, Some(lines(&[1])));
     }

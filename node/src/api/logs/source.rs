@@ -1,14 +1,19 @@
 //! Fetches the lines of one node, block by block.
 
+use std::collections::BTreeSet;
+use std::io;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use openraft::impls::TokioRuntime;
 use pando_protocol::client::frames::FrameReader;
-use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::ids::NodeName;
+use pando_protocol::logs::{LogProgress, LogRequest};
 use pando_protocol::message::{Channel, Item};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use crate::control::Control;
 use crate::local::LocalChildren;
 use crate::peer::{PeerCall, PeerItem};
 use crate::transport::{Lane, Peers};
@@ -19,139 +24,176 @@ const DIAL_LIMIT: Duration = Duration::from_secs(2);
 const LINE_LIMIT: Duration = Duration::from_secs(10);
 /// If a followed node goes away, it is asked again after this time.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
-/// It is then asked for so many lines. Those that were seen before are left out.
-const MISSED_LINES: u32 = 1_000;
 /// Bytes of lines from another node that make a block.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// The lines of one node.
-pub struct Source {
-    pub name: NodeName,
-    pub path: Path,
-    pub tail: u32,
-    pub follow: bool,
-    /// Takes the lines and notes. No block is empty.
-    pub blocks: mpsc::Sender<Vec<Item>>,
+/// The nodes that may have logs, and the ways to reach them.
+#[derive(Clone)]
+pub struct LogNodes {
+    pub own: NodeName,
+    pub children: LocalChildren,
+    pub peers: Peers,
+    /// Without the state of the cluster, only this node is known.
+    pub control: Option<Control<TokioRuntime>>,
 }
 
-/// Lines of a node are missing.
-pub struct Gap {
-    pub node: NodeName,
-    /// Whether the node answered at all.
-    pub has_begun: bool,
-}
-
-/// How the stream from another node ended.
-enum End {
-    Finished,
-    Unreadable(String),
-    Lost,
-}
-
-impl Source {
-    /// Reads the files of this node.
-    pub async fn here(self, children: LocalChildren) -> Result<(), Gap> {
-        let reading = async {
-            let mut lines = children.lines(self.path.clone(), self.tail, self.follow).await?;
-            while let Some(block) = lines.next().await? {
-                _ = self.blocks.send(block.into_iter().map(Item::Log).collect()).await;
-            }
-            Ok::<(), std::io::Error>(())
-        };
-        match reading.await {
-            Ok(()) => Ok(()),
-            Err(error) => Err(self.unreadable(error.to_string()).await),
+impl LogNodes {
+    pub fn names(&self) -> BTreeSet<NodeName> {
+        let mut names = BTreeSet::from([self.own.clone()]);
+        if let Some(control) = &self.control {
+            names.extend(control.cluster().nodes.keys().cloned());
         }
+        names
     }
 
-    /// Asks another node. If a followed node goes away, it is followed again when it is back.
-    pub async fn there(mut self, address: String, peers: Peers) -> Result<(), Gap> {
-        let (mut newest, mut is_told) = (None, false);
+    fn address(&self, node: &NodeName) -> Option<String> {
+        Some(self.control.as_ref()?.cluster().nodes.get(node)?.address.clone())
+    }
+
+    fn is_up(&self, node: &NodeName) -> bool {
+        self.control
+            .as_ref()
+            .is_some_and(|control| control.cluster().nodes.get(node).is_some_and(|node| node.current.is_some()))
+    }
+}
+
+/// The lines of one node.
+pub struct LogSource {
+    name: NodeName,
+    nodes: LogNodes,
+    progress: LogProgress,
+    /// Takes the lines and notes. No block is empty.
+    blocks: mpsc::Sender<Vec<Item>>,
+    block: Vec<Item>,
+    /// Whether the node has sent anything since it was last asked.
+    has_answered: bool,
+    has_gap: bool,
+    /// The last warning. It is not repeated until the node has answered.
+    warning: Option<String>,
+}
+
+/// Why a node did not send all its lines.
+enum SourceError {
+    Unreadable(String),
+    Lost,
+    /// The node cannot read the logs below a supervisor.
+    TooOld,
+}
+
+impl LogSource {
+    pub fn new(name: NodeName, nodes: LogNodes, progress: LogProgress, blocks: mpsc::Sender<Vec<Item>>) -> Self {
+        Self { name, nodes, progress, blocks, block: Vec::new(), has_answered: false, has_gap: false, warning: None }
+    }
+
+    /// Passes the lines on, and returns the name of the node if some are missing. A followed node that goes away is
+    /// asked again until it is back. With `is_late` the stream has begun before this source.
+    pub async fn run(mut self, mut is_late: bool) -> Option<NodeName> {
         loop {
-            let reader = self.ask(&address, &peers).await;
-            let was_reached = reader.is_some();
-            let end = match reader {
-                Some(reader) => self.pass_on(reader, &mut newest).await,
-                None => End::Lost,
+            let request = self.progress.request(is_late);
+            let follow = request.follow;
+            self.has_answered = false;
+            let read = match self.name == self.nodes.own {
+                true => self.read_here(request).await.map_err(|error| SourceError::Unreadable(error.to_string())),
+                false => self.read_there(request).await,
             };
-            match end {
-                End::Finished if !self.follow => return Ok(()),
-                End::Unreadable(why) if !self.follow => return Err(self.unreadable(why).await),
-                // The node may only be busy.
-                End::Unreadable(why) => {
-                    if !std::mem::replace(&mut is_told, true) {
-                        self.unreadable(why).await;
-                    }
-                }
-                End::Lost if !self.follow || !was_reached => {
-                    if !std::mem::replace(&mut is_told, true) {
-                        self.note(format!("{} does not answer: its lines are missing", self.name)).await;
-                    }
-                }
-                End::Finished | End::Lost => is_told = false,
+            if let Err(error) = &read {
+                self.warn(error, follow);
             }
-            if !self.follow {
-                return Err(Gap { node: self.name, has_begun: newest.is_some() });
+            self.send().await;
+            if !follow {
+                // Nobody expects the lines of a node that is down. Any other gap must not look like success.
+                let is_down =
+                    matches!(read, Err(SourceError::Lost)) && !self.has_answered && !self.nodes.is_up(&self.name);
+                return (self.has_gap || (read.is_err() && !is_down)).then_some(self.name);
             }
-            self.tail = if newest.is_some() { MISSED_LINES } else { self.tail.max(MISSED_LINES) };
+            is_late = true;
             sleep(ASK_AGAIN).await;
         }
     }
 
-    async fn ask(&self, address: &str, peers: &Peers) -> Option<FrameReader> {
-        let (mut writer, reader) = peers.open(Lane::Bulk, Channel::Peer, &self.name, address, DIAL_LIMIT).await.ok()?;
-        writer.send(&PeerCall::Logs { path: self.path.clone(), tail: self.tail, follow: self.follow }).await.ok()?;
+    async fn read_here(&mut self, request: LogRequest) -> io::Result<()> {
+        let mut lines = self.nodes.children.lines(request).await?;
+        while let Some(items) = lines.next().await? {
+            items.into_iter().for_each(|item| self.receive(item));
+            self.send().await;
+        }
+        Ok(())
+    }
+
+    async fn read_there(&mut self, request: LogRequest) -> Result<(), SourceError> {
+        let (follow, recursive) = (request.follow, request.options.recursive);
+        let mut reader = self.ask(request).await.ok_or(SourceError::Lost)?;
+        let mut bytes = 0;
+        loop {
+            let ready = if bytes < BLOCK_BYTES { reader.next::<PeerItem>().now_or_never() } else { None };
+            let item = match ready {
+                Some(item) => Some(item),
+                None => {
+                    self.send().await;
+                    bytes = 0;
+                    timeout(LINE_LIMIT, reader.next()).await.ok()
+                }
+            };
+            // An older node finds no log for a supervisor, and does not even send the start.
+            let is_too_old = recursive && !self.has_answered;
+            match item {
+                None if follow && is_too_old => self.warn(&SourceError::TooOld, follow),
+                None if follow => {}
+                None | Some(Err(_)) => return Err(SourceError::Lost),
+                Some(Ok(None)) => return if is_too_old { Err(SourceError::TooOld) } else { Ok(()) },
+                Some(Ok(Some(PeerItem::Failed(why)))) => return Err(SourceError::Unreadable(why)),
+                Some(Ok(Some(item))) => {
+                    bytes += size_of::<Item>() + if let PeerItem::Line(line) = &item { line.line.len() } else { 0 };
+                    self.receive(item);
+                }
+            }
+        }
+    }
+
+    async fn ask(&self, LogRequest { path, tail, follow, options }: LogRequest) -> Option<FrameReader> {
+        let address = self.nodes.address(&self.name)?;
+        let (mut writer, reader) =
+            self.nodes.peers.open(Lane::Bulk, Channel::Peer, &self.name, &address, DIAL_LIMIT).await.ok()?;
+        writer.send(&PeerCall::Logs { path, tail, follow, options: Some(options) }).await.ok()?;
         writer.finish();
         Some(reader)
     }
 
-    /// Passes on the lines that are newer than `newest`, and moves that along.
-    async fn pass_on(&self, mut reader: FrameReader, newest: &mut Option<Duration>) -> End {
-        let known = *newest;
-        let (mut block, mut bytes) = (Vec::new(), 0);
-        let end = loop {
-            let at_hand = if bytes < BLOCK_BYTES { reader.next::<PeerItem>().now_or_never() } else { None };
-            let item = match at_hand {
-                Some(item) => item,
-                None => {
-                    self.send(std::mem::take(&mut block)).await;
-                    bytes = 0;
-                    match timeout(LINE_LIMIT, reader.next()).await {
-                        Ok(item) => item,
-                        Err(_) if self.follow => continue,
-                        Err(_) => break End::Lost,
-                    }
-                }
-            };
-            match item {
-                Ok(Some(PeerItem::Line(line))) if Some(line.at) <= known => {}
-                Ok(Some(PeerItem::Line(line))) => {
-                    *newest = Some(line.at).max(*newest);
-                    bytes += line.line.len() + size_of::<Item>();
-                    block.push(Item::Log(line));
-                }
-                Ok(Some(PeerItem::Failed(why))) => break End::Unreadable(why),
-                Ok(None) => break End::Finished,
-                Err(_) => break End::Lost,
+    fn receive(&mut self, item: PeerItem) {
+        (self.has_answered, self.warning) = (true, None);
+        let item = match item {
+            PeerItem::Line(line) => Item::Log(line),
+            PeerItem::Start(positions) => Item::LogStart { node: self.name.clone(), positions },
+            PeerItem::Note(note) => Item::Note(note),
+            PeerItem::Missing(why) | PeerItem::Failed(why) => {
+                self.has_gap = true;
+                Item::Note(why)
             }
         };
-        self.send(block).await;
-        end
+        self.progress.receive(item, &mut self.block);
     }
 
-    async fn unreadable(&self, why: String) -> Gap {
-        self.note(format!("the log on {} cannot be read: {why}", self.name)).await;
-        Gap { node: self.name.clone(), has_begun: true }
+    fn warn(&mut self, error: &SourceError, follow: bool) {
+        let name = &self.name;
+        let warning = match error {
+            // The next attempt shows whether the node is gone.
+            SourceError::Lost if follow && self.has_answered => return,
+            SourceError::Lost if follow => format!("{name} does not answer: its lines are missing until it is back"),
+            SourceError::Lost => format!("{name} does not answer: its lines are missing"),
+            SourceError::Unreadable(why) => format!("the log on {name} cannot be read: {why}"),
+            SourceError::TooOld => {
+                format!("the lines of {name} are missing: its version of Pando reads only the log of a single child")
+            }
+        };
+        if self.warning.replace(warning.clone()).as_ref() != Some(&warning) {
+            self.block.push(Item::Note(warning));
+        }
     }
 
-    async fn note(&self, note: String) {
-        self.send(vec![Item::Note(note)]).await;
-    }
-
-    async fn send(&self, block: Vec<Item>) {
-        if !block.is_empty() {
+    async fn send(&mut self) {
+        if !self.block.is_empty() {
             // If the client is gone, this task is about to be cancelled.
-            _ = self.blocks.send(block).await;
+            _ = self.blocks.send(std::mem::take(&mut self.block)).await;
         }
     }
 }

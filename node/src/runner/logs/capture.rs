@@ -1,28 +1,34 @@
-//! Reading a run's standard output and standard error, without ever making it wait.
+//! Reads a run's standard output and standard error, without making the run wait for the disk.
 
-use std::collections::VecDeque;
+mod last_lines;
+mod splitter;
+
 use std::io;
 use std::os::fd::OwnedFd;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use pando_protocol::cause::{MAX_STDERR, MAX_STDERR_LINES};
 use pando_protocol::ids::{Incarnation, Path};
 use rustix::pipe::PipeFlags;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::LINE_BYTES;
-use super::writer::{Batch, Line, LogWriter};
+use self::last_lines::LastLines;
+use self::splitter::Splitter;
+use super::writer::{LinePart, LogBatch, LogWriter};
 
-/// How long everything may take together once the tree is gone: reading what lies in the pipes, and writing it. Only a process
-/// outside the tree that was given the pipe can hold it open longer, and only a disk that hangs makes writing last.
+/// How long the report of an ending waits for the last output to be read and written.
 const DRAIN_LIMIT: Duration = Duration::from_millis(100);
+/// Reading continues for so long after that, so that a busy machine loses no lines. Only a process outside the run can
+/// hold the pipes open longer.
+const LINGER: Duration = Duration::from_secs(2);
+/// A line that has not ended is written after this time, and so is the count of lost lines.
+const FLUSH_AFTER: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 8 << 10;
-/// What stands at the end of a line that was cut.
-const CUT_MARK: &str = " [line cut by pando]";
+/// The default capacity of a pipe.
+const PIPE_BYTES: usize = 64 << 10;
 
 /// The reading ends of a run's pipes.
 #[derive(Debug)]
@@ -35,7 +41,7 @@ impl Pipes {
     /// Makes both pipes. The writing ends, standard output first, go to the run.
     ///
     /// # Errors
-    /// Where the process has no descriptors left.
+    /// The process has no descriptors left.
     pub fn make() -> io::Result<(Self, Vec<OwnedFd>)> {
         let (stdout, write_stdout) = pipe()?;
         let (stderr, write_stderr) = pipe()?;
@@ -49,8 +55,8 @@ fn pipe() -> io::Result<(Receiver, OwnedFd)> {
     Ok((Receiver::from_owned_fd(read)?, write))
 }
 
-/// Reads until both pipes end, or until the limit after `ended` (dropped counts as sent). Returns the last lines of
-/// standard error once everything is on its way to the disk, at that limit at the latest.
+/// Copies the output of a run into its log. Once `ended` is sent or dropped, it returns the last lines of standard
+/// error as soon as everything is written, but after [`DRAIN_LIMIT`] at the latest.
 pub async fn capture(
     pipes: Pipes,
     path: Path,
@@ -58,213 +64,140 @@ pub async fn capture(
     ended: oneshot::Receiver<()>,
     writer: LogWriter,
 ) -> String {
-    let mut output = Output::new(path, incarnation, writer);
-    let mut ended = pin!(async {
-        let _ = ended.await;
-        Instant::now() + DRAIN_LIMIT
-    });
-    let read_early = {
-        let mut reading = pin!(read_to_the_end(pipes, &mut output));
-        tokio::select! {
-            biased;
-            () = &mut reading => None,
-            limit = &mut ended => {
-                let _ = timeout_at(limit, reading).await;
-                Some(limit)
-            }
-        }
-    };
-    let limit = match read_early {
-        Some(limit) => limit,
-        // The pipes may end long before the run does.
-        None => ended.await,
-    };
-    // What was cut off in the middle of a line is a last line too.
-    let _ = timeout_at(limit, async {
-        output.finish().await;
-        output.writer.flush().await;
-    })
-    .await;
-    output.last_errors.text()
+    let (last_errors, reported) = watch::channel(LastLines::default());
+    let streams = Default::default();
+    let output = RunOutput { path, incarnation, writer, streams, last_errors, lost: 0, lost_at: None };
+    let copying = tokio::spawn(output.copy(pipes));
+    _ = ended.await;
+    _ = timeout(DRAIN_LIMIT, copying).await;
+    reported.borrow().text()
 }
 
-async fn read_to_the_end(pipes: Pipes, output: &mut Output) {
-    let Pipes { mut stdout, mut stderr } = pipes;
-    let (mut from_stdout, mut from_stderr) = ([0; READ_BYTES], [0; READ_BYTES]);
-    let (mut stdout_open, mut stderr_open) = (true, true);
-    while stdout_open || stderr_open {
-        tokio::select! {
-            biased;
-            length = stderr.read(&mut from_stderr), if stderr_open => {
-                stderr_open = output.take(true, length.map(|length| &from_stderr[..length])).await;
-            }
-            length = stdout.read(&mut from_stdout), if stdout_open => {
-                stdout_open = output.take(false, length.map(|length| &from_stdout[..length])).await;
-            }
-        }
-    }
-    output.finish().await;
-}
-
-struct Output {
+struct RunOutput {
     path: Path,
     incarnation: Incarnation,
     writer: LogWriter,
-    stdout: Cutter,
-    stderr: Cutter,
-    last_errors: LastLines,
+    /// Standard output, then standard error.
+    streams: [Splitter; 2],
+    last_errors: watch::Sender<LastLines>,
+    /// Lost lines that the writer does not know of yet.
     lost: u64,
+    lost_at: Option<Instant>,
 }
 
-impl Output {
-    fn new(path: Path, incarnation: Incarnation, writer: LogWriter) -> Self {
-        let (stdout, stderr) = (Cutter::default(), Cutter::default());
-        Self { path, incarnation, writer, stdout, stderr, last_errors: LastLines::default(), lost: 0 }
+impl RunOutput {
+    async fn copy(mut self, pipes: Pipes) {
+        self.read_to_the_end(pipes).await;
+        for is_stderr in [false, true] {
+            let last = self.streams[usize::from(is_stderr)].finish();
+            self.write(is_stderr, last.into_iter().collect()).await;
+        }
+        _ = timeout(LINGER, self.writer.flush()).await;
+        self.report_lost().await;
     }
 
-    /// Takes what was read, and says whether more may come.
-    async fn take(&mut self, is_stderr: bool, read: io::Result<&[u8]>) -> bool {
-        let bytes = match read {
-            Ok([]) => return false,
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => return true,
-            Err(_) => return false,
-        };
-        let cutter = if is_stderr { &mut self.stderr } else { &mut self.stdout };
-        let lines = cutter.push(bytes);
+    async fn read_to_the_end(&mut self, Pipes { mut stdout, mut stderr }: Pipes) {
+        let (mut from_stdout, mut from_stderr) = ([0; READ_BYTES], [0; READ_BYTES]);
+        let (mut stdout_open, mut stderr_open) = (true, true);
+        let last_errors = self.last_errors.clone();
+        let mut abandoned = pin!(async {
+            last_errors.closed().await;
+            sleep(LINGER).await;
+        });
+        while stdout_open || stderr_open {
+            let oldest = self.streams.iter().filter_map(Splitter::waiting_since).chain(self.lost_at).min();
+            tokio::select! {
+                biased;
+                () = &mut abandoned => return,
+                () = sleep_until(oldest.unwrap_or_else(Instant::now) + FLUSH_AFTER), if oldest.is_some() => {
+                    self.flush_overdue().await;
+                }
+                length = stderr.read(&mut from_stderr), if stderr_open => {
+                    let errors = &from_stderr[..length.unwrap_or(0)];
+                    stderr_open = !errors.is_empty();
+                    self.last_errors.send_modify(|last| last.push(errors));
+                    // The output that led to an error is in its pipe by now, and goes first.
+                    self.drain_stdout(&stdout, &mut from_stdout).await;
+                    self.take(true, errors).await;
+                }
+                length = stdout.read(&mut from_stdout), if stdout_open => {
+                    let output = &from_stdout[..length.unwrap_or(0)];
+                    stdout_open = !output.is_empty();
+                    self.take(false, output).await;
+                }
+            }
+        }
+    }
+
+    /// Reads the pipe directly, because the runtime may not have noticed yet that it is readable.
+    async fn drain_stdout(&mut self, stdout: &Receiver, buffer: &mut [u8]) {
+        for _ in 0..PIPE_BYTES / READ_BYTES {
+            let length = rustix::io::read(stdout, &mut *buffer).unwrap_or(0);
+            self.take(false, &buffer[..length]).await;
+            if length < buffer.len() {
+                return;
+            }
+        }
+    }
+
+    async fn take(&mut self, is_stderr: bool, bytes: &[u8]) {
+        let lines = self.streams[usize::from(is_stderr)].push(bytes);
         self.write(is_stderr, lines).await;
         if bytes.len() == READ_BYTES {
             // A child that writes without a pause takes turns with the other tasks of this thread.
             tokio::task::yield_now().await;
         }
-        true
     }
 
-    async fn finish(&mut self) {
-        let (last_error, last) = (self.stderr.finish(), self.stdout.finish());
-        self.write(true, last_error.into_iter().collect()).await;
-        self.write(false, last.into_iter().collect()).await;
-    }
-
-    async fn write(&mut self, is_stderr: bool, lines: Vec<Vec<u8>>) {
-        if lines.is_empty() {
-            return;
-        }
-        if is_stderr {
-            lines.iter().for_each(|line| self.last_errors.push(line));
-        }
-        let lines = lines.into_iter().map(|bytes| Line::now(is_stderr, bytes)).collect();
-        let batch = Batch { path: self.path.clone(), incarnation: self.incarnation, lost: self.lost, lines };
-        self.lost = self.writer.write(batch).await.err().unwrap_or(0);
-    }
-}
-
-/// Cuts a stream of bytes into lines of at most [`LINE_BYTES`].
-#[derive(Debug, Default)]
-struct Cutter {
-    line: Vec<u8>,
-    cut: bool,
-}
-
-impl Cutter {
-    fn push(&mut self, bytes: &[u8]) -> Vec<Vec<u8>> {
-        let mut lines = Vec::new();
-        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
-            let text = part.strip_suffix(b"\n");
-            self.append(text.unwrap_or(part));
-            if text.is_some() {
-                lines.push(self.take());
+    async fn flush_overdue(&mut self) {
+        for is_stderr in [false, true] {
+            let stream = &mut self.streams[usize::from(is_stderr)];
+            if stream.waiting_since().is_some_and(|since| since.elapsed() >= FLUSH_AFTER) {
+                let part = stream.flush();
+                self.write(is_stderr, part.into_iter().collect()).await;
             }
         }
-        lines
+        self.report_lost().await;
     }
 
-    fn append(&mut self, bytes: &[u8]) {
-        let room = LINE_BYTES - self.line.len();
-        self.cut |= bytes.len() > room;
-        self.line.extend(&bytes[..bytes.len().min(room)]);
-    }
-
-    fn take(&mut self) -> Vec<u8> {
-        let mut line = std::mem::take(&mut self.line);
-        if std::mem::take(&mut self.cut) {
-            line.extend(CUT_MARK.as_bytes());
+    /// Reports lost lines without waiting for the next line, which may never come.
+    async fn report_lost(&mut self) {
+        self.write(true, Vec::new()).await;
+        if self.lost_at.take().is_some() {
+            self.writer.count_lost(&self.path, std::mem::take(&mut self.lost));
         }
-        line
     }
 
-    fn finish(&mut self) -> Option<Vec<u8>> {
-        (!self.line.is_empty()).then(|| self.take())
-    }
-}
-
-/// The last lines of standard error, as an ending keeps them.
-#[derive(Debug, Default)]
-struct LastLines(VecDeque<Vec<u8>>);
-
-impl LastLines {
-    fn push(&mut self, line: &[u8]) {
-        if self.0.len() == MAX_STDERR_LINES {
-            self.0.pop_front();
+    async fn write(&mut self, is_stderr: bool, lines: Vec<LinePart>) {
+        if lines.is_empty() && self.lost == 0 {
+            return;
         }
-        self.0.push_back(line[..line.len().min(MAX_STDERR)].to_vec());
-    }
-
-    /// The lines, within the bound: the newest are kept.
-    fn text(&self) -> String {
-        let lines: Vec<String> = self.0.iter().map(|line| String::from_utf8_lossy(line).into_owned()).collect();
-        let text = lines.join("\n");
-        let surplus = text.len().saturating_sub(MAX_STDERR);
-        let start = (surplus..text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or(text.len());
-        text[start..].to_owned()
+        let (path, at) = (self.path.clone(), SystemTime::now());
+        let batch = LogBatch { path, incarnation: self.incarnation, at, is_stderr, lost: self.lost, lines };
+        self.lost = self.writer.write(batch).await.err().unwrap_or(0);
+        self.lost_at = (self.lost > 0).then(Instant::now);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runner::logs::{log_folder, unwritten};
 
-    #[test]
-    fn lines_are_cut_where_they_end_and_where_they_are_too_long() {
-        let mut cutter = Cutter::default();
-        assert_eq!(cutter.push(b"one\ntw"), [b"one".to_vec()]);
-        assert_eq!(cutter.push(b"o\n\nthree"), [b"two".to_vec(), Vec::new()]);
-        assert_eq!(cutter.finish().unwrap(), b"three");
-        let long = vec![b'x'; LINE_BYTES + 1];
-        assert!(cutter.push(&long).is_empty());
-        let cut = cutter.push(b"yy\n").remove(0);
-        assert_eq!(cut.len(), LINE_BYTES + CUT_MARK.len());
-        assert!(cut.ends_with(CUT_MARK.as_bytes()));
-    }
-
-    #[tokio::test]
-    async fn a_disk_that_hangs_holds_up_an_ending_by_one_limit_and_its_last_lines_are_there() {
-        let mut shortest = Duration::MAX;
-        // The shortest of five, because a busy machine makes each longer.
-        for _ in 0..5 {
-            let (writer, _disk) = LogWriter::hung();
-            let (pipes, ends) = Pipes::make().unwrap();
-            rustix::io::write(&ends[0], b"out\n").unwrap();
-            rustix::io::write(&ends[1], b"first\nlast, cut").unwrap();
-            let (gone, ended) = oneshot::channel();
-            let capturing = tokio::spawn(capture(pipes, "/shop/web".parse().unwrap(), Incarnation(1), ended, writer));
-            drop(ends);
-            drop(gone);
-            let began = Instant::now();
-            assert_eq!(capturing.await.unwrap(), "first\nlast, cut");
-            shortest = shortest.min(began.elapsed());
-        }
-        assert!(shortest < DRAIN_LIMIT * 3 / 2, "{shortest:?}");
-    }
-
-    #[test]
-    fn an_ending_keeps_the_newest_lines_within_the_bound() {
-        let mut last = LastLines::default();
-        for number in 0..30 {
-            last.push(format!("line {number}").as_bytes());
-        }
-        assert!(last.text().starts_with("line 10\n") && last.text().ends_with("line 29"));
-        last.push("ä".repeat(4000).as_bytes());
-        assert!(last.text().len() <= MAX_STDERR && last.text().ends_with('ä'), "{}", last.text().len());
+    #[tokio::test(start_paused = true)]
+    async fn a_disk_that_hangs_holds_up_an_ending_by_one_limit_and_the_lost_lines_are_counted() {
+        let (data, path) = (tempfile::tempdir().unwrap(), "/shop/web".parse().unwrap());
+        let folder = log_folder(data.path(), &path);
+        let (writer, _disk) = LogWriter::hung(data.path().into());
+        let (pipes, ends) = Pipes::make().unwrap();
+        rustix::io::write(&ends[0], b"out\n").unwrap();
+        rustix::io::write(&ends[1], b"first\nlast, cut").unwrap();
+        drop(ends);
+        pipes.stderr.readable().await.unwrap();
+        let (began, ended) = (Instant::now(), oneshot::channel().1);
+        assert_eq!(capture(pipes, path, Incarnation(1), ended, writer).await, "first\nlast, cut");
+        assert!(began.elapsed() < DRAIN_LIMIT * 3 / 2);
+        sleep(LINGER * 3).await;
+        assert_eq!(unwritten::count(&folder), 3);
     }
 }

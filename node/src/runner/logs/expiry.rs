@@ -1,19 +1,18 @@
-//! Logs of children that do not run here any more: they are kept for a week after their last line, and then removed, so that children that
-//! were renamed, deleted or moved do not fill the disk.
+//! Removes the logs of children that were renamed, deleted or moved, so that they do not fill the disk.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
-/// How long they are kept after their last line.
+/// How long such a log is kept after its last line.
 pub const LOGS_KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// Removes the files below `folder` that were last written before `before`, but for those in `alive`, and folders that are empty then.
-/// Returns whether nothing is left.
+/// Removes empty folders below `folder`, and files that were last written before `before` unless their folder is
+/// `alive`. Returns whether nothing is left.
 ///
 /// # Errors
-/// Where one cannot be looked at or removed. What comes after it stays.
+/// An entry cannot be read or removed. The remaining entries stay.
 pub fn remove(folder: &Path, alive: &BTreeSet<PathBuf>, before: SystemTime) -> io::Result<bool> {
     let mut is_empty = true;
     for entry in fs::read_dir(folder)? {

@@ -1,0 +1,240 @@
+//! Reads the log of one child in the order of its files, and notices if a part of it is gone.
+
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::logs::LogPosition;
+use pando_protocol::message::LogLine;
+
+use super::file::{self, BLOCK, LogFile, LogRecord};
+use super::unwritten;
+
+/// The search for a time ends after so many older lines in a row. One is not enough if the clock has been set back.
+const OLDER_LINES: u32 = 1_000;
+
+/// What the user must know about a log besides its lines.
+#[derive(Debug)]
+pub enum LogRemark {
+    /// The request reaches back further than the oldest file.
+    BeyondRetention,
+    /// So many bytes were deleted before they were read.
+    Overtaken(u64),
+    /// The position does not exist any more, and the size of the gap is unknown.
+    Removed,
+    /// So many of the newest lines did not reach the disk.
+    Unwritten(u64),
+    Unreadable(io::Error),
+}
+
+/// A place in one log. It reads up to the end that it saw at the last [`Self::refresh`].
+#[derive(Debug, Default)]
+pub struct LogCursor {
+    folder: PathBuf,
+    /// `None` is the start of the log.
+    pub position: Option<LogPosition>,
+    /// `None` if there is nothing to read.
+    end: Option<LogPosition>,
+    /// Inode, length and modification time of the newest file at the last refresh.
+    seen: Option<(u64, u64, i64)>,
+    has_unwritten: bool,
+    /// The file that contains the position, and the newer ones.
+    files: Vec<LogFile>,
+    block: Vec<u8>,
+    /// The index of the position in `block`.
+    next: usize,
+    /// The caller takes these.
+    pub remarks: Vec<LogRemark>,
+}
+
+impl LogCursor {
+    pub fn new(folder: PathBuf, position: Option<LogPosition>) -> Self {
+        Self { folder, position, ..Self::default() }
+    }
+
+    /// Moves before the last `tail` lines that are not older than `since`, and before all lines from `all_from` on.
+    pub fn seek(&mut self, tail: u32, since: Option<Duration>, all_from: Option<Duration>) -> io::Result<()> {
+        let files = LogFile::open_all(&self.folder)?;
+        self.end = files.last().map(|newest| newest.at(newest.end));
+        let (mut found, mut older, mut later) = (0, 0, None);
+        let mut is_unwanted = |record: &LogRecord<'_>| {
+            let rest =
+                later.filter(|&(run, is_stderr, length)| record.continues && record.joins(run, is_stderr, length));
+            later = Some((record.incarnation, record.is_stderr, record.text.len() + rest.map_or(0, |rest| rest.2)));
+            older = if Some(record.at) < since { older + 1 } else { 0 };
+            found += u64::from(rest.is_none() && older == 0);
+            older > OLDER_LINES || (found > tail.into() && all_from.is_none_or(|from| record.at < from))
+        };
+        for file in files.iter().rev() {
+            if let Some(offset) = file.search_back(&mut is_unwanted)? {
+                self.position = Some(file.at(offset));
+                return Ok(());
+            }
+        }
+        self.position = files.first().map(|oldest| oldest.at(oldest.start));
+        if older == 0 && self.position.is_some_and(|position| position.offset > 0) {
+            self.remarks.push(LogRemark::BeyondRetention);
+        }
+        Ok(())
+    }
+
+    /// Looks for new lines. This takes one system call if there are none.
+    pub fn refresh(&mut self) -> io::Result<()> {
+        let name = file::name(&self.folder, 0);
+        let seen = Some(name.metadata().map_or((0, 0, 0), |file| (file.ino(), file.len(), file.mtime_nsec())));
+        if std::mem::replace(&mut self.seen, seen) != seen {
+            self.end = LogFile::open(&name)?.map(|newest| newest.at(newest.end));
+        }
+        Ok(())
+    }
+
+    /// Gives back files and memory. The next read opens the files again.
+    pub fn close(&mut self) {
+        (self.files, self.block, self.next) = (Vec::new(), Vec::new(), 0);
+    }
+
+    /// Stops reading until the next refresh.
+    pub fn finish(&mut self) {
+        self.close();
+        self.end = None;
+        let lost = unwritten::count(&self.folder);
+        if !std::mem::replace(&mut self.has_unwritten, lost > 0) && lost > 0 {
+            self.remarks.push(LogRemark::Unwritten(lost));
+        }
+    }
+
+    /// The next line. Adjacent parts of a line are joined if they fit.
+    pub fn next_line(&mut self, node: &NodeName) -> io::Result<Option<LogLine>> {
+        let mut joined: Option<LogLine> = None;
+        while let Some(length) = self.fill()? {
+            match (LogRecord::parse(&self.block[self.next..][..length]), &mut joined) {
+                (None, _) => {}
+                (Some(LogRecord { at, incarnation, is_stderr, continues, text }), None) => {
+                    let (node, line) = (node.clone(), String::from_utf8_lossy(text).into_owned());
+                    joined =
+                        Some(LogLine { node, incarnation, at, is_stderr, line, path: None, continues, position: None });
+                }
+                (Some(part), Some(line)) => {
+                    if !self.remarks.is_empty() || !part.joins(line.incarnation, line.is_stderr, line.line.len()) {
+                        break;
+                    }
+                    line.line.push_str(&String::from_utf8_lossy(part.text));
+                    line.continues = part.continues;
+                }
+            }
+            self.advance(length + 1);
+            if let Some(line) = &mut joined {
+                line.position = self.position;
+                if !line.continues {
+                    break;
+                }
+            }
+        }
+        Ok(joined)
+    }
+
+    /// The time of the next line, which stays unread.
+    pub fn next_time(&mut self) -> io::Result<Option<Duration>> {
+        while let Some(length) = self.fill()? {
+            match LogRecord::parse(&self.block[self.next..][..length]) {
+                Some(record) => return Ok(Some(record.at)),
+                None => self.advance(length + 1),
+            }
+        }
+        Ok(None)
+    }
+
+    fn advance(&mut self, bytes: usize) {
+        self.next += bytes;
+        if let Some(position) = &mut self.position {
+            position.offset += bytes as u64;
+        }
+    }
+
+    /// Brings the next record into the block and returns its length, or `None` at the end.
+    fn fill(&mut self) -> io::Result<Option<usize>> {
+        while let Some(end) = self.end.filter(|end| Some(*end) != self.position) {
+            if let Some(length) = self.block[self.next..].iter().position(|byte| *byte == b'\n') {
+                return Ok(Some(length));
+            }
+            match self.position {
+                Some(position) if !self.files.is_empty() => self.read_block(position.offset)?,
+                _ => self.open(end)?,
+            }
+        }
+        Ok(None)
+    }
+
+    fn read_block(&mut self, from: u64) -> io::Result<()> {
+        let file = &self.files[0];
+        let (to, end) = (file.end.min(from + BLOCK), file.at(file.end));
+        (self.block, self.next) = (file.read(from, to)?, 0);
+        if self.block.contains(&b'\n') {
+            return Ok(());
+        }
+        if (self.block.len() as u64) < to - from {
+            // The file was truncated. Opening it again reports that.
+            self.close();
+        } else if to < end.offset {
+            // No record is so long. A power failure may leave such a block, and the lines after it still count.
+            self.advance(self.block.len());
+        } else if self.files.len() > 1 {
+            self.files.remove(0);
+            self.position = Some(end);
+            self.jump(self.files[0].at(self.files[0].start));
+        } else {
+            // The last record is still being written.
+            self.end = None;
+        }
+        Ok(())
+    }
+
+    /// Opens the files from the position to `end`. If the position is gone, it moves to the next line that is left.
+    fn open(&mut self, end: LogPosition) -> io::Result<()> {
+        let mut files = LogFile::open_all(&self.folder)?;
+        let Some(last) = files.iter().position(|file| file.contains(end)) else {
+            self.skip_to(end);
+            return Ok(());
+        };
+        files.truncate(last + 1);
+        files[last].end = end.offset;
+        let Some(position) = self.position else {
+            self.position = Some(files[0].at(0));
+            self.jump(files[0].at(files[0].start));
+            self.files = files;
+            return Ok(());
+        };
+        if let Some(first) = files.iter().rposition(|file| file.contains(position)) {
+            let (file, offset) = (&files[first], position.offset);
+            // After a power failure, new lines may have taken the place of those that were read.
+            if file.start < offset && offset < file.end && file.read(offset - 1, offset)? != b"\n" {
+                self.remarks.push(LogRemark::Removed);
+            }
+            self.files = files.split_off(first);
+            return Ok(());
+        }
+        let is_unread = |file: &LogFile| match file.series == position.series {
+            true => file.start > position.offset,
+            false => file.series == end.series,
+        };
+        self.files = files.split_off(files.iter().position(is_unread).unwrap_or(files.len()));
+        self.skip_to(self.files.first().map_or(end, |file| file.at(file.start)));
+        Ok(())
+    }
+
+    /// Moves on from a position that is gone.
+    fn skip_to(&mut self, to: LogPosition) {
+        if !self.jump(to) {
+            self.remarks.push(LogRemark::Removed);
+        }
+    }
+
+    /// Moves to `to`. If that leaves out a known number of bytes, it reports them and returns true.
+    fn jump(&mut self, to: LogPosition) -> bool {
+        let from = self.position.replace(to).filter(|from| from.series == to.series && from.offset < to.offset);
+        self.remarks.extend(from.map(|from| LogRemark::Overtaken(to.offset - from.offset)));
+        from.is_some()
+    }
+}

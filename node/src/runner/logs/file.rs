@@ -1,0 +1,163 @@
+//! The format of a log file.
+//!
+//! ```text
+//!   # series 2871 offset 10485700         only after a rotation: the position at which this file begins
+//!   1764503446123 17 e cannot open the shop's door
+//!   1764503446124 +17 o waiting...
+//!   └ unix ms     │   └ o: standard output, e: standard error
+//!                 └ incarnation; with a plus sign, the line continues in a later record
+//! ```
+//!
+//! A file without a header begins a new series, which is named by a checksum of its first record. Older builds can
+//! read these files too: they skip the header and take the plus sign as part of the number.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pando_protocol::ids::Incarnation;
+use pando_protocol::logs::LogPosition;
+
+use super::{LINE_BYTES, LOG_FILE, LOG_FILES};
+
+/// Files are read in blocks of this size. A block holds the longest record.
+pub const BLOCK: u64 = 32 << 10;
+/// So many bytes at the start of a file identify it. They hold the longest header.
+const HEAD: u64 = 64;
+
+/// A stored line, or a part of one.
+#[derive(Debug)]
+pub struct LogRecord<'a> {
+    pub at: Duration,
+    pub incarnation: Incarnation,
+    pub is_stderr: bool,
+    pub continues: bool,
+    pub text: &'a [u8],
+}
+
+impl<'a> LogRecord<'a> {
+    /// Returns `None` for a header and for damaged bytes.
+    pub fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let mut parts = bytes.splitn(4, |byte| *byte == b' ');
+        let (at, incarnation, stream, text) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+        let number = |digits| std::str::from_utf8(digits).ok()?.parse::<u64>().ok();
+        Some(Self {
+            at: Duration::from_millis(number(at)?),
+            incarnation: Incarnation(number(incarnation)?),
+            is_stderr: matches!(stream, b"e" | b"o").then_some(stream == b"e")?,
+            continues: incarnation.starts_with(b"+"),
+            text,
+        })
+    }
+
+    pub fn append_to(&self, bytes: &mut Vec<u8>) {
+        let (sign, stream) = (if self.continues { "+" } else { "" }, if self.is_stderr { 'e' } else { 'o' });
+        // Writing to a vector cannot fail.
+        _ = write!(bytes, "{} {sign}{} {stream} ", self.at.as_millis(), self.incarnation.0);
+        bytes.extend_from_slice(self.text);
+        bytes.push(b'\n');
+    }
+
+    /// Whether this part can be joined with an adjacent part of that run, stream and length.
+    pub fn joins(&self, incarnation: Incarnation, is_stderr: bool, length: usize) -> bool {
+        (self.incarnation, self.is_stderr) == (incarnation, is_stderr) && self.text.len() + length <= LINE_BYTES
+    }
+}
+
+/// The first line of a file that begins at this position.
+pub fn header(LogPosition { series, offset }: LogPosition) -> String {
+    format!("# series {series} offset {offset}\n")
+}
+
+fn parse_header(line: &[u8]) -> Option<LogPosition> {
+    let (series, offset) = std::str::from_utf8(line).ok()?.strip_prefix("# series ")?.split_once(" offset ")?;
+    // The bound keeps a damaged header from overflowing later sums.
+    Some(LogPosition { series: series.parse().ok()?, offset: offset.parse().ok().filter(|at| *at < u64::MAX / 2)? })
+}
+
+/// The name of a file of the log in `folder`. Number 0 is the newest.
+pub fn name(folder: &Path, number: u32) -> PathBuf {
+    if number == 0 { folder.join(LOG_FILE) } else { folder.join(format!("{LOG_FILE}.{number}")) }
+}
+
+/// An open log file. It stays readable if the log is rotated meanwhile.
+#[derive(Debug)]
+pub struct LogFile {
+    file: File,
+    pub series: u32,
+    /// The offset of its first byte in the series.
+    pub start: u64,
+    /// The offset up to which it is read. At first this is its end at the time of opening.
+    pub end: u64,
+}
+
+impl LogFile {
+    /// Returns `None` if the file does not exist or has no line yet.
+    pub fn open(name: &Path) -> io::Result<Option<Self>> {
+        let file = match File::open(name) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => file?,
+        };
+        let mut head = Vec::with_capacity(HEAD as usize);
+        (&file).take(HEAD).read_to_end(&mut head)?;
+        match head.iter().position(|byte| *byte == b'\n') {
+            Some(end) => head.truncate(end),
+            None if head.len() as u64 == HEAD => {}
+            None => return Ok(None),
+        }
+        let LogPosition { series, offset } =
+            parse_header(&head).unwrap_or_else(|| LogPosition { series: crc32c::crc32c(&head), offset: 0 });
+        Ok(Some(Self { series, start: offset, end: offset + file.metadata()?.len(), file }))
+    }
+
+    /// Opens all files of the log in `folder`, the oldest first.
+    pub fn open_all(folder: &Path) -> io::Result<Vec<Self>> {
+        let mut files: Vec<Self> = Vec::new();
+        for number in 0..LOG_FILES {
+            let Some(file) = Self::open(&name(folder, number))? else { continue };
+            // A rotation at this moment shows a file under two names.
+            if files.iter().all(|newer| newer.series != file.series || newer.start > file.start) {
+                files.insert(0, file);
+            }
+        }
+        Ok(files)
+    }
+
+    pub fn at(&self, offset: u64) -> LogPosition {
+        LogPosition { series: self.series, offset }
+    }
+
+    pub fn contains(&self, position: LogPosition) -> bool {
+        position.series == self.series && (self.start..=self.end).contains(&position.offset)
+    }
+
+    /// The bytes between two offsets of the series. There are fewer if somebody has truncated the file.
+    pub fn read(&self, from: u64, to: u64) -> io::Result<Vec<u8>> {
+        (&self.file).seek(SeekFrom::Start(from - self.start))?;
+        let mut bytes = Vec::with_capacity((to - from) as usize);
+        (&self.file).take(to - from).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// The offset after the last record for which `stop` is true. The records are visited from new to old.
+    pub fn search_back(&self, mut stop: impl FnMut(&LogRecord<'_>) -> bool) -> io::Result<Option<u64>> {
+        let mut end = self.end;
+        while end > self.start {
+            let from = end.saturating_sub(BLOCK).max(self.start);
+            let block = self.read(from, end)?;
+            end = from + block.len() as u64;
+            for line in block.split_inclusive(|byte| *byte == b'\n').rev() {
+                // The first line of a block may have begun in the block before.
+                if end - line.len() as u64 == from && from > self.start && line.len() < block.len() {
+                    break;
+                }
+                if line.strip_suffix(b"\n").and_then(LogRecord::parse).is_some_and(|record| stop(&record)) {
+                    return Ok(Some(end));
+                }
+                end -= line.len() as u64;
+            }
+        }
+        Ok(None)
+    }
+}

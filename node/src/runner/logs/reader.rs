@@ -1,0 +1,184 @@
+//! Reads the logs that a request asks for, and merges them by time. The lines of one log keep their order.
+//!
+//! The reader works in rounds. A round reads each log up to the end that it had when the round began. A follower begins
+//! a new round after each one, and finds the logs of new children then.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
+use std::path::{Path as FilePath, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::logs::LogRequest;
+
+use super::cursor::{LogCursor, LogRemark};
+use super::log_folder;
+use crate::peer::PeerItem;
+
+/// So many logs keep their files open and a block in memory. The others are opened again for each turn.
+const OPEN_LOGS: usize = 16;
+/// The memory that the lines of one block take.
+const BLOCK_BYTES: usize = 64 << 10;
+/// How often a follower looks for new lines.
+const POLL: Duration = Duration::from_millis(50);
+/// Each log makes that pause longer, so that following a large tree stays cheap.
+const POLL_PER_LOG: Duration = Duration::from_micros(500);
+
+/// Reads logs from old to new, one block at a time. All its calls block the thread.
+#[derive(Debug)]
+pub struct LogReader {
+    data: PathBuf,
+    node: NodeName,
+    request: LogRequest,
+    logs: Vec<(Path, LogCursor)>,
+    known: BTreeSet<Path>,
+    /// The logs with unread lines, by the time of their next line.
+    waiting: BinaryHeap<Reverse<(Duration, usize)>>,
+    open: BTreeSet<usize>,
+    items: Vec<PeerItem>,
+}
+
+impl LogReader {
+    /// Finds the first line of each log. The first item is [`PeerItem::Start`].
+    ///
+    /// # Errors
+    /// The folders of the logs cannot be listed. A log that cannot be read becomes a [`PeerItem::Missing`].
+    pub fn open(data: &FilePath, node: NodeName, mut request: LogRequest) -> io::Result<Self> {
+        let (tail, all_from, resumed) = match request.options.resume.take() {
+            Some(mut resume) => (resume.tail, Some(resume.began), resume.positions.remove(&node)),
+            None => (request.tail, None, None),
+        };
+        let (since, is_resumed) = (request.options.since, resumed.is_some());
+        let (logs, known, waiting, open, items) = Default::default();
+        let mut reader = Self { data: data.into(), node, request, logs, known, waiting, open, items };
+        let mut positions = resumed.unwrap_or_default();
+        reader.discover(reader.request.path.clone())?;
+        for index in 0..reader.logs.len() {
+            let (path, cursor) = &mut reader.logs[index];
+            cursor.position = positions.get(path).copied();
+            let found = if is_resumed { cursor.refresh() } else { cursor.seek(tail, since, all_from) };
+            positions.extend(cursor.position.map(|position| (path.clone(), position)));
+            reader.queue(index, found);
+        }
+        reader.items.insert(0, PeerItem::Start(positions));
+        Ok(reader)
+    }
+
+    /// How long a follower should wait if there are no lines. It is `None` if the request does not follow.
+    pub fn poll_interval(&self) -> Option<Duration> {
+        self.request.follow.then(|| POLL + POLL_PER_LOG * self.logs.len() as u32)
+    }
+
+    /// The next items, at least one. `None` means that there are no more for now.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn next_block(&mut self) -> io::Result<Option<Vec<PeerItem>>> {
+        if self.request.follow && self.waiting.is_empty() {
+            self.begin_round()?;
+        }
+        let mut bytes = 0;
+        while bytes < BLOCK_BYTES
+            && let Some(Reverse((_, index))) = self.waiting.pop()
+        {
+            let read = self.take_turn(index, &mut bytes);
+            self.queue(index, read);
+        }
+        Ok(Some(std::mem::take(&mut self.items)).filter(|items| !items.is_empty()))
+    }
+
+    fn begin_round(&mut self) -> io::Result<()> {
+        // New lines are wanted even if the clock has been set back.
+        self.request.options.since = None;
+        self.discover(self.request.path.clone())?;
+        for index in 0..self.logs.len() {
+            let refreshed = self.logs[index].1.refresh();
+            self.queue(index, refreshed);
+        }
+        Ok(())
+    }
+
+    /// Adds the logs at and below `path` that are not known yet.
+    fn discover(&mut self, path: Path) -> io::Result<()> {
+        let folder = log_folder(&self.data, &path);
+        if self.known.insert(path.clone()) {
+            self.logs.push((path.clone(), LogCursor::new(folder.clone(), None)));
+        }
+        if !self.request.options.recursive {
+            return Ok(());
+        }
+        let entries = match fs::read_dir(folder) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            entries => entries?,
+        };
+        for entry in entries {
+            let entry = entry?;
+            if entry.file_type().is_ok_and(|kind| kind.is_dir())
+                && let Ok(child) = format!("{path}/{}", entry.file_name().display()).parse()
+            {
+                self.discover(child)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes lines from a log until another log has older ones or the block is full.
+    fn take_turn(&mut self, index: usize, bytes: &mut usize) -> io::Result<()> {
+        let until = self.waiting.peek().map(|Reverse((at, _))| *at);
+        while let Some(mut line) = self.logs[index].1.next_line(&self.node)? {
+            self.pass_on_remarks(index);
+            let (path, cursor) = &mut self.logs[index];
+            if Some(line.at) >= self.request.options.since {
+                line.path = (*path != self.request.path).then(|| path.clone());
+                *bytes += line.line.len() + path.as_str().len() + size_of::<PeerItem>();
+                self.items.push(PeerItem::Line(line));
+            }
+            if *bytes >= BLOCK_BYTES || (until.is_some() && cursor.next_time()? > until) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets a log wait for its next turn, unless it has no more lines or its `last_step` has failed.
+    fn queue(&mut self, index: usize, last_step: io::Result<()>) {
+        let cursor = &mut self.logs[index].1;
+        match last_step.and_then(|()| cursor.next_time()) {
+            Ok(Some(at)) => {
+                self.waiting.push(Reverse((at, index)));
+                if self.open.len() < OPEN_LOGS {
+                    self.open.insert(index);
+                } else if !self.open.contains(&index) {
+                    cursor.close();
+                }
+            }
+            ended => {
+                cursor.remarks.extend(ended.err().map(LogRemark::Unreadable));
+                cursor.finish();
+                self.open.remove(&index);
+            }
+        }
+        self.pass_on_remarks(index);
+    }
+
+    fn pass_on_remarks(&mut self, index: usize) {
+        let (path, cursor) = &mut self.logs[index];
+        for remark in std::mem::take(&mut cursor.remarks) {
+            let log = format!("the log of {path} on {}", self.node);
+            self.items.push(match remark {
+                LogRemark::BeyondRetention => PeerItem::Note(format!("older lines of {log} are no longer kept")),
+                LogRemark::Overtaken(bytes) => PeerItem::Missing(format!(
+                    "lines are missing here: {bytes} bytes of {log} were deleted before they were read"
+                )),
+                LogRemark::Removed => {
+                    PeerItem::Missing(format!("lines may be missing here: {log} was removed or truncated"))
+                }
+                LogRemark::Unwritten(lines) => PeerItem::Note(format!(
+                    "{lines} lines are missing at the end of {log}: the disk was full or too slow"
+                )),
+                LogRemark::Unreadable(error) => PeerItem::Missing(format!("{log} cannot be read: {error}")),
+            });
+        }
+    }
+}
