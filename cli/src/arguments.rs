@@ -1,8 +1,6 @@
 //! The command line: all verbs with their flags.
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
-use pando_protocol::ids::{Path, TreeName};
-use pando_protocol::mail::Leftover;
+use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::commands;
 use crate::context::Target;
@@ -91,61 +89,6 @@ impl Arguments {
             Verb::Man(verb) => verb.run(Self::command()),
         }
     }
-}
-
-/// What happens to the messages of a mailbox that a change removes. Without a flag, the change is refused if there are
-/// any.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Args)]
-pub struct Leaving {
-    /// If this removes a mailbox, keep its messages as dead letters
-    #[arg(long, conflicts_with = "purge")]
-    dead_letter: bool,
-    /// If this removes a mailbox, delete its messages and dead letters
-    #[arg(long)]
-    purge: bool,
-}
-
-impl Leaving {
-    /// What becomes of them.
-    pub fn leftover(self) -> Leftover {
-        match self {
-            Self { dead_letter: true, .. } => Leftover::DeadLetter,
-            Self { purge: true, .. } => Leftover::Purge,
-            Self { dead_letter: false, purge: false } => Leftover::Refuse,
-        }
-    }
-}
-
-/// Reads a path; the leading slash may be left out.
-///
-/// # Errors
-/// It is none.
-pub fn path(text: &str) -> Result<Path, String> {
-    let slashed = if text.starts_with('/') { text.to_owned() } else { format!("/{text}") };
-    let trimmed = slashed.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(&slashed);
-    trimmed.parse().map_err(|error: pando_protocol::ids::BadName| error.to_string())
-}
-
-/// Reads the name of a tree; the path of its root is one too.
-///
-/// # Errors
-/// It is none.
-pub fn tree_name(text: &str) -> Result<TreeName, String> {
-    let root = path(text)?;
-    if root.depth() == 1 {
-        return Ok(root.tree());
-    }
-    Err(format!("{text:?} lies inside a tree: expected the name of a whole tree, like {}", root.tree()))
-}
-
-/// Reads a number from 0 on; `what` is what is counted.
-///
-/// # Errors
-/// It is none, or too large for `T`; the error says what was expected.
-pub fn number<T: std::str::FromStr>(text: &str, what: &str) -> Result<T, String> {
-    let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let expected = || format!("expected {what}, a whole number such as 20");
-    if is_number { text.parse().map_err(|_| format!("too large: {}", expected())) } else { Err(expected()) }
 }
 
 #[cfg(test)]
@@ -299,13 +242,5 @@ mod tests {
             let error = parse(line).map(|_| ()).unwrap_err().to_string();
             assert!(error.contains(expected) && !error.contains("invalid digit"), "{line}: {error}");
         }
-    }
-
-    #[test]
-    fn paths_need_no_leading_slash() {
-        assert_eq!(path("shop/web").unwrap().as_str(), "/shop/web");
-        assert_eq!(path("/shop/").unwrap().as_str(), "/shop");
-        assert!(path("").is_err() && path("/").is_err());
-        assert_eq!(tree_name("/shop").unwrap().as_str(), "shop");
     }
 }

@@ -23,6 +23,7 @@ mod scripted_node;
 mod stderr;
 mod terminal;
 mod timestamp;
+mod values;
 mod waiting;
 
 use std::process::ExitCode;

@@ -13,10 +13,10 @@ use pando_protocol::spec::{SpecMistake, TreeSpec};
 use pando_protocol::spec_file::{self, Format, MAX_FILE, SpecFileError};
 use tokio::time::Instant;
 
-use crate::arguments::Leaving;
 use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
+use crate::values::Leaving;
 use crate::{differences, human, output, waiting};
 
 /// Creates or updates a tree from a spec file: starts, stops, adds and removes children to match it

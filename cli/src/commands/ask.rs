@@ -15,7 +15,7 @@ use crate::connection::{Connection, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::terminal::Progress;
-use crate::{arguments, human, output};
+use crate::{human, output, values};
 
 /// Sends a message to a worker or pool, waits for the reply, and prints it
 ///
@@ -28,7 +28,7 @@ use crate::{arguments, human, output};
 #[command(group = clap::ArgGroup::new("what").required(true))]
 pub struct Ask {
     /// The worker or pool that has the mailbox
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Path,
     /// The message
     #[arg(group = "what")]

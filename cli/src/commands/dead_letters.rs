@@ -14,7 +14,7 @@ use crate::connection::{Connection, Read, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, Format};
-use crate::{arguments, human};
+use crate::{human, values};
 
 /// Lists, shows, redrives or purges dead letters: messages that were set aside
 #[derive(Debug, Args)]
@@ -35,7 +35,7 @@ enum Verb {
     /// Shows a dead letter with its payload and every attempt at it
     Show {
         /// The worker or pool
-        #[arg(value_parser = arguments::path)]
+        #[arg(value_parser = values::path)]
         path: Path,
         /// The id of the message, as `ls` shows it
         id: String,
@@ -50,7 +50,7 @@ enum Verb {
 #[derive(Debug, Clone, Args)]
 struct Which {
     /// The worker or pool
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Path,
     /// Only the message with this id; repeatable
     #[arg(long = "id", value_name = "ID")]
@@ -59,7 +59,7 @@ struct Which {
     #[arg(long, value_parser = cause)]
     cause: Option<DeathKind>,
     /// Only dead letters whose last attempt was by this worker
-    #[arg(long, value_name = "PATH", value_parser = arguments::path)]
+    #[arg(long, value_name = "PATH", value_parser = values::path)]
     worker: Option<Path>,
     /// Only dead letters that have been dead for at least this long
     #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]

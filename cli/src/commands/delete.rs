@@ -9,10 +9,10 @@ use pando_protocol::message::{Change, Freshness};
 use pando_protocol::rejection::Rejection;
 use tokio::time::Instant;
 
-use crate::arguments::{Leaving, tree_name};
 use crate::connection::{Connection, unconfirmed, with};
 use crate::context::Target;
 use crate::exit::Failure;
+use crate::values::{Leaving, tree_name};
 use crate::waiting::{self, Look};
 use crate::{human, output};
 

@@ -114,7 +114,7 @@ impl Folder {
 const CONTEXT: &str = "dev";
 
 fn nodes(text: &str) -> Result<u8, String> {
-    match crate::arguments::number::<u64>(text, "how many nodes")? {
+    match crate::values::number::<u64>(text, "how many nodes")? {
         count @ 1..=MOST_NODES => Ok(count as u8),
         _ => Err(format!("expected 1 to {MOST_NODES} nodes")),
     }

@@ -11,7 +11,7 @@ use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{Format, Style};
-use crate::{arguments, following, output, timestamp};
+use crate::{following, output, timestamp, values};
 
 /// Shows what happened in the cluster, the oldest first; times are UTC
 #[derive(Debug, Args)]
@@ -53,7 +53,7 @@ impl Events {
 }
 
 fn event_number(text: &str) -> Result<u64, String> {
-    arguments::number(text, "the number of an event")
+    values::number(text, "the number of an event")
 }
 
 fn line(row: &EventRow, colour: bool) -> String {

@@ -13,13 +13,13 @@ use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, Format, Style};
-use crate::{arguments, human};
+use crate::{human, values};
 
 /// Explains the state of a tree, supervisor or child, what happens next, and when it gives up
 #[derive(Debug, Args)]
 pub struct Explain {
     /// Tree, supervisor or child
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Path,
     #[command(flatten)]
     reading: Reading,

@@ -8,13 +8,13 @@ use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, Format, Table};
-use crate::{arguments, human};
+use crate::{human, values};
 
 /// Shows how the runs of a supervisor or child ended, the oldest first; equal endings share one line with a count
 #[derive(Debug, Args)]
 pub struct History {
     /// Tree, supervisor or child
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Path,
     #[command(flatten)]
     reading: Reading,

@@ -7,13 +7,13 @@ use pando_protocol::spec::Signal;
 use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::{arguments, output};
+use crate::{output, values};
 
 /// Sends a signal to a child's process; if the process then exits, that counts as its own exit or crash
 #[derive(Debug, Args)]
 pub struct Kill {
     /// The child
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Path,
     /// Name or number of the signal
     #[arg(default_value = "SIGKILL", value_parser = signal)]

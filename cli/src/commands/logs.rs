@@ -16,7 +16,7 @@ use crate::connection::with;
 use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::output::{Format, Style};
-use crate::{arguments, following, human, output, timestamp};
+use crate::{following, human, output, timestamp, values};
 
 const DEFAULT_TAIL: u32 = 100;
 
@@ -27,7 +27,7 @@ const DEFAULT_TAIL: u32 = 100;
 #[derive(Debug, Args)]
 pub struct Logs {
     /// Tree, supervisor, pool or child
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Path,
     /// Keep printing new lines as they are written
     #[arg(long, short)]
@@ -115,7 +115,7 @@ fn since(text: &str) -> Result<Duration, String> {
 }
 
 fn lines(text: &str) -> Result<u32, String> {
-    arguments::number(text, "how many lines")
+    values::number(text, "how many lines")
 }
 
 /// How lines are shown to people.

@@ -11,7 +11,7 @@ use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, Format};
-use crate::{arguments, human};
+use crate::{human, values};
 
 /// Shows mailboxes: waiting messages, messages that workers hold, and what became of the rest
 ///
@@ -29,7 +29,7 @@ pub struct Mailbox {
 #[derive(Debug, Args)]
 struct Look {
     /// A worker or pool, or a supervisor above it
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Option<Path>,
     #[command(flatten)]
     reading: Reading,
@@ -38,7 +38,7 @@ struct Look {
 #[derive(Debug, Args)]
 struct One {
     /// The worker or pool
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Path,
 }
 

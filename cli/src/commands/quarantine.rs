@@ -6,7 +6,7 @@ use pando_protocol::message::Change;
 
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::{arguments, differences};
+use crate::{differences, values};
 
 /// Stops a supervisor or child that is dangerous to start, such as one that takes nodes down, and marks it as
 /// quarantined
@@ -16,7 +16,7 @@ use crate::{arguments, differences};
 #[derive(Debug, Args)]
 pub struct Quarantine {
     /// Tree, supervisor or child
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Path,
 }
 

@@ -6,13 +6,13 @@ use pando_protocol::message::Change;
 
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::{arguments, differences};
+use crate::{differences, values};
 
 /// Restarts a tree, supervisor or child, and resets its restart budget and backoff; also clears a failed tree
 #[derive(Debug, Args)]
 pub struct Restart {
     /// Tree, supervisor or child
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Path,
 }
 

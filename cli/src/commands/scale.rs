@@ -6,13 +6,13 @@ use pando_protocol::message::Change;
 
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::{arguments, differences};
+use crate::{differences, values};
 
 /// Changes the number of workers in a pool, until its spec is applied again
 #[derive(Debug, Args)]
 pub struct Scale {
     /// The pool: a child whose spec has the key `count`
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     pool: Path,
     /// How many workers
     #[arg(value_name = "N", value_parser = workers)]
@@ -32,7 +32,7 @@ impl Scale {
 }
 
 fn workers(text: &str) -> Result<u32, String> {
-    match arguments::number(text, "how many workers")? {
+    match values::number(text, "how many workers")? {
         0 => Err("expected 1 or more workers: `pando stop` stops a pool".into()),
         count => Ok(count),
     }

@@ -23,7 +23,7 @@ use crate::connection::{CALL_LIMIT, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, Format};
-use crate::{arguments, human};
+use crate::{human, values};
 
 /// Sends messages to a worker or pool, and returns once a majority of the voters has them on disk
 ///
@@ -34,7 +34,7 @@ use crate::{arguments, human};
 #[command(group = clap::ArgGroup::new("what").required(true))]
 pub struct Send {
     /// The worker or pool that has the mailbox
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Path,
     /// The message
     #[arg(group = "what")]
@@ -105,7 +105,7 @@ async fn send_one(target: &Target, path: &Path, message: NewMessage, format: For
 }
 
 fn line_count(text: &str) -> Result<u64, String> {
-    arguments::number(text, "how many lines")
+    values::number(text, "how many lines")
 }
 
 /// `count` messages.

@@ -6,13 +6,13 @@ use pando_protocol::message::Change;
 
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::{arguments, differences};
+use crate::{differences, values};
 
 /// Starts a tree, supervisor or child that was stopped
 #[derive(Debug, Args)]
 pub struct Start {
     /// Tree, supervisor or child
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Path,
 }
 

@@ -29,7 +29,7 @@ use pando_protocol::message::Freshness;
 use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::{arguments, terminal};
+use crate::{terminal, values};
 
 /// Shows trees, mailboxes, nodes and events live on one screen, with keys to inspect and control them
 ///
@@ -38,7 +38,7 @@ use crate::{arguments, terminal};
 #[derive(Debug, Args)]
 pub struct Top {
     /// Only the trees and mailboxes at and below this path
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Option<Path>,
     /// Show what the contacted node knows without asking the leader; the data may be out of date
     #[arg(long)]

@@ -10,7 +10,7 @@ use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::Format;
-use crate::{arguments, output};
+use crate::{output, values};
 
 #[cfg(test)]
 pub use rows::tests;
@@ -20,7 +20,7 @@ pub use rows::{HEADINGS, cells, mailbox_depth, render, state_name, stems, verdic
 #[derive(Debug, Args)]
 pub struct Tree {
     /// Only the members at and below this path
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Option<Path>,
     /// Redraw in place as things happen, until Ctrl-C
     #[arg(long, short)]

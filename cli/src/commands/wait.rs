@@ -10,7 +10,7 @@ use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::Format;
-use crate::{arguments, human, output, waiting};
+use crate::{human, output, values, waiting};
 
 /// Waits until every child that should run at or below a path is ready
 ///
@@ -18,7 +18,7 @@ use crate::{arguments, human, output, waiting};
 #[derive(Debug, Args)]
 pub struct Wait {
     /// Tree, supervisor or child
-    #[arg(value_parser = arguments::path)]
+    #[arg(value_parser = values::path)]
     path: Path,
     /// How long to wait
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = human::parse_duration)]

@@ -21,9 +21,9 @@ use pando_protocol::worker::{Failure, Message, Worker, WorkerError};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{ChildStderr, ChildStdin, ChildStdout, Command};
 
-use crate::arguments;
 use crate::exit::Failure as Ended;
 use crate::output;
+use crate::values;
 
 /// The exit code of a command that says that its message can never be handled: EX_DATAERR of sysexits.
 const REJECTED: i32 = 65;
@@ -80,7 +80,7 @@ fn ended(error: WorkerError) -> Ended {
 }
 
 fn concurrency(text: &str) -> Result<u32, String> {
-    let found: u32 = arguments::number(text, "how many messages")?;
+    let found: u32 = values::number(text, "how many messages")?;
     if found == 0 { Err("expected at least 1 message".into()) } else { Ok(found) }
 }
 

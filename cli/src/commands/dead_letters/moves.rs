@@ -14,7 +14,7 @@ use crate::connection::{Connection, SomeLetters, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::terminal::Progress;
-use crate::{arguments, human, output};
+use crate::{human, output, values};
 
 /// Puts dead letters back into their mailbox
 ///
@@ -151,7 +151,7 @@ impl Moving<'_> {
 }
 
 fn rate(text: &str) -> Result<u32, String> {
-    match arguments::number(text, "how many messages per second")? {
+    match values::number(text, "how many messages per second")? {
         0 => Err("expected 1 or more messages per second".into()),
         rate => Ok(rate),
     }
