@@ -23,6 +23,8 @@ mod keys;
 mod mistake;
 mod places;
 mod size;
+mod spelling;
+mod tables;
 mod toml;
 mod values;
 mod walk;

@@ -1,165 +1,224 @@
-//! Which keys there are, and what to say to a key that does not belong.
+//! The list of all spec keys. A row makes a key known and says how its value is read, so no key can go unread.
+//!
+//! To add a key, add its field to the spec and one row here.
 
-use super::document::Entry;
-use super::mistake::Finding;
+use std::time::Duration;
 
-/// What the keys of a table describe.
+use super::document::Node;
+use super::values::Reader;
+use crate::spec::{
+    AutoShutdown, Backoff, ChildSpec, Command, ExitAction, Intensity, MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER,
+    MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, OnDisconnect, Place, ProcessSpec, Restart, Signal,
+    Strategy,
+};
+
+/// A key of a table that is read into a `T`.
+pub(super) struct Key<T> {
+    pub name: &'static str,
+    pub read: fn(&mut Reader<'_>, &Node, &mut T),
+}
+
+/// `key!("name" => field = method(arguments))` reads the value with that method of [`Reader`] and stores it in the
+/// field. If the value has a mistake, the field keeps its default.
+macro_rules! key {
+    ($name:literal => $($field:ident).+ = $method:ident($($argument:expr),*)) => {
+        Key {
+            name: $name,
+            read: |reader, node, target| {
+                if let Some(value) = reader.$method(node $(, $argument)*) {
+                    target.$($field).+ = value.into();
+                }
+            },
+        }
+    };
+}
+
+/// The keys of the root and of children, each with the kinds of members that have it.
+pub(super) const MEMBER: &[(&[MemberKind], Key<MemberKeys>)] = &[
+    (ROOT, part_of_path("name")),
+    (CHILDREN, part_of_path("id")),
+    (PROCESSES, key!("command" => process.command = command())),
+    (SUPERVISORS, key!("strategy" => strategy = choice(STRATEGIES))),
+    (CHILDREN, key!("restart" => restart = choice(RESTARTS))),
+    (CHILDREN, key!("backoff" => backoff = backoff())),
+    (ALL, key!("intensity" => intensity = intensity())),
+    (SUPERVISORS, key!("auto_shutdown" => auto_shutdown = choice(AUTO_SHUTDOWNS))),
+    (SUPERVISORS, key!("colocate" => colocate = boolean())),
+    (PROCESSES, key!("shutdown" => process.shutdown = shutdown())),
+    (PROCESSES, key!("stop_signal" => process.stop_signal = signal())),
+    (CHILDREN, key!("significant" => significant = boolean())),
+    (PROCESSES, key!("normal_exit" => process.normal_exit = codes())),
+    (PROCESSES, key!("on_disconnect" => process.on_disconnect = choice(ON_DISCONNECT))),
+    (PROCESSES, key!("env" => process.env = environment())),
+    (PROCESSES, key!("cwd" => process.cwd = working_folder())),
+    (PROCESSES, key!("slots" => process.slots = integer(1..=u32::MAX))),
+    (PROCESSES, key!("ready" => process.ready = ready())),
+    (PROCESSES, key!("place" => process.place = place())),
+    (PROCESSES, key!("on_exit" => process.on_exit = exit_rules())),
+    (PROCESSES, key!("count" => count = integer(0..=u32::MAX))),
+    (PROCESSES, key!("mailbox" => process.mailbox = mailbox())),
+    (SUPERVISORS, key!("children" => children = children())),
+];
+
+pub(super) const INTENSITY: &[Key<IntensityKeys>] =
+    &[key!("max_restarts" => max_restarts = integer(0..=MAX_MAX_RESTARTS)), key!("within" => within = duration("10s"))];
+
+pub(super) const BACKOFF: &[Key<Backoff>] = &[
+    key!("base" => base = duration("50ms")),
+    key!("cap" => cap = duration("1s")),
+    key!("factor" => factor = integer(1..=MAX_FACTOR)),
+    key!("jitter" => jitter = integer(0..=MAX_JITTER)),
+    key!("reset_after" => reset_after = duration("5s")),
+];
+
+pub(super) const READY: &[Key<ReadyKeys>] = &[
+    key!("exec" => exec = command()),
+    key!("notify" => notify = boolean()),
+    key!("within" => within = duration("10s")),
+    key!("interval" => interval = duration("200ms")),
+];
+
+pub(super) const PLACE: &[Key<Place>] = &[
+    key!("require" => require = labels()),
+    key!("prefer" => prefer = labels()),
+    key!("spread" => spread = string("the key of a label such as \"zone\"")),
+];
+
+pub(super) const ON_EXIT: &[Key<ExitRuleKeys>] = &[
+    key!("code" => code = integer(0..=u8::MAX)),
+    key!("signal" => signal = signal()),
+    key!("do" => action = choice(ACTIONS)),
+];
+
+pub(super) const MAILBOX: &[Key<MailboxSpec>] = &[
+    key!("max_attempts" => max_attempts = attempts()),
+    key!("retry_delay" => retry_delay = duration("0s")),
+    key!("handling_timeout" => handling_timeout = duration("30s")),
+    key!("prefetch" => prefetch = integer(1..=MAX_PREFETCH)),
+    key!("max_messages" => max_messages = integer(1..=MAX_MESSAGES)),
+    key!("max_bytes" => max_bytes = mailbox_bytes()),
+    key!("suspect_after" => suspect_after = integer(1..=MAX_ATTEMPTS)),
+    key!("max_node_losses" => max_node_losses = integer(1..=MAX_ATTEMPTS)),
+];
+
+const STRATEGIES: &[(&str, Strategy)] = &[
+    ("one_for_one", Strategy::OneForOne),
+    ("one_for_all", Strategy::OneForAll),
+    ("rest_for_one", Strategy::RestForOne),
+];
+const AUTO_SHUTDOWNS: &[(&str, AutoShutdown)] = &[
+    ("never", AutoShutdown::Never),
+    ("any_significant", AutoShutdown::AnySignificant),
+    ("all_significant", AutoShutdown::AllSignificant),
+];
+const RESTARTS: &[(&str, Restart)] =
+    &[("permanent", Restart::Permanent), ("transient", Restart::Transient), ("temporary", Restart::Temporary)];
+const ON_DISCONNECT: &[(&str, OnDisconnect)] = &[("stop", OnDisconnect::Stop), ("keep", OnDisconnect::Keep)];
+const ACTIONS: &[(&str, ExitAction)] = &[
+    ("ignore", ExitAction::Ignore),
+    ("restart", ExitAction::Restart),
+    ("stop", ExitAction::Stop),
+    ("escalate", ExitAction::Escalate),
+];
+
+/// What a table of the file describes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Role {
+pub(super) enum MemberKind {
     /// The file itself.
     Root,
     /// A child with `children`.
     Supervisor,
     /// A child with `command`.
     Process,
-    /// A child with both or neither, which is a mistake of its own.
+    /// A child with both or neither. That is a mistake, and the keys of both kinds are read to find further ones.
     Undecided,
 }
 
-const ROOT: &[&str] = &["name", "strategy", "intensity", "auto_shutdown", "colocate", "children"];
-const SUPERVISOR: &[&str] =
-    &["id", "strategy", "intensity", "auto_shutdown", "colocate", "restart", "backoff", "significant", "children"];
-const PROCESS: &[&str] = &[
-    "id",
-    "command",
-    "restart",
-    "backoff",
-    "intensity",
-    "shutdown",
-    "stop_signal",
-    "significant",
-    "normal_exit",
-    "on_disconnect",
-    "env",
-    "cwd",
-    "slots",
-    "ready",
-    "place",
-    "on_exit",
-    "count",
-    "mailbox",
-];
-const UNDECIDED: &[&str] = &[
-    "id",
-    "command",
-    "children",
-    "strategy",
-    "intensity",
-    "auto_shutdown",
-    "colocate",
-    "restart",
-    "backoff",
-    "shutdown",
-    "stop_signal",
-    "significant",
-    "normal_exit",
-    "on_disconnect",
-    "env",
-    "cwd",
-    "slots",
-    "ready",
-    "place",
-    "on_exit",
-    "count",
-    "mailbox",
-];
+const ROOT: &[MemberKind] = &[MemberKind::Root];
+const PROCESSES: &[MemberKind] = &[MemberKind::Process];
+const SUPERVISORS: &[MemberKind] = &[MemberKind::Root, MemberKind::Supervisor];
+const CHILDREN: &[MemberKind] = &[MemberKind::Supervisor, MemberKind::Process];
+const ALL: &[MemberKind] = &[MemberKind::Root, MemberKind::Supervisor, MemberKind::Process];
 
-pub(super) const INTENSITY: &[&str] = &["max_restarts", "within"];
-pub(super) const BACKOFF: &[&str] = &["base", "cap", "factor", "jitter", "reset_after"];
-pub(super) const READY: &[&str] = &["exec", "notify", "within", "interval"];
-pub(super) const PLACE: &[&str] = &["require", "prefer", "spread"];
-pub(super) const ON_EXIT: &[&str] = &["code", "signal", "do"];
-pub(super) const MAILBOX: &[&str] = &[
-    "max_attempts",
-    "retry_delay",
-    "handling_timeout",
-    "prefetch",
-    "max_messages",
-    "max_bytes",
-    "suspect_after",
-    "max_node_losses",
-];
+impl MemberKind {
+    /// The keys that a member of this kind may have.
+    pub fn keys(self) -> impl Iterator<Item = &'static Key<MemberKeys>> + Clone {
+        let has = move |kinds: &[Self]| kinds.contains(&self) || (self == Self::Undecided && kinds != ROOT);
+        MEMBER.iter().filter(move |(kinds, _)| has(kinds)).map(|(_, key)| key)
+    }
+}
 
-impl Role {
-    /// The keys that belong to it.
-    pub fn keys(self) -> &'static [&'static str] {
-        match self {
-            Self::Root => ROOT,
-            Self::Supervisor => SUPERVISOR,
-            Self::Process => PROCESS,
-            Self::Undecided => UNDECIDED,
+/// A key that is read before all others, because mistakes are recorded under the member's path.
+const fn part_of_path(name: &'static str) -> Key<MemberKeys> {
+    Key { name, read: |_, _, _| () }
+}
+
+/// The values of [`MEMBER`].
+pub(super) struct MemberKeys {
+    pub restart: Restart,
+    pub backoff: Backoff,
+    pub significant: bool,
+    pub intensity: Option<Intensity>,
+    pub strategy: Strategy,
+    pub auto_shutdown: AutoShutdown,
+    pub colocate: Option<bool>,
+    pub children: Vec<ChildSpec>,
+    pub process: ProcessSpec,
+    pub count: Option<u32>,
+}
+
+impl Default for MemberKeys {
+    fn default() -> Self {
+        Self {
+            restart: Restart::Permanent,
+            backoff: Backoff::default(),
+            significant: false,
+            intensity: None,
+            strategy: Strategy::OneForOne,
+            auto_shutdown: AutoShutdown::Never,
+            colocate: None,
+            children: Vec::new(),
+            process: ProcessSpec::new(unread_command()),
+            count: None,
         }
     }
+}
 
-    fn name(self) -> &'static str {
-        match self {
-            Self::Root => "the root",
-            Self::Supervisor => "a supervisor",
-            Self::Process => "a process",
-            Self::Undecided => "a child",
+/// The values of [`INTENSITY`].
+#[derive(Default)]
+pub(super) struct IntensityKeys {
+    pub max_restarts: Option<u32>,
+    pub within: Option<Duration>,
+}
+
+/// The values of [`READY`].
+pub(super) struct ReadyKeys {
+    pub exec: Command,
+    pub notify: bool,
+    pub within: Duration,
+    pub interval: Duration,
+}
+
+impl Default for ReadyKeys {
+    fn default() -> Self {
+        Self {
+            exec: unread_command(),
+            notify: true,
+            within: Duration::from_secs(10),
+            interval: Duration::from_millis(200),
         }
     }
-
-    /// What is wrong with a key that does not belong here.
-    pub fn stranger(self, entry: &Entry) -> Finding {
-        let key = entry.key.as_str();
-        let elsewhere: Vec<&str> = [Self::Root, Self::Supervisor, Self::Process]
-            .into_iter()
-            .filter(|role| *role != self && role.keys().contains(&key))
-            .map(Self::name)
-            .collect();
-        if elsewhere.is_empty() {
-            return unknown(entry, self.keys());
-        }
-        let what = format!("{key:?} is not a key of {}: only of {}", self.name(), elsewhere.join(" and "));
-        let nearest = match (self, key) {
-            (Self::Root, "id") => Some("name".into()),
-            (_, "name") => Some("id".into()),
-            _ => None,
-        };
-        Finding { nearest, expected: Some(one_of(self.keys())), ..Finding::new(entry.key_span.clone(), what) }
-    }
 }
 
-/// What is wrong with a key that is not one of `allowed`.
-pub(super) fn unknown(entry: &Entry, allowed: &[&str]) -> Finding {
-    let shown = super::document::shortened(&entry.key);
-    Finding {
-        nearest: nearest(&entry.key, allowed.iter().copied()),
-        expected: Some(one_of(allowed)),
-        ..Finding::new(entry.key_span.clone(), format!("unknown key {shown:?}"))
-    }
+/// The values of [`ON_EXIT`].
+#[derive(Default)]
+pub(super) struct ExitRuleKeys {
+    pub code: Option<u8>,
+    pub signal: Option<Signal>,
+    pub action: Option<ExitAction>,
 }
 
-/// Whether one of the entries is, misspelt, the key that is missing.
-pub(super) fn is_meant(entries: &[Entry], missing: &str) -> bool {
-    let stranger = |entry: &&Entry| !UNDECIDED.contains(&entry.key.as_str());
-    entries
-        .iter()
-        .filter(stranger)
-        .any(|entry| nearest(&entry.key, UNDECIDED.iter().copied()).as_deref() == Some(missing))
-}
-
-/// The known word that looks most like `word`, if one does.
-pub(super) fn nearest<'w>(word: &str, known: impl Iterator<Item = &'w str>) -> Option<String> {
-    // A word much longer than any of ours is no slip of the finger, and the measure takes the square of its length.
-    let word: String = word.chars().take(40).collect::<String>().to_lowercase();
-    known
-        .map(|candidate| (likeness(&word, &candidate.to_lowercase()), candidate))
-        .filter(|(likeness, _)| *likeness >= ALIKE)
-        .max_by(|(a, _), (b, _)| a.total_cmp(b))
-        .map(|(_, candidate)| candidate.to_owned())
-}
-
-/// From 0 to 1. One slip always counts as alike: the measure is too strict with words of two or three letters.
-fn likeness(word: &str, candidate: &str) -> f64 {
-    let likeness = strsim::jaro_winkler(word, candidate);
-    if strsim::damerau_levenshtein(word, candidate) <= 1 { likeness.max(ALIKE) } else { likeness }
-}
-
-/// Words less alike than this do not look alike to a person.
-const ALIKE: f64 = 0.8;
-
-fn one_of(keys: &[&str]) -> String {
-    format!("one of {}", keys.join(", "))
+/// Stands in for a command that is missing or has a mistake. The spec is refused in both cases.
+fn unread_command() -> Command {
+    Command { program: "unread".into(), args: Vec::new() }
 }

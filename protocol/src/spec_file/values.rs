@@ -1,17 +1,20 @@
 //! Reading single values: each asks for one type, and says what was expected and what came.
 
+use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::document::{Entry, Node, Span, Value, shortened};
 use super::mistake::Finding;
 use super::places::Places;
-use super::{duration, keys};
+use super::{duration, spelling};
 use crate::ids::Path;
 
 /// What is found while a document is read. Its methods answer `None` after they have noted a mistake.
 pub(super) struct Reader<'t> {
-    text: &'t str,
+    pub text: &'t str,
+    /// The member whose keys are being read.
+    pub at: Path,
     pub findings: Vec<Finding>,
     pub places: Places,
 }
@@ -38,8 +41,8 @@ impl<'n> Fields<'n> {
 }
 
 impl<'t> Reader<'t> {
-    pub fn new(text: &'t str) -> Self {
-        Self { text, findings: Vec::new(), places: Places::default() }
+    pub fn new(text: &'t str, at: Path) -> Self {
+        Self { text, at, findings: Vec::new(), places: Places::default() }
     }
 
     /// Notes a mistake.
@@ -61,6 +64,10 @@ impl<'t> Reader<'t> {
         Some(text)
     }
 
+    pub fn string(&mut self, node: &Node, expected: &str) -> Option<String> {
+        self.text(node, expected).map(String::from)
+    }
+
     pub fn boolean(&mut self, node: &Node) -> Option<bool> {
         let Value::Boolean(value) = node.value else {
             self.wrong(node, "true or false");
@@ -69,10 +76,10 @@ impl<'t> Reader<'t> {
         Some(value)
     }
 
-    /// An integer within `range`, which must fit into `T`.
-    pub fn integer<T: TryFrom<i128>>(&mut self, node: &Node, range: RangeInclusive<i128>) -> Option<T> {
+    /// An integer within `range`.
+    pub fn integer<T: TryFrom<i128> + Ord + Display>(&mut self, node: &Node, range: RangeInclusive<T>) -> Option<T> {
         let value = match node.value {
-            Value::Integer(value) if range.contains(&value) => T::try_from(value).ok(),
+            Value::Integer(value) => T::try_from(value).ok().filter(|value| range.contains(value)),
             _ => None,
         };
         if value.is_none() {
@@ -108,7 +115,7 @@ impl<'t> Reader<'t> {
     /// Notes a word that is none of the `known` ones.
     pub fn unknown_word<'w>(&mut self, node: &Node, word: &str, known: impl Iterator<Item = &'w str>, expected: &str) {
         self.findings.push(Finding {
-            nearest: keys::nearest(word, known),
+            nearest: spelling::nearest(word, known),
             expected: Some(expected.to_owned()),
             ..Finding::new(node.span.clone(), format!("unknown value {:?}", shortened(word)))
         });
@@ -136,25 +143,5 @@ impl<'t> Reader<'t> {
             return None;
         };
         Some(Fields(entries))
-    }
-
-    /// A table below the key `key` of a member: unknown keys in it are refused, the places of all are noted.
-    pub fn fields<'n>(
-        &mut self,
-        node: &'n Node,
-        at: &Path,
-        key: &str,
-        allowed: &[&str],
-        expected: &str,
-    ) -> Option<Fields<'n>> {
-        let fields = self.table(node, expected)?;
-        for entry in fields.entries() {
-            if allowed.contains(&entry.key.as_str()) {
-                self.places.key(at, format!("{key}.{}", entry.key), entry);
-            } else {
-                self.findings.push(keys::unknown(entry, allowed));
-            }
-        }
-        Some(fields)
     }
 }

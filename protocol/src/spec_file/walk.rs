@@ -3,50 +3,31 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::document::{Entry, Node, Span, Value};
-use super::keys::{self, Role};
+use super::document::{Node, Span, Value};
+use super::keys::{self, MemberKeys, MemberKind};
 use super::mistake::Finding;
+use super::tables::is_misspelled;
 use super::values::{Fields, Reader};
 use crate::ids::{ChildId, Path, TreeName};
-use crate::spec::{
-    AutoShutdown, Backoff, ChildSpec, Intensity, MAX_FACTOR, MAX_JITTER, MAX_MAX_RESTARTS, Pool, Restart, Strategy,
-    SupervisorSpec, TreeSpec, Work,
-};
+use crate::spec::{Backoff, ChildSpec, Intensity, Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
 
 mod process;
 
-/// The words of `strategy`.
-const STRATEGIES: &[(&str, Strategy)] = &[
-    ("one_for_one", Strategy::OneForOne),
-    ("one_for_all", Strategy::OneForAll),
-    ("rest_for_one", Strategy::RestForOne),
-];
-/// The words of `auto_shutdown`.
-const AUTO_SHUTDOWNS: &[(&str, AutoShutdown)] = &[
-    ("never", AutoShutdown::Never),
-    ("any_significant", AutoShutdown::AnySignificant),
-    ("all_significant", AutoShutdown::AllSignificant),
-];
-/// The words of `restart`.
-const RESTARTS: &[(&str, Restart)] =
-    &[("permanent", Restart::Permanent), ("transient", Restart::Transient), ("temporary", Restart::Temporary)];
-
 /// The tree that the document describes, checked as a whole; or every mistake in it.
 pub(super) fn tree(text: &str, document: &Node) -> Result<TreeSpec, Vec<Finding>> {
-    let mut reader = Reader::new(text);
+    let mut reader = Reader::new(text, Path::root(&placeholder(0)));
     let Some(fields) = reader.table(document, "a table with name and children") else {
         return Err(reader.findings);
     };
     let start = document.span.start..document.span.start;
     let name = reader.tree_name(fields, &start).unwrap_or_else(|| placeholder(0));
-    let at = Path::root(&name);
-    reader.places.member(&at, fields.get("name").map_or(start.clone(), |node| node.span.clone()));
-    reader.known_keys(fields, &at, Role::Root);
+    reader.at = Path::root(&name);
+    reader.places.member(&reader.at, fields.get("name").map_or(start.clone(), |node| node.span.clone()));
     if fields.get("children").is_none() {
         reader.refuse(&start, "no children: a tree needs at least one, each with an id and a command");
-        reader.places.unread_children(&at);
+        reader.places.unread_children(&reader.at);
     }
-    let root = reader.supervisor(fields, &at);
+    let root = supervisor(reader.member(fields, MemberKind::Root));
     let spec = TreeSpec { name, root };
     let mut findings = reader.findings;
     if let Err(mistakes) = spec.check() {
@@ -65,80 +46,38 @@ impl Reader<'_> {
         text.parse().map_err(|error: crate::ids::BadName| self.refuse(&node.span, error.to_string())).ok()
     }
 
-    /// Refuses the keys that do not belong to `role`, and notes the places of those that do.
-    fn known_keys(&mut self, fields: Fields<'_>, at: &Path, role: Role) {
-        for entry in fields.entries() {
-            if role.keys().contains(&entry.key.as_str()) {
-                self.places.key(at, entry.key.clone(), entry);
-            } else {
-                self.findings.push(role.stranger(entry));
-            }
-        }
-    }
-
-    fn supervisor(&mut self, fields: Fields<'_>, at: &Path) -> SupervisorSpec {
-        let strategy = fields.get("strategy").and_then(|node| self.choice(node, STRATEGIES));
-        let intensity = fields.get("intensity").and_then(|node| self.intensity(node, at));
-        let auto_shutdown = fields.get("auto_shutdown").and_then(|node| self.choice(node, AUTO_SHUTDOWNS));
-        let colocate = fields.get("colocate").and_then(|node| self.boolean(node));
-        let strategy = strategy.unwrap_or(Strategy::OneForOne);
-        SupervisorSpec {
-            strategy,
-            intensity: intensity.unwrap_or_default(),
-            auto_shutdown: auto_shutdown.unwrap_or(AutoShutdown::Never),
-            colocate: colocate.unwrap_or(strategy.is_group()),
-            children: fields.entry("children").map(|entry| self.children(entry, at)).unwrap_or_default(),
-        }
-    }
-
-    fn children(&mut self, entry: &Entry, at: &Path) -> Vec<ChildSpec> {
-        let Some(nodes) = self.array(&entry.node, "an array of children (in TOML, each begins with [[children]])")
-        else {
-            self.places.unread_children(at);
-            return Vec::new();
+    pub fn children(&mut self, node: &Node) -> Option<Vec<ChildSpec>> {
+        let Some(nodes) = self.array(node, "an array of children (in TOML, each begins with [[children]])") else {
+            self.places.unread_children(&self.at);
+            return None;
         };
         let mut names = BTreeSet::new();
         let mut children = Vec::new();
         for (index, node) in nodes.iter().enumerate() {
-            match self.table(node, "a table with an id and a command or children") {
-                Some(fields) => children.push(self.child(fields, &node.span, index, at, &mut names)),
-                None => self.places.unread_children(at),
-            }
+            let Some(fields) = self.table(node, "a table with an id and a command or children") else {
+                self.places.unread_children(&self.at);
+                continue;
+            };
+            let id = self.child_id(fields, &node.span, &mut names).unwrap_or_else(|| placeholder(index));
+            children.push(self.child(id, fields, &node.span));
         }
-        children
+        Some(children)
     }
 
-    fn child(
-        &mut self,
-        fields: Fields<'_>,
-        span: &Span,
-        index: usize,
-        above: &Path,
-        names: &mut BTreeSet<ChildId>,
-    ) -> ChildSpec {
-        let id = self.child_id(fields, span, names).unwrap_or_else(|| placeholder(index));
-        let at = above.child(&id);
-        self.places.member(&at, fields.get("id").map_or(span.clone(), |node| node.span.clone()));
-        let role = self.role(fields, span);
-        self.known_keys(fields, &at, role);
-        let restart = fields.get("restart").and_then(|node| self.choice(node, RESTARTS));
-        let backoff = fields.get("backoff").and_then(|node| self.backoff(node, &at));
-        let significant = fields.get("significant").and_then(|node| self.boolean(node));
-        let work = match role {
-            Role::Root | Role::Supervisor => Work::Supervisor(self.supervisor(fields, &at)),
-            Role::Process => self.process_or_pool(fields, &at),
-            Role::Undecided => self.undecided(fields, &at),
-        };
-        ChildSpec {
-            id,
-            restart: restart.unwrap_or(Restart::Permanent),
-            backoff: backoff.unwrap_or_default(),
-            significant: significant.unwrap_or(false),
-            work,
-        }
+    fn child(&mut self, id: ChildId, fields: Fields<'_>, span: &Span) -> ChildSpec {
+        let parent = self.at.clone();
+        self.at = parent.child(&id);
+        self.places.member(&self.at, fields.get("id").map_or(span.clone(), |node| node.span.clone()));
+        let kind = self.kind(fields, span);
+        let member = self.member(fields, kind);
+        self.at = parent;
+        let MemberKeys { restart, backoff, significant, .. } = member;
+        let supervises = kind == MemberKind::Supervisor || fields.get("children").is_some();
+        let work = if supervises { Work::Supervisor(supervisor(member)) } else { process_or_pool(member) };
+        ChildSpec { id, restart, backoff, significant, work }
     }
 
-    /// `None` also for a name that another child has: both stay apart, so that what else is wrong with each has its place.
+    /// Also returns `None` if a sibling has the same id, so that the mistakes of the two children stay apart.
     fn child_id(&mut self, fields: Fields<'_>, span: &Span, names: &mut BTreeSet<ChildId>) -> Option<ChildId> {
         let Some(node) = fields.get("id") else {
             self.refuse(span, "a child without id: give it one, such as id = \"web\"");
@@ -157,48 +96,30 @@ impl Reader<'_> {
         Some(id)
     }
 
-    fn role(&mut self, fields: Fields<'_>, span: &Span) -> Role {
+    fn kind(&mut self, fields: Fields<'_>, span: &Span) -> MemberKind {
         match (fields.entry("command"), fields.entry("children")) {
-            (Some(_), None) => Role::Process,
-            (None, Some(_)) => Role::Supervisor,
+            (Some(_), None) => MemberKind::Process,
+            (None, Some(_)) => MemberKind::Supervisor,
             (Some(command), Some(children)) => {
                 let later = if command.key_span.start > children.key_span.start { command } else { children };
                 let what =
                     "both command and children: a child is a process with a command, or a supervisor with children";
                 self.refuse(&later.key_span, what);
-                Role::Undecided
+                MemberKind::Undecided
             }
-            (None, None) if keys::is_meant(fields.entries(), "command") => Role::Process,
-            (None, None) if keys::is_meant(fields.entries(), "children") => Role::Supervisor,
+            (None, None) if is_misspelled(fields, "command") => MemberKind::Process,
+            (None, None) if is_misspelled(fields, "children") => MemberKind::Supervisor,
             (None, None) => {
                 let place = fields.get("id").map_or(span, |node| &node.span);
                 let what =
                     "neither command nor children: a child is a process with a command, or a supervisor with children";
                 self.refuse(place, what);
-                Role::Undecided
+                MemberKind::Undecided
             }
         }
     }
 
-    /// Reads all that a child which is neither one nor the other has, for the mistakes in it.
-    fn undecided(&mut self, fields: Fields<'_>, at: &Path) -> Work {
-        let (process, supervisor) = (self.process(fields, at), self.supervisor(fields, at));
-        match fields.get("children") {
-            Some(_) => Work::Supervisor(supervisor),
-            None => Work::Process(Arc::new(process)),
-        }
-    }
-
-    fn process_or_pool(&mut self, fields: Fields<'_>, at: &Path) -> Work {
-        let mut process = self.process(fields, at);
-        let Some(count) = fields.get("count") else { return Work::Process(Arc::new(process)) };
-        // Read whatever it is, so that what else is wrong is said with it; out of bounds is refused with the whole.
-        let count = self.integer::<u32>(count, 0..=i128::from(u32::MAX)).unwrap_or(1);
-        let intensity = process.intensity.take().unwrap_or_default();
-        Work::Pool(Pool { count, intensity, process: Arc::new(process) })
-    }
-
-    fn intensity(&mut self, node: &Node, at: &Path) -> Option<Intensity> {
+    pub fn intensity(&mut self, node: &Node) -> Option<Intensity> {
         const EXPECTED: &str = "a table such as { max_restarts = 5, within = \"10s\" }, or \"unlimited\"";
         if let Value::Text(word) = &node.value {
             if word != "unlimited" {
@@ -207,39 +128,30 @@ impl Reader<'_> {
             }
             return Some(Intensity::Unlimited);
         }
-        let fields = self.fields(node, at, "intensity", keys::INTENSITY, EXPECTED)?;
-        let Intensity::Limited { mut max_restarts, mut within } = Intensity::default() else {
-            return None;
-        };
-        if let Some(node) = fields.get("max_restarts") {
-            max_restarts = self.integer(node, 0..=i128::from(MAX_MAX_RESTARTS)).unwrap_or(max_restarts);
-        }
-        if let Some(node) = fields.get("within") {
-            within = self.duration(node, "10s").unwrap_or(within);
-        }
-        Some(Intensity::Limited { max_restarts, within })
+        let (given, _) = self.subtable(node, "intensity", keys::INTENSITY, EXPECTED)?;
+        let Intensity::Limited { max_restarts, within } = Intensity::default() else { return None };
+        Some(Intensity::Limited {
+            max_restarts: given.max_restarts.unwrap_or(max_restarts),
+            within: given.within.unwrap_or(within),
+        })
     }
 
-    fn backoff(&mut self, node: &Node, at: &Path) -> Option<Backoff> {
-        const EXPECTED: &str = "a table such as { base = \"50ms\", cap = \"1s\" }";
-        let fields = self.fields(node, at, "backoff", keys::BACKOFF, EXPECTED)?;
-        let Backoff { mut base, mut cap, mut factor, mut jitter, mut reset_after } = Backoff::default();
-        if let Some(node) = fields.get("base") {
-            base = self.duration(node, "50ms").unwrap_or(base);
-        }
-        if let Some(node) = fields.get("cap") {
-            cap = self.duration(node, "1s").unwrap_or(cap);
-        }
-        if let Some(node) = fields.get("factor") {
-            factor = self.integer(node, 1..=i128::from(MAX_FACTOR)).unwrap_or(factor);
-        }
-        if let Some(node) = fields.get("jitter") {
-            jitter = self.integer(node, 0..=i128::from(MAX_JITTER)).unwrap_or(jitter);
-        }
-        if let Some(node) = fields.get("reset_after") {
-            reset_after = self.duration(node, "5s").unwrap_or(reset_after);
-        }
-        Some(Backoff { base, cap, factor, jitter, reset_after })
+    pub fn backoff(&mut self, node: &Node) -> Option<Backoff> {
+        let expected = "a table such as { base = \"50ms\", cap = \"1s\" }";
+        self.subtable(node, "backoff", keys::BACKOFF, expected).map(|(backoff, _)| backoff)
+    }
+}
+
+fn supervisor(member: MemberKeys) -> SupervisorSpec {
+    let MemberKeys { strategy, intensity, auto_shutdown, colocate, children, .. } = member;
+    let colocate = colocate.unwrap_or(strategy.is_group());
+    SupervisorSpec { strategy, intensity: intensity.unwrap_or_default(), auto_shutdown, colocate, children }
+}
+
+fn process_or_pool(MemberKeys { process, count, intensity, .. }: MemberKeys) -> Work {
+    match count {
+        Some(count) => Work::Pool(Pool { count, intensity: intensity.unwrap_or_default(), process: Arc::new(process) }),
+        None => Work::Process(Arc::new(ProcessSpec { intensity, ..process })),
     }
 }
 
