@@ -6,6 +6,8 @@ mod limits;
 mod mistakes;
 #[path = "spec_files/reading.rs"]
 mod reading;
+#[path = "spec_files/surprises.rs"]
+mod surprises;
 #[path = "spec_files/syntax.rs"]
 mod syntax;
 #[path = "spec_files/whole.rs"]

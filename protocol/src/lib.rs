@@ -18,6 +18,7 @@ pub mod codec;
 #[cfg(any(test, feature = "golden"))]
 pub mod golden;
 pub mod ids;
+pub mod input;
 pub mod logs;
 pub mod mail;
 pub mod message;

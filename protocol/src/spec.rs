@@ -18,6 +18,7 @@ mod flat;
 mod label;
 mod mailbox;
 mod signal;
+mod warnings;
 
 pub use check::SpecMistake;
 pub use label::Label;

@@ -14,10 +14,13 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use crate::input::{is_wide_text, without_bom};
 use crate::spec::TreeSpec;
 
+mod characters;
 mod document;
 mod duration;
+mod invisible;
 mod json;
 mod keys;
 mod mistake;
@@ -29,6 +32,7 @@ mod toml;
 mod values;
 mod walk;
 
+pub(crate) use keys::is_member_key;
 pub use mistake::Mistake;
 
 /// Most bytes in a spec file: a larger one is refused before it is read.
@@ -58,7 +62,7 @@ pub enum SpecFileError {
         source: io::Error,
     },
     /// There is such a name, but it is a folder, a device or the like.
-    #[error("{}: is not a file: give the path of a spec file", .0.display())]
+    #[error("{}: is not a file{}", .0.display(), instead_of_file(.0))]
     NotAFile(PathBuf),
     /// The file is too large.
     #[error("{file_name}: larger than {MAX_FILE} bytes, the most that a spec may have; split it into several trees")]
@@ -97,9 +101,9 @@ impl SpecFileError {
 }
 
 impl Format {
-    /// The format that the extension of a file says: `.toml` or `.json`; `None` for any other.
+    /// The format that the extension of a file says: `.toml` or `.json`, in any case; `None` for any other.
     pub fn of(file: &Path) -> Option<Self> {
-        match file.extension()?.to_str()? {
+        match file.extension()?.to_str()?.to_ascii_lowercase().as_str() {
             "toml" => Some(Self::Toml),
             "json" => Some(Self::Json),
             _ => None,
@@ -112,25 +116,33 @@ impl Format {
 /// # Errors
 /// Every kind of [`SpecFileError`]; for a spec with mistakes, all of them.
 pub fn read(path: &Path) -> Result<TreeSpec, SpecFileError> {
-    let format = Format::of(path).ok_or_else(|| SpecFileError::UnknownKind(path.to_owned()))?;
-    let file_name = path.display().to_string();
     let unreadable = |source| SpecFileError::Unreadable { file: path.to_owned(), source };
     // Asked before it is opened: to open a pipe would wait for its other end.
     let metadata = path.metadata().map_err(unreadable)?;
     if !metadata.is_file() {
         return Err(SpecFileError::NotAFile(path.to_owned()));
     }
-    if metadata.len() > MAX_FILE {
-        return Err(SpecFileError::TooLarge { file_name });
-    }
+    let format = Format::of(path).ok_or_else(|| SpecFileError::UnknownKind(path.to_owned()))?;
+    read_from(&path.display().to_string(), Some(format), File::open(path).map_err(unreadable)?)
+}
+
+/// Reads the spec of a tree from a stream. Without a `format`, the spec is JSON if it begins with a brace, else TOML.
+///
+/// # Errors
+/// The stream cannot be read, is too large or is not UTF-8, or the spec has mistakes.
+pub fn read_from(file_name: &str, format: Option<Format>, source: impl Read) -> Result<TreeSpec, SpecFileError> {
     let mut bytes = Vec::new();
-    // The file may grow meanwhile; the byte too many makes `parse` refuse it.
-    File::open(path).map_err(unreadable)?.take(MAX_FILE + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-    let text = match std::str::from_utf8(&bytes) {
-        Ok(text) => text,
-        Err(error) => return Err(not_utf8(file_name, &bytes[..error.valid_up_to()])),
-    };
-    parse(&file_name, format, text)
+    let unreadable = |source| SpecFileError::Unreadable { file: file_name.into(), source };
+    if source.take(MAX_FILE + 1).read_to_end(&mut bytes).map_err(unreadable)? as u64 > MAX_FILE {
+        return Err(SpecFileError::TooLarge { file_name: file_name.into() });
+    }
+    if is_wide_text(&bytes) {
+        return Err(not_utf8(file_name.into(), &[]));
+    }
+    let bytes = without_bom(&bytes);
+    let text = str::from_utf8(bytes).map_err(|error| not_utf8(file_name.into(), &bytes[..error.valid_up_to()]))?;
+    let guess = if text.trim_start().starts_with('{') { Format::Json } else { Format::Toml };
+    parse(file_name, format.unwrap_or(guess), text)
 }
 
 /// Reads the spec of a tree from a text. `file_name` is what mistakes call it: `-` or `standard input`, say.
@@ -141,14 +153,25 @@ pub fn parse(file_name: &str, format: Format, text: &str) -> Result<TreeSpec, Sp
     if text.len() as u64 > MAX_FILE {
         return Err(SpecFileError::TooLarge { file_name: file_name.into() });
     }
+    // This moves no line or column, and a script in a multi-line string stays the same whichever editor saved it.
+    let text = &text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
     let document = match format {
         Format::Toml => toml::parse(text),
         Format::Json => json::parse(text),
     };
+    let document = document.map_err(|findings| characters::explain(text, findings));
     document.and_then(|document| walk::tree(text, &document)).map_err(|findings| SpecFileError::Mistakes {
         file_name: file_name.into(),
         mistakes: mistake::located(text, findings),
     })
+}
+
+fn instead_of_file(path: &Path) -> &'static str {
+    if path.is_dir() {
+        " but a folder: give the path of a spec file"
+    } else {
+        " but a pipe or device: give - as the name, and pass the spec on standard input"
+    }
 }
 
 fn not_utf8(file_name: String, before: &[u8]) -> SpecFileError {

@@ -1,16 +1,14 @@
 //! `pando apply`: makes a tree what its spec file says.
 
-use std::io::Read;
 use std::path::{Path as FilePath, PathBuf};
 use std::time::Duration;
 
-use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::mail::Leftover;
 use pando_protocol::message::{Change, Freshness};
 use pando_protocol::spec::{SpecMistake, TreeSpec};
-use pando_protocol::spec_file::{self, Format, MAX_FILE, SpecFileError};
+use pando_protocol::spec_file::{self, SpecFileError};
 use tokio::time::Instant;
 
 use crate::connection::{Connection, Reading, with};
@@ -44,7 +42,6 @@ impl Apply {
     /// The file is wrong, or the cluster refuses it, cannot be reached, or does not become whole.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let spec = read_spec(&self.file)?;
-        warn(&spec);
         with(target, async |connection| {
             if self.dry_run { show_difference(connection, spec).await } else { self.apply(connection, spec).await }
         })
@@ -86,22 +83,17 @@ async fn show_difference(connection: &Connection, spec: TreeSpec) -> Result<(), 
     Reading::default().judge(&read.view)
 }
 
-/// Reads a spec file; `-` is standard input, JSON where it begins with a brace.
+/// Reads a spec file and prints its warnings. `-` is standard input.
 ///
 /// # Errors
 /// It cannot be read or has mistakes; the message names the place of each.
 pub fn read_spec(file: &FilePath) -> Result<TreeSpec, Failure> {
-    if file != FilePath::new("-") {
-        return spec_file::read(file).map_err(refuse);
-    }
-    let mut text = String::new();
-    std::io::stdin()
-        // One byte more than allowed lets the reader see that it is too long.
-        .take(MAX_FILE + 1)
-        .read_to_string(&mut text)
-        .map_err(|error| Failure::usage(anyhow!("standard input cannot be read as a spec: {error}")))?;
-    let format = if text.trim_start().starts_with('{') { Format::Json } else { Format::Toml };
-    spec_file::parse("standard input", format, &text).map_err(refuse)
+    let spec = if file == FilePath::new("-") {
+        spec_file::read_from("standard input", None, std::io::stdin())
+    } else {
+        spec_file::read(file)
+    };
+    spec.inspect(warn).map_err(refuse)
 }
 
 /// Says the mistakes as they are: each line begins with its place, which editors understand.

@@ -47,36 +47,6 @@ impl TreeSpec {
         }
         if check.mistakes.is_empty() { Ok(()) } else { Err(check.mistakes) }
     }
-
-    /// What is allowed and may surprise, in the order of the spec: to be said to whoever applies it.
-    pub fn warnings(&self) -> Vec<SpecMistake> {
-        let mut warnings = Vec::new();
-        warn(&Path::root(&self.name), &self.root, &mut warnings);
-        warnings
-    }
-}
-
-fn warn(at: &Path, spec: &SupervisorSpec, warnings: &mut Vec<SpecMistake>) {
-    for child in &spec.children {
-        let path = at.child(&child.id);
-        let process = match &child.work {
-            Work::Supervisor(below) => {
-                warn(&path, below, warnings);
-                continue;
-            }
-            Work::Process(process) => process,
-            Work::Pool(pool) => &pool.process,
-        };
-        if let Some(mailbox) = process.mailbox.as_ref().filter(|mailbox| mailbox.max_attempts == Attempts::Unlimited) {
-            let first = Written(mailbox.retry_after(1));
-            let longest = Written(mailbox.retry_after(u32::MAX));
-            let what = format!(
-                "\"unlimited\": a message that always kills its worker is retried until it is purged, and kills a \
-                 worker each time; the delay between attempts grows from {first} to {longest}"
-            );
-            warnings.push(SpecMistake { at: path, key: "mailbox.max_attempts".into(), what });
-        }
-    }
 }
 
 struct Check {
@@ -417,7 +387,7 @@ fn leaves_its_folder(cwd: &str) -> bool {
 }
 
 /// A duration as a spec file has it: `25h`, `90m`, `50ms`.
-struct Written(Duration);
+pub(super) struct Written(pub Duration);
 
 impl fmt::Display for Written {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[serde(try_from = "u8", into = "u8")]
 pub struct Signal(pub u8);
 
-/// The signals that have a name here.
+/// The signals that are displayed by name. Stored texts contain these names, so the list must not change.
 const SIGNALS: [(&str, u8); 18] = [
     ("SIGHUP", 1),
     ("SIGINT", 2),
@@ -31,25 +31,54 @@ const SIGNALS: [(&str, u8); 18] = [
     ("SIGWINCH", 28),
 ];
 
+/// The other names that Linux has. They are only read.
+const OTHER_NAMES: [(&str, u8); 17] = [
+    ("SIGIOT", 6),
+    ("SIGSTKFLT", 16),
+    ("SIGCHLD", 17),
+    ("SIGTSTP", 20),
+    ("SIGTTIN", 21),
+    ("SIGTTOU", 22),
+    ("SIGURG", 23),
+    ("SIGXCPU", 24),
+    ("SIGXFSZ", 25),
+    ("SIGVTALRM", 26),
+    ("SIGPROF", 27),
+    ("SIGIO", 29),
+    ("SIGPOLL", 29),
+    ("SIGPWR", 30),
+    ("SIGSYS", 31),
+    ("SIGRTMIN", RTMIN),
+    ("SIGRTMAX", RTMAX),
+];
+
+/// The first and last real-time signal, as glibc, systemd and Docker number them.
+const RTMIN: u8 = 34;
+const RTMAX: u8 = 64;
+
 impl Signal {
     /// The polite request to end.
     pub const TERM: Self = Self(15);
     /// The end.
     pub const KILL: Self = Self(9);
 
-    /// The signal of this name (`SIGTERM`, `TERM`, `term` or `15`); `None` where there is none.
+    /// The signal of this name (`SIGTERM`, `TERM`, `term`, `SIGRTMIN+3` or `15`), or `None` if there is none.
     pub fn named(text: &str) -> Option<Self> {
         if let Ok(number) = text.parse::<u8>() {
             return Self::try_from(number).ok();
         }
         let upper = text.to_ascii_uppercase();
         let full = if upper.starts_with("SIG") { upper } else { format!("SIG{upper}") };
-        SIGNALS.iter().find(|(name, _)| *name == full).map(|(_, number)| Self(*number))
+        let offset = |base| full.strip_prefix(base)?.parse::<u8>().ok().filter(|offset| *offset <= RTMAX - RTMIN);
+        if let Some(number) = offset("SIGRTMIN+").map(|n| RTMIN + n).or(offset("SIGRTMAX-").map(|n| RTMAX - n)) {
+            return Some(Self(number));
+        }
+        SIGNALS.iter().chain(&OTHER_NAMES).find(|(name, _)| *name == full).map(|(_, number)| Self(*number))
     }
 
     /// The names that [`Signal::named`] knows.
     pub fn names() -> impl Iterator<Item = &'static str> {
-        SIGNALS.iter().map(|(name, _)| *name)
+        SIGNALS.iter().chain(&OTHER_NAMES).map(|(name, _)| *name)
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use super::invisible::{self, is_invisible};
+
 /// Bytes of the text, from inclusive to exclusive.
 pub(super) type Span = Range<usize>;
 
@@ -63,7 +65,10 @@ impl Node {
 
 /// What stands at a place of the text, for the words "found ..." of a mistake in its syntax: a word, a sign, or an end.
 pub(super) fn found(text: &str, at: usize) -> String {
-    let rest = text.get(at..).unwrap_or_default().trim_start_matches([' ', '\t', '\r']);
+    let rest = text.get(at..).unwrap_or_default().trim_start_matches([' ', '\t']);
+    if let Some(c) = rest.chars().next().filter(|c| is_invisible(*c)) {
+        return invisible::describe(c);
+    }
     if rest.trim_start().is_empty() {
         return "the end of the file".into();
     }
@@ -74,9 +79,6 @@ pub(super) fn found(text: &str, at: usize) -> String {
     let length = rest.find(|c: char| !is_word(c)).unwrap_or(rest.len());
     let sign = rest.chars().next().map_or(0, char::len_utf8);
     let word = &rest[..length.max(sign)];
-    if word.chars().any(char::is_control) {
-        return format!("the control character {word:?}");
-    }
     format!("`{}`", shortened(word))
 }
 

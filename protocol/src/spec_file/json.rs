@@ -1,6 +1,5 @@
 //! JSON to a document.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use jsonc_parser::ast::{Object, ObjectPropName, Value as Json};
@@ -14,7 +13,6 @@ mod syntax;
 
 /// The document that `text` is, or the first mistake in its syntax, or all keys that occur twice.
 pub(super) fn parse(text: &str) -> Result<Node, Vec<Finding>> {
-    let text = &*without_mark(text);
     let parsed = parse_to_ast(text, &CollectOptions::default(), &strict())
         .map_err(|error| vec![syntax::finding(text, &error)])?;
     let Some(value) = parsed.value else {
@@ -87,14 +85,6 @@ fn number_value(text: &str) -> Value {
 
 fn span(ranged: &impl Ranged) -> Span {
     ranged.start()..ranged.end()
-}
-
-/// The text without the byte order mark that some editors put before it; the places of all else stay what they were.
-fn without_mark(text: &str) -> Cow<'_, str> {
-    match text.strip_prefix('\u{feff}') {
-        Some(rest) => Cow::Owned(format!("{}{rest}", " ".repeat('\u{feff}'.len_utf8()))),
-        None => Cow::Borrowed(text),
-    }
 }
 
 #[cfg(test)]

@@ -148,6 +148,11 @@ impl MemberKind {
     }
 }
 
+/// Whether the root or a child has a key of this name.
+pub(crate) fn is_member_key(name: &str) -> bool {
+    MEMBER.iter().any(|(_, key)| key.name == name)
+}
+
 /// A key that is read before all others, because mistakes are recorded under the member's path.
 const fn part_of_path(name: &'static str) -> Key<MemberKeys> {
     Key { name, read: |_, _, _| () }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::document::{Span, shortened};
+use super::invisible::{escaped, is_invisible};
 
 /// A mistake in a spec, with its place.
 ///
@@ -56,17 +57,14 @@ pub(super) fn located(text: &str, mut findings: Vec<Finding>) -> Vec<Mistake> {
     findings.sort_by(|a, b| (a.span.start, &a.what).cmp(&(b.span.start, &b.what)));
     findings.dedup_by(|a, b| a.span == b.span && a.what == b.what);
     findings.truncate(MAX_MISTAKES);
-    // A byte order mark takes no column: no editor shows it.
-    let first = if text.starts_with('\u{feff}') { '\u{feff}'.len_utf8() } else { 0 };
-    let line_starts: Vec<usize> = std::iter::once(first)
-        .chain(text.bytes().enumerate().filter(|(_, b)| *b == b'\n').map(|(at, _)| at + 1))
-        .collect();
+    let line_starts: Vec<usize> =
+        std::iter::once(0).chain(text.bytes().enumerate().filter(|(_, b)| *b == b'\n').map(|(at, _)| at + 1)).collect();
     findings.into_iter().map(|finding| locate(text, &line_starts, finding)).collect()
 }
 
 fn locate(text: &str, line_starts: &[usize], finding: Finding) -> Mistake {
     let Finding { span, what, nearest, expected } = finding;
-    let start = floor(text, span.start).max(line_starts.first().copied().unwrap_or_default());
+    let start = floor(text, span.start);
     let line = line_starts.partition_point(|at| *at <= start);
     let line_start = line_starts.get(line - 1).copied().unwrap_or_default();
     let line_text = text[line_start..].lines().next().unwrap_or_default();
@@ -74,7 +72,15 @@ fn locate(text: &str, line_starts: &[usize], finding: Finding) -> Mistake {
     let raw = &text[start..floor(text, span.end).max(start)];
     let marked = raw.lines().next().unwrap_or_default().chars().count();
     let word = shortened(raw.trim()).trim_matches(['"', '\'']).to_owned();
-    Mistake { line, column, word, what, nearest, expected, excerpt: Excerpt::of(line_text, column - 1, marked) }
+    Mistake {
+        line,
+        column,
+        word,
+        what: escaped(&what),
+        nearest,
+        expected,
+        excerpt: Excerpt::of(line_text, column - 1, marked),
+    }
 }
 
 /// The nearest boundary of a character at or before `at`.
@@ -89,7 +95,11 @@ impl Excerpt {
         const MOST: usize = 120;
         let skipped = at.saturating_sub(BEFORE);
         // A tab takes one column here, so that the caret stands below its word whatever the terminal does with tabs.
-        let printable = |c: char| if c.is_control() { ' ' } else { c };
+        let printable = |c: char| match c {
+            '\t' => ' ',
+            c if is_invisible(c) => char::REPLACEMENT_CHARACTER,
+            c => c,
+        };
         let mut shown: String = line.chars().skip(skipped).take(MOST).map(printable).collect();
         let length = shown.chars().count();
         let mut before_caret = at - skipped;

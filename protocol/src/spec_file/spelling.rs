@@ -11,10 +11,15 @@ pub(super) fn nearest<'w>(word: &str, known: impl Iterator<Item = &'w str>) -> O
         .map(|(_, candidate)| candidate.to_owned())
 }
 
+/// Whether at most one letter is wrong, missing, added or swapped. Case does not count.
+pub(super) fn is_one_slip_from(word: &str, known: &str) -> bool {
+    word.len() <= known.len() + 4 && strsim::damerau_levenshtein(&word.to_lowercase(), &known.to_lowercase()) <= 1
+}
+
 /// From 0 to 1. One slip always counts as alike: the measure is too strict with words of two or three letters.
 fn likeness(word: &str, candidate: &str) -> f64 {
     let likeness = strsim::jaro_winkler(word, candidate);
-    if strsim::damerau_levenshtein(word, candidate) <= 1 { likeness.max(ALIKE) } else { likeness }
+    if is_one_slip_from(word, candidate) { likeness.max(ALIKE) } else { likeness }
 }
 
 /// Words less alike than this do not look alike to a person.

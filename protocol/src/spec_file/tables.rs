@@ -1,7 +1,7 @@
 //! Reads a table by its list of keys, and explains the keys that are not in the list.
 
 use super::document::{Entry, Node, shortened};
-use super::keys::{Key, MEMBER, MemberKeys, MemberKind};
+use super::keys::{Key, MEMBER, MemberKeys, MemberKind, is_member_key};
 use super::mistake::Finding;
 use super::spelling::nearest;
 use super::values::{Fields, Reader};
@@ -37,10 +37,20 @@ impl Reader<'_> {
                     self.places.key(&self.at, format!("{name}.{}", entry.key), entry);
                     (key.read)(self, &entry.node, &mut values);
                 }
+                None if is_member_key(&entry.key) => self.misplaced(entry, name, node),
                 None => self.findings.push(unknown(entry, keys.iter().map(|key| key.name))),
             }
         }
         Some((values, fields))
+    }
+
+    /// Refuses a key of the member that stands in its table `name`.
+    pub fn misplaced(&mut self, entry: &Entry, name: &str, table: &Node) {
+        let advice = match self.text.get(table.span.clone()).filter(|source| source.starts_with('[')) {
+            Some(header) => format!("it stands below {}, so move it above that line", shortened(header)),
+            None => format!("move it out of {name}"),
+        };
+        self.refuse(&entry.key_span, format!("{:?} does not belong to {name}: {advice}", entry.key));
     }
 }
 

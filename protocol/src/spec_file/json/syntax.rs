@@ -13,6 +13,9 @@ const ESCAPE: &str = "one of \\\" \\\\ \\/ \\b \\f \\n \\r \\t, or \\u with four
 /// The parser's error in words of ours, at its place.
 pub(super) fn finding(text: &str, error: &ParseError) -> Finding {
     let range = error.range();
+    if !text.trim_start().starts_with('{') && text.lines().any(|line| line.trim() == "[[children]]") {
+        return Finding::new(0..0, "this is TOML, but the file is read as JSON: give it a name that ends in .toml");
+    }
     Finding::new(range.start..range.end, what(text, range.start, error.kind()))
 }
 

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use ::toml::de::Error;
 
-use super::super::document::{MAX_NESTING, Span, found};
+use super::super::document::{MAX_NESTING, Span, found, shortened};
 use super::super::mistake::Finding;
+use super::super::spelling::is_one_slip_from;
 
 /// Most syntax errors that are listed: where a bracket is missing, each line that follows is one.
 const MOST: usize = 10;
@@ -16,6 +17,12 @@ const ASSIGNMENT: &str = "`=` and a value after the key";
 
 /// The first error of each line: the rest of a line is mostly what the parser makes of the first.
 pub(super) fn findings(text: &str, errors: &[Error]) -> Vec<Finding> {
+    if text.trim_start().starts_with('{') {
+        return vec![Finding::new(
+            0..0,
+            "this is JSON, but the file is read as TOML: give it a name that ends in .json",
+        )];
+    }
     let mut lines = BTreeSet::new();
     let mut findings = Vec::new();
     for error in errors {
@@ -25,7 +32,7 @@ pub(super) fn findings(text: &str, errors: &[Error]) -> Vec<Finding> {
             continue;
         }
         let what = what(text, &span, error.message());
-        findings.push(Finding::new(span, what));
+        findings.push(foreign_syntax(text, span.start).unwrap_or(Finding::new(span, what)));
         if findings.len() == MOST {
             break;
         }
@@ -33,11 +40,30 @@ pub(super) fn findings(text: &str, errors: &[Error]) -> Vec<Finding> {
     findings
 }
 
+/// Recognizes the comments and assignments of other formats in the line with the error at `at`.
+fn foreign_syntax(text: &str, at: usize) -> Option<Finding> {
+    let line_start = text.get(..at)?.rfind('\n').map_or(0, |end| end + 1);
+    let line = text[line_start..].trim_start_matches([' ', '\t']);
+    let mark = |rest: &str, length: usize, what: String| {
+        let start = text.len() - rest.len();
+        Some(Finding::new(start..start + length, what))
+    };
+    for rest in [line, &text[at..]] {
+        if let Some(sign) = ["//", "/*", ";"].into_iter().find(|sign| rest.starts_with(sign)) {
+            return mark(rest, sign.len(), format!("found `{sign}`: a comment begins with # in TOML"));
+        }
+    }
+    let after_key = line.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "_- ".contains(c));
+    after_key.strip_prefix(':')?;
+    mark(after_key, 1, format!("expected {ASSIGNMENT}, found `:`; TOML writes key = value"))
+}
+
 /// The parser tells its kinds of errors apart by their texts only. One that is not known here is passed on, with what was
 /// found.
 fn what(text: &str, span: &Span, message: &str) -> String {
     let (kind, expected) = message.split_once(", expected ").unwrap_or((message, ""));
     let found = found(text, span.start);
+    let word = word_around(text, span.start);
     let instead = |expected: &str| format!("expected {expected}, found {found}");
     match kind {
         "duplicate key" => {
@@ -46,7 +72,7 @@ fn what(text: &str, span: &Span, message: &str) -> String {
         }
         "extra `=`" => format!("expected {VALUE}, found another `=`"),
         "missing value" | "missing array opening" | "missing inline table opening" => instead(VALUE),
-        "string values must be quoted" => unquoted(text, span, &found),
+        "string values must be quoted" => unquoted(text.get(span.clone()).unwrap_or_default().trim(), &found),
         "key with no value" | "missing value for key" | "missing assignment between key-value pairs" => {
             instead(ASSIGNMENT)
         }
@@ -72,9 +98,15 @@ fn what(text: &str, span: &Span, message: &str) -> String {
         }
         "missing escaped value" => instead("one of b e f n r t \\ \" x u U after \\"),
         "unexpected leading zero" => "expected a number without leading zeros, found one with them".into(),
+        "redundant numeric sign" | "`_` may only go between digits" if word.contains(char::is_alphabetic) => {
+            unquoted(word, &found)
+        }
         "redundant numeric sign" => format!("expected one sign at most, found another: {found}"),
         "`_` may only go between digits" => format!("expected _ only between digits, found {found}"),
-        "invalid boolean" => instead("true or false"),
+        "invalid boolean" if is_meant_as_boolean(word) => instead("true or false"),
+        // The parser guesses the type of a value from its first character.
+        "invalid boolean" => unquoted(word, &found),
+        _ if is_about_number(kind) => unquoted(word, &found),
         "cannot recurse further; max recursion depth met" | "recursion limit" => {
             format!("nested too deep: expected at most {MAX_NESTING} levels")
         }
@@ -83,14 +115,28 @@ fn what(text: &str, span: &Span, message: &str) -> String {
     }
 }
 
-fn unquoted(text: &str, span: &Span, found: &str) -> String {
-    match text.get(span.clone()).map(str::trim) {
-        None | Some("") => format!("expected {VALUE}, found {found}"),
-        Some(word) => {
-            let word = super::super::document::shortened(word);
-            format!("expected {VALUE}, found `{word}`; put text in quotes, and a list of values in [ ]")
-        }
+fn unquoted(word: &str, found: &str) -> String {
+    if word.is_empty() {
+        return format!("expected {VALUE}, found {found}");
     }
+    format!("expected {VALUE}, found `{}`; put text in quotes, and a list of values in [ ]", shortened(word))
+}
+
+/// The value without quotes that `at` points into.
+fn word_around(text: &str, at: usize) -> &str {
+    let is_border = |c: char| c.is_ascii_whitespace() || "=,[]{}#".contains(c);
+    let start = text[..text.floor_char_boundary(at)].rfind(is_border).map_or(0, |border| border + 1);
+    text[start..].split(is_border).next().unwrap_or_default()
+}
+
+fn is_meant_as_boolean(word: &str) -> bool {
+    ["true", "false"].into_iter().any(|boolean| is_one_slip_from(word, boolean))
+}
+
+fn is_about_number(kind: &str) -> bool {
+    ["float", "mantissa", "exponent", "fraction", "integer", "number", "radix", "date", "time"]
+        .iter()
+        .any(|part| kind.contains(part))
 }
 
 /// The parser takes a value that is missing in an inline table for a text without end.

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::document::{Node, Value};
 use super::super::keys::{self, ReadyKeys};
 use super::super::size;
+use super::super::spelling::is_one_slip_from;
 use super::super::values::Reader;
+use crate::input::misleading_path;
 use crate::mail::MAX_MAIL_BYTES;
 use crate::spec::{
     Attempts, Command, ExitMatch, ExitRule, Label, MAX_ATTEMPTS, MailboxSpec, Place, Ready, Shutdown, Signal,
@@ -24,7 +26,9 @@ impl Reader<'_> {
         let mut environment = BTreeMap::new();
         for entry in fields.entries() {
             self.places.variable(&self.at, entry);
-            if let Some(value) = self.text(&entry.node, "a text such as \"8080\"") {
+            if keys::is_member_key(&entry.key) && !matches!(entry.node.value, Value::Text(_)) {
+                self.misplaced(entry, "env", node);
+            } else if let Some(value) = self.text(&entry.node, "a text such as \"8080\"") {
                 environment.insert(entry.key.clone(), value.to_owned());
             }
         }
@@ -32,7 +36,12 @@ impl Reader<'_> {
     }
 
     pub fn working_folder(&mut self, node: &Node) -> Option<String> {
-        self.string(node, "a text such as \"work\"")
+        let path = self.string(node, "a text such as \"work\"")?;
+        // The node would create a relative folder of that literal name. An absolute path only gets a warning.
+        if let Some(why) = misleading_path(&path).filter(|_| !path.starts_with('/')) {
+            self.refuse(&node.span, why);
+        }
+        Some(path)
     }
 
     pub fn shutdown(&mut self, node: &Node) -> Option<Shutdown> {
@@ -61,7 +70,8 @@ impl Reader<'_> {
         let text = self.text(node, expected)?;
         let signal = Signal::named(text);
         if signal.is_none() {
-            self.unknown_word(node, text, Signal::names(), expected);
+            // All names begin alike, and a similar name is a different signal, so only a slip gets a suggestion.
+            self.unknown_word(node, text, Signal::names().filter(|name| is_one_slip_from(text, name)), expected);
         }
         signal
     }
@@ -74,6 +84,7 @@ impl Reader<'_> {
     pub fn ready(&mut self, node: &Node) -> Option<Ready> {
         const EXPECTED: &str =
             "a table such as { exec = [\"shop-web\", \"--check\"], within = \"10s\" } or { notify = true }";
+        let earlier = self.findings.len();
         let (ReadyKeys { exec, notify, within, interval }, fields) =
             self.subtable(node, "ready", keys::READY, EXPECTED)?;
         match (fields.entry("exec"), fields.entry("notify")) {
@@ -93,8 +104,10 @@ impl Reader<'_> {
                 self.refuse(&notify.key_span, "both exec and notify: choose one way to tell that the child is ready");
                 None
             }
+            // An unknown key probably stands in their place, and it is reported already.
+            (None, None) if self.findings.len() > earlier => None,
             (None, None) => {
-                self.wrong(node, EXPECTED);
+                self.refuse(&node.span, format!("neither exec nor notify: expected {EXPECTED}"));
                 None
             }
         }

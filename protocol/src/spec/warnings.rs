@@ -1,0 +1,86 @@
+//! Warnings about specs that are valid but probably do not do what their author expects.
+
+use super::check::Written;
+use super::{Attempts, Command, MailboxSpec, ProcessSpec, Ready, SpecMistake, SupervisorSpec, TreeSpec, Work};
+use crate::ids::Path;
+use crate::input::misleading_path;
+
+impl TreeSpec {
+    /// The warnings to show when this spec is applied, in the order of its children.
+    pub fn warnings(&self) -> Vec<SpecMistake> {
+        below(&Path::root(&self.name), &self.root)
+    }
+}
+
+fn below(at: &Path, spec: &SupervisorSpec) -> Vec<SpecMistake> {
+    let each = spec.children.iter().flat_map(|child| match &child.work {
+        Work::Supervisor(spec) => below(&at.child(&child.id), spec),
+        Work::Process(spec) => process(&at.child(&child.id), spec),
+        Work::Pool(pool) => process(&at.child(&child.id), &pool.process),
+    });
+    each.collect()
+}
+
+fn process(at: &Path, spec: &ProcessSpec) -> Vec<SpecMistake> {
+    let mut warnings = Vec::new();
+    let mut warn = |key: &str, what: Option<String>| {
+        warnings.extend(what.map(|what| SpecMistake { at: at.clone(), key: key.into(), what }));
+    };
+    warn("command", command(&spec.command));
+    if let Ready::Exec { command: probe, .. } = &spec.ready {
+        warn("ready.exec", command(probe));
+    }
+    warn("cwd", spec.cwd.as_deref().and_then(path));
+    for (name, value) in &spec.env {
+        warn(&format!("env.{}", name.escape_debug()), variable(name, value));
+    }
+    warn("mailbox.max_attempts", spec.mailbox.as_ref().and_then(attempts));
+    warnings
+}
+
+fn command(Command { program, args }: &Command) -> Option<String> {
+    let words: Vec<&str> = program.split_whitespace().collect();
+    // A path such as "/opt/My App/run" has blanks too.
+    let last_part_has_blank = program.rsplit('/').next().is_some_and(|name| name.contains(' '));
+    if words.len() > 1 && (last_part_has_blank || !words[0].contains('/') || words[1].starts_with(['-', '/'])) {
+        return Some(format!(
+            "{program:?} is taken as the name of one program, because no shell is involved: write {words:?}"
+        ));
+    }
+    let runs_shell = args.iter().chain([program]).any(|word| word.ends_with("sh") && !word.ends_with(".sh"));
+    let needs_shell = |word: &&String| {
+        ["~/", "$HOME", "${", "$PANDO_"].iter().any(|start| word.starts_with(start))
+            || ["|", "&&", "||", ">", ">>", "2>&1", "&"].contains(&word.as_str())
+    };
+    let literal = args.iter().find(needs_shell).filter(|_| !runs_shell);
+    path(program).or(literal.map(|word| {
+        format!(
+            "passes {word:?} on as it is, because no shell is involved: use [\"sh\", \"-c\", \"...\"] if you need one"
+        )
+    }))
+}
+
+fn path(path: &str) -> Option<String> {
+    misleading_path(path).map(|why| format!("{path:?}: {why}"))
+}
+
+/// The warning never contains the value, which may be a secret.
+fn variable(name: &str, value: &str) -> Option<String> {
+    #[cfg(feature = "spec-files")]
+    if crate::spec_file::is_member_key(name) {
+        return Some(format!("is an environment variable here: to set the key {name}, move it above [children.env]"));
+    }
+    let refers_to = |name: &&str| value.contains(&format!("${name}"));
+    let needs_shell = value.starts_with("~/") || ["{", "HOME", "PATH", "PANDO_", name].iter().any(refers_to);
+    needs_shell.then(|| "is set exactly as written: ~ and $NAME are not expanded".into())
+}
+
+fn attempts(mailbox: &MailboxSpec) -> Option<String> {
+    (mailbox.max_attempts == Attempts::Unlimited).then(|| {
+        let (first, longest) = (Written(mailbox.retry_after(1)), Written(mailbox.retry_after(u32::MAX)));
+        format!(
+            "\"unlimited\": a message that always kills its worker is retried until it is purged, and kills a worker \
+             each time; the delay between attempts grows from {first} to {longest}"
+        )
+    })
+}

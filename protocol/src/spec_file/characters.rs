@@ -1,0 +1,43 @@
+//! Finds the cause of syntax errors that come from pasting or saving: invisible characters and typographic quotes.
+//! A parser reports only what follows from them.
+
+use super::invisible::{describe, is_invisible};
+use super::mistake::Finding;
+
+/// Only the first findings are examined, because a line may be as long as the file.
+const EXAMINED: usize = 10;
+
+/// Replaces each finding whose line has such a character with one that points to the character.
+pub(super) fn explain(text: &str, mut findings: Vec<Finding>) -> Vec<Finding> {
+    if let Some(at) = text.find('\r').filter(|_| !text.trim_end().contains('\n')) {
+        let what = "the lines end with a carriage return (CR) alone: save the file with LF or CRLF line ends";
+        return vec![Finding::new(at..at + 1, what)];
+    }
+    for finding in findings.iter_mut().take(EXAMINED) {
+        let start = text[..text.floor_char_boundary(finding.span.start)].rfind('\n').map_or(0, |end| end + 1);
+        let Some((at, c)) = stray(&text[start..]) else { continue };
+        let what = if is_invisible(c) {
+            format!("found {}: delete it, or replace it with a plain space", describe(c))
+        } else {
+            format!("found the typographic quote {c}: replace it with a straight quote (\")")
+        };
+        *finding = Finding::new(start + at..start + at + c.len_utf8(), what);
+    }
+    findings
+}
+
+/// The first such character in the first line of `text` that is outside of strings and comments.
+fn stray(text: &str) -> Option<(usize, char)> {
+    let mut quote = None;
+    let mut characters = text.char_indices();
+    while let Some((at, c)) = characters.next() {
+        match (quote, c) {
+            (_, '\n') | (None, '#') => break,
+            (None, '"' | '\'') => quote = Some(c),
+            (None, _) if is_invisible(c) || "“”„‘’«»".contains(c) => return Some((at, c)),
+            (Some('"'), '\\') => _ = characters.next(),
+            _ => quote = quote.filter(|open| *open != c),
+        }
+    }
+    None
+}

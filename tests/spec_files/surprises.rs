@@ -1,0 +1,122 @@
+//! Specs as people save and type them: each is read as meant, or the message names the cause.
+
+use pando_protocol::spec::Signal;
+use pando_protocol::spec_file::{self, MAX_FILE};
+
+use super::{CHILD, only_mistake, toml};
+
+#[test]
+fn a_script_is_the_same_with_crlf_but_an_escaped_cr_stays() {
+    let text = format!("{CHILD}env.A = \"\"\"\na\nb\\r\\n\"\"\"\nenv.B = {0}\nc\n{0}\n", "'".repeat(3));
+    let expected = toml(&format!(r#"{CHILD}env = {{ A = "a\nb\r\n", B = "c\n" }}"#)).unwrap();
+    assert_eq!(toml(&text.replace('\n', "\r\n")).unwrap(), expected);
+}
+
+#[test]
+fn a_mistake_names_its_cause() {
+    let mut wrong = Vec::new();
+    for (line, column, cause) in [
+        ("cwd = '~/data'", 7, "not expanded"),
+        ("cwd = 'data/${USER}'", 7, "not expanded"),
+        ("cwd = '%(here)s/data'", 7, "not expanded"),
+        ("cwd = 'C:\\x'", 7, "Windows path"),
+        ("[children.mailbox]\nrestart = 'temporary'", 1, "below [children.mailbox], so move it above"),
+        ("[children.env]\ncount = 2", 1, "below [children.env], so move it above"),
+        ("mailbox = { count = 2 }", 13, "move it out of mailbox"),
+        ("ready = { http = '/' }", 11, "unknown key \"http\""),
+        ("slots\u{a0}= 1", 6, "U+00A0"),
+        ("slots =\u{a0}1", 8, "U+00A0"),
+        ("slots = 1\u{2028}", 10, "U+2028"),
+        ("\u{c}", 1, "form feed"),
+        ("\u{1a}", 1, "Ctrl-Z"),
+        ("\0\0", 1, "NUL"),
+        ("cwd = “x”", 7, "typographic quote"),
+        ("cwd: \"x\"", 4, "found `:`"),
+        ("// comment", 1, "begins with #"),
+    ] {
+        let mistake = only_mistake(&format!("{CHILD}{line}"));
+        if mistake.column != column || !mistake.what.contains(cause) {
+            wrong.push(mistake.to_string());
+        }
+    }
+    for word in [
+        "transient",
+        "TERM",
+        "never",
+        "infinity",
+        "ignore",
+        "null",
+        "./x",
+        "/srv",
+        "1.5s",
+        "64MiB",
+        "10.0.0.1",
+        "--fast",
+        "_x",
+        "-v",
+    ] {
+        let mistake = only_mistake(&format!("{CHILD}cwd = {word}"));
+        if !mistake.what.contains(&format!("found `{word}`; put text in quotes")) {
+            wrong.push(mistake.to_string());
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(only_mistake("{\n\"name\": \"shop\"\n}").what.contains("this is JSON"));
+    assert!(only_mistake(&CHILD.replace('\n', "\r")).what.contains("carriage return"));
+}
+
+#[test]
+fn a_mistake_prints_no_character_that_controls_the_terminal() {
+    for line in ["restart = 'a@b'", "restart = a@b", "'a@' = 1", "slots = 0 # @"] {
+        for c in ["\u{202e}", "\u{2066}", "\u{1b}", "\u{9b}"] {
+            let shown = toml(&format!("{CHILD}{}", line.replace('@', c))).unwrap_err().to_string();
+            assert!(!shown.contains(c), "{shown:?}");
+        }
+    }
+}
+
+#[test]
+fn values_that_are_probably_not_meant_literally_get_a_warning() {
+    for (lines, expected) in [
+        ("['x']\n[children.env]\nrestart = 'temporary'\nRESTART = '1'", &["env.restart"][..]),
+        ("['x']\nenv = { PATH = '/opt:$PATH', SECRET = 'a$b' }", &["env.PATH"]),
+        ("['sleep 1000']\ncwd = '/home/$USER'", &["command", "cwd"]),
+        ("['~/bin/x']\nready.exec = ['x', '|', 'y']", &["command", "ready.exec"]),
+        ("['/opt/My App/run']", &[]),
+        ("['sh', '-c', '$HOME/x | y']", &[]),
+    ] {
+        let warnings = toml(&CHILD.replace("[\"web\"]", lines)).unwrap().warnings();
+        assert_eq!(warnings.iter().map(|warning| warning.key.as_str()).collect::<Vec<_>>(), expected, "{lines}");
+    }
+}
+
+#[test]
+fn every_signal_has_its_name_and_no_other_signal_is_suggested() {
+    for (name, number) in [("SIGCHLD", 17), ("pwr", 30), ("SIGRTMIN+3", 37), ("RTMIN+30", 64), ("SIGRTMAX-1", 63)] {
+        assert_eq!(Signal::named(name), Some(Signal(number)));
+    }
+    for name in ["SIGINFO", "SIGBREAK", "SIGRTMIN+31"] {
+        assert_eq!(only_mistake(&format!("{CHILD}stop_signal = '{name}'")).nearest, None);
+    }
+}
+
+#[test]
+fn a_stream_is_read_like_a_file() {
+    let read = |bytes: &[u8]| spec_file::read_from("-", None, bytes).map_err(|error| error.to_string());
+    let json = "\u{feff}{\"name\": \"shop\", \"children\": [{\"id\": \"web\", \"command\": [\"web\"]}]}";
+    assert_eq!(read(json.as_bytes()), Ok(toml(CHILD).unwrap()));
+    assert!(read(b"\n# caf\xe9").unwrap_err().starts_with("-:2:6: not UTF-8"));
+    assert!(read(b"n\0a\0m\0e\0").unwrap_err().contains("save the file as UTF-8"));
+    assert!(read("é".repeat(MAX_FILE as usize).as_bytes()).unwrap_err().contains("larger than"));
+}
+
+#[test]
+fn the_extension_is_checked_last_and_in_any_case() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("SHOP.TOML"), CHILD).unwrap();
+    let read = |name| spec_file::read(&folder.path().join(name)).map_err(|error| error.to_string());
+    assert!(read("SHOP.TOML").is_ok());
+    for (name, why) in [(".", "a folder"), ("shop", "cannot be read"), ("/dev/null", "standard input")] {
+        assert!(read(name).unwrap_err().contains(why), "{name}");
+    }
+}
