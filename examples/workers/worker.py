@@ -27,7 +27,7 @@ def handle(message):
         return {"type": "failed", "error": "it does not work out"}
     if word == "reject":
         return {"type": "failed", "error": "nobody can do this", "retry": False}
-    return {"type": "done", "reply": "handled " + order}
+    return {"type": "done", "reply": "handled " + order, "drop_large_reply": True}
 
 
 say(type="ready", starts=True, prefetch=16)

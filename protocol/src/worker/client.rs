@@ -18,7 +18,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
 use super::{FromWorker, Line, Lines, MAX_LINE_TO_WORKER, Message, ToWorker};
-use crate::mail::{MAX_FAILURE, MAX_PAYLOAD, Payload};
+use crate::mail::{MAX_FAILURE, Payload};
 
 /// The variable that holds the path of the socket.
 pub const SOCKET_VARIABLE: &str = "PANDO_SOCKET";
@@ -66,18 +66,31 @@ pub struct Reply(Option<Payload>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     error: String,
-    retry: bool,
+    consequence: Consequence,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Consequence {
+    Retry,
+    Reject,
+    Quit,
 }
 
 impl Failure {
     /// It may be handled another time: the attempt is charged.
     pub fn retry(error: impl fmt::Display) -> Self {
-        Self { error: error.to_string(), retry: true }
+        Self { error: error.to_string(), consequence: Consequence::Retry }
     }
 
     /// It can never be handled: it is set aside at once.
     pub fn reject(error: impl fmt::Display) -> Self {
-        Self { error: error.to_string(), retry: false }
+        Self { error: error.to_string(), consequence: Consequence::Reject }
+    }
+
+    /// The worker itself is broken. The message goes back uncharged, and the worker takes no further ones:
+    /// [`Worker::run`] finishes the messages in progress and returns. Exit with an error afterwards.
+    pub fn quit() -> Self {
+        Self { error: String::new(), consequence: Consequence::Quit }
     }
 }
 
@@ -302,21 +315,27 @@ impl Worker {
         self.say(&FromWorker::Started { id: id.to_owned() });
     }
 
-    /// It is handled. A reply that is larger than [`MAX_PAYLOAD`] is a failure.
+    /// The message is handled. If the reply is larger than [`MAX_PAYLOAD`](crate::mail::MAX_PAYLOAD), the message is
+    /// still done, and a sender that asked gets an error.
     pub fn done(&mut self, id: &str, reply: impl Into<Reply>) {
         let Reply(reply) = reply.into();
-        if let Some(length) = reply.as_ref().map(Payload::len).filter(|length| *length > MAX_PAYLOAD) {
-            return self.failed(id, &Failure::retry(format_args!("a reply of {length} bytes: at most {MAX_PAYLOAD}")));
-        }
         self.leaves_off(id);
         self.say(&FromWorker::Done { ids: vec![id.to_owned()], reply });
     }
 
     /// It could not be handled.
-    pub fn failed(&mut self, id: &str, Failure { error, retry }: &Failure) {
+    pub fn failed(&mut self, id: &str, Failure { error, consequence }: &Failure) {
+        if *consequence == Consequence::Quit {
+            self.returned(id);
+            return self.give_back();
+        }
         let end = error.floor_char_boundary(MAX_FAILURE);
         self.leaves_off(id);
-        self.say(&FromWorker::Failed { id: id.to_owned(), error: error[..end].to_owned(), retry: *retry });
+        self.say(&FromWorker::Failed {
+            id: id.to_owned(),
+            error: error[..end].to_owned(),
+            retry: *consequence == Consequence::Retry,
+        });
     }
 
     /// It was not worked on: another worker gets it.

@@ -1,5 +1,10 @@
 //! Bytes cut into lines, never keeping more than one line may have.
 
+use crate::input::without_bom;
+
+/// A buffer that has grown beyond this is freed once it is empty.
+const IDLE_CAPACITY: usize = 512 << 10;
+
 /// Cuts what it is given into lines.
 #[derive(Debug)]
 pub struct Lines {
@@ -33,10 +38,17 @@ impl Lines {
         self.bytes.drain(..self.from);
         self.looked -= self.from;
         self.from = 0;
-        if self.bytes.is_empty() && self.bytes.capacity() > self.limit / 4 {
+        if self.bytes.is_empty() && self.bytes.capacity() > IDLE_CAPACITY {
             self.bytes = Vec::new(); // One long line should not cost its length for ever.
         }
         self.bytes.extend_from_slice(bytes);
+    }
+
+    /// Call this at the end of the stream. A last line without a line end then counts if it ends like a JSON object.
+    pub fn finish(&mut self) {
+        if self.bytes.trim_ascii_end().ends_with(b"}") {
+            self.push(b"\n");
+        }
     }
 
     /// The next line, empty ones left out. `None`: more is to be read.
@@ -53,7 +65,7 @@ impl Lines {
             if end - from > self.limit {
                 return Some(Line::TooLong);
             }
-            if !self.bytes[from..end].trim_ascii().is_empty() {
+            if !without_bom(&self.bytes[from..end]).trim_ascii().is_empty() {
                 return Some(Line::Whole(&self.bytes[from..end]));
             }
         }

@@ -3,7 +3,8 @@
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::MAX_LINE_TO_WORKER;
+use super::{MAX_LINE_TO_WORKER, repair};
+use crate::input::{is_wide_text, without_bom};
 use crate::mail::{Headers, MAX_PAYLOAD, Payload};
 
 /// A message, as its worker gets it.
@@ -89,7 +90,8 @@ impl ToWorker {
     /// # Errors
     /// It is none of these; why, in words.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
-        let Spoken { kind, id, error, attempt, life, payload, payload_base64, headers, .. } = Spoken::parse(line)?;
+        let LineFields { kind, id, error, attempt, life, payload, payload_base64, headers, .. } =
+            LineFields::parse(line)?;
         match kind.as_deref() {
             Some("message") => {
                 let payload = bytes("payload", payload, payload_base64, MAX_LINE_TO_WORKER)?;
@@ -116,14 +118,16 @@ impl FromWorker {
     /// # Errors
     /// It is none of these; why, in words.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
-        let Spoken { kind, id, ids, error, starts, prefetch, reply, reply_base64, retry, .. } = Spoken::parse(line)?;
+        let LineFields { kind, id, ids, error, starts, prefetch, reply, reply_base64, drop_large_reply, retry, .. } =
+            LineFields::parse(line)?;
         match kind.as_deref() {
             Some("ready") if prefetch == Some(0) => Err("a prefetch of 0: expected at least 1".into()),
             Some("ready") => Ok(Self::Ready { starts: starts.unwrap_or_default(), prefetch }),
             Some("started") => Ok(Self::Started { id: id.ok_or(missing("id"))? }),
             Some("progress") => Ok(Self::Progress { id: id.ok_or(missing("id"))? }),
             Some("done") => {
-                let (ids, reply) = (some(id, ids)?, bytes("reply", reply, reply_base64, MAX_PAYLOAD)?);
+                let most = if drop_large_reply == Some(true) { usize::MAX } else { MAX_PAYLOAD };
+                let (ids, reply) = (some(id, ids)?, bytes("reply", reply, reply_base64, most)?.map(cut));
                 if reply.is_some() && ids.len() > 1 {
                     return Err("a reply for several messages: expected one id".into());
                 }
@@ -141,7 +145,7 @@ impl FromWorker {
 
 /// All fields of all lines. What is missing or null is `None`.
 #[derive(Deserialize)]
-struct Spoken {
+struct LineFields {
     #[serde(rename = "type")]
     kind: Option<String>,
     id: Option<String>,
@@ -158,16 +162,23 @@ struct Spoken {
     prefetch: Option<u32>,
     reply: Option<String>,
     reply_base64: Option<String>,
+    drop_large_reply: Option<bool>,
     retry: Option<bool>,
 }
 
-impl Spoken {
+impl LineFields {
     fn parse(line: &[u8]) -> Result<Self, String> {
+        let line = without_bom(line);
+        if is_wide_text(line) {
+            return Err("this line is UTF-16: write UTF-8".into());
+        }
         // A struct would be read from an array too.
         if line.trim_ascii_start().first() != Some(&b'{') {
             return Err("this is no JSON object".into());
         }
-        serde_json::from_slice(line).map_err(|error| format!("this line cannot be read: {error}"))
+        serde_json::from_slice(line)
+            .or_else(|_| serde_json::from_str(&repair::strings(line)))
+            .map_err(|error| format!("this line cannot be read: {error}"))
     }
 }
 
@@ -202,6 +213,11 @@ fn bytes(what: &str, text: Option<String>, base64: Option<String>, most: usize) 
         return Err(format!("a {what} of {} bytes: expected at most {most}", found.len()));
     }
     Ok(Some(found))
+}
+
+/// Cuts a reply that is too large. The one byte too many tells the cluster to drop it and to inform the sender.
+fn cut(reply: Payload) -> Payload {
+    if reply.len() > MAX_PAYLOAD { reply.bytes()[..=MAX_PAYLOAD].to_vec().into() } else { reply }
 }
 
 fn write(line: &impl Serialize, to: &mut Vec<u8>) {
@@ -248,7 +264,11 @@ impl Serialize for FromWorker {
             Self::Done { ids, reply } => {
                 write_about(&mut line, "done", ids)?;
                 match reply {
-                    // The bound of a line is that of base64, which much escaping exceeds.
+                    Some(reply) if reply.len() > MAX_PAYLOAD => {
+                        line.serialize_entry("reply_base64", &cut(reply.clone()).to_base64())?;
+                        line.serialize_entry("drop_large_reply", &true)?;
+                    }
+                    // Older nodes accept only lines up to the length of base64.
                     Some(reply) if grows_in_json(reply.bytes()) => {
                         line.serialize_entry("reply_base64", &reply.to_base64())?;
                     }

@@ -1,0 +1,173 @@
+//! Runs the handler, the user's command, for one message. Only its exit code decides the result.
+
+use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{ExitStatus, Stdio};
+
+use pando_protocol::mail::MAX_FAILURE;
+use pando_protocol::worker::{Failure, Message};
+use tokio::io::AsyncWriteExt;
+use tokio::process::{ChildStdin, Command};
+
+use super::pipes::Pipes;
+use super::progress::ProgressFile;
+
+/// The exit code that rejects a message: EX_DATAERR of sysexits.
+const REJECTED: i32 = 65;
+/// The exit codes with which shells, `env` and the dynamic linker report that they could not start a program.
+const NOT_EXECUTABLE: i32 = 126;
+const NOT_FOUND: i32 = 127;
+
+/// The result of one run.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Handled {
+    /// The message is done, with this reply.
+    Done(Option<Vec<u8>>),
+    /// The attempt counts against the message.
+    Failed(Failure),
+    /// The handler is broken for this reason. The message is not at fault.
+    NotStarted(String),
+}
+
+/// Runs `command`, and calls `report` whenever the command reports progress.
+pub async fn run(command: &[String], message: &Message, report: impl Fn()) -> Handled {
+    let (status, pipes) = match until_exit(command, message, report).await {
+        Ok(exited) => exited,
+        Err(error) if error.kind() == io::ErrorKind::ArgumentListTooLong => {
+            return Handled::Failed(Failure::reject("its headers do not fit into the environment of the command"));
+        }
+        Err(error) => return Handled::NotStarted(error.to_string()),
+    };
+    let (reply, last_lines) = pipes.finish().await;
+    match status.code() {
+        Some(0) => Handled::Done(Some(reply).filter(|reply| !reply.is_empty())),
+        Some(REJECTED) => Handled::Failed(Failure::reject(describe(status, &last_lines))),
+        Some(NOT_EXECUTABLE | NOT_FOUND) => {
+            Handled::NotStarted(describe(status, last_lines.lines().last().unwrap_or_default()))
+        }
+        _ => Handled::Failed(Failure::retry(describe(status, &last_lines))),
+    }
+}
+
+/// Does not wait for the pipes, which a background process of the handler may keep open.
+async fn until_exit(command: &[String], message: &Message, report: impl Fn()) -> io::Result<(ExitStatus, Pipes)> {
+    let progress = ProgressFile::new()?;
+    let mut child = prepared(command, message).env("PANDO_PROGRESS", progress.path()).spawn()?;
+    let (input, mut pipes) = (child.stdin.take(), Pipes::of(&mut child));
+    let serve = async { tokio::join!(progress.watch(report), write(input, message.payload.bytes()), pipes.read()).0 };
+    let status = tokio::select! {
+        status = child.wait() => status?,
+        never = serve => match never {},
+    };
+    Ok((status, pipes))
+}
+
+fn prepared(command: &[String], message: &Message) -> Command {
+    let (program, arguments) = command.split_first().expect("a command of at least one word");
+    let mut prepared = Command::new(program);
+    prepared.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    // The stop signal goes to the group of this process, and a message that is being handled is finished.
+    prepared.process_group(0);
+    prepared.env("PANDO_MESSAGE_ID", without_nul(&message.id));
+    prepared.env("PANDO_ATTEMPT", message.attempt.to_string()).env("PANDO_LIFE", message.life.to_string());
+    prepared.env("PANDO_HEADERS", serde_json::json!(message.headers).to_string());
+    for (name, value) in &message.headers {
+        prepared.env(variable(name), without_nul(value));
+    }
+    prepared
+}
+
+/// The variable of a header: `trace-id` is in `PANDO_HEADER_TRACE_ID`.
+fn variable(header: &str) -> String {
+    let name = header.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' });
+    format!("PANDO_HEADER_{}", name.collect::<String>())
+}
+
+/// What an environment can hold of a text.
+fn without_nul(text: &str) -> String {
+    text.replace('\0', "")
+}
+
+async fn write(input: Option<ChildStdin>, payload: &[u8]) {
+    let Some(mut input) = input else { return };
+    // A command need not read its input.
+    _ = input.write_all(payload).await;
+}
+
+fn describe(status: ExitStatus, last_lines: &str) -> String {
+    let how = match (status.code(), status.signal()) {
+        (Some(code), _) => format!("exit code {code}"),
+        (None, Some(signal)) => format!("signal {signal}"),
+        (None, None) => "it ended".into(),
+    };
+    // The last lines say more than the first ones.
+    let from = last_lines.ceil_char_boundary((last_lines.len() + how.len() + 2).saturating_sub(MAX_FAILURE));
+    let last_lines = &last_lines[from..];
+    if last_lines.is_empty() { how } else { format!("{how}: {last_lines}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_protocol::mail::{Headers, MAX_PAYLOAD};
+
+    use super::*;
+    use crate::commands::dev::orphans::OWN_CHILDREN;
+
+    async fn reporting(command: &[&str], payload: &str, report: impl Fn()) -> Handled {
+        let _alone = OWN_CHILDREN.lock().await;
+        let headers = Headers::from([("Trace_Id".into(), "t6".into()), ("trace-id".into(), "t7".into())]);
+        let message = Message { id: "m1".into(), attempt: 2, life: 1, payload: payload.into(), headers };
+        run(&command.iter().map(ToString::to_string).collect::<Vec<_>>(), &message, report).await
+    }
+
+    async fn handled(script: &str, payload: &str) -> Handled {
+        reporting(&["sh", "-c", script], payload, || panic!("no progress was reported")).await
+    }
+
+    fn done(reply: &str) -> Handled {
+        Handled::Done(Some(reply.into()))
+    }
+
+    #[tokio::test]
+    async fn the_output_of_a_command_is_the_reply() {
+        let script = "printf '%s %s %s ' $PANDO_MESSAGE_ID $PANDO_ATTEMPT $PANDO_HEADER_TRACE_ID; cat";
+        assert_eq!(handled(script, "hello").await, done("m1 2 t7 hello"));
+        assert_eq!(handled("printf %s $PANDO_HEADERS", "").await, done(r#"{"Trace_Id":"t6","trace-id":"t7"}"#));
+        let large = "x".repeat(MAX_PAYLOAD);
+        assert_eq!(handled("true", &large).await, Handled::Done(None), "it need not read its input");
+        assert!(handled("cat", &large).await == done(&large));
+        assert!(matches!(handled("cat; seq 100000", &large).await, Handled::Done(_)));
+    }
+
+    #[tokio::test]
+    async fn the_exit_code_of_a_command_says_what_becomes_of_the_message() {
+        let exit = async |code| handled(&format!("echo one >&2; printf two >&2; exit {code}"), "").await;
+        let retry = |error: &str| Handled::Failed(Failure::retry(error));
+        assert_eq!(exit(65).await, Handled::Failed(Failure::reject("exit code 65: one\ntwo")));
+        assert_eq!(exit(75).await, retry("exit code 75: one\ntwo"));
+        assert_eq!(exit(126).await, Handled::NotStarted("exit code 126: two".into()));
+        assert_eq!(exit(127).await, Handled::NotStarted("exit code 127: two".into()));
+        assert!(matches!(reporting(&["/no/such/program"], "", || ()).await, Handled::NotStarted(_)));
+        assert_eq!(handled("kill -9 $$", "").await, retry("signal 9"));
+        let last: Vec<_> = (31..=50).map(|number: u32| number.to_string()).collect();
+        assert_eq!(handled("seq 50 >&2; exit 1", "").await, retry(&format!("exit code 1: {}", last.join("\n"))));
+    }
+
+    #[tokio::test]
+    async fn a_background_process_that_holds_the_pipes_does_not_delay_the_result() {
+        let folder = tempfile::tempdir().unwrap();
+        let script = format!("exec 3<&0; while test -d {:?}; do sleep 0.1; done & echo ok", folder.path());
+        assert_eq!(handled(&script, &"x".repeat(MAX_PAYLOAD)).await, done("ok\n"));
+    }
+
+    #[tokio::test]
+    async fn touching_or_writing_the_progress_file_is_reported() {
+        for way in ["touch", "echo >", "echo half >>"] {
+            let folder = tempfile::tempdir().unwrap();
+            let script =
+                format!("{way} $PANDO_PROGRESS || exit; while test -d {:?}; do sleep 0.05; done", folder.path());
+            let release = || _ = std::fs::remove_dir(folder.path());
+            assert_eq!(reporting(&["sh", "-c", &script], "", release).await, Handled::Done(None));
+        }
+    }
+}

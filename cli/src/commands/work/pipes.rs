@@ -1,0 +1,94 @@
+//! Reads a handler's standard output and standard error.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use pando_protocol::mail::MAX_PAYLOAD;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::process::{Child, ChildStderr, ChildStdout};
+use tokio::sync::Semaphore;
+
+use crate::output;
+
+/// Last lines of standard error that become the error of a message.
+const ERROR_LINES: usize = 20;
+/// Most bytes of a line of standard error that are kept.
+const ERROR_LINE: u64 = 1 << 10;
+/// How long output still counts after the handler has exited. A filter such as `tee` ends a moment after its shell.
+const LATE_OUTPUT: Duration = Duration::from_millis(250);
+
+/// Limits the finished handlers whose pipes stay open, so that background processes cannot use up the descriptors.
+static LEFT_OPEN: Semaphore = Semaphore::const_new(128);
+
+/// Both pipes, and what has been read from them.
+pub struct Pipes {
+    stdout: ChildStdout,
+    /// At most one byte more than a reply may have.
+    reply: Vec<u8>,
+    reply_room: u64,
+    stderr: ErrorLines,
+}
+
+struct ErrorLines {
+    pipe: BufReader<ChildStderr>,
+    unfinished: Vec<u8>,
+    last: VecDeque<String>,
+}
+
+impl Pipes {
+    /// Takes the pipes of `child`. Panics if it has none.
+    pub fn of(child: &mut Child) -> Self {
+        let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("piped output");
+        let stderr = ErrorLines { pipe: BufReader::new(stderr), unfinished: Vec::new(), last: VecDeque::new() };
+        Self { stdout, reply: Vec::new(), reply_room: MAX_PAYLOAD as u64 + 1, stderr }
+    }
+
+    /// Reads until both pipes are closed. Cancel-safe.
+    pub async fn read(&mut self) {
+        let stdout = async {
+            while let Ok(length @ 1..) = (&mut self.stdout).take(self.reply_room).read_buf(&mut self.reply).await {
+                self.reply_room -= length as u64;
+            }
+            _ = tokio::io::copy(&mut self.stdout, &mut tokio::io::sink()).await;
+        };
+        tokio::join!(stdout, self.stderr.read());
+    }
+
+    /// Returns the reply and the last lines of standard error of a handler that has exited.
+    pub async fn finish(mut self) -> (Vec<u8>, String) {
+        let is_open = tokio::time::timeout(LATE_OUTPUT, self.read()).await.is_err();
+        self.stderr.end_line();
+        let output = (std::mem::take(&mut self.reply), self.stderr.last.make_contiguous().join("\n"));
+        // A background process would die of SIGPIPE if it wrote to a closed pipe.
+        if is_open && let Ok(permit) = LEFT_OPEN.try_acquire() {
+            self.reply_room = 0;
+            tokio::spawn(async move {
+                self.read().await;
+                drop(permit);
+            });
+        }
+        output
+    }
+}
+
+impl ErrorLines {
+    async fn read(&mut self) {
+        while let Ok(1..) = (&mut self.pipe).take(ERROR_LINE).read_until(b'\n', &mut self.unfinished).await {
+            self.end_line();
+        }
+    }
+
+    /// Passes the line on to the worker's log, and remembers it.
+    fn end_line(&mut self) {
+        if self.unfinished.is_empty() {
+            return;
+        }
+        let text = String::from_utf8_lossy(&self.unfinished).trim_end().to_owned();
+        self.unfinished.clear();
+        output::say(&text);
+        if self.last.len() == ERROR_LINES {
+            self.last.pop_front();
+        }
+        self.last.push_back(text);
+    }
+}
