@@ -17,12 +17,16 @@ mod exit_codes;
 mod logs;
 #[path = "cli/mail.rs"]
 mod mail;
+#[path = "cli/node_flags.rs"]
+mod node_flags;
 #[path = "cli/reading.rs"]
 mod reading;
 #[path = "cli/roles.rs"]
 mod roles;
 #[path = "cli/top.rs"]
 mod top;
+#[path = "cli/work.rs"]
+mod work;
 
 /// A command that ended.
 #[derive(Debug)]

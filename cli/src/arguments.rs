@@ -11,7 +11,7 @@ use crate::exit::Failure;
 /// Exit codes: 0 success; 1 the operation failed; 2 wrong usage or a bad spec file; 3 no cluster or no leader was
 /// reached; 4 the cluster refused the request. `pando ask` has more exit codes: see `pando ask --help`.
 #[derive(Debug, Parser)]
-#[command(name = "pando", version, max_term_width = 110, disable_help_subcommand = true)]
+#[command(name = "pando", version, max_term_width = 110)]
 pub struct Arguments {
     #[command(flatten)]
     target: Target,
@@ -105,6 +105,14 @@ mod tests {
     }
 
     #[test]
+    fn help_shows_the_path_before_the_text() {
+        for line in ["pando help send", "pando ask --help"] {
+            let help = parse(line).unwrap_err();
+            assert!(help.exit_code() == 0 && help.to_string().contains("[OPTIONS] <PATH> <TEXT|"), "{help}");
+        }
+    }
+
+    #[test]
     fn every_verb_is_understood() {
         for line in [
             "pando dev",
@@ -114,6 +122,7 @@ mod tests {
             "pando certs --ca ca --cluster grove --node n1 --node n2=/keys/n2 --admin --endpoints a:1,b:2",
             "pando certs --ca ca --admin /keys/me",
             "pando certs renew --ca ca",
+            "pando certs renew --ca ca --days 10y",
             "pando certs renew --ca ca --days 90 n1 /keys/n2",
             "pando certs --ca ca --viewer eve --viewer bob=/keys/bob --producer till",
             "pando apply shop.toml --wait --timeout 30s",
@@ -185,6 +194,9 @@ mod tests {
             "pando",
             "pando certs --node n1",
             "pando certs renew n1",
+            "pando certs renew --ca ca --days 11y",
+            "pando certs --ca ca --node n1=~/keys",
+            "pando dev --data=~/grove",
             "pando certs --ca ca renew --ca ca",
             "pando tree /Shop",
             "pando work",

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
+use pando_protocol::input;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::Failure;
@@ -27,7 +28,7 @@ use crate::exit::Failure;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub struct Target {
     /// Nodes to contact: HOST:PORT, separated by commas [env: PANDO_ENDPOINTS]
-    #[arg(long, alias = "endpoint", global = true, value_name = "HOST:PORT,..", value_delimiter = ',', value_parser = parse_endpoint)]
+    #[arg(long, alias = "endpoint", global = true, value_name = "HOST:PORT,..", value_delimiter = ',', value_parser = input::address)]
     #[arg(help_heading = "Cluster")]
     pub endpoints: Vec<String>,
     /// Folder with the client's certificate and key [env: PANDO_IDENTITY]
@@ -78,7 +79,9 @@ impl Environment {
     /// No variable says where it is.
     pub fn context_file(&self) -> Result<PathBuf, Failure> {
         let folder = match (&self.pando_home, &self.config_home) {
-            (Some(pando), _) => PathBuf::from(pando),
+            (Some(pando), _) => {
+                input::folder(pando.clone()).map_err(|why| Failure::usage(anyhow!("PANDO_HOME: {why}")))?
+            }
             (None, Some(config)) => Path::new(config).join("pando"),
             (None, None) => self.home("the context file", "PANDO_HOME")?.join(".config/pando"),
         };
@@ -144,7 +147,7 @@ impl Contexts {
                 return Err(Failure::usage(error));
             }
         };
-        serde_json::from_str(&text).map_err(|error| {
+        serde_json::from_slice(input::without_bom(text.as_bytes())).map_err(|error| {
             let file = file.display();
             Failure::usage(anyhow!(
                 "context file {file} is damaged ({error}): fix it or remove it; `pando dev` and `pando certs` write a \
@@ -252,21 +255,9 @@ fn nothing_known(environment: &Environment) -> Failure {
 
 fn parse_endpoints(text: &OsString) -> Result<Vec<String>, Failure> {
     let text = text.to_string_lossy();
-    let parsed: Result<Vec<String>, String> = text.split(',').map(parse_endpoint).collect();
+    let parsed: Result<Vec<String>, String> =
+        text.trim().trim_end_matches(',').split(',').map(input::address).collect();
     parsed.map_err(|error| Failure::usage(anyhow!("PANDO_ENDPOINTS: {error}")))
-}
-
-/// Reads an address.
-///
-/// # Errors
-/// It has no host, or no port.
-pub fn parse_endpoint(text: &str) -> Result<String, String> {
-    let text = text.trim();
-    let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
-    match port {
-        Some(Ok(1..)) => Ok(text.into()),
-        _ => Err(format!("{text:?} is not an endpoint: expected HOST:PORT, like 127.0.0.1:7600")),
-    }
 }
 
 #[cfg(test)]
@@ -337,10 +328,9 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_has_a_host_and_a_port() {
-        for bad in ["", "n1", ":7600", "n1:", "n1:0", "n1:70000"] {
-            assert!(parse_endpoint(bad).is_err(), "{bad:?}");
-        }
-        assert_eq!(parse_endpoint(" [::1]:7600"), Ok("[::1]:7600".into()));
+    fn a_context_file_may_begin_with_a_byte_order_mark() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "\u{feff}{\"current\": \"dev\"}\r\n").unwrap();
+        assert_eq!(Contexts::read(file.path()).unwrap().current.as_deref(), Some("dev"));
     }
 }

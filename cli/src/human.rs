@@ -46,23 +46,31 @@ pub fn children(count: usize) -> String {
     if count == 1 { "1 child".into() } else { format!("{count} children") }
 }
 
-/// Reads a duration: `30s`, `500ms`, `2m`, `1h`, or seconds without a unit.
+/// Reads a duration: `500ms`, `1.5s`, `2m`, `1h30m`, `5 d`, or seconds without a unit.
 ///
 /// # Errors
-/// The text is none; the error says what one looks like.
+/// The text is not a duration. The error gives examples.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let expected = || format!("{text:?} is not a duration: expected something like 500ms, 30s, 2m or 1h");
-    let number: u64 = number.parse().map_err(|_| expected())?;
-    let millis_each = match unit {
-        "ms" => 1,
-        "" | "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => return Err(expected()),
-    };
-    number.checked_mul(millis_each).map(Duration::from_millis).ok_or_else(expected)
+    let expected = || format!("{text:?} is not a duration: expected something like 500ms, 1.5s, 2m, 1h30m or 7d");
+    let (mut rest, mut millis) = (text.trim(), 0.0);
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len()));
+        let (unit, after) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
+        let millis_each = match unit.trim() {
+            "" if number == text.trim() => 1e3,
+            "ms" => 1.0,
+            "s" | "sec" => 1e3,
+            "m" | "min" => 60e3,
+            "h" => 3_600e3,
+            "d" => 86_400e3,
+            _ => return Err(expected()),
+        };
+        millis += number.parse::<f64>().map_err(|_| expected())? * millis_each;
+        rest = after;
+        if rest.is_empty() {
+            return u64::try_from(millis.round() as u128).map(Duration::from_millis).map_err(|_| expected());
+        }
+    }
 }
 
 #[cfg(test)]
@@ -83,7 +91,10 @@ mod tests {
         assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(parse_duration("30"), Ok(Duration::from_secs(30)));
         assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
-        for bad in ["", "s", "1.5s", "-3s", "3 s", "3w", "99999999999999999999h"] {
+        for (text, millis) in [("1.5s", 1_500), ("5 d", 432_000_000), ("1h30m", 5_400_000), ("0.1", 100)] {
+            assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
+        }
+        for bad in ["", "s", "1,5s", "-3s", "1h30", "1 2s", "3w", "99999999999999999999h"] {
             assert!(parse_duration(bad).is_err(), "{bad:?}");
         }
     }

@@ -1,6 +1,9 @@
 //! Flags and value parsers that several commands share.
 
+use std::path::PathBuf;
+
 use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::mail::Leftover;
 
@@ -47,6 +50,11 @@ pub fn tree_name(text: &str) -> Result<TreeName, String> {
         return Ok(root.tree());
     }
     Err(format!("{text:?} lies inside a tree: expected the name of a whole tree, like {}", root.tree()))
+}
+
+/// Reads the path of a folder that a command creates.
+pub fn folder() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().try_map(pando_protocol::input::folder)
 }
 
 /// Reads a number from 0 on; `what` is what is counted.

@@ -1,5 +1,8 @@
 //! Configuration: from flags and environment, merged and checked once at start. Parts receive values, not this.
 
+pub mod environment;
+mod values;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -8,8 +11,10 @@ use std::time::Duration;
 use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, ValueEnum};
 use pando_protocol::ids::NodeName;
+use pando_protocol::input;
 use pando_protocol::spec::Label;
 
+use self::values::{AddressOrOff, CommaList};
 use crate::storage::retention::DEFAULT_LOG_BYTES;
 use crate::traces::Collector;
 
@@ -21,51 +26,51 @@ const ELECTIONS_IN_A_LEASE: u32 = 6;
 #[command(name = "pando-node run", bin_name = "pando-node run", version, max_term_width = 110)]
 pub struct Arguments {
     /// Name of this node, as in its certificate
-    #[arg(long, env = "PANDO_NODE_NAME")]
+    #[arg(long, env = "PANDO_NODE_NAME", value_parser = values::name)]
     name: NodeName,
     /// Folder for everything the node keeps; made if missing
-    #[arg(long, env = "PANDO_NODE_DATA", value_name = "DIR")]
+    #[arg(long, env = "PANDO_NODE_DATA", value_name = "DIR", value_parser = values::folder())]
     data: PathBuf,
     /// Folder with ca.pem, cert.pem and key.pem, as `pando certs` makes it
-    #[arg(long, env = "PANDO_NODE_IDENTITY", value_name = "DIR")]
+    #[arg(long, env = "PANDO_NODE_IDENTITY", value_name = "DIR", value_parser = values::folder())]
     identity: PathBuf,
     /// Address to listen on, UDP and TCP
-    #[arg(long, env = "PANDO_NODE_LISTEN", default_value = "0.0.0.0:7400")]
+    #[arg(long, env = "PANDO_NODE_LISTEN", default_value = "0.0.0.0:7400", value_parser = values::listen)]
     listen: SocketAddr,
     /// host:port at which the other nodes reach this one
-    #[arg(long, env = "PANDO_NODE_ADVERTISE", value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long, env = "PANDO_NODE_ADVERTISE", value_name = "HOST:PORT", value_parser = input::address)]
     advertise: String,
     /// The initial voters, as name=host:port; the same on every node. If the voters have changed since the cluster was
     /// created, list the current ones
-    #[arg(long, env = "PANDO_NODE_VOTERS", value_delimiter = ',', required = true, value_name = "NAME=HOST:PORT", value_parser = voter)]
-    voters: Vec<(NodeName, String)>,
+    #[arg(long, env = "PANDO_NODE_VOTERS", required = true, value_name = "NAME=HOST:PORT", value_parser = values::voters)]
+    voters: Vec<CommaList<(NodeName, String)>>,
     /// Never create a cluster; wait to be added with `pando cluster members add`. --voters names existing voters to
     /// contact
-    #[arg(long, env = "PANDO_NODE_JOIN")]
+    #[arg(long, env = "PANDO_NODE_JOIN", value_parser = values::switch)]
     join: bool,
     /// A label of this node, for placement: key=value
-    #[arg(long = "label", env = "PANDO_NODE_LABELS", value_delimiter = ',', value_name = "KEY=VALUE", value_parser = label)]
-    labels: Vec<Label>,
+    #[arg(long = "label", env = "PANDO_NODE_LABELS", value_name = "KEY=VALUE", value_parser = values::labels)]
+    labels: Vec<CommaList<Label>>,
     /// Capacity of this node, in slots; a child takes 1 slot unless its spec says otherwise
-    #[arg(long, env = "PANDO_NODE_SLOTS", default_value_t = 100, value_parser = slots)]
+    #[arg(long, env = "PANDO_NODE_SLOTS", default_value_t = 100, value_parser = values::slots)]
     slots: u32,
-    /// Size of a voter's Raft log, in MiB. Whenever the log has grown by this much, the voter takes a snapshot and
-    /// deletes older entries
-    #[arg(long, env = "PANDO_NODE_LOG_SIZE", default_value_t = DEFAULT_LOG_BYTES >> 20, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
+    /// Size of a voter's Raft log, such as 64MiB. Whenever the log has grown by this much, the voter takes a snapshot
+    /// and deletes older entries
+    #[arg(long, env = "PANDO_NODE_LOG_SIZE", default_value_t = DEFAULT_LOG_BYTES >> 20, value_name = "SIZE", value_parser = values::log_mebibytes)]
     log_size: u64,
     /// Memory that the node process may use, such as 512MiB or 2GiB. The node also obeys its cgroup and ulimit. It refuses messages
     /// before it reaches the limit
-    #[arg(long, env = "PANDO_NODE_MEMORY_LIMIT", value_name = "SIZE", value_parser = memory)]
+    #[arg(long, env = "PANDO_NODE_MEMORY_LIMIT", value_name = "SIZE", value_parser = values::memory)]
     memory_limit: Option<u64>,
     /// Address that serves /metrics, /healthz and /readyz, without TLS; "off" disables it
-    #[arg(long, env = "PANDO_NODE_HTTP", default_value = "127.0.0.1:7480", value_name = "HOST:PORT")]
-    http: String,
+    #[arg(long, env = "PANDO_NODE_HTTP", default_value = "127.0.0.1:7480", value_name = "HOST:PORT", value_parser = values::http)]
+    http: AddressOrOff,
     /// URL of an OpenTelemetry collector that accepts OTLP over HTTP, such as http://127.0.0.1:4318. Needs a build with
     /// the feature `traces`
-    #[arg(long, env = "PANDO_NODE_OTLP", value_name = "URL")]
+    #[arg(long, env = "PANDO_NODE_OTLP", value_name = "URL", value_parser = values::collector)]
     otlp: Option<String>,
     /// Share of the messages without a traceparent header that are traced, from 0 to 1
-    #[arg(long, env = "PANDO_NODE_OTLP_SHARE", default_value_t = 1.0, value_name = "SHARE", value_parser = share)]
+    #[arg(long, env = "PANDO_NODE_OTLP_SHARE", default_value_t = 1.0, value_name = "SHARE", value_parser = values::share)]
     otlp_share: f64,
     /// Exit when standard input is closed, so that the node does not outlive its parent process
     #[arg(long, env = "PANDO_NODE_EXIT_WITH_STDIN", value_parser = FalseyValueParser::new())]
@@ -78,22 +83,22 @@ pub struct Arguments {
 #[derive(Debug, Args)]
 struct TimeArguments {
     /// The kind of network between the nodes; sets the defaults of all times below
-    #[arg(long, env = "PANDO_NODE_NETWORK", value_enum, default_value = "lan")]
+    #[arg(long, env = "PANDO_NODE_NETWORK", value_enum, ignore_case = true, default_value = "lan")]
     network: Network,
     /// Time between two Raft heartbeats, in milliseconds
-    #[arg(long, env = "PANDO_NODE_HEARTBEAT", value_name = "MS", value_parser = milliseconds)]
+    #[arg(long, env = "PANDO_NODE_HEARTBEAT", value_name = "MS", value_parser = values::milliseconds)]
     heartbeat: Option<u64>,
     /// Shortest election timeout, in milliseconds
-    #[arg(long, env = "PANDO_NODE_ELECTION_MIN", value_name = "MS", value_parser = milliseconds)]
+    #[arg(long, env = "PANDO_NODE_ELECTION_MIN", value_name = "MS", value_parser = values::milliseconds)]
     election_min: Option<u64>,
     /// Longest election timeout, in milliseconds
-    #[arg(long, env = "PANDO_NODE_ELECTION_MAX", value_name = "MS", value_parser = milliseconds)]
+    #[arg(long, env = "PANDO_NODE_ELECTION_MAX", value_name = "MS", value_parser = values::milliseconds)]
     election_max: Option<u64>,
     /// Time between two lease renewals (beats) of a session, in milliseconds
-    #[arg(long, env = "PANDO_NODE_BEAT", value_name = "MS", value_parser = milliseconds)]
+    #[arg(long, env = "PANDO_NODE_BEAT", value_name = "MS", value_parser = values::milliseconds)]
     beat: Option<u64>,
     /// How long children keep running without contact to the cluster, in milliseconds
-    #[arg(long, env = "PANDO_NODE_LEASE", value_name = "MS", value_parser = milliseconds)]
+    #[arg(long, env = "PANDO_NODE_LEASE", value_name = "MS", value_parser = values::milliseconds)]
     lease: Option<u64>,
 }
 
@@ -225,9 +230,6 @@ pub enum ConfigError {
     /// Times out of order.
     #[error("{0}")]
     Times(String),
-    /// The address for HTTP is none.
-    #[error("--http {0:?} is neither an address like 127.0.0.1:7480 nor \"off\"")]
-    Http(String),
     /// No room at all.
     #[error("--slots 0: a node without room runs nothing; leave the node out instead")]
     NoSlots,
@@ -257,6 +259,7 @@ impl Arguments {
             exit_with_stdin,
             times,
         } = self;
+        let listed = listed.concat();
         let count = listed.len();
         let mut voters: BTreeMap<NodeName, String> = BTreeMap::new();
         for (voter, address) in listed {
@@ -268,7 +271,7 @@ impl Arguments {
             }
         }
         // One that joins begins nothing: any of the voters will do for asking.
-        if !join && !matches!(count, 1 | 3 | 5 | 7) {
+        if count == 0 || (!join && !matches!(count, 1 | 3 | 5 | 7)) {
             return Err(ConfigError::VoterCount(count));
         }
         if let Some(voter) = voters.get(&name).filter(|voter| **voter != advertise).cloned() {
@@ -277,10 +280,6 @@ impl Arguments {
         if slots == 0 {
             return Err(ConfigError::NoSlots);
         }
-        let http = match http.as_str() {
-            "off" => None,
-            address => Some(address.parse().map_err(|_| ConfigError::Http(http.clone()))?),
-        };
         let network = times.network;
         let times = times.check()?;
         Ok(Config {
@@ -291,7 +290,7 @@ impl Arguments {
             advertise,
             voters,
             joins: join,
-            labels,
+            labels: labels.concat(),
             slots,
             log_bytes: log_size << 20,
             memory_limit,
@@ -338,53 +337,6 @@ impl TimeArguments {
         }
         Ok(times)
     }
-}
-
-fn voter(text: &str) -> Result<(NodeName, String), String> {
-    let (name, address) =
-        text.split_once('=').ok_or_else(|| format!("{text:?}: a voter looks like n1=10.0.0.1:7400"))?;
-    let name = name.parse().map_err(|error| format!("{error}"))?;
-    Ok((name, self::address(address)?))
-}
-
-fn address(text: &str) -> Result<String, String> {
-    match text.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(text.to_owned()),
-        _ => Err(format!("{text:?} is not host:port")),
-    }
-}
-
-fn milliseconds(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| "expected milliseconds, a whole number such as 200".to_owned())
-}
-
-fn slots(text: &str) -> Result<u32, String> {
-    text.parse().map_err(|_| "expected how many slots, a whole number such as 100".to_owned())
-}
-
-/// A size as Docker, systemd or Kubernetes write it. All units are powers of 1,024, and a bare number is MiB.
-fn memory(text: &str) -> Result<u64, String> {
-    let expected = || "expected a size from 96MiB to 1024GiB, such as 512MiB or 2GiB".to_owned();
-    let text = text.trim().to_ascii_lowercase();
-    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let shift = match unit {
-        "b" => 0,
-        "k" | "kb" | "ki" | "kib" => 10,
-        "" | "m" | "mb" | "mi" | "mib" => 20,
-        "g" | "gb" | "gi" | "gib" => 30,
-        _ => return Err(expected()),
-    };
-    let bytes = number.trim().parse::<f64>().map_err(|_| expected())? * f64::from(1 << shift);
-    Some(bytes as u64).filter(|bytes| (96 << 20..=1 << 40).contains(bytes)).ok_or_else(expected)
-}
-
-fn share(text: &str) -> Result<f64, String> {
-    let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
-    share.ok_or_else(|| "expected a share from 0 to 1, such as 0.01".to_owned())
-}
-
-fn label(text: &str) -> Result<Label, String> {
-    text.parse()
 }
 
 #[cfg(test)]
@@ -437,7 +389,7 @@ mod tests {
         refused(&["--voters", "n1"], "looks like n1=10.0.0.1:7400");
         refused(&[THREE[0], THREE[1], "--lease", "1000"], "6 times the longest election");
         refused(&[THREE[0], THREE[1], "--election-min", "60"], "2 x heartbeat");
-        assert!(address("h1").unwrap_err().contains("not host:port"));
+        assert!(input::address("h1").unwrap_err().contains("not host:port"));
         refused(&[THREE[0], THREE[1], "--slots", "0"], "runs nothing");
         refused(&[THREE[0], THREE[1], "--log-size", "0"], "--log-size");
         refused(&[THREE[0], THREE[1], "--slots", "many"], "expected how many slots");
@@ -445,16 +397,5 @@ mod tests {
         refused(&[THREE[0], THREE[1], "--label", "zone"], "zone=a");
         refused(&[THREE[0], THREE[1], "--http", "nowhere"], "neither an address");
         refused(&[THREE[0], THREE[1], "--otlp-share", "2"], "a share from 0 to 1");
-    }
-
-    #[test]
-    fn a_memory_limit_is_taken_as_people_write_it() {
-        for text in ["512", "512MiB", "512m", " 512 MB", "512Mi", "0.5G", "536870912B"] {
-            assert_eq!(memory(text), Ok(512 << 20), "{text}");
-        }
-        assert_eq!((memory("96"), memory("1024g")), (Ok(96 << 20), Ok(1 << 40)));
-        for text in ["", "95", "-1g", "much", "536870912", "5 apples"] {
-            assert!(memory(text).is_err(), "{text}");
-        }
     }
 }

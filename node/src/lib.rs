@@ -26,6 +26,7 @@ pub mod http;
 pub mod instruments;
 pub mod launcher;
 pub mod local;
+mod logging;
 pub mod memory;
 pub mod node;
 pub mod peer;

@@ -4,10 +4,8 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
-
-use crate::config::{Arguments, Config};
-use crate::{builds, guard, launcher, node, telemetry, threads};
+use crate::config::{Arguments, Config, environment};
+use crate::{builds, guard, launcher, logging, node, threads};
 
 /// Whoever supervises a node starts it again when it ends with this.
 const START_AGAIN: u8 = 70;
@@ -36,24 +34,38 @@ pub fn main(rules: u32) -> ExitCode {
             _ = writeln!(io::stdout(), "pando-node {}", builds::declare(rules).name);
             ExitCode::SUCCESS
         }
-        Some("run") => run(Arguments::parse_from(std::iter::once(program).chain(words)), rules),
-        _ => {
-            _ = io::stderr().write_all(HELP.as_bytes());
+        Some("run") => {
+            let words: Vec<_> = std::iter::once(program).chain(words).collect();
+            run(environment::parse(&words, warn), rules)
+        }
+        other => {
+            let why = match other.filter(|word| !word.starts_with('-')) {
+                Some(word) => format!("unknown command {word:?}"),
+                None => "the command is missing".into(),
+            };
+            _ = write!(
+                io::stderr(),
+                "pando-node: {why}: to start a node, write `pando-node run` and then its flags\n\n{HELP}"
+            );
             ExitCode::from(USAGE)
         }
     }
+}
+
+fn warn(what: String) {
+    _ = writeln!(io::stderr(), "pando-node: warning: {what}");
 }
 
 fn run(arguments: Arguments, rules: u32) -> ExitCode {
     let config = match arguments.check() {
         Ok(config) => Config { rules, ..config },
         Err(error) => {
-            _ = writeln!(io::stderr(), "pando-node: {error}");
+            _ = writeln!(io::stderr(), "pando-node: {}", environment::name_variables::<Arguments>(error.to_string()));
             return ExitCode::from(USAGE);
         }
     };
     builds::declare(rules);
-    telemetry::start_logging();
+    logging::start(warn);
     let runtime = match threads::start() {
         Ok(runtime) => runtime,
         Err(error) => {

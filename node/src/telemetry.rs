@@ -1,4 +1,4 @@
-//! Logs and metrics. Metrics are read off the replicated state when they are asked for, so that every voter tells the same.
+//! Metrics. They are read off the replicated state when they are asked for, so that every voter tells the same.
 
 mod mail;
 mod strain;
@@ -26,19 +26,6 @@ use crate::disk::Room;
 use crate::freshness::View;
 use crate::local::Presence;
 use crate::memory::Memory;
-
-/// What is logged unless `PANDO_LOG` says otherwise. openraft warns of each heartbeat that a voter misses, twenty a second for
-/// as long as it is down; that it is down is told once, with its name, when its session ends.
-const USUAL_LOG: &str = "info,openraft=error,chunked_wal=warn,raft_log=warn,quinn=warn";
-
-/// Starts writing logs to standard error: `info` and above, or what `PANDO_LOG` says.
-pub fn start_logging() {
-    let filter = tracing_subscriber::EnvFilter::try_from_env("PANDO_LOG").unwrap_or_else(|_| USUAL_LOG.into());
-    let logging = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false);
-    // Else a line that cannot be written (a full disk, a reader that is gone) is told of by `eprintln!`, which panics for the
-    // same reason, in whichever task had something to say.
-    logging.log_internal_errors(false).init();
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct OfPath {

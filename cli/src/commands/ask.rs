@@ -26,6 +26,7 @@ use crate::{human, output, values};
 /// letter, or was purged; 7 with --fail-fast, an attempt ended without a reply.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("what").required(true))]
+#[command(override_usage = "pando ask [OPTIONS] <PATH> <TEXT|--file <FILE>>")]
 pub struct Ask {
     /// The worker or pool that has the mailbox
     #[arg(value_parser = values::path)]

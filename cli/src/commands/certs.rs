@@ -11,7 +11,7 @@ use pando_protocol::ids::NodeName;
 
 use crate::context::{Context, Contexts, Environment, Target};
 use crate::exit::Failure;
-use crate::output;
+use crate::{output, values};
 
 /// Makes a cluster's CA and certificates; existing ones are kept
 ///
@@ -23,7 +23,7 @@ pub struct Certs {
     #[command(subcommand)]
     verb: Option<CertsVerb>,
     /// Folder of the CA. Anyone who has its key controls the whole cluster
-    #[arg(long, value_name = "DIR", required = true)]
+    #[arg(long, value_name = "DIR", required = true, value_parser = values::folder())]
     ca: Option<PathBuf>,
     /// Name of the cluster; every certificate contains it
     #[arg(long, value_name = "NAME", default_value = "pando")]
@@ -32,7 +32,7 @@ pub struct Certs {
     #[arg(long = "node", value_name = "NAME[=DIR]", value_parser = holder)]
     nodes: Vec<Holder>,
     /// Make a certificate for an admin. Default folder: admin beside the CA's folder
-    #[arg(long, value_name = "DIR", num_args = 0..=1)]
+    #[arg(long, value_name = "DIR", num_args = 0..=1, value_parser = values::folder())]
     admin: Option<Option<PathBuf>>,
     /// Make a certificate for a viewer, who can read everything but change nothing; repeatable
     #[arg(long = "viewer", value_name = "NAME[=DIR]", value_parser = holder)]
@@ -47,8 +47,8 @@ pub struct Certs {
 /// How long new certificates are valid.
 #[derive(Debug, Clone, Copy, Args)]
 struct Validity {
-    /// How many days new certificates are valid
-    #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    /// How many days new certificates are valid; 90d, 12w and 1y work too
+    #[arg(long, value_name = "N", default_value_t = 365, value_parser = days)]
     days: u32,
 }
 
@@ -204,10 +204,18 @@ fn remember(target: &Target, cluster: &str, identity: &Path) -> Result<(), Failu
     output::emit(&format!("{:<9}  context {name}: {}\n", "written", file.display()))
 }
 
+fn days(text: &str) -> Result<u32, String> {
+    let with_unit =
+        [('d', 1), ('w', 7), ('y', 365)].into_iter().find_map(|(unit, days)| Some((text.strip_suffix(unit)?, days)));
+    let (number, unit) = with_unit.unwrap_or((text, 1));
+    let days = number.trim().parse::<u32>().ok().and_then(|number| number.checked_mul(unit));
+    days.filter(|days| (1..=3650).contains(days)).ok_or_else(|| "expected 1 to 3650 days, such as 90, 12w or 1y".into())
+}
+
 fn holder(text: &str) -> Result<Holder, String> {
     let (name, folder) = match text.split_once('=') {
         Some((_, "")) => return Err(format!("{text:?} names no folder after the =: leave the = out for the default")),
-        Some((name, folder)) => (name, Some(folder.into())),
+        Some((name, folder)) => (name, Some(pando_protocol::input::folder(folder.into())?)),
         None => (text, None),
     };
     let name = name.parse().map_err(|error: pando_protocol::ids::BadName| error.to_string())?;

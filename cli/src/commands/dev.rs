@@ -50,7 +50,7 @@ pub struct Dev {
 #[derive(Debug, Clone, Default, Args)]
 struct Folder {
     /// Folder of the cluster; default: pando/dev in the user's state folder
-    #[arg(long = "data", value_name = "DIR")]
+    #[arg(long = "data", value_name = "DIR", value_parser = crate::values::folder())]
     data: Option<PathBuf>,
 }
 

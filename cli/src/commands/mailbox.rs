@@ -18,7 +18,8 @@ use crate::{human, values};
 /// `pando mailbox` lists all mailboxes. With the path of a worker or pool, it shows that mailbox. With any other path,
 /// it lists the mailboxes below that path.
 #[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
+// `pando mailbox help` shows the tree named "help".
+#[command(disable_help_subcommand = true, args_conflicts_with_subcommands = true)]
 pub struct Mailbox {
     #[command(subcommand)]
     verb: Option<MailboxVerb>,

@@ -6,7 +6,7 @@ use clap::{Args, Command};
 use clap_mangen::Man;
 
 use crate::exit::Failure;
-use crate::output;
+use crate::{output, values};
 
 /// Prints the manual page of pando, or writes a page for every command into a folder
 ///
@@ -14,7 +14,7 @@ use crate::output;
 #[derive(Debug, Args)]
 pub struct Manual {
     /// Folder for the pages of all commands, such as ~/.local/share/man/man1; made if missing
-    #[arg(value_name = "DIR")]
+    #[arg(value_name = "DIR", value_parser = values::folder())]
     folder: Option<PathBuf>,
 }
 

@@ -32,6 +32,7 @@ use crate::{human, values};
 /// purged.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("what").required(true))]
+#[command(override_usage = "pando send [OPTIONS] <PATH> <TEXT|--file <FILE>|--lines <FILE>>")]
 pub struct Send {
     /// The worker or pool that has the mailbox
     #[arg(value_parser = values::path)]
@@ -42,7 +43,7 @@ pub struct Send {
     /// Send the contents of this file as one message; `-` is standard input
     #[arg(long, group = "what")]
     file: Option<PathBuf>,
-    /// Send each line of this file as a message, many at a time; `-` is standard input
+    /// Send each line of this file as a message, without its line end or a byte order mark; `-` is standard input
     #[arg(long, group = "what", value_name = "FILE")]
     lines: Option<PathBuf>,
     /// With --lines: leave out the first N lines, which were sent before

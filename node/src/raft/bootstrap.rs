@@ -20,7 +20,7 @@ use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::storage::RaftStateMachine;
 use openraft::{AsyncRuntime, Instant, Raft};
 use pando_protocol::ids::NodeName;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::fatal::reason;
 use super::neighbours::{Neighbours, introduce};
@@ -128,8 +128,17 @@ pub async fn bootstrap<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
     beginning: &Beginning,
 ) -> Result<(), BootstrapError<R>> {
     let Beginning { own, configured, joins, advertise, evidence, listens } = beginning;
+    let is_initialised = raft.is_initialized().await?;
+    let stored = raft.metrics().borrow_watched().membership_config.membership().get_node(raft.node_id()).cloned();
+    if let Some(Voter { address, .. }) = stored.filter(|voter| voter.address != *advertise) {
+        warn!(
+            "the cluster knows this node at {address}, but it advertises {advertise}. A leader corrects its own \
+             address. If this node stays unreachable, run `pando cluster members remove {own}`, move its data folder \
+             away, start it with --join, and add it at {advertise}"
+        );
+    }
     if *joins {
-        if !raft.is_initialized().await? {
+        if !is_initialised {
             info!("waits to be added to the voters: `pando cluster members add {own} {advertise}`");
         }
         return until_committed(raft).await;

@@ -72,6 +72,7 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
         let stop = self.stop.clone();
         let mut look_at = R::Instant::now();
         let mut strangers = BTreeMap::new();
+        let mut address_checked = false;
         loop {
             let request = tokio::select! {
                 biased;
@@ -85,7 +86,7 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
                     tokio::select! {
                         biased;
                         () = stop.cancelled() => return,
-                        () = self.look_after(&mut strangers) => continue,
+                        () = self.look_after(&mut strangers, &mut address_checked) => continue,
                     }
                 }
             };
@@ -263,9 +264,10 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
     }
 
     /// What needs no person. `strangers`: since when a name is known to answer under an id that is no member's.
-    async fn look_after(&self, strangers: &mut BTreeMap<(NodeName, RaftId), R::Instant>) {
+    async fn look_after(&self, strangers: &mut BTreeMap<(NodeName, RaftId), R::Instant>, address_checked: &mut bool) {
         self.finish().await;
         let Some(mut now) = self.assembly() else { return strangers.clear() };
+        *address_checked = *address_checked || self.correct_own_address(&now).await.is_ok();
         let met = self.ask_silent(&now).await;
         now.known.extend(met.iter().map(|(_, actual)| (actual.raft_id, actual.rules)));
         self.tell_outsiders(&now, &met);
@@ -290,6 +292,26 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
                 }
             }
         }
+    }
+
+    /// Stores the leader's configured address if the leader answers there but not at its stored one. A single voter has
+    /// no other way to change its address, because it cannot be removed and added again.
+    async fn correct_own_address(&self, now: &Assembly) -> Result<(), NotChanged> {
+        let own = now.members.iter().find(|member| member.raft_id == now.leader).ok_or(NotChanged::NotLeader)?;
+        let Some(address) = self.configured.get(&own.name).filter(|address| **address != own.address) else {
+            return Ok(());
+        };
+        let is_own = |met: Introduction| met.raft_id == own.raft_id;
+        if meet(&self.neighbours, &own.name, &own.address).await.is_ok_and(is_own) {
+            return Ok(());
+        }
+        if !meet(&self.neighbours, &own.name, address).await.is_ok_and(is_own) {
+            return Err(NotChanged::Refused(format!("it does not answer at {address}")));
+        }
+        let voter = Voter { name: Some(own.name.clone()), address: address.clone() };
+        self.write(ChangeMembers::SetNodes([(own.raft_id, voter)].into()), true, now.entry).await?;
+        info!(old = own.address, new = address, "the stored address of this voter is corrected");
+        Ok(())
     }
 
     async fn replace(&self, name: &NodeName, step: &Replacement, entry: Option<LogId>) -> Result<(), NotChanged> {

@@ -318,7 +318,7 @@ fn certificate(pem: &[u8], file: &Path) -> Result<CertificateDer<'static>, Ident
 }
 
 pub(super) fn read(file: &Path) -> Result<Vec<u8>, IdentityError> {
-    std::fs::read(file).map_err(|source| match source.kind() {
+    std::fs::read(file).map(|bytes| crate::input::without_bom(&bytes).to_vec()).map_err(|source| match source.kind() {
         io::ErrorKind::NotFound => IdentityError::Missing(file.to_owned()),
         _ => IdentityError::Unreadable { file: file.to_owned(), source },
     })

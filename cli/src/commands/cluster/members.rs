@@ -2,11 +2,13 @@
 
 use clap::{Args, Subcommand};
 use pando_protocol::ids::NodeName;
+use pando_protocol::input;
 use pando_protocol::message::{Freshness, MemberChange, MembersChanged};
 use pando_protocol::view::{MemberRole, MemberRow, NodeState};
+use serde::Serialize;
 
 use crate::connection::{Connection, Reading, with};
-use crate::context::{Target, parse_endpoint};
+use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, Cell, Format, Style, Table};
 
@@ -27,7 +29,7 @@ enum Change {
         /// The node, as in its certificate
         name: NodeName,
         /// The address at which other nodes reach it (its --advertise)
-        #[arg(value_name = "HOST:PORT", value_parser = parse_endpoint)]
+        #[arg(value_name = "HOST:PORT", value_parser = input::address)]
         address: String,
     },
     /// Promotes a learner to voter; the learner must have caught up
@@ -75,9 +77,23 @@ async fn show(target: &Target, reading: Reading) -> Result<(), Failure> {
     let read = with(target, async |connection| connection.members(reading.freshness()).await).await?;
     match reading.output {
         Format::Table => output::emit(&render(&read.value, output::wants_colour()))?,
-        Format::Json => output::emit_json(&read.value)?,
+        Format::Json => output::emit_json(&read.value.iter().map(MemberJson::of).collect::<Vec<_>>())?,
     }
     reading.judge(&read.view)
+}
+
+#[derive(Serialize)]
+struct MemberJson<'r> {
+    #[serde(flatten)]
+    row: &'r MemberRow,
+    /// JavaScript and jq round numbers as large as `raft_id`.
+    raft_id_text: String,
+}
+
+impl<'r> MemberJson<'r> {
+    fn of(row: &'r MemberRow) -> Self {
+        Self { row, raft_id_text: row.raft_id.to_string() }
+    }
 }
 
 fn render(rows: &[MemberRow], colour: bool) -> String {

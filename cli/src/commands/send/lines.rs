@@ -1,10 +1,11 @@
 //! The lines of a file as batches of messages: as many in each as are there and fit.
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path as FilePath;
 use std::sync::Arc;
 
 use anyhow::anyhow;
+use pando_protocol::input::{is_wide_text, without_bom};
 use pando_protocol::mail::{Headers, MAX_PAYLOAD, NewMessage};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
@@ -139,8 +140,16 @@ impl Maker {
 const PLACE: &str = "{}";
 
 fn read(file: &FilePath, mut source: impl BufRead, skip: u64, maker: &Maker, out: &Sender<Result<Line, Failure>>) {
+    let (start, line_end) = match beginning(&mut source) {
+        Ok(beginning) => beginning,
+        Err(error) => {
+            _ = out.blocking_send(Err(what::unreadable(file, &error)));
+            return;
+        }
+    };
+    let mut source = Cursor::new(start).chain(source);
     for number in 1.. {
-        let line = match next_line(&mut source) {
+        let line = match next_line(&mut source, line_end) {
             Ok(Some(line)) if line.len() > MAX_PAYLOAD => {
                 let too_long = anyhow!(
                     "line {number} of {} has more than the {MAX_PAYLOAD} bytes that a message may have",
@@ -161,18 +170,34 @@ fn read(file: &FilePath, mut source: impl BufRead, skip: u64, maker: &Maker, out
     }
 }
 
-/// The next line without its end; one that is too long is cut behind the first byte too many.
-fn next_line(source: &mut impl BufRead) -> std::io::Result<Option<Vec<u8>>> {
+/// Reads up to the first LF. Returns those bytes without a byte order mark, and the byte that ends lines in this file.
+fn beginning(source: &mut impl BufRead) -> io::Result<(Vec<u8>, u8)> {
+    let mut start = Vec::new();
+    source.take(MAX_LINE).read_until(b'\n', &mut start)?;
+    if is_wide_text(&start) {
+        return Err(io::Error::other("it is UTF-16 or UTF-32: save it as UTF-8, or send it whole with --file"));
+    }
+    // Some programs on macOS end lines with CR alone.
+    let line_end = if start.contains(&b'\r') && !start.ends_with(b"\n") { b'\r' } else { b'\n' };
+    Ok((without_bom(&start).to_vec(), line_end))
+}
+
+/// The next line without its end. A line that is too long is cut, but remains too long.
+fn next_line(source: &mut impl BufRead, line_end: u8) -> io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
-    let most = MAX_PAYLOAD as u64 + 2;
-    if source.by_ref().take(most).read_until(b'\n', &mut line)? == 0 {
+    if source.take(MAX_LINE).read_until(line_end, &mut line)? == 0 {
         return Ok(None);
     }
-    if line.last() == Some(&b'\n') {
-        line.pop();
+    line.pop_if(|byte| *byte == b'\n');
+    line.pop_if(|byte| *byte == b'\r');
+    if line_end == b'\r' && line.contains(&b'\n') {
+        return Err(io::Error::other("some of its lines end with CR and others with LF: save it with LF"));
     }
     Ok(Some(line))
 }
+
+/// The largest payload with a byte order mark and CRLF.
+const MAX_LINE: u64 = MAX_PAYLOAD as u64 + 5;
 
 #[cfg(test)]
 mod tests {
@@ -203,6 +228,21 @@ mod tests {
         let rest = batches(b"one\n\nthree\n", 2, None).await.unwrap();
         assert_eq!((texts(&rest), rest[0].first, rest[0].last()), (vec!["three".to_owned()], 3, 3));
         assert_eq!(batches(b"", 0, None).await.unwrap(), []);
+    }
+
+    #[tokio::test]
+    async fn line_ends_and_the_byte_order_mark_are_not_part_of_a_message() {
+        for text in ["\u{feff}a\r\n\r\nb\r\n", "a\r\rb\r", "a\n\r\nb"] {
+            assert_eq!(texts(&batches(text.as_bytes(), 0, None).await.unwrap()), ["a", "", "b"], "{text:?}");
+        }
+        assert_eq!(texts(&batches(b"a\rb\n", 0, None).await.unwrap()), ["a\rb"]);
+        let largest = "x".repeat(MAX_PAYLOAD);
+        let text = format!("\u{feff}{largest}\r\n{largest}\r\n");
+        assert!(texts(&batches(text.as_bytes(), 0, None).await.unwrap()) == [largest.as_str(); 2]);
+        for wide in [&b"\xff\xfea\0\n\0"[..], b"a\0\n\0", b"\0a\0b\0\n"] {
+            let refused = batches(wide, 0, None).await.unwrap_err().error.unwrap().to_string();
+            assert!(refused.contains("save it as UTF-8"), "{refused}");
+        }
     }
 
     #[tokio::test]
