@@ -247,6 +247,8 @@ impl Attendant {
     }
 
     fn close(&mut self) {
+        self.lines.finish();
+        self.hear(&[]);
         self.connection = Connection::Closed;
         self.desk.closed(now());
     }
