@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::invisible::{self, is_invisible};
 
 /// Bytes of the text, from inclusive to exclusive.
-pub(super) type Span = Range<usize>;
+pub(super) type TextSpan = Range<usize>;
 
 /// Deepest nesting of tables and arrays that is read. A tree of the deepest kind needs some forty levels; past this the
 /// place of the mistake is all that matters, and no walk may overflow the stack.
@@ -13,16 +13,16 @@ pub(super) const MAX_NESTING: usize = 64;
 
 /// A value and its place.
 #[derive(Debug)]
-pub(super) struct Node {
+pub(super) struct Element {
     /// Where it stands; for tables that are not written inline, where they begin.
-    pub span: Span,
+    pub span: TextSpan,
     /// It.
-    pub value: Value,
+    pub value: ElementValue,
 }
 
 /// A value.
 #[derive(Debug)]
-pub(super) enum Value {
+pub(super) enum ElementValue {
     Text(String),
     /// One that is too large for this type stands as its largest or smallest value: out of any range that a spec allows.
     Integer(i128),
@@ -33,32 +33,32 @@ pub(super) enum Value {
     Date,
     /// JSON only.
     Null,
-    Array(Vec<Node>),
+    Array(Vec<Element>),
     /// In the order of the text; no key occurs twice.
-    Table(Vec<Entry>),
+    Table(Vec<KeyValue>),
 }
 
 /// A key with its value.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct KeyValue {
     pub key: String,
-    pub key_span: Span,
-    pub node: Node,
+    pub key_span: TextSpan,
+    pub element: Element,
 }
 
-impl Node {
+impl Element {
     /// What it is, for the words "found ..." of a mistake.
     pub fn describe(&self, text: &str) -> String {
         let source = || shortened(text.get(self.span.clone()).unwrap_or_default());
         match &self.value {
-            Value::Text(value) => format!("text {:?}", shortened(value)),
-            Value::Integer(_) => format!("integer {}", source()),
-            Value::Decimal => format!("number {}", source()),
-            Value::Boolean(value) => format!("boolean {value}"),
-            Value::Date => format!("date {}", source()),
-            Value::Null => "null".into(),
-            Value::Array(_) => "an array".into(),
-            Value::Table(_) => "a table".into(),
+            ElementValue::Text(value) => format!("text {:?}", shortened(value)),
+            ElementValue::Integer(_) => format!("integer {}", source()),
+            ElementValue::Decimal => format!("number {}", source()),
+            ElementValue::Boolean(value) => format!("boolean {value}"),
+            ElementValue::Date => format!("date {}", source()),
+            ElementValue::Null => "null".into(),
+            ElementValue::Array(_) => "an array".into(),
+            ElementValue::Table(_) => "a table".into(),
         }
     }
 }

@@ -6,21 +6,21 @@ use jsonc_parser::ast::{Object, ObjectPropName, Value as Json};
 use jsonc_parser::common::Ranged;
 use jsonc_parser::{CollectOptions, ParseOptions, parse_to_ast};
 
-use super::document::{Entry, MAX_NESTING, Node, Span, Value};
+use super::document::{Element, ElementValue, KeyValue, MAX_NESTING, TextSpan};
 use super::mistake::Finding;
 
 mod syntax;
 
 /// The document that `text` is, or the first mistake in its syntax, or all keys that occur twice.
-pub(super) fn parse(text: &str) -> Result<Node, Vec<Finding>> {
+pub(super) fn parse(text: &str) -> Result<Element, Vec<Finding>> {
     let parsed = parse_to_ast(text, &CollectOptions::default(), &strict())
         .map_err(|error| vec![syntax::finding(text, &error)])?;
     let Some(value) = parsed.value else {
         return Err(vec![Finding::new(text.len()..text.len(), "there is nothing here: expected an object")]);
     };
     let mut findings = Vec::new();
-    let node = convert(value, 0, &mut findings);
-    if findings.is_empty() { Ok(node) } else { Err(findings) }
+    let element = convert(value, 0, &mut findings);
+    if findings.is_empty() { Ok(element) } else { Err(findings) }
 }
 
 /// JSON as RFC 8259 has it: the parser knows many relaxed forms, and other readers of the file would not.
@@ -39,26 +39,26 @@ fn strict() -> ParseOptions {
     }
 }
 
-fn convert(json: Json<'_>, depth: usize, findings: &mut Vec<Finding>) -> Node {
+fn convert(json: Json<'_>, depth: usize, findings: &mut Vec<Finding>) -> Element {
     let span = span(&json);
     let value = match json {
         Json::Array(_) | Json::Object(_) if depth >= MAX_NESTING => {
             findings.push(Finding::new(span.clone(), format!("nested more than {MAX_NESTING} levels deep")));
-            Value::Null
+            ElementValue::Null
         }
-        Json::StringLit(text) => Value::Text(text.value.into_owned()),
+        Json::StringLit(text) => ElementValue::Text(text.value.into_owned()),
         Json::NumberLit(number) => number_value(number.value),
-        Json::BooleanLit(boolean) => Value::Boolean(boolean.value),
-        Json::NullKeyword(_) => Value::Null,
-        Json::Array(array) => {
-            Value::Array(array.elements.into_iter().map(|element| convert(element, depth + 1, findings)).collect())
-        }
-        Json::Object(object) => Value::Table(entries(object, depth, findings)),
+        Json::BooleanLit(boolean) => ElementValue::Boolean(boolean.value),
+        Json::NullKeyword(_) => ElementValue::Null,
+        Json::Array(array) => ElementValue::Array(
+            array.elements.into_iter().map(|element| convert(element, depth + 1, findings)).collect(),
+        ),
+        Json::Object(object) => ElementValue::Table(entries(object, depth, findings)),
     };
-    Node { span, value }
+    Element { span, value }
 }
 
-fn entries(object: Object<'_>, depth: usize, findings: &mut Vec<Finding>) -> Vec<Entry> {
+fn entries(object: Object<'_>, depth: usize, findings: &mut Vec<Finding>) -> Vec<KeyValue> {
     let mut keys = BTreeSet::new();
     let mut entries = Vec::new();
     for property in object.properties {
@@ -70,20 +70,20 @@ fn entries(object: Object<'_>, depth: usize, findings: &mut Vec<Finding>) -> Vec
         if !keys.insert(key.clone()) {
             findings.push(Finding::new(key_span.clone(), format!("duplicate key {key:?}: give it once")));
         }
-        entries.push(Entry { key, key_span, node: convert(property.value, depth + 1, findings) });
+        entries.push(KeyValue { key, key_span, element: convert(property.value, depth + 1, findings) });
     }
     entries
 }
 
-fn number_value(text: &str) -> Value {
+fn number_value(text: &str) -> ElementValue {
     let digits = text.strip_prefix('-').unwrap_or(text);
     if !digits.bytes().all(|b| b.is_ascii_digit()) {
-        return Value::Decimal;
+        return ElementValue::Decimal;
     }
-    Value::Integer(text.parse().unwrap_or(if text.starts_with('-') { i128::MIN } else { i128::MAX }))
+    ElementValue::Integer(text.parse().unwrap_or(if text.starts_with('-') { i128::MIN } else { i128::MAX }))
 }
 
-fn span(ranged: &impl Ranged) -> Span {
+fn span(ranged: &impl Ranged) -> TextSpan {
     ranged.start()..ranged.end()
 }
 

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use super::document::Node;
-use super::values::Reader;
+use super::document::Element;
+use super::values::SpecReader;
 use crate::spec::{
     AutoShutdown, Backoff, ChildSpec, Command, ExitAction, Intensity, MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER,
     MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, OnDisconnect, Place, ProcessSpec, Restart, Signal,
@@ -13,19 +13,19 @@ use crate::spec::{
 };
 
 /// A key of a table that is read into a `T`.
-pub(super) struct Key<T> {
+pub(super) struct SpecKey<T> {
     pub name: &'static str,
-    pub read: fn(&mut Reader<'_>, &Node, &mut T),
+    pub read: fn(&mut SpecReader<'_>, &Element, &mut T),
 }
 
-/// `key!("name" => field = method(arguments))` reads the value with that method of [`Reader`] and stores it in the
+/// `key!("name" => field = method(arguments))` reads the value with that method of [`SpecReader`] and stores it in the
 /// field. If the value has a mistake, the field keeps its default.
 macro_rules! key {
     ($name:literal => $($field:ident).+ = $method:ident($($argument:expr),*)) => {
-        Key {
+        SpecKey {
             name: $name,
-            read: |reader, node, target| {
-                if let Some(value) = reader.$method(node $(, $argument)*) {
+            read: |reader, element, target| {
+                if let Some(value) = reader.$method(element $(, $argument)*) {
                     target.$($field).+ = value.into();
                 }
             },
@@ -34,7 +34,7 @@ macro_rules! key {
 }
 
 /// The keys of the root and of children, each with the kinds of members that have it.
-pub(super) const MEMBER: &[(&[MemberKind], Key<MemberKeys>)] = &[
+pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (ROOT, part_of_path("name")),
     (CHILDREN, part_of_path("id")),
     (PROCESSES, key!("command" => process.command = command())),
@@ -60,10 +60,10 @@ pub(super) const MEMBER: &[(&[MemberKind], Key<MemberKeys>)] = &[
     (SUPERVISORS, key!("children" => children = children())),
 ];
 
-pub(super) const INTENSITY: &[Key<IntensityKeys>] =
+pub(super) const INTENSITY: &[SpecKey<IntensityKeys>] =
     &[key!("max_restarts" => max_restarts = integer(0..=MAX_MAX_RESTARTS)), key!("within" => within = duration("10s"))];
 
-pub(super) const BACKOFF: &[Key<Backoff>] = &[
+pub(super) const BACKOFF: &[SpecKey<Backoff>] = &[
     key!("base" => base = duration("50ms")),
     key!("cap" => cap = duration("1s")),
     key!("factor" => factor = integer(1..=MAX_FACTOR)),
@@ -71,26 +71,26 @@ pub(super) const BACKOFF: &[Key<Backoff>] = &[
     key!("reset_after" => reset_after = duration("5s")),
 ];
 
-pub(super) const READY: &[Key<ReadyKeys>] = &[
+pub(super) const READY: &[SpecKey<ReadyKeys>] = &[
     key!("exec" => exec = command()),
     key!("notify" => notify = boolean()),
     key!("within" => within = duration("10s")),
     key!("interval" => interval = duration("200ms")),
 ];
 
-pub(super) const PLACE: &[Key<Place>] = &[
+pub(super) const PLACE: &[SpecKey<Place>] = &[
     key!("require" => require = labels()),
     key!("prefer" => prefer = labels()),
     key!("spread" => spread = string("the key of a label such as \"zone\"")),
 ];
 
-pub(super) const ON_EXIT: &[Key<ExitRuleKeys>] = &[
+pub(super) const ON_EXIT: &[SpecKey<ExitRuleKeys>] = &[
     key!("code" => code = integer(0..=u8::MAX)),
     key!("signal" => signal = signal()),
     key!("do" => action = choice(ACTIONS)),
 ];
 
-pub(super) const MAILBOX: &[Key<MailboxSpec>] = &[
+pub(super) const MAILBOX: &[SpecKey<MailboxSpec>] = &[
     key!("max_attempts" => max_attempts = attempts()),
     key!("retry_delay" => retry_delay = duration("0s")),
     key!("handling_timeout" => handling_timeout = duration("30s")),
@@ -142,7 +142,7 @@ const ALL: &[MemberKind] = &[MemberKind::Root, MemberKind::Supervisor, MemberKin
 
 impl MemberKind {
     /// The keys that a member of this kind may have.
-    pub fn keys(self) -> impl Iterator<Item = &'static Key<MemberKeys>> + Clone {
+    pub fn keys(self) -> impl Iterator<Item = &'static SpecKey<MemberKeys>> + Clone {
         let has = move |kinds: &[Self]| kinds.contains(&self) || (self == Self::Undecided && kinds != ROOT);
         MEMBER.iter().filter(move |(kinds, _)| has(kinds)).map(|(_, key)| key)
     }
@@ -154,8 +154,8 @@ pub(crate) fn is_member_key(name: &str) -> bool {
 }
 
 /// A key that is read before all others, because mistakes are recorded under the member's path.
-const fn part_of_path(name: &'static str) -> Key<MemberKeys> {
-    Key { name, read: |_, _, _| () }
+const fn part_of_path(name: &'static str) -> SpecKey<MemberKeys> {
+    SpecKey { name, read: |_, _, _| () }
 }
 
 /// The values of [`MEMBER`].

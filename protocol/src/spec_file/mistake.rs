@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::document::{Span, shortened};
+use super::document::{TextSpan, shortened};
 use super::invisible::{escaped, is_invisible};
 
 /// A mistake in a spec, with its place.
@@ -37,14 +37,14 @@ struct Excerpt {
 /// A mistake as the reader finds it: its place is still counted in bytes.
 #[derive(Debug)]
 pub(super) struct Finding {
-    pub span: Span,
+    pub span: TextSpan,
     pub what: String,
     pub nearest: Option<String>,
     pub expected: Option<String>,
 }
 
 impl Finding {
-    pub fn new(span: Span, what: impl Into<String>) -> Self {
+    pub fn new(span: TextSpan, what: impl Into<String>) -> Self {
         Self { span, what: what.into(), nearest: None, expected: None }
     }
 }
@@ -134,7 +134,7 @@ impl fmt::Display for Mistake {
 mod tests {
     use super::*;
 
-    fn only(text: &str, span: Span) -> Mistake {
+    fn only(text: &str, span: TextSpan) -> Mistake {
         located(text, vec![Finding::new(span, "wrong")]).remove(0)
     }
 

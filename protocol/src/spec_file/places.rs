@@ -2,42 +2,42 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::document::{Entry, Span};
+use super::document::{KeyValue, TextSpan};
 use super::mistake::Finding;
 use crate::ids::Path;
 use crate::spec::SpecMistake;
 
 /// The place of a key: from the key to the end of its value, and the value alone.
 #[derive(Debug)]
-struct Place {
-    entry: Span,
-    value: Span,
+struct KeySpans {
+    entry: TextSpan,
+    value: TextSpan,
 }
 
 /// The places of all keys of all members.
 #[derive(Debug, Default)]
 pub(super) struct Places {
-    members: BTreeMap<Path, Span>,
-    keys: BTreeMap<(Path, String), Place>,
+    members: BTreeMap<Path, TextSpan>,
+    keys: BTreeMap<(Path, String), KeySpans>,
     unread_children: BTreeSet<Path>,
 }
 
 impl Places {
     /// Notes where a member stands: at its name, or else where its table begins.
-    pub fn member(&mut self, at: &Path, span: Span) {
+    pub fn member(&mut self, at: &Path, span: TextSpan) {
         self.members.insert(at.clone(), span);
     }
 
     /// Notes a key of a member; `key` is dotted below the top: `backoff.base`.
-    pub fn key(&mut self, at: &Path, key: String, entry: &Entry) {
-        let span = entry.key_span.start..entry.node.span.end.max(entry.key_span.end);
-        self.keys.insert((at.clone(), key), Place { entry: span, value: entry.node.span.clone() });
+    pub fn key(&mut self, at: &Path, key: String, entry: &KeyValue) {
+        let span = entry.key_span.start..entry.element.span.end.max(entry.key_span.end);
+        self.keys.insert((at.clone(), key), KeySpans { entry: span, value: entry.element.span.clone() });
     }
 
     /// Notes an environment variable; its name is what the whole can find wrong with it.
-    pub fn variable(&mut self, at: &Path, entry: &Entry) {
-        let span = entry.key_span.start..entry.node.span.end.max(entry.key_span.end);
-        let place = Place { entry: span, value: entry.key_span.clone() };
+    pub fn variable(&mut self, at: &Path, entry: &KeyValue) {
+        let span = entry.key_span.start..entry.element.span.end.max(entry.key_span.end);
+        let place = KeySpans { entry: span, value: entry.key_span.clone() };
         self.keys.insert((at.clone(), format!("env.{}", entry.key)), place);
     }
 
@@ -49,28 +49,28 @@ impl Places {
     /// What the checks of the whole found, with places, save what only follows from `findings`: a value that could not be
     /// read stands in the spec as its default, and what is said of that is not the writer's mistake.
     pub fn locate(&self, mistakes: Vec<SpecMistake>, findings: &[Finding]) -> Vec<Finding> {
-        let doubtful = self.doubtful(findings);
+        let unreadable = self.unreadable(findings);
         mistakes
             .into_iter()
-            .filter(|mistake| !doubtful.explains(mistake))
-            .map(|mistake| Finding::new(self.of(&mistake), self.words_of(&mistake)))
+            .filter(|mistake| !unreadable.explains(mistake))
+            .map(|mistake| Finding::new(self.of(&mistake), self.message_of(&mistake)))
             .collect()
     }
 
-    fn of(&self, mistake: &SpecMistake) -> Span {
+    fn of(&self, mistake: &SpecMistake) -> TextSpan {
         self.written(&mistake.at, &mistake.key)
-            .or_else(|| self.opponent_of_default(mistake))
+            .or_else(|| self.conflict_with_default(mistake))
             .or_else(|| self.written(&mistake.at, top(&mistake.key)))
             .or_else(|| self.members.get(&mistake.at).cloned())
             .unwrap_or(0..0)
     }
 
-    fn written(&self, at: &Path, key: &str) -> Option<Span> {
+    fn written(&self, at: &Path, key: &str) -> Option<TextSpan> {
         self.keys.get(&(at.clone(), key.to_owned())).map(|place| place.value.clone())
     }
 
     /// The key that somebody wrote and with which a default does not agree: the mistake is there, not where nothing stands.
-    fn opponent_of_default(&self, mistake: &SpecMistake) -> Option<Span> {
+    fn conflict_with_default(&self, mistake: &SpecMistake) -> Option<TextSpan> {
         match mistake.key.as_str() {
             "intensity" => self
                 .keys
@@ -84,7 +84,7 @@ impl Places {
     }
 
     /// What is wrong, with the values that nobody wrote named as defaults.
-    fn words_of(&self, mistake: &SpecMistake) -> String {
+    fn message_of(&self, mistake: &SpecMistake) -> String {
         let SpecMistake { at, key, what } = mistake;
         let unwritten = |key: &str| self.written(at, key).is_none();
         match key.as_str() {
@@ -95,7 +95,7 @@ impl Places {
         }
     }
 
-    fn doubtful(&self, findings: &[Finding]) -> Doubtful {
+    fn unreadable(&self, findings: &[Finding]) -> UnreadableKeys {
         let (below, top): (Vec<_>, Vec<_>) = self
             .keys
             .iter()
@@ -106,15 +106,15 @@ impl Places {
         let mut keys: BTreeSet<(Path, String)> =
             findings.iter().filter_map(|finding| below.around(finding).or(top.around(finding))).cloned().collect();
         keys.extend(self.unread_children.iter().map(|at| (at.clone(), "children".to_owned())));
-        Doubtful { keys }
+        UnreadableKeys { keys }
     }
 }
 
 /// Keys of one level, none of which overlaps another, in the order of the text.
-struct Layer<'p>(Vec<(&'p Span, &'p (Path, String))>);
+struct Layer<'p>(Vec<(&'p TextSpan, &'p (Path, String))>);
 
 impl<'p> Layer<'p> {
-    fn of(keys: Vec<(&'p (Path, String), &'p Place)>) -> Self {
+    fn of(keys: Vec<(&'p (Path, String), &'p KeySpans)>) -> Self {
         let mut layer: Vec<_> = keys.into_iter().map(|(key, place)| (&place.entry, key)).collect();
         layer.sort_by_key(|(span, _)| span.start);
         Self(layer)
@@ -128,24 +128,25 @@ impl<'p> Layer<'p> {
 }
 
 /// The keys whose values could not be read; of a table, those in it that could not, or else the table.
-struct Doubtful {
+struct UnreadableKeys {
     keys: BTreeSet<(Path, String)>,
 }
 
-impl Doubtful {
+impl UnreadableKeys {
     fn explains(&self, mistake: &SpecMistake) -> bool {
         let SpecMistake { at, key, what: _ } = mistake;
-        let doubts = |path: &Path, key: &str| self.keys.contains(&(path.clone(), key.into()));
+        let is_unreadable = |path: &Path, key: &str| self.keys.contains(&(path.clone(), key.into()));
         let follows = match key.as_str() {
             // What a budget allows follows from the backoff of every child.
             "intensity" => self.keys.iter().any(|(path, _)| path.is_within(at)),
             "significant" => {
-                doubts(at, "restart") || at.parent().is_some_and(|parent| doubts(&parent, "auto_shutdown"))
+                is_unreadable(at, "restart")
+                    || at.parent().is_some_and(|parent| is_unreadable(&parent, "auto_shutdown"))
             }
-            "backoff.cap" => doubts(at, "backoff.base"),
+            "backoff.cap" => is_unreadable(at, "backoff.base"),
             _ => false,
         };
-        follows || doubts(at, key) || doubts(at, top(key))
+        follows || is_unreadable(at, key) || is_unreadable(at, top(key))
     }
 }
 

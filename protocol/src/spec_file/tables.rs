@@ -1,14 +1,14 @@
 //! Reads a table by its list of keys, and explains the keys that are not in the list.
 
-use super::document::{Entry, Node, shortened};
-use super::keys::{Key, MEMBER, MemberKeys, MemberKind, is_member_key};
+use super::document::{Element, KeyValue, shortened};
+use super::keys::{MEMBER, MemberKeys, MemberKind, SpecKey, is_member_key};
 use super::mistake::Finding;
 use super::spelling::nearest;
-use super::values::{Fields, Reader};
+use super::values::{SpecReader, TableEntries};
 
-impl Reader<'_> {
+impl SpecReader<'_> {
     /// Reads the keys of the current member.
-    pub fn member(&mut self, fields: Fields<'_>, kind: MemberKind) -> MemberKeys {
+    pub fn member(&mut self, fields: TableEntries<'_>, kind: MemberKind) -> MemberKeys {
         let mut member = MemberKeys::default();
         for entry in fields.entries() {
             let Some(key) = kind.keys().find(|key| key.name == entry.key) else {
@@ -16,7 +16,7 @@ impl Reader<'_> {
                 continue;
             };
             self.places.key(&self.at, entry.key.clone(), entry);
-            (key.read)(self, &entry.node, &mut member);
+            (key.read)(self, &entry.element, &mut member);
         }
         member
     }
@@ -24,20 +24,20 @@ impl Reader<'_> {
     /// Reads the table that the current member has under the key `name`.
     pub fn subtable<'n, T: Default>(
         &mut self,
-        node: &'n Node,
+        element: &'n Element,
         name: &str,
-        keys: &[Key<T>],
+        keys: &[SpecKey<T>],
         expected: &str,
-    ) -> Option<(T, Fields<'n>)> {
-        let fields = self.table(node, expected)?;
+    ) -> Option<(T, TableEntries<'n>)> {
+        let fields = self.table(element, expected)?;
         let mut values = T::default();
         for entry in fields.entries() {
             match keys.iter().find(|key| key.name == entry.key) {
                 Some(key) => {
                     self.places.key(&self.at, format!("{name}.{}", entry.key), entry);
-                    (key.read)(self, &entry.node, &mut values);
+                    (key.read)(self, &entry.element, &mut values);
                 }
-                None if is_member_key(&entry.key) => self.misplaced(entry, name, node),
+                None if is_member_key(&entry.key) => self.misplaced(entry, name, element),
                 None => self.findings.push(unknown(entry, keys.iter().map(|key| key.name))),
             }
         }
@@ -45,7 +45,7 @@ impl Reader<'_> {
     }
 
     /// Refuses a key of the member that stands in its table `name`.
-    pub fn misplaced(&mut self, entry: &Entry, name: &str, table: &Node) {
+    pub fn misplaced(&mut self, entry: &KeyValue, name: &str, table: &Element) {
         let advice = match self.text.get(table.span.clone()).filter(|source| source.starts_with('[')) {
             Some(header) => format!("it stands below {}, so move it above that line", shortened(header)),
             None => format!("move it out of {name}"),
@@ -55,12 +55,12 @@ impl Reader<'_> {
 }
 
 /// Whether one of a child's keys is a misspelling of `missing`.
-pub(super) fn is_misspelled(fields: Fields<'_>, missing: &str) -> bool {
+pub(super) fn is_misspelled(fields: TableEntries<'_>, missing: &str) -> bool {
     let names = MemberKind::Undecided.keys().map(|key| key.name);
     fields.entries().iter().any(|entry| nearest(&entry.key, names.clone()).as_deref() == Some(missing))
 }
 
-fn not_a_key_of(kind: MemberKind, entry: &Entry) -> Finding {
+fn not_a_key_of(kind: MemberKind, entry: &KeyValue) -> Finding {
     let finding = unknown(entry, kind.keys().map(|key| key.name));
     let Some((owners, key)) = MEMBER.iter().find(|(_, key)| key.name == entry.key) else { return finding };
     let owners: Vec<&str> = owners.iter().copied().map(describe).collect();
@@ -73,7 +73,7 @@ fn not_a_key_of(kind: MemberKind, entry: &Entry) -> Finding {
     Finding { what, nearest, ..finding }
 }
 
-fn unknown(entry: &Entry, allowed: impl Iterator<Item = &'static str> + Clone) -> Finding {
+fn unknown(entry: &KeyValue, allowed: impl Iterator<Item = &'static str> + Clone) -> Finding {
     Finding {
         nearest: nearest(&entry.key, allowed.clone()),
         expected: Some(format!("one of {}", allowed.collect::<Vec<_>>().join(", "))),

@@ -3,13 +3,13 @@
 use ::toml::Spanned;
 use ::toml::de::{DeInteger, DeTable, DeValue};
 
-use super::document::{Entry, MAX_NESTING, Node, Value};
+use super::document::{Element, ElementValue, KeyValue, MAX_NESTING};
 use super::mistake::Finding;
 
 mod syntax;
 
 /// The document that `text` is, or every mistake in its syntax.
-pub(super) fn parse(text: &str) -> Result<Node, Vec<Finding>> {
+pub(super) fn parse(text: &str) -> Result<Element, Vec<Finding>> {
     let (table, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
         return Err(syntax::findings(text, &errors));
@@ -17,36 +17,36 @@ pub(super) fn parse(text: &str) -> Result<Node, Vec<Finding>> {
     let span = table.span();
     let document = Spanned::new(span, DeValue::Table(table.into_inner()));
     let mut findings = Vec::new();
-    let node = convert(document, 0, &mut findings);
-    if findings.is_empty() { Ok(node) } else { Err(findings) }
+    let element = convert(document, 0, &mut findings);
+    if findings.is_empty() { Ok(element) } else { Err(findings) }
 }
 
-fn convert(value: Spanned<DeValue<'_>>, depth: usize, findings: &mut Vec<Finding>) -> Node {
+fn convert(value: Spanned<DeValue<'_>>, depth: usize, findings: &mut Vec<Finding>) -> Element {
     let span = value.span();
     let value = match value.into_inner() {
         DeValue::Array(_) | DeValue::Table(_) if depth >= MAX_NESTING => {
             findings.push(Finding::new(span.clone(), format!("nested more than {MAX_NESTING} levels deep")));
-            Value::Null
+            ElementValue::Null
         }
-        DeValue::String(text) => Value::Text(text.into_owned()),
-        DeValue::Integer(integer) => Value::Integer(saturated(&integer)),
-        DeValue::Float(_) => Value::Decimal,
-        DeValue::Boolean(value) => Value::Boolean(value),
-        DeValue::Datetime(_) => Value::Date,
+        DeValue::String(text) => ElementValue::Text(text.into_owned()),
+        DeValue::Integer(integer) => ElementValue::Integer(saturated(&integer)),
+        DeValue::Float(_) => ElementValue::Decimal,
+        DeValue::Boolean(value) => ElementValue::Boolean(value),
+        DeValue::Datetime(_) => ElementValue::Date,
         DeValue::Array(items) => {
-            Value::Array(items.into_iter().map(|item| convert(item, depth + 1, findings)).collect())
+            ElementValue::Array(items.into_iter().map(|item| convert(item, depth + 1, findings)).collect())
         }
-        DeValue::Table(table) => Value::Table(entries(table, depth, findings)),
+        DeValue::Table(table) => ElementValue::Table(entries(table, depth, findings)),
     };
-    Node { span, value }
+    Element { span, value }
 }
 
-fn entries(table: DeTable<'_>, depth: usize, findings: &mut Vec<Finding>) -> Vec<Entry> {
-    let mut entries: Vec<Entry> = table
+fn entries(table: DeTable<'_>, depth: usize, findings: &mut Vec<Finding>) -> Vec<KeyValue> {
+    let mut entries: Vec<KeyValue> = table
         .into_iter()
         .map(|(key, value)| {
             let key_span = key.span();
-            Entry { key: key.into_inner().into_owned(), key_span, node: convert(value, depth + 1, findings) }
+            KeyValue { key: key.into_inner().into_owned(), key_span, element: convert(value, depth + 1, findings) }
         })
         .collect();
     entries.sort_by_key(|entry| entry.key_span.start);

@@ -3,26 +3,26 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::document::{Node, Span, Value};
+use super::document::{Element, ElementValue, TextSpan};
 use super::keys::{self, MemberKeys, MemberKind};
 use super::mistake::Finding;
 use super::tables::is_misspelled;
-use super::values::{Fields, Reader};
+use super::values::{SpecReader, TableEntries};
 use crate::ids::{ChildId, Path, TreeName};
 use crate::spec::{Backoff, ChildSpec, Intensity, Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
 
 mod process;
 
 /// The tree that the document describes, checked as a whole; or every mistake in it.
-pub(super) fn tree(text: &str, document: &Node) -> Result<TreeSpec, Vec<Finding>> {
-    let mut reader = Reader::new(text, Path::root(&placeholder(0)));
+pub(super) fn tree(text: &str, document: &Element) -> Result<TreeSpec, Vec<Finding>> {
+    let mut reader = SpecReader::new(text, Path::root(&placeholder(0)));
     let Some(fields) = reader.table(document, "a table with name and children") else {
         return Err(reader.findings);
     };
     let start = document.span.start..document.span.start;
     let name = reader.tree_name(fields, &start).unwrap_or_else(|| placeholder(0));
     reader.at = Path::root(&name);
-    reader.places.member(&reader.at, fields.get("name").map_or(start.clone(), |node| node.span.clone()));
+    reader.places.member(&reader.at, fields.get("name").map_or(start.clone(), |element| element.span.clone()));
     if fields.get("children").is_none() {
         reader.refuse(&start, "no children: a tree needs at least one, each with an id and a command");
         reader.places.unread_children(&reader.at);
@@ -36,38 +36,39 @@ pub(super) fn tree(text: &str, document: &Node) -> Result<TreeSpec, Vec<Finding>
     if findings.is_empty() { Ok(spec) } else { Err(findings) }
 }
 
-impl Reader<'_> {
-    fn tree_name(&mut self, fields: Fields<'_>, start: &Span) -> Option<TreeName> {
-        let Some(node) = fields.get("name") else {
+impl SpecReader<'_> {
+    fn tree_name(&mut self, fields: TableEntries<'_>, start: &TextSpan) -> Option<TreeName> {
+        let Some(element) = fields.get("name") else {
             self.refuse(start, "no name: a tree needs one, such as name = \"shop\"");
             return None;
         };
-        let text = self.text(node, "a text such as \"shop\"")?;
-        text.parse().map_err(|error: crate::ids::BadName| self.refuse(&node.span, error.to_string())).ok()
+        let text = self.text(element, "a text such as \"shop\"")?;
+        text.parse().map_err(|error: crate::ids::BadName| self.refuse(&element.span, error.to_string())).ok()
     }
 
-    pub fn children(&mut self, node: &Node) -> Option<Vec<ChildSpec>> {
-        let Some(nodes) = self.array(node, "an array of children (in TOML, each begins with [[children]])") else {
+    pub fn children(&mut self, element: &Element) -> Option<Vec<ChildSpec>> {
+        let Some(elements) = self.array(element, "an array of children (in TOML, each begins with [[children]])")
+        else {
             self.places.unread_children(&self.at);
             return None;
         };
         let mut names = BTreeSet::new();
         let mut children = Vec::new();
-        for (index, node) in nodes.iter().enumerate() {
-            let Some(fields) = self.table(node, "a table with an id and a command or children") else {
+        for (index, element) in elements.iter().enumerate() {
+            let Some(fields) = self.table(element, "a table with an id and a command or children") else {
                 self.places.unread_children(&self.at);
                 continue;
             };
-            let id = self.child_id(fields, &node.span, &mut names).unwrap_or_else(|| placeholder(index));
-            children.push(self.child(id, fields, &node.span));
+            let id = self.child_id(fields, &element.span, &mut names).unwrap_or_else(|| placeholder(index));
+            children.push(self.child(id, fields, &element.span));
         }
         Some(children)
     }
 
-    fn child(&mut self, id: ChildId, fields: Fields<'_>, span: &Span) -> ChildSpec {
+    fn child(&mut self, id: ChildId, fields: TableEntries<'_>, span: &TextSpan) -> ChildSpec {
         let parent = self.at.clone();
         self.at = parent.child(&id);
-        self.places.member(&self.at, fields.get("id").map_or(span.clone(), |node| node.span.clone()));
+        self.places.member(&self.at, fields.get("id").map_or(span.clone(), |element| element.span.clone()));
         let kind = self.kind(fields, span);
         let member = self.member(fields, kind);
         self.at = parent;
@@ -78,17 +79,22 @@ impl Reader<'_> {
     }
 
     /// Also returns `None` if a sibling has the same id, so that the mistakes of the two children stay apart.
-    fn child_id(&mut self, fields: Fields<'_>, span: &Span, names: &mut BTreeSet<ChildId>) -> Option<ChildId> {
-        let Some(node) = fields.get("id") else {
+    fn child_id(
+        &mut self,
+        fields: TableEntries<'_>,
+        span: &TextSpan,
+        names: &mut BTreeSet<ChildId>,
+    ) -> Option<ChildId> {
+        let Some(element) = fields.get("id") else {
             self.refuse(span, "a child without id: give it one, such as id = \"web\"");
             return None;
         };
-        let text = self.text(node, "a text such as \"web\"")?;
+        let text = self.text(element, "a text such as \"web\"")?;
         let id: ChildId =
-            text.parse().map_err(|error: crate::ids::BadName| self.refuse(&node.span, error.to_string())).ok()?;
+            text.parse().map_err(|error: crate::ids::BadName| self.refuse(&element.span, error.to_string())).ok()?;
         if !names.insert(id.clone()) {
             self.refuse(
-                &node.span,
+                &element.span,
                 format!("two children of one supervisor are named {text:?}: give one another name"),
             );
             return None;
@@ -96,7 +102,7 @@ impl Reader<'_> {
         Some(id)
     }
 
-    fn kind(&mut self, fields: Fields<'_>, span: &Span) -> MemberKind {
+    fn kind(&mut self, fields: TableEntries<'_>, span: &TextSpan) -> MemberKind {
         match (fields.entry("command"), fields.entry("children")) {
             (Some(_), None) => MemberKind::Process,
             (None, Some(_)) => MemberKind::Supervisor,
@@ -110,7 +116,7 @@ impl Reader<'_> {
             (None, None) if is_misspelled(fields, "command") => MemberKind::Process,
             (None, None) if is_misspelled(fields, "children") => MemberKind::Supervisor,
             (None, None) => {
-                let place = fields.get("id").map_or(span, |node| &node.span);
+                let place = fields.get("id").map_or(span, |element| &element.span);
                 let what =
                     "neither command nor children: a child is a process with a command, or a supervisor with children";
                 self.refuse(place, what);
@@ -119,16 +125,16 @@ impl Reader<'_> {
         }
     }
 
-    pub fn intensity(&mut self, node: &Node) -> Option<Intensity> {
+    pub fn intensity(&mut self, element: &Element) -> Option<Intensity> {
         const EXPECTED: &str = "a table such as { max_restarts = 5, within = \"10s\" }, or \"unlimited\"";
-        if let Value::Text(word) = &node.value {
+        if let ElementValue::Text(word) = &element.value {
             if word != "unlimited" {
-                self.unknown_word(node, word, std::iter::once("unlimited"), EXPECTED);
+                self.unknown_word(element, word, std::iter::once("unlimited"), EXPECTED);
                 return None;
             }
             return Some(Intensity::Unlimited);
         }
-        let (given, _) = self.subtable(node, "intensity", keys::INTENSITY, EXPECTED)?;
+        let (given, _) = self.subtable(element, "intensity", keys::INTENSITY, EXPECTED)?;
         let Intensity::Limited { max_restarts, within } = Intensity::default() else { return None };
         Some(Intensity::Limited {
             max_restarts: given.max_restarts.unwrap_or(max_restarts),
@@ -136,9 +142,9 @@ impl Reader<'_> {
         })
     }
 
-    pub fn backoff(&mut self, node: &Node) -> Option<Backoff> {
+    pub fn backoff(&mut self, element: &Element) -> Option<Backoff> {
         let expected = "a table such as { base = \"50ms\", cap = \"1s\" }";
-        self.subtable(node, "backoff", keys::BACKOFF, expected).map(|(backoff, _)| backoff)
+        self.subtable(element, "backoff", keys::BACKOFF, expected).map(|(backoff, _)| backoff)
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ::toml::de::Error;
 
-use super::super::document::{MAX_NESTING, Span, found, shortened};
+use super::super::document::{MAX_NESTING, TextSpan, found, shortened};
 use super::super::mistake::Finding;
 use super::super::spelling::is_one_slip_from;
 
@@ -60,7 +60,7 @@ fn foreign_syntax(text: &str, at: usize) -> Option<Finding> {
 
 /// The parser tells its kinds of errors apart by their texts only. One that is not known here is passed on, with what was
 /// found.
-fn what(text: &str, span: &Span, message: &str) -> String {
+fn what(text: &str, span: &TextSpan, message: &str) -> String {
     let (kind, expected) = message.split_once(", expected ").unwrap_or((message, ""));
     let found = found(text, span.start);
     let word = word_around(text, span.start);
@@ -140,7 +140,7 @@ fn is_about_number(kind: &str) -> bool {
 }
 
 /// The parser takes a value that is missing in an inline table for a text without end.
-fn unclosed_or_missing(text: &str, span: &Span, found: &str) -> String {
+fn unclosed_or_missing(text: &str, span: &TextSpan, found: &str) -> String {
     let before = text.get(..span.start).unwrap_or_default();
     let line = before.rsplit('\n').next().unwrap_or_default();
     let expected = if line.trim_end().ends_with('=') {

@@ -2,97 +2,97 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::document::{Node, Value};
+use super::super::document::{Element, ElementValue};
 use super::super::keys::{self, ReadyKeys};
 use super::super::size;
 use super::super::spelling::is_one_slip_from;
-use super::super::values::Reader;
+use super::super::values::SpecReader;
 use crate::input::misleading_path;
 use crate::mail::MAX_MAIL_BYTES;
 use crate::spec::{
     Attempts, Command, ExitMatch, ExitRule, Label, MAX_ATTEMPTS, MailboxSpec, Place, Ready, Shutdown, Signal,
 };
 
-impl Reader<'_> {
-    pub fn command(&mut self, node: &Node) -> Option<Command> {
+impl SpecReader<'_> {
+    pub fn command(&mut self, element: &Element) -> Option<Command> {
         let expected = "an array of texts such as [\"shop-web\", \"--port\", \"8080\"] (no shell is involved)";
-        let mut words = self.texts(node, expected)?.into_iter().map(String::from);
+        let mut words = self.texts(element, expected)?.into_iter().map(String::from);
         // An empty program is refused with the whole.
         Some(Command { program: words.next().unwrap_or_default(), args: words.collect() })
     }
 
-    pub fn environment(&mut self, node: &Node) -> Option<BTreeMap<String, String>> {
-        let fields = self.table(node, "a table of texts such as { GREETING = \"hello\" }")?;
+    pub fn environment(&mut self, element: &Element) -> Option<BTreeMap<String, String>> {
+        let fields = self.table(element, "a table of texts such as { GREETING = \"hello\" }")?;
         let mut environment = BTreeMap::new();
         for entry in fields.entries() {
             self.places.variable(&self.at, entry);
-            if keys::is_member_key(&entry.key) && !matches!(entry.node.value, Value::Text(_)) {
-                self.misplaced(entry, "env", node);
-            } else if let Some(value) = self.text(&entry.node, "a text such as \"8080\"") {
+            if keys::is_member_key(&entry.key) && !matches!(entry.element.value, ElementValue::Text(_)) {
+                self.misplaced(entry, "env", element);
+            } else if let Some(value) = self.text(&entry.element, "a text such as \"8080\"") {
                 environment.insert(entry.key.clone(), value.to_owned());
             }
         }
         Some(environment)
     }
 
-    pub fn working_folder(&mut self, node: &Node) -> Option<String> {
-        let path = self.string(node, "a text such as \"work\"")?;
-        // The node would create a relative folder of that literal name. An absolute path only gets a warning.
+    pub fn working_folder(&mut self, element: &Element) -> Option<String> {
+        let path = self.string(element, "a text such as \"work\"")?;
+        // The element would create a relative folder of that literal name. An absolute path only gets a warning.
         if let Some(why) = misleading_path(&path).filter(|_| !path.starts_with('/')) {
-            self.refuse(&node.span, why);
+            self.refuse(&element.span, why);
         }
         Some(path)
     }
 
-    pub fn shutdown(&mut self, node: &Node) -> Option<Shutdown> {
+    pub fn shutdown(&mut self, element: &Element) -> Option<Shutdown> {
         const WORDS: &[(&str, Shutdown)] = &[("brutal_kill", Shutdown::BrutalKill), ("infinity", Shutdown::Infinity)];
         let expected = "a text such as \"5s\", \"brutal_kill\" or \"infinity\"";
-        let text = self.text(node, expected)?;
+        let text = self.text(element, expected)?;
         if text.starts_with(|c: char| c.is_ascii_digit()) {
-            return self.duration(node, "5s").map(Shutdown::Grace);
+            return self.duration(element, "5s").map(Shutdown::Grace);
         }
         let word = WORDS.iter().find(|(word, _)| *word == text).map(|(_, value)| *value);
         if word.is_none() {
-            self.unknown_word(node, text, WORDS.iter().map(|(word, _)| *word), expected);
+            self.unknown_word(element, text, WORDS.iter().map(|(word, _)| *word), expected);
         }
         word
     }
 
-    pub fn signal(&mut self, node: &Node) -> Option<Signal> {
+    pub fn signal(&mut self, element: &Element) -> Option<Signal> {
         let expected = "the name of a signal such as \"SIGTERM\", or its number from 1 to 64";
-        if let Value::Integer(number) = node.value {
+        if let ElementValue::Integer(number) = element.value {
             let signal = u8::try_from(number).ok().and_then(|number| Signal::try_from(number).ok());
             if signal.is_none() {
-                self.wrong(node, expected);
+                self.wrong(element, expected);
             }
             return signal;
         }
-        let text = self.text(node, expected)?;
+        let text = self.text(element, expected)?;
         let signal = Signal::named(text);
         if signal.is_none() {
             // All names begin alike, and a similar name is a different signal, so only a slip gets a suggestion.
-            self.unknown_word(node, text, Signal::names().filter(|name| is_one_slip_from(text, name)), expected);
+            self.unknown_word(element, text, Signal::names().filter(|name| is_one_slip_from(text, name)), expected);
         }
         signal
     }
 
-    pub fn codes(&mut self, node: &Node) -> Option<BTreeSet<u8>> {
-        let items = self.array(node, "an array of exit codes such as [0, 3]")?;
+    pub fn codes(&mut self, element: &Element) -> Option<BTreeSet<u8>> {
+        let items = self.array(element, "an array of exit codes such as [0, 3]")?;
         Some(items.iter().filter_map(|item| self.integer(item, 0..=255)).collect())
     }
 
-    pub fn ready(&mut self, node: &Node) -> Option<Ready> {
+    pub fn ready(&mut self, element: &Element) -> Option<Ready> {
         const EXPECTED: &str =
             "a table such as { exec = [\"shop-web\", \"--check\"], within = \"10s\" } or { notify = true }";
         let earlier = self.findings.len();
         let (ReadyKeys { exec, notify, within, interval }, fields) =
-            self.subtable(node, "ready", keys::READY, EXPECTED)?;
+            self.subtable(element, "ready", keys::READY, EXPECTED)?;
         match (fields.entry("exec"), fields.entry("notify")) {
             (Some(_), None) => Some(Ready::Exec { command: exec, within, interval }),
             (None, Some(entry)) => {
                 if !notify {
                     let what = "notify = false: leave ready out for a child that is ready once it has started";
-                    self.refuse(&entry.node.span, what);
+                    self.refuse(&entry.element.span, what);
                 }
                 if let Some(interval) = fields.entry("interval") {
                     let what = "interval is the pause between two probes: it goes with exec, not with notify";
@@ -107,19 +107,19 @@ impl Reader<'_> {
             // An unknown key probably stands in their place, and it is reported already.
             (None, None) if self.findings.len() > earlier => None,
             (None, None) => {
-                self.refuse(&node.span, format!("neither exec nor notify: expected {EXPECTED}"));
+                self.refuse(&element.span, format!("neither exec nor notify: expected {EXPECTED}"));
                 None
             }
         }
     }
 
-    pub fn place(&mut self, node: &Node) -> Option<Place> {
+    pub fn place(&mut self, element: &Element) -> Option<Place> {
         const EXPECTED: &str = "a table such as { require = [\"disk=ssd\"], spread = \"zone\" }";
-        self.subtable(node, "place", keys::PLACE, EXPECTED).map(|(place, _)| place)
+        self.subtable(element, "place", keys::PLACE, EXPECTED).map(|(place, _)| place)
     }
 
-    pub fn labels(&mut self, node: &Node) -> Option<BTreeSet<Label>> {
-        let items = self.array(node, "an array of labels such as [\"zone=a\"]")?;
+    pub fn labels(&mut self, element: &Element) -> Option<BTreeSet<Label>> {
+        let items = self.array(element, "an array of labels such as [\"zone=a\"]")?;
         let mut labels = BTreeSet::new();
         for item in items {
             match self.text(item, "a label such as \"zone=a\"").map(str::parse) {
@@ -133,14 +133,14 @@ impl Reader<'_> {
         Some(labels)
     }
 
-    pub fn exit_rules(&mut self, node: &Node) -> Option<Vec<ExitRule>> {
-        let items = self.array(node, "an array of rules such as [{ code = 78, do = \"stop\" }]")?;
+    pub fn exit_rules(&mut self, element: &Element) -> Option<Vec<ExitRule>> {
+        let items = self.array(element, "an array of rules such as [{ code = 78, do = \"stop\" }]")?;
         Some(items.iter().filter_map(|item| self.exit_rule(item)).collect())
     }
 
-    fn exit_rule(&mut self, node: &Node) -> Option<ExitRule> {
+    fn exit_rule(&mut self, element: &Element) -> Option<ExitRule> {
         let expected = "a rule such as { code = 78, do = \"stop\" }";
-        let (rule, fields) = self.subtable(node, "on_exit", keys::ON_EXIT, expected)?;
+        let (rule, fields) = self.subtable(element, "on_exit", keys::ON_EXIT, expected)?;
         let when = match (fields.entry("code"), fields.entry("signal")) {
             (Some(_), None) => rule.code.map(ExitMatch::Code),
             (None, Some(_)) => rule.signal.map(ExitMatch::Signal),
@@ -149,40 +149,42 @@ impl Reader<'_> {
                 None
             }
             (None, None) => {
-                self.refuse(&node.span, "a rule without code or signal: say which endings it is for");
+                self.refuse(&element.span, "a rule without code or signal: say which endings it is for");
                 None
             }
         };
         if fields.get("do").is_none() {
             self.refuse(
-                &node.span,
+                &element.span,
                 "a rule without do: expected one of \"ignore\", \"restart\", \"stop\", \"escalate\"",
             );
         }
         Some(ExitRule { when: when?, action: rule.action? })
     }
 
-    pub fn mailbox(&mut self, node: &Node) -> Option<MailboxSpec> {
+    pub fn mailbox(&mut self, element: &Element) -> Option<MailboxSpec> {
         let expected = "a table such as { max_attempts = 3 }";
-        self.subtable(node, "mailbox", keys::MAILBOX, expected).map(|(mailbox, _)| mailbox)
+        self.subtable(element, "mailbox", keys::MAILBOX, expected).map(|(mailbox, _)| mailbox)
     }
 
-    pub fn attempts(&mut self, node: &Node) -> Option<Attempts> {
+    pub fn attempts(&mut self, element: &Element) -> Option<Attempts> {
         const EXPECTED: &str = "a number such as 3, or \"unlimited\"";
-        let Value::Text(word) = &node.value else { return self.integer(node, 1..=MAX_ATTEMPTS).map(Attempts::Limited) };
+        let ElementValue::Text(word) = &element.value else {
+            return self.integer(element, 1..=MAX_ATTEMPTS).map(Attempts::Limited);
+        };
         if word != "unlimited" {
-            self.unknown_word(node, word, std::iter::once("unlimited"), EXPECTED);
+            self.unknown_word(element, word, std::iter::once("unlimited"), EXPECTED);
             return None;
         }
         Some(Attempts::Unlimited)
     }
 
-    pub fn mailbox_bytes(&mut self, node: &Node) -> Option<u64> {
-        let text = self.text(node, "a text such as \"64MiB\"")?;
+    pub fn mailbox_bytes(&mut self, element: &Element) -> Option<u64> {
+        let text = self.text(element, "a text such as \"64MiB\"")?;
         match size::parse(text) {
             Ok(bytes) if (1..=MAX_MAIL_BYTES).contains(&bytes) => return Some(bytes),
-            Ok(_) => self.refuse(&node.span, format!("{text:?} is out of range: expected 1B to 512MiB")),
-            Err(error) => self.refuse(&node.span, error.to_string()),
+            Ok(_) => self.refuse(&element.span, format!("{text:?} is out of range: expected 1B to 512MiB")),
+            Err(error) => self.refuse(&element.span, error.to_string()),
         }
         None
     }
