@@ -37,7 +37,7 @@ impl SpecReader<'_> {
 
     pub fn working_folder(&mut self, element: &Element) -> Option<String> {
         let path = self.string(element, "a text such as \"work\"")?;
-        // The element would create a relative folder of that literal name. An absolute path only gets a warning.
+        // The node would create a relative folder of that literal name. An absolute path only gets a warning.
         if let Some(why) = misleading_path(&path).filter(|_| !path.starts_with('/')) {
             self.refuse(&element.span, why);
         }
