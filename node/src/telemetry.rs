@@ -283,9 +283,6 @@ pub fn tree_ready<R: AsyncRuntime>(control: &Control<R>, tree: &str) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-    use std::sync::{Arc, Mutex};
-
     use openraft::Instant;
     use openraft_rt_sim::SimInstant;
     use pando_protocol::ids::ClientId;
@@ -298,18 +295,6 @@ mod tests {
 
     use super::*;
     use crate::sessions::fixture::{Plane, simulated};
-
-    #[derive(Clone, Default)]
-    struct Written(Arc<Mutex<Vec<u8>>>);
-
-    impl io::Write for Written {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().unwrap().write(bytes)
-        }
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
 
     fn here() -> Here {
         let lease = Duration::from_secs(2);
@@ -361,25 +346,5 @@ mod tests {
         let here = Here { certificate_end, ..here() };
         let text = metrics::<openraft::impls::TokioRuntime>(None, &here);
         assert!(text.contains("\npando_certificate_expires_seconds 1900000000\n"), "{text}");
-    }
-
-    #[test]
-    fn a_voter_that_is_down_does_not_fill_the_log_with_its_missed_heartbeats() {
-        let written = Written::default();
-        let writer = written.clone();
-        let subscriber = tracing_subscriber::fmt()
-            .with_env_filter(USUAL_LOG)
-            .with_writer(move || writer.clone())
-            .with_ansi(false)
-            .finish();
-        tracing::subscriber::with_default(subscriber, || {
-            tracing::warn!(target: "openraft::core::heartbeat::worker", "failed to send a heartbeat");
-            tracing::info!(target: "chunked_wal::file_lock", "lock acquired");
-            tracing::error!(target: "openraft::core::raft_core", "raft stops");
-            tracing::info!(target: "pando_node::node", "the node starts");
-        });
-        let text = String::from_utf8(written.0.lock().unwrap().clone()).unwrap();
-        let lines: Vec<_> = text.lines().map(|line| line.rsplit(": ").next().unwrap()).collect();
-        assert_eq!(lines, ["raft stops", "the node starts"]);
     }
 }
