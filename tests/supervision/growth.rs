@@ -2,14 +2,18 @@
 
 use std::time::Duration;
 
+use pando_protocol::cause::CauseClass;
 use pando_protocol::mail::{DeathKind, Letters};
 use pando_protocol::message::Change;
-use pando_protocol::spec::Strategy;
+use pando_protocol::session::Observation;
+use pando_protocol::spec::{OnDisconnect, Strategy};
 use pando_supervision::mail::report::{self, Page};
+use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::probes::looks;
-use pando_tests::rules::load::Load;
-use pando_tests::rules::sizes::{CONSTANT, Case, LINEAR, dead_letters, wide};
-use pando_tests::rules::specs::path;
+use pando_supervision::{Command, EndProof, check};
+use pando_tests::rules::load::{Load, pool};
+use pando_tests::rules::sizes::{CONSTANT, Case, LINEAR, dead_letters, running, wide, workers};
+use pando_tests::rules::specs::{path, permanent, process, tree};
 
 fn work_of(deed: impl FnOnce()) -> u64 {
     let before = looks();
@@ -82,6 +86,151 @@ fn a_tree_of_ten_times_the_size_starts_restarts_moves_and_goes_for_at_most_twelv
         }
     }
     assert_eq!(too_dear, []);
+}
+
+/// Checks that the command of a case costs the same for two sizes, and returns the larger cluster after it.
+fn same_work(sizes: [u32; 2], case: impl Fn(u32) -> (Command, Load)) -> Load {
+    let [(few, _), (many, load)] = sizes.map(case).map(|(command, mut load)| (work_of(|| load.step(command)), load));
+    assert!(few > 0 && many <= few, "{few} and {many}");
+    load
+}
+
+/// Lets the remaining steps happen, also on a voter that loads a snapshot now.
+fn finished(mut load: Load) -> Load {
+    let mut restored = load.clone();
+    restored.cluster = from_parts(parts(&load.cluster)).expect("the snapshot loads");
+    load.advance(Duration::from_secs(1));
+    restored.advance(Duration::from_secs(1));
+    assert!(load.cluster == restored.cluster, "the snapshot made a difference");
+    assert_eq!(check::check(&load.cluster), Ok(()));
+    load
+}
+
+/// Two sizes that need more than one step.
+const BEYOND_A_STEP: [u32; 2] = [2_100, 4_200];
+
+fn ended_as(load: &Load, class: CauseClass) -> u64 {
+    load.cluster.members.values().filter_map(|member| member.endings.get(&class)).sum()
+}
+
+#[test]
+fn the_runs_of_a_lost_node_end_in_steps() {
+    for (proof, unreachable) in [(EndProof::Lease, 1), (EndProof::Obituary("killed".into()), 0)] {
+        let mut load = same_work(BEYOND_A_STEP, |size| {
+            let mut load = finished(running(workers(size), size + 1));
+            load.apply(tree("z", |_| {}, vec![process("a", |_, spec| spec.on_disconnect = OnDisconnect::Keep)]));
+            load.step(load.ready("/z/a"));
+            let run = load.run("/z/a");
+            (Command::EndSession { node: run.node.clone(), session: run.session, proof: proof.clone() }, load)
+        });
+        assert_eq!(ended_as(&load, CauseClass::NodeLost), 2_000);
+        load.attempt(load.exit("/t/p/999")).ok(); // A late report does not turn the loss into a crash.
+        let load = finished(load);
+        assert_eq!(ended_as(&load, CauseClass::NodeLost), 4_201 - unreachable);
+        let node = load.cluster.nodes.values().next().expect("one node");
+        assert_eq!((node.losses, node.sessions.len() as u64), (1, unreachable));
+        assert!(load.cluster.timers.len() >= 4_100, "only the first step has free starts");
+    }
+}
+
+#[test]
+fn a_large_node_that_was_stopped_with_its_cluster_comes_back_without_a_loss() {
+    let mut load = finished(running(workers(2_100), 2_100));
+    let Command::GrantSession(mut request) = load.join("n1", 2_100) else { unreachable!() };
+    request.proven_over = vec![load.run("/t/p/0").session];
+    request.stopped.clone_from(&request.proven_over);
+    load.step(Command::GrantSession(request));
+    assert_eq!(ended_as(&load, CauseClass::Stopped), 2_000);
+    load.advance(Duration::from_secs(60));
+    assert_eq!((ended_as(&load, CauseClass::Stopped), finished(load).running().count()), (2_100, 2_100));
+}
+
+#[test]
+fn a_node_that_shuts_down_stops_a_large_pool_in_steps() {
+    for after_it in [vec![], vec![permanent("z")]] {
+        let children = [pool("p", 2_100, |_, _| {})].into_iter().chain(after_it.clone()).collect();
+        let mut load = finished(running(tree("t", |_| {}, children), 2_101));
+        load.step(load.report("/t/p/0", Observation::Leaving));
+        if !after_it.is_empty() {
+            load = finished(load);
+            load.step(load.exit("/t/z"));
+        }
+        let stopping = |load: &Load| load.running().filter(|child| load.run(child.as_str()).stopping.is_some()).count();
+        assert_eq!(stopping(&load), 2_000);
+        assert_eq!(stopping(&finished(load)), 2_100);
+    }
+}
+
+#[test]
+fn an_exit_during_a_shutdown_costs_the_same_however_many_runs_are_left() {
+    let load = same_work([100, 1_000], |size| {
+        let mut load = running(wide(size, |_| {}), size);
+        load.step(load.report("/t/c0", Observation::Leaving));
+        (load.exit(&format!("/t/c{}", size - 1)), load)
+    });
+    assert!(load.run("/t/c998").stopping.is_some() && load.run("/t/c997").stopping.is_none());
+}
+
+#[test]
+fn spreading_a_child_costs_the_same_however_many_siblings_run() {
+    let load = same_work([100, 1_000], |size| {
+        let spread = pool("p", size + 1, |_, spec| spec.place.spread = Some("zone".into()));
+        let load = running(tree("t", |_| {}, vec![spread]), size);
+        (load.join("n2", 1), load)
+    });
+    assert_eq!(load.running().count(), 1_001);
+}
+
+#[test]
+fn new_and_colocated_children_are_placed_in_steps() {
+    let spec = |colocate| tree("t", |root| root.colocate = colocate, vec![pool("p", 4_200, |_, _| {})]);
+    let mut waited = running(spec(true), 1);
+    waited.step(waited.join("n2", 4_200));
+    for mut load in [running(spec(false), 4_200), running(spec(true), 4_200), waited] {
+        assert_eq!(load.running().count(), 2_000);
+        load.advance(Duration::from_millis(1));
+        assert_eq!(load.running().count(), 4_000);
+        assert_eq!(finished(load).running().count(), 4_200);
+    }
+}
+
+#[test]
+fn a_large_group_that_almost_fits_is_not_tried_for_every_event() {
+    let mut load = same_work([300, 900], |size| {
+        // The slots add up, but each node has an odd number, and only one member can fill a gap.
+        let mut load = Load::new(&[2 * size - 5, 3, 3]);
+        let members =
+            vec![permanent("a"), pool("p", size - 2, |_, spec| spec.slots = 2), process("z", |_, spec| spec.slots = 4)];
+        load.apply(tree("t", |root| root.strategy = Strategy::OneForAll, members));
+        (load.join("empty", 0), load)
+    });
+    assert_eq!(load.running().count(), 0);
+    load.step(load.join("n4", 10));
+    assert_eq!(finished(load).running().count(), 1, "the first member starts after the cooldown");
+}
+
+#[test]
+fn a_large_group_that_cannot_leave_a_drained_node_is_not_visited_for_every_event() {
+    for strategy in [Strategy::OneForAll, Strategy::RestForOne] {
+        let stuck = |size| {
+            let mut spec = wide(size, |root| root.strategy = strategy);
+            spec.root.children.push(process("z", |_, spec| spec.slots = 251));
+            let mut load = running(spec, size + 251);
+            (0..size).for_each(|n| load.step(load.ready(&format!("/t/c{n}"))));
+            load.step(load.join("n2", 250));
+            load.change(Change::Drain("n1".parse().expect("a name")));
+            load
+        };
+        same_work([300, 900], |size| {
+            let load = stuck(size);
+            (load.ready("/t/z"), load)
+        });
+        let load = same_work([300, 900], |size| {
+            let load = stuck(size);
+            (load.join("n3", 2_000), load)
+        });
+        assert!(finished(load).run("/t/z").stopping.is_some(), "it moves after the cooldown");
+    }
 }
 
 type Move = fn(Letters) -> Change;

@@ -51,7 +51,12 @@ pub fn apply(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
 /// When something happens by itself next, in cluster time; `None` while nothing will. A tick is due then.
 pub fn next_deadline(cluster: &Cluster) -> Option<Duration> {
     let first = |timers: &imbl::OrdSet<(Duration, Path)>| timers.get_min().map(|(at, _)| *at);
-    first(&cluster.timers).into_iter().chain(first(&cluster.mail_timers)).chain(cluster.queue_resumes).min()
+    let departure = cluster.departures.first().map(|_| cluster.head.now);
+    let cooldown = cluster.cooldown.as_ref().filter(|cooldown| cooldown.skipped).map(|cooldown| cooldown.until);
+    [first(&cluster.timers), first(&cluster.mail_timers), cluster.queue_resumes, departure, cooldown]
+        .into_iter()
+        .flatten()
+        .min()
 }
 
 impl Change<'_> {
@@ -88,7 +93,7 @@ impl Change<'_> {
             Command::Tick => Ok(Done::Ticked),
             Command::Write(write) => self.write_once(write),
             Command::GrantSession(request) => self.grant_session(request),
-            Command::EndSession { node, session, proof } => self.session_over(&node, session, proof),
+            Command::EndSession { node, session, proof } => Ok(self.session_over(&node, session, proof)),
             Command::Observe { node, session, number, observation } => {
                 self.observe(&node, session, number, observation)
             }
@@ -101,6 +106,7 @@ impl Change<'_> {
     fn raise_rules(&mut self, version: u32) -> Done {
         if version > self.cluster.head.rules {
             self.cluster.head.rules = version;
+            self.reindex_drained();
             self.event(EventKind::RulesRaised, None, None, format!("the rules of version {version} hold from here on"));
         }
         Done::Rules(self.cluster.head.rules)

@@ -2,5 +2,7 @@
 
 pub mod desired;
 pub(crate) mod drain;
+mod loss;
 pub mod sessions;
+mod shutdown;
 pub(crate) mod unreachable;

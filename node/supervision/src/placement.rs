@@ -1,5 +1,6 @@
 //! On which node a child runs, and how it waits if no node has room.
 
+pub(crate) mod brake;
 pub mod choice;
 pub(crate) mod colocation;
 pub(crate) mod counted;

@@ -2,6 +2,7 @@
 
 pub mod change;
 pub mod cluster;
+pub mod deferred;
 pub(crate) mod index;
 pub mod leadership;
 pub mod numbered;

@@ -15,10 +15,13 @@ use crate::apply::CLIENT_FORGOTTEN_AFTER;
 use crate::command::{Event, EventKind};
 use crate::state::change::Change;
 use crate::state::cluster::Cluster;
+use crate::state::deferred::Departure;
 
 /// Runs what is due at the time of the state. Timers that do not fit into one step stay due.
 pub(crate) fn run(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
     let resumes = cluster.queue_resumes.take_if(|at| *at <= cluster.head.now).is_some();
+    let cooled = cluster.cooldown.take_if(|cooldown| cooldown.until <= cluster.head.now);
+    let resumes = resumes || cooled.is_some_and(|cooldown| cooldown.skipped);
     if !resumes && first_timer(cluster).is_none() && !is_client_silent(cluster) {
         return Vec::new();
     }
@@ -44,7 +47,7 @@ fn one_by_one(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
             timer.run(change);
             change.settle();
         });
-        events.extend(attempted.unwrap_or_else(|| give_up(cluster, wall, timer.path())));
+        events.extend(attempted.unwrap_or_else(|| give_up(cluster, wall, &timer)));
     }
     // Where forgetting panics, clients stay known.
     let forgotten = attempt(cluster, wall, |change| {
@@ -54,8 +57,16 @@ fn one_by_one(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
     events
 }
 
-fn give_up(cluster: &mut Cluster, wall: u64, path: &Path) -> Vec<Event> {
+fn give_up(cluster: &mut Cluster, wall: u64, timer: &Timer) -> Vec<Event> {
     let mut change = Change::new(cluster, wall);
+    let path = match timer {
+        Timer::Member(_, path) | Timer::Mailbox(_, path) => path,
+        Timer::Departure(Departure { node, .. }) => {
+            let text = format!("a rule panicked while the children of {node} ended: please report this bug");
+            change.event(EventKind::RulePanicked, None, Some(node), text);
+            return change.events;
+        }
+    };
     // What the panic said may differ from build to build, and the state must not.
     let text = format!(
         "a rule panicked when the delay of {path} was over, which is a bug: it was left out and {path} waits for `pando restart {path}`; please report what the log of a voter says"
@@ -84,24 +95,22 @@ enum Timer {
     Member(Duration, Path),
     /// Something of a mailbox.
     Mailbox(Duration, Path),
+    /// The next step of a session that ends.
+    Departure(Departure),
 }
 
 impl Timer {
-    fn path(&self) -> &Path {
-        match self {
-            Self::Member(_, path) | Self::Mailbox(_, path) => path,
-        }
-    }
-
     fn stop(&self, cluster: &mut Cluster) {
         match self {
-            Self::Member(at, path) => cluster.timers.remove(&(*at, path.clone())),
-            Self::Mailbox(at, path) => cluster.mail_timers.remove(&(*at, path.clone())),
-        };
+            Self::Member(at, path) => _ = cluster.timers.remove(&(*at, path.clone())),
+            Self::Mailbox(at, path) => _ = cluster.mail_timers.remove(&(*at, path.clone())),
+            Self::Departure(_) => _ = cluster.departures.remove(0),
+        }
     }
 
     fn run(&self, change: &mut Change<'_>) {
         match self {
+            Self::Departure(departure) => change.continue_departure(departure.clone()),
             Self::Member(_, path) => change.delay_is_over(path),
             Self::Mailbox(_, path) => change.mail().mail_due(path),
         }
@@ -112,6 +121,7 @@ fn first_timer(cluster: &Cluster) -> Option<Timer> {
     let due =
         |timers: &imbl::OrdSet<(Duration, Path)>| timers.get_min().filter(|(at, _)| *at <= cluster.head.now).cloned();
     let member = due(&cluster.timers).map(|(at, path)| Timer::Member(at, path));
+    let member = member.or_else(|| cluster.departures.first().cloned().map(Timer::Departure));
     member.or_else(|| due(&cluster.mail_timers).map(|(at, path)| Timer::Mailbox(at, path)))
 }
 

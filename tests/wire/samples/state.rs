@@ -14,6 +14,7 @@ use pando_supervision::cluster::{
 };
 use pando_supervision::endings::intensity::{Crash, Rate, Window};
 use pando_supervision::parts::{Part, from_parts};
+use pando_supervision::state::deferred::{Cooldown, Departure, DepartureKind};
 use pando_supervision::{Event, EventKind, Standing};
 
 #[path = "state/mail.rs"]
@@ -51,6 +52,27 @@ pub fn parts() -> Vec<Part> {
     parts.extend(mail::parts());
     parts.push(Part::Apart(path(20)));
     parts.push(Part::QueueResumes(Duration::from_secs(2)));
+    let web: pando_protocol::ids::Path = "/shop/web".parse().unwrap();
+    for kind in [
+        DepartureKind::ShuttingDown,
+        DepartureKind::LeaseExpired,
+        DepartureKind::Lost("killed".into()),
+        DepartureKind::Stopped,
+        DepartureKind::NeverBegan,
+    ] {
+        parts.push(Part::Departure(Departure {
+            node: "n1".parse().unwrap(),
+            session: SessionId(3),
+            kind,
+            after: Some(web.clone()),
+        }));
+    }
+    parts.push(Part::Cooldown(Cooldown {
+        until: Duration::from_secs(2),
+        waiting: [web].into_iter().collect(),
+        drains: true,
+        skipped: false,
+    }));
     parts
 }
 

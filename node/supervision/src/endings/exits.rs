@@ -45,6 +45,7 @@ impl Change<'_> {
         self.take_off(path, &run);
         let spec = self.process(path).spec.clone();
         self.process(path).phase = ProcessPhase::Down(DownReason::Supervisor);
+        self.cluster.update_spread(path);
         self.unsettled.insert(path.clone());
         match &over {
             Over::Exited { exit, .. } => self.settle_backoff(path, exit),

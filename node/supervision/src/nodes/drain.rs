@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use imbl::OrdSet;
 use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::{Difference, DifferenceKind};
@@ -18,72 +17,16 @@ use crate::command::EventKind;
 use crate::endings::exits::is_held_or_removed;
 use crate::placement::choice::{choose, free, lacking_labels, nodes_that_fit, nothing_fits};
 use crate::placement::colocation::{colocation, has_its_last_run, is_to_run, kept_together_by};
-use crate::placement::waiting::Reasons;
+use crate::placement::waiting::{Reasons, cooldown};
 use crate::state::change::Change;
 use crate::state::cluster::{Body, Cluster, Node, ProcessPhase, Run, Stage, StopReason, SupervisorPhase};
 use crate::state::index::{Turn, open_nodes};
-use crate::state::steps::{CHILD, NEXT_STEP};
-use crate::state::subtree::{name_below, within};
+use crate::state::steps::{CHILD, NEXT_STEP, is_large};
+
 use crate::tree::stopping::{GoingDown, going_down};
 use crate::tree::strategies::{is_startable, restarting_with};
-use crate::versions::RULES_3;
 
 impl Change<'_> {
-    /// A node says that it goes: it gets no more work, and what it runs stops.
-    pub fn leaving(&mut self, name: &NodeName, id: SessionId) {
-        let Some(session) = self.session(name, id) else { return };
-        session.leaving = true;
-        let runs: Vec<Path> = session.assigned.iter().cloned().collect();
-        for path in &runs {
-            self.mail().worker_stops(path);
-        }
-        let node = self.node(name);
-        if node.current == Some(id) {
-            node.current = None;
-            self.release_places_on(name); // Of an older session none are left, and the newer one does not go.
-        }
-        self.room_changed = true; // Who waited for the rest of its group there is free to go elsewhere.
-        let text = format!("{name} goes: {} children stop there and start elsewhere", runs.len());
-        self.event(EventKind::NodeLeaving, None, Some(name), text);
-        self.go_on_leaving(name, id);
-    }
-
-    /// Stops the last run of each tree on a node that goes.
-    pub fn go_on_leaving(&mut self, name: &NodeName, id: SessionId) {
-        let Some(session) = self.cluster.session(name, id).filter(|session| session.leaving) else { return };
-        let trees: BTreeSet<_> = session.assigned.iter().map(Path::tree).collect();
-        let last = trees.iter().filter_map(|tree| last_of(self.cluster, &Path::root(tree), &session.assigned));
-        for path in last.collect::<Vec<_>>() {
-            self.shut_down(&path, name, id);
-        }
-    }
-
-    /// A run has ended. If its node is shutting down, this stops the next run of the same tree.
-    pub fn go_on_leaving_after(&mut self, ended: &Path, name: &NodeName, id: SessionId) {
-        if !self.cluster.follows(RULES_3) {
-            return self.go_on_leaving(name, id);
-        }
-        let Some(session) = self.cluster.session(name, id).filter(|session| session.leaving) else { return };
-        if let Some(pool) = ended.parent().filter(|pool| self.stops_side_by_side(pool))
-            && let Some(run) = within(&session.assigned, &pool).next().and_then(|worker| self.cluster.run(worker))
-            && run.stopping.is_some()
-        {
-            return; // The end of that worker leads here again.
-        }
-        if let Some(last) = last_of(self.cluster, &Path::root(&ended.tree()), &session.assigned) {
-            self.shut_down(&last, name, id);
-        }
-    }
-
-    /// Stops a run on a node that shuts down. The other workers of its pool on that node stop with it.
-    fn shut_down(&mut self, path: &Path, name: &NodeName, id: SessionId) {
-        let top = path.parent().filter(|pool| self.stops_side_by_side(pool)).unwrap_or_else(|| path.clone());
-        let Some(session) = self.cluster.session(name, id) else { return };
-        for run in within(&session.assigned.clone(), &top) {
-            self.take_away(run, StopReason::Shutdown);
-        }
-    }
-
     /// A run has to end because its node goes or is drained, or has no room for all that it stays together with: alone, or with the group that it belongs to, in that one's order.
     pub fn take_away(&mut self, path: &Path, reason: StopReason) {
         // What is being stopped already, or by its group in its turn, needs no further word.
@@ -167,6 +110,10 @@ impl Change<'_> {
         for session in sessions {
             self.end_session(name, session, "an operator says that its machine is gone");
         }
+        // No run may outlive its node, so the remaining steps cannot wait.
+        while let Some(departure) = self.cluster.departures.iter().find(|departure| departure.node == *name) {
+            self.continue_departure(departure.clone());
+        }
         self.counted.void();
         self.cluster.nodes.remove(name);
         self.event(EventKind::NodeRemoved, None, Some(name), format!("{name} was removed by an operator, as dead"));
@@ -182,17 +129,30 @@ impl Change<'_> {
         self.update_index();
         let mut pass = self.cluster.index.leaving.pass(self.cluster);
         let (mut without_room, mut left_on, mut too_long) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+        let mut stuck = BTreeSet::new();
+        let is_cooling = self.cluster.cooldown.as_ref().is_some_and(|cooldown| cooldown.drains);
         while let Some(entry) = pass.next(self.cluster) {
+            if is_cooling {
+                cooldown(self.cluster).skipped = true;
+                return;
+            }
             if self.is_step_over() {
                 return self.pause_queue(NEXT_STEP);
             }
-            for Turn { path, .. } in self.cluster.index.leavers(self.cluster, &entry) {
+            let before = self.work;
+            for Turn { path, .. } in self.cluster.index.leavers(self.cluster, &entry, usize::MAX) {
                 if is_temporary(self.cluster, &path) {
                     self.end_with_its_group(&path, &mut left_on);
                 } else if !takes_too_many_along(self.cluster, &path, &mut too_long) {
                     self.move_away(&path, &mut without_room);
                 }
             }
+            if self.work == before {
+                stuck.insert(group_of(self.cluster, &entry).unwrap_or(entry));
+            }
+        }
+        if stuck.iter().any(|group| is_large(self.cluster, group)) {
+            cooldown(self.cluster).drains = true;
         }
     }
 
@@ -515,15 +475,4 @@ fn goes_to(cluster: &Cluster, node: &Node) -> Vec<Path> {
 
 fn runs_on(node: &Node) -> Vec<Path> {
     node.sessions.values().flat_map(|session| session.assigned.iter().cloned()).collect()
-}
-
-/// The last in start order of those at or below `path` that are among these.
-fn last_of(cluster: &Cluster, path: &Path, among: &OrdSet<Path>) -> Option<Path> {
-    match &cluster.member(path)?.body {
-        Body::Process(_) => among.contains(path).then(|| path.clone()),
-        Body::Supervisor(supervisor) => {
-            let positions = within(among, path).filter_map(|run| supervisor.children.position(name_below(run, path)?));
-            last_of(cluster, &path.child(supervisor.children.at(positions.max()?)?), among)
-        }
-    }
 }

@@ -21,7 +21,7 @@ use crate::state::cluster::{
     SupervisorPhase,
 };
 use crate::state::steps::CHILD;
-use crate::state::subtree::{name_below, upwards, within};
+use crate::state::subtree::{name_below, upwards};
 use crate::versions::RULES_3;
 
 /// What decides whether a node can take a child, beside the node.
@@ -90,6 +90,11 @@ impl Change<'_> {
         };
         let Err(reason) = placed else { return };
         self.to_gather.extend(stays_with(self.cluster, path));
+        self.note_reason(path, reason);
+    }
+
+    /// Stores why a child or group waits.
+    pub(super) fn note_reason(&mut self, path: &Path, reason: String) {
         let Some(pending) = self.cluster.pending_at(path) else { return };
         if pending.waits_for.as_ref() == Some(&reason) {
             return;
@@ -262,6 +267,7 @@ impl Change<'_> {
             keep,
         };
         self.process(path).phase = ProcessPhase::Assigned(run);
+        self.cluster.update_spread(path);
         if let Some(session) = self.session(&node, session) {
             session.assigned.insert(path.clone());
             session.used = session.used.saturating_add(slots);
@@ -289,7 +295,10 @@ pub fn choose(view: View<'_>, path: &Path) -> Result<(NodeName, SessionId), Stri
     let Some(fits) = fits else {
         return Err(nothing_fits(cluster, process, |name, node| colocation.as_ref()?.obstacle(name, node)));
     };
-    let crowds = crowds(view, path, &process.spec, &fits);
+    let crowds = match &process.spec.place.spread {
+        Some(key) => cluster.siblings_near(path, key, &fits),
+        None => vec![0; fits.len()],
+    };
     // Where a node is chosen for all of a group, the wishes of all count.
     let all = match &*colocation {
         Some(colocation) if colocation.is_open() => colocation.to_come.as_slice(),
@@ -464,62 +473,6 @@ fn used(node: &Node) -> u64 {
     node.sessions.values().map(|session| u64::from(session.used)).sum()
 }
 
-/// Siblings with the same spread key, by the value of that label on their nodes: those where they run next, where that is chosen
-/// already, since several that get their places together, or leave a node together, would not see one another.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Crowd {
-    values: BTreeMap<Path, String>,
-    counts: BTreeMap<String, u32>,
-}
-
-impl Crowd {
-    pub fn of(cluster: &Cluster, parent: &Path, key: &str) -> Self {
-        let mut crowd = Self::default();
-        // The sessions list the siblings that are on a node, and none of those that wait.
-        for session in cluster.nodes.values().flat_map(|node| node.sessions.values()) {
-            let placed = within(&session.assigned, parent).chain(within(&session.kept, parent));
-            for path in placed.filter(|path| path.depth() == parent.depth() + 1) {
-                crowd.recount(cluster, path, key);
-            }
-        }
-        crowd
-    }
-
-    /// Looks at one of the siblings again.
-    pub fn recount(&mut self, cluster: &Cluster, path: &Path, key: &str) {
-        if let Some(value) = self.values.remove(path)
-            && let Some(count) = self.counts.remove(&value).filter(|count| *count > 1)
-        {
-            self.counts.insert(value, count - 1);
-        }
-        let Some(process) = cluster.process(path) else { return };
-        let runs_on = cluster.run(path).map(|run| &run.node);
-        let place = process.place.as_ref().map(|place| &place.node);
-        if process.spec.place.spread.as_deref() == Some(key)
-            && let Some(node) = place.or(runs_on).and_then(|name| cluster.nodes.get(name))
-        {
-            let value = label_value(node, key);
-            *self.counts.entry(value.clone()).or_default() += 1;
-            self.values.insert(path.clone(), value);
-        }
-    }
-
-    /// How many others than the one at `path` are where the label has this value.
-    fn others_at(&self, value: &str, path: &Path) -> u32 {
-        let is_there = self.values.get(path).is_some_and(|own| own == value);
-        self.counts.get(value).copied().unwrap_or(0) - u32::from(is_there)
-    }
-}
-
-/// How many siblings of a child that spreads are where each of these nodes is.
-fn crowds(view: View<'_>, path: &Path, spec: &ProcessSpec, nodes: &[(&NodeName, &Node)]) -> Vec<u32> {
-    let key = spec.place.spread.as_ref();
-    let Some((key, parent)) = key.zip(path.parent()) else { return vec![0; nodes.len()] };
-    view.crowd(&parent, key, |crowd| {
-        nodes.iter().map(|(_, node)| crowd.others_at(&label_value(node, key), path)).collect()
-    })
-}
-
 pub(crate) type Rank = (bool, std::cmp::Reverse<usize>, u32, u32, usize);
 
 /// The least is the best; of equal ones the first by name is taken.
@@ -530,9 +483,4 @@ pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Proc
     let children = node.sessions.values().map(|session| session.assigned.len() + session.kept.len()).sum();
     let refused = all.iter().any(|process| process.refused_by.contains(name));
     (refused, std::cmp::Reverse(preferred), penalty, crowd, children)
-}
-
-/// Nodes without the label count as one place of their own.
-fn label_value(node: &Node, key: &str) -> String {
-    node.labels.iter().find(|label: &&Label| label.key == key).map(|label| label.value.clone()).unwrap_or_default()
 }

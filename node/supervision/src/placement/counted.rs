@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pando_protocol::ids::Path;
 
-use crate::placement::choice::Crowd;
 use crate::placement::colocation::{Together, outermost};
 use crate::state::change::Change;
 use crate::state::cluster::Cluster;
@@ -42,15 +41,6 @@ impl View<'_> {
         known.catch_up(self.cluster);
         ask(known.together.entry(by.clone()).or_insert_with(|| Together::of(self.cluster, by)))
     }
-
-    /// Asks where the children of a supervisor are that spread by a key.
-    pub(crate) fn crowd<T>(self, parent: &Path, key: &str, ask: impl FnOnce(&Crowd) -> T) -> T {
-        let Some(counted) = self.counted else { return ask(&Crowd::of(self.cluster, parent, key)) };
-        let mut known = counted.0.borrow_mut();
-        known.catch_up(self.cluster);
-        let crowd = known.crowds.entry((parent.clone(), key.to_owned()));
-        ask(crowd.or_insert_with(|| Crowd::of(self.cluster, parent, key)))
-    }
 }
 
 /// What was counted in a change.
@@ -61,8 +51,6 @@ pub(crate) struct Counted(RefCell<Known>);
 struct Known {
     /// By the supervisor that asks for it.
     together: BTreeMap<Path, Together>,
-    /// By supervisor and key.
-    crowds: BTreeMap<(Path, String), Crowd>,
     /// Processes that changed since.
     changed: BTreeSet<Path>,
 }
@@ -71,7 +59,7 @@ impl Counted {
     /// A process changed.
     pub fn note(&mut self, process: &Path) {
         let known = self.0.get_mut();
-        if !known.is_empty() {
+        if !known.together.is_empty() {
             known.changed.insert(process.clone());
         }
     }
@@ -79,7 +67,7 @@ impl Counted {
     /// So much changed that all is to be counted again.
     pub fn void(&mut self) {
         let known = self.0.get_mut();
-        if !known.is_empty() {
+        if !known.together.is_empty() {
             *known = Known::default();
         }
     }
@@ -89,24 +77,14 @@ impl Counted {
         let known = self.0.get_mut();
         known.catch_up(cluster);
         known.together.iter().all(|(by, together)| *together == Together::of(cluster, by))
-            && known.crowds.iter().all(|((parent, key), crowd)| *crowd == Crowd::of(cluster, parent, key))
     }
 }
 
 impl Known {
-    fn is_empty(&self) -> bool {
-        self.together.is_empty() && self.crowds.is_empty()
-    }
-
     fn catch_up(&mut self, cluster: &Cluster) {
         while let Some(path) = self.changed.pop_first() {
             if let Some(together) = outermost(cluster, &path).and_then(|by| self.together.get_mut(&by)) {
                 together.recount(cluster, &path);
-            }
-            let Some(parent) = path.parent() else { continue };
-            let of_parent = self.crowds.range_mut((parent.clone(), String::new())..);
-            for ((_, key), crowd) in of_parent.take_while(|((of, _), _)| *of == parent) {
-                crowd.recount(cluster, &path, key);
             }
         }
     }

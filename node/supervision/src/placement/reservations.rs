@@ -28,6 +28,7 @@ impl Change<'_> {
         let process = self.process(path);
         let slots = process.spec.slots;
         process.place = Some(Place { node: node.clone(), session, slots });
+        self.cluster.update_spread(path);
         if let Some(session) = self.session(&node, session) {
             session.kept.insert(path.clone());
             session.used = session.used.saturating_add(slots);
@@ -55,6 +56,7 @@ impl Change<'_> {
     pub fn take_place(&mut self, path: &Path) -> Option<(NodeName, SessionId)> {
         self.cluster.process(path)?.place.as_ref()?;
         let Place { node, session, slots } = self.process(path).place.take()?;
+        self.cluster.update_spread(path);
         if let Some(standing) = self.session(&node, session) {
             standing.kept.remove(path);
             standing.used -= slots;

@@ -6,20 +6,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pando_protocol::ids::{NodeName, Path, SessionId};
+use pando_protocol::ids::{NodeName, Path};
 
 use crate::placement::choice::{Kind, can_return, choose, stays_with};
 use crate::placement::colocation::kept_together_by;
 use crate::placement::reservations::{no_place, processes_to_start, ways_back};
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Group, Supervisor};
+use crate::state::deferred::Cooldown;
 use crate::state::index::{Turn, lost_node, turn};
-use crate::state::steps::NEXT_STEP;
+use crate::state::steps::{NEXT_STEP, is_large};
 use crate::state::subtree::upwards;
-use crate::versions::RULES_3;
+use crate::versions::{RULES_3, RULES_4};
 
 /// What a child waits for if it fits a node and the queue is paused.
 const ITS_TURN: &str = "its turn to be placed";
+/// The longest time for which a large group does not look for room after a failed try.
+const COOLDOWN: Duration = Duration::from_secs(1);
 
 impl Change<'_> {
     /// Places the children and groups that began to wait, or whose delay ended.
@@ -28,12 +31,29 @@ impl Change<'_> {
             let turns = self.to_place.iter().map(|(order, path)| turn(self.cluster, path, *order));
             for Turn { order, path, .. } in turns.filter(|turn| !turn.yields).collect::<Vec<_>>() {
                 self.to_place.remove(&(order, path.clone()));
-                self.place(&path);
+                self.place_newcomer(&path);
             }
         }
         while let Some((_, path)) = self.to_place.pop_first() {
-            self.place(&path);
+            self.place_newcomer(&path);
         }
+    }
+
+    fn place_newcomer(&mut self, path: &Path) {
+        if self.pause_if_step_is_over() {
+            self.note_reason(path, ITS_TURN.into());
+        } else {
+            self.place(path);
+        }
+    }
+
+    /// Returns whether the step is over. The queue then continues in the next step.
+    fn pause_if_step_is_over(&mut self) -> bool {
+        let is_over = self.is_step_over() && self.cluster.follows(RULES_4);
+        if is_over {
+            self.pause_queue(NEXT_STEP);
+        }
+        is_over
     }
 
     /// Offers the free room to everything that waits for it.
@@ -62,31 +82,46 @@ impl Change<'_> {
         let overflow = self.cluster.index.colocated.overflow(self.cluster, entry);
         let overflow = overflow.filter(|_| ways_back(self.cluster).all(|path| path.tree() != entry.tree()));
         if let Some(mut pass) = overflow.and_then(|overflow| overflow.pass(self.cluster)) {
-            while let Some(child) = pass.next(self.cluster) {
+            while let Some(child) = pass.next(self.cluster)
+                && !self.pause_if_step_is_over()
+            {
                 self.place(&child);
             }
             return;
         }
+        if self.cluster.cooldown.as_ref().is_some_and(|cooldown| cooldown.waiting.contains(entry)) {
+            cooldown(self.cluster).skipped = true;
+            return;
+        }
+        let before = self.work;
         for waiter in self.cluster.index.waiters(self.cluster, entry) {
+            if self.pause_if_step_is_over() {
+                return;
+            }
             self.place(&waiter.path);
+        }
+        if self.work == before && is_large(self.cluster, entry) {
+            cooldown(self.cluster).waiting.insert(entry.clone());
         }
     }
 
     /// A lost node is back while the brake still holds some of its children. If other children wait too, they would take all its
     /// slots first, so the node keeps room for its own children.
-    pub fn keep_room_for_braked(&mut self, node: &NodeName, session: SessionId) {
+    pub fn keep_room_for_braked<'a>(&mut self, node: &NodeName, braked: impl Iterator<Item = &'a Path>) {
+        let Some(session) = self.cluster.nodes.get(node).and_then(|node| node.current) else { return };
         if !self.cluster.follows(RULES_3) || self.cluster.head.brake <= self.now() || self.is_drained(node) {
             return;
         }
         if !self.cluster.pending.iter().any(|(order, path)| turn(self.cluster, path, *order).yields) {
             return;
         }
-        for (_, path) in self.cluster.timers.clone() {
+        for path in braked {
             let is_its_own =
-                lost_node(self.cluster, &path) == Some(node) && kept_together_by(self.cluster, &path).is_none();
-            let has_no_place = self.cluster.process(&path).is_some_and(|process| process.place.is_none());
-            if is_its_own && has_no_place && can_return(self.view(), &path, node, session) {
-                self.keep_place(&path, node.clone(), session);
+                lost_node(self.cluster, path) == Some(node) && kept_together_by(self.cluster, path).is_none();
+            let waits = self.cluster.pending_at(path).is_some();
+            let has_no_place = self.cluster.process(path).is_some_and(|process| process.place.is_none());
+            if is_its_own && waits && has_no_place && can_return(self.view(), path, node, session) {
+                self.keep_place(path, node.clone(), session);
             }
         }
     }
@@ -105,6 +140,12 @@ impl Change<'_> {
     pub fn pause_queue(&mut self, time: Duration) {
         self.cluster.queue_resumes = self.cluster.queue_resumes.max(Some(self.now().saturating_add(time)));
     }
+}
+
+/// The cooldown of large groups. It begins now if none is running.
+pub(crate) fn cooldown(cluster: &mut Cluster) -> &mut Cooldown {
+    let until = cluster.head.now.saturating_add(COOLDOWN);
+    cluster.cooldown.get_or_insert_with(|| Cooldown { until, ..Cooldown::default() })
 }
 
 /// The groups that are starting and have a member that goes back to a drained node. Their other members may use that node too,

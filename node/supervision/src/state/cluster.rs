@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::Event;
 use crate::mail::{Delivery, Mailbox};
 use crate::probes::look;
+use crate::state::deferred::{Cooldown, Departure};
 use crate::state::index::Index;
 use crate::state::leadership::Standing;
 pub use crate::state::replies::Replies;
@@ -61,6 +62,10 @@ pub struct Cluster {
     pub answered: OrdSet<(Duration, ClientId)>,
     /// When free room is offered to the waiting children again; `None` unless the queue is paused.
     pub queue_resumes: Option<Duration>,
+    /// The sessions whose runs have not all been visited yet.
+    pub departures: Vec<Departure>,
+    /// The large groups that may not look for room yet.
+    pub cooldown: Option<Cooldown>,
     #[serde(skip)]
     pub(crate) index: Index,
 }

@@ -17,13 +17,16 @@ use crate::placement::choice::stays_with;
 use crate::placement::reservations::processes_to_start;
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Supervisor};
+use crate::state::steps::LARGE;
 use crate::state::subtree::{entries_within, upwards, within};
 use crate::tree::strategies::is_taken_down_with;
+use crate::versions::RULES_4;
 
 mod need;
 mod overflow;
 mod queue;
 mod siblings;
+mod spread;
 
 use need::Need;
 pub(crate) use need::open_nodes;
@@ -48,6 +51,7 @@ pub(crate) struct Index {
     /// The mailboxes that try a message alone on a node, or wait to do so.
     pub trials: OrdSet<Path>,
     pub siblings: siblings::Candidates,
+    pub spread: spread::Spread,
 }
 
 impl Index {
@@ -55,6 +59,7 @@ impl Index {
     pub fn of(cluster: &Cluster) -> Self {
         let mut index = Self::default();
         index.update(cluster, cluster.members.keys());
+        cluster.members.iter().for_each(|(path, member)| index.spread.update(path, member));
         cluster.mail.keys().for_each(|path| index.update_trials(cluster, path));
         index
     }
@@ -68,7 +73,7 @@ impl Index {
     }
 
     /// The runs that an entry of [`Self::leaving`] stands for, in the order of their turns.
-    pub fn leavers(&self, cluster: &Cluster, entry: &Path) -> BTreeSet<Turn> {
+    pub fn leavers(&self, cluster: &Cluster, entry: &Path, most: usize) -> BTreeSet<Turn> {
         let moves_nothing = |above: &Supervisor| !above.colocate && above.strategy != Strategy::OneForAll;
         if self.to_leave.is_empty() || cluster.supervisor(entry).is_some_and(moves_nothing) {
             return BTreeSet::new();
@@ -76,7 +81,7 @@ impl Index {
         let belongs = |turn: &&Turn| {
             moves_as_one(cluster, &turn.path).filter(|_| !turn.yields).as_ref().unwrap_or(&turn.path) == entry
         };
-        entries_within(&self.to_leave, entry).map(|(_, turn)| turn).filter(belongs).cloned().collect()
+        entries_within(&self.to_leave, entry).map(|(_, turn)| turn).filter(belongs).take(most).cloned().collect()
     }
 
     /// The children and groups at and below `top` that wait for room.
@@ -122,7 +127,8 @@ impl Index {
     }
 
     fn leaving_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Turn, Vec<Need>)> {
-        let leavers = self.leavers(cluster, path);
+        // A need may ask for too little, so a part of a large group stands for all of it.
+        let leavers = self.leavers(cluster, path, if cluster.follows(RULES_4) { LARGE } else { usize::MAX });
         let turn = Turn { path: path.clone(), ..*leavers.first()? };
         // A run that is temporary, or whose supervisor stops, needs no room elsewhere.
         let goes_on = |run: &Path| {
@@ -185,6 +191,11 @@ impl Change<'_> {
         self.unindexed.extend(sessions.flat_map(|session| within(&session.assigned, group)).cloned());
     }
 
+    /// Notes that the version of the rules changed, on which the needs of runs on drained nodes depend.
+    pub fn reindex_drained(&mut self) {
+        self.unindexed.extend(self.cluster.index.to_leave.keys().cloned());
+    }
+
     /// Brings the indexes of members up to date.
     pub fn update_index(&mut self) {
         self.update_candidates();
@@ -208,11 +219,19 @@ impl Cluster {
 
 /// The invariant that the indexes match the state.
 pub(crate) fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
-    let (Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings }, built) =
+    let (Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings, spread }, built) =
         (&cluster.index, Index::of(cluster));
-    let kept = (due, waiting, colocated, to_leave, leaving, apart, trials);
-    let built =
-        (&built.due, &built.waiting, &built.colocated, &built.to_leave, &built.leaving, &built.apart, &built.trials);
+    let kept = (due, waiting, colocated, to_leave, leaving, apart, trials, spread);
+    let built = (
+        &built.due,
+        &built.waiting,
+        &built.colocated,
+        &built.to_leave,
+        &built.leaving,
+        &built.apart,
+        &built.trials,
+        &built.spread,
+    );
     if kept != built {
         return Err(format!("the indexes hold {kept:?}, and the state gives {built:?}"));
     }

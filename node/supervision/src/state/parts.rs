@@ -14,6 +14,7 @@ use crate::command::Event;
 use crate::endings::intensity::{Crash, Window};
 use crate::mail::{Accusation, DeadLetter, Delivery, Mailbox, Message, StoredReply, Worker};
 use crate::state::cluster::{Body, ClientRecord, Cluster, Head, HistoryEntry, Member, Node, Session};
+use crate::state::deferred::{Cooldown, Departure};
 use crate::state::index::Index;
 use crate::state::sharing::{share, share_with};
 
@@ -66,6 +67,10 @@ pub enum Part {
     Apart(Path),
     /// When the paused queue of waiting children resumes. Only the revised rules pause it.
     QueueResumes(Duration),
+    /// A session that ends in steps. Since version 4 of the rules.
+    Departure(Departure),
+    /// The large groups that may not look for room yet. Since version 4 of the rules.
+    Cooldown(Cooldown),
 }
 
 /// The state, piece by piece, in an order that [`from_parts`] takes back. Holds a cheap clone; costs nothing until iterated.
@@ -85,6 +90,8 @@ pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         mail,
         mail_timers: _,
         queue_resumes,
+        departures,
+        cooldown,
         index: _,
     } = cluster.clone();
     std::iter::once(Part::Head(head))
@@ -98,6 +105,8 @@ pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         .chain(mail.into_iter().flat_map(|(path, mailbox)| mailbox_parts(path, &mailbox)))
         .chain(apart.into_iter().map(Part::Apart))
         .chain(queue_resumes.map(Part::QueueResumes))
+        .chain(departures.into_iter().map(Part::Departure))
+        .chain(cooldown.map(Part::Cooldown))
 }
 
 /// The state of these pieces.
@@ -165,6 +174,8 @@ pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, Stri
             Part::Risky(path, number, node) => _ = mailbox(&mut cluster, &path)?.risky.insert(number, node),
             Part::Apart(path) => _ = cluster.apart.insert(path),
             Part::QueueResumes(at) => cluster.queue_resumes = Some(at),
+            Part::Departure(departure) => cluster.departures.push(departure),
+            Part::Cooldown(cooldown) => cluster.cooldown = Some(cooldown),
         }
     }
     for (name, mut tree) in std::mem::take(&mut cluster.trees) {
@@ -311,6 +322,8 @@ fn name(part: &Part) -> &'static str {
         Part::Risky(..) => "a message accused of a loss",
         Part::Apart(..) => "a supervisor whose children are apart",
         Part::QueueResumes(_) => "a pause of the queue",
+        Part::Departure(_) => "a session that ends",
+        Part::Cooldown(_) => "a cooldown",
     }
 }
 

@@ -4,9 +4,12 @@
 
 use std::time::Duration;
 
+use pando_protocol::ids::Path;
+
 use crate::state::change::Change;
 use crate::state::cluster::Cluster;
-use crate::versions::RULES_3;
+use crate::state::subtree::entries_within;
+use crate::versions::{RULES_3, RULES_4};
 
 /// The work after which a step ends. The largest batch of messages is still handed out in one step.
 const STEP: usize = 12_000;
@@ -14,6 +17,19 @@ const STEP: usize = 12_000;
 pub(crate) const CHILD: usize = 6;
 /// The cluster time between two steps.
 pub(crate) const NEXT_STEP: Duration = Duration::from_millis(1);
+
+/// A supervisor with more members than this is too large to be visited for every event.
+pub(crate) const LARGE: usize = 200;
+
+/// The children that one step handles.
+pub(crate) fn children_per_step(cluster: &Cluster) -> usize {
+    if cluster.follows(RULES_4) { STEP / CHILD } else { usize::MAX }
+}
+
+/// Whether the member at `path` is a [`LARGE`] supervisor.
+pub(crate) fn is_large(cluster: &Cluster, path: &Path) -> bool {
+    cluster.follows(RULES_4) && entries_within(&cluster.members, path).nth(LARGE).is_some()
+}
 
 impl Change<'_> {
     /// Begins to count again. Timers, placement and handing out each get a step, so that none of them starves another.

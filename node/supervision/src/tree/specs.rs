@@ -267,6 +267,7 @@ impl Change<'_> {
         let way_back = self.keeps_way_back(path).then(|| self.take_place(path)).flatten();
         self.release_place(path); // The new spec may need more room, or another node.
         self.process(path).spec = spec.clone();
+        self.cluster.update_spread(path);
         if let Some((node, session)) =
             way_back.filter(|(node, session)| can_return_alone(self.view(), path, node, *session))
         {

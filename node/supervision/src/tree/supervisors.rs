@@ -20,6 +20,7 @@ use pando_protocol::spec::{AutoShutdown, Restart};
 
 use crate::command::EventKind;
 use crate::endings::intensity::{Budget, Crash, Window, delay, dice};
+use crate::placement::brake::brakes_of_a_start;
 use crate::state::change::{Change, budget, chain, escalated, human};
 use crate::state::cluster::{
     Body, DownReason, Group, HistoryEntry, Member, Pending, ProcessPhase, SupervisorPhase, Then,
@@ -75,7 +76,7 @@ impl Change<'_> {
         if self.is_group(path) {
             return self.begin_group(path);
         }
-        let brakes = self.brakes_of_a_start(children.len());
+        let brakes = brakes_of_a_start(&mut self.cluster.head, children.len());
         for (id, brake) in children.iter().zip(brakes) {
             self.start_after(&path.child(id), brake);
         }

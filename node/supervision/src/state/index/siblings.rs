@@ -5,10 +5,12 @@
 //! snapshot needs no candidates.
 
 use imbl::{OrdMap, OrdSet};
-use pando_protocol::ids::Path;
+use pando_protocol::ids::{NodeName, Path, SessionId};
 
+use crate::probes::look;
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Group};
+use crate::state::subtree::{name_below, within};
 use crate::tree::strategies::is_settled;
 use crate::tree::supervisors::is_finished;
 
@@ -37,19 +39,24 @@ impl Sought {
 
 /// The positions of the children that may match, by supervisor and search.
 #[derive(Clone, Default)]
-pub(crate) struct Candidates(OrdMap<(Path, Sought), OrdSet<usize>>);
+pub(crate) struct Candidates {
+    searches: OrdMap<(Path, Sought), OrdSet<usize>>,
+    /// The children that may still run under a session that shuts down. It must be cleared if such a session gains a run.
+    pub shutdowns: OrdMap<Path, OrdMap<SessionId, OrdSet<usize>>>,
+}
 
 impl Candidates {
     /// Forgets the searches of a supervisor that is gone or has a new list of children.
     pub fn forget(&mut self, supervisor: &Path) {
+        self.shutdowns.remove(supervisor);
         for sought in Sought::ALL {
-            self.0.remove(&(supervisor.clone(), sought));
+            self.searches.remove(&(supervisor.clone(), sought));
         }
     }
 
     /// Checks that every child that matches is a candidate.
     pub(super) fn check(&self, cluster: &Cluster) -> Result<(), String> {
-        for ((path, sought), candidates) in &self.0 {
+        for ((path, sought), candidates) in &self.searches {
             let children =
                 &cluster.supervisor(path).ok_or_else(|| format!("{path} is gone and has candidates"))?.children;
             for (position, id) in children.positions().zip(children.iter()) {
@@ -63,13 +70,33 @@ impl Candidates {
 }
 
 impl Cluster {
+    /// The last child of a supervisor at or below which something runs under a session that shuts down.
+    pub(crate) fn last_child_on(&mut self, path: &Path, node: &NodeName, id: SessionId) -> Option<Path> {
+        let (children, runs) = (self.supervisor(path)?.children.clone(), self.session(node, id)?.assigned.clone());
+        let all = || {
+            within(&runs, path)
+                .inspect(|_| look())
+                .filter_map(|run| children.position(name_below(run, path)?))
+                .collect()
+        };
+        let candidates = self.index.siblings.shutdowns.entry(path.clone()).or_default().entry(id).or_insert_with(all);
+        loop {
+            let child = children.at(*candidates.get_max()?).map(|id| path.child(id));
+            if child.as_ref().is_some_and(|child| within(&runs, child).next().is_some()) {
+                return child;
+            }
+            candidates.remove_max();
+        }
+    }
+
     /// Searches the children of a supervisor between two commands. Reports use this: it takes the candidates and leaves them as they are.
     pub(crate) fn peek_child(&self, path: &Path, sought: Sought) -> Option<Path> {
         let children = &self.supervisor(path)?.children;
-        let mut ids: Box<dyn DoubleEndedIterator<Item = _>> = match self.index.siblings.0.get(&(path.clone(), sought)) {
-            Some(candidates) => Box::new(candidates.iter().filter_map(|position| children.at(*position))),
-            None => Box::new(children.iter()),
-        };
+        let mut ids: Box<dyn DoubleEndedIterator<Item = _>> =
+            match self.index.siblings.searches.get(&(path.clone(), sought)) {
+                Some(candidates) => Box::new(candidates.iter().filter_map(|position| children.at(*position))),
+                None => Box::new(children.iter()),
+            };
         let matching = |id| Some(path.child(id)).filter(|child| sought.matches(self, child));
         if sought == Sought::LastUp { ids.rev().find_map(matching) } else { ids.find_map(matching) }
     }
@@ -82,7 +109,7 @@ impl Change<'_> {
         let children = self.cluster.supervisor(path)?.children.clone();
         let key = (path.clone(), sought);
         let mut candidates =
-            self.cluster.index.siblings.0.remove(&key).unwrap_or_else(|| children.positions().collect());
+            self.cluster.index.siblings.searches.remove(&key).unwrap_or_else(|| children.positions().collect());
         let found = loop {
             let next = if sought == Sought::LastUp { candidates.get_max() } else { candidates.get_min() };
             let Some(&position) = next else { break None };
@@ -92,7 +119,7 @@ impl Change<'_> {
             }
             candidates.remove(&position);
         };
-        self.cluster.index.siblings.0.insert(key, candidates);
+        self.cluster.index.siblings.searches.insert(key, candidates);
         found
     }
 
@@ -105,18 +132,18 @@ impl Change<'_> {
 
     /// Makes each member that changed, and each supervisor above it, a candidate again.
     pub(super) fn update_candidates(&mut self) {
-        if self.cluster.index.siblings.0.is_empty() {
+        if self.cluster.index.siblings.searches.is_empty() {
             return self.unsearched.clear();
         }
         while let Some(path) = self.unsearched.pop_last() {
             let Some(parent) = path.parent() else { continue };
             for sought in Sought::ALL {
                 let key = (parent.clone(), sought);
-                if self.cluster.index.siblings.0.contains_key(&key)
+                if self.cluster.index.siblings.searches.contains_key(&key)
                     && let Some(position) =
                         self.cluster.supervisor(&parent).and_then(|above| above.children.position(path.name()))
                 {
-                    self.cluster.index.siblings.0.entry(key).or_default().insert(position);
+                    self.cluster.index.siblings.searches.entry(key).or_default().insert(position);
                 }
             }
             self.unsearched.insert(parent);

@@ -1,0 +1,167 @@
+//! How a session ends: the node is lost, its lease runs out, or it says that it has left.
+//!
+//! If a session has more runs than fit into one step, it is silent until later steps have ended them all.
+
+use pando_protocol::ids::{NodeName, Path, SessionId};
+use pando_protocol::spec::Restart;
+
+use crate::command::{Done, EndProof, EventKind};
+use crate::endings::causes::MAX_WHY;
+use crate::endings::exits::Over;
+use crate::placement::brake::{brakes, further_brakes};
+use crate::state::change::{Change, clipped, first_few};
+use crate::state::cluster::{Cluster, ProcessPhase, Stage, StopReason};
+use crate::state::deferred::{Departure, DepartureKind};
+use crate::state::steps::children_per_step;
+
+const LEASE_EXPIRED: &str = "silent beyond its lease";
+
+impl Change<'_> {
+    /// The leader has proof that a session is over.
+    pub fn session_over(&mut self, node: &NodeName, id: SessionId, proof: EndProof) -> Done {
+        match proof {
+            EndProof::Obituary(how) => self.end_session(node, id, &format!("{} (obituary)", clipped(&how, MAX_WHY))),
+            EndProof::Lease => self.lease_expired(node, id),
+        }
+        Done::Ended
+    }
+
+    /// Nothing runs under a session any more, so its children start elsewhere.
+    pub(super) fn end_session(&mut self, name: &NodeName, id: SessionId, how: &str) {
+        let Some(ended) = self.cluster.session(name, id).filter(|_| !is_ending(self.cluster, id)) else { return };
+        let was_silent = ended.silent; // Then the loss has been counted already.
+        if !(ended.leaving || was_silent) || !ended.assigned.is_empty() {
+            let text = format!("{name} lost: {how} · {}", what_ran(&ended.assigned));
+            self.node(name).losses += u64::from(!was_silent);
+            self.event(EventKind::NodeLost, None, Some(name), text);
+        }
+        self.room_changed |= self.close_session(name, id); // A group may now do without this node.
+        self.depart(name, id, DepartureKind::Lost(how.to_owned()));
+        if !is_ending(self.cluster, id) {
+            self.node(name).sessions.remove(&id);
+        }
+    }
+
+    /// The runs of the session are lost, except those with `on_disconnect = keep`, which become unreachable.
+    fn lease_expired(&mut self, name: &NodeName, id: SessionId) {
+        let Some(session) = self.cluster.session(name, id).filter(|session| !session.silent) else { return };
+        // A runner starts no such child before its first observation is applied.
+        if session.observed == 0 {
+            return self.end_session(name, id, LEASE_EXPIRED);
+        }
+        let runs = if session.assigned.len() > children_per_step(self.cluster) {
+            what_ran(&session.assigned)
+        } else {
+            let (kept, lost): (Vec<_>, Vec<_>) =
+                session.assigned.iter().partition(|path| outlives_lease(self.cluster, path));
+            if kept.is_empty() {
+                return self.end_session(name, id, LEASE_EXPIRED);
+            }
+            format!("{} · kept there: {}", what_ran(lost), what_ran(kept))
+        };
+        self.node(name).losses += 1;
+        self.event(EventKind::NodeLost, None, Some(name), format!("{name} lost: {LEASE_EXPIRED} · {runs}"));
+        self.depart(name, id, DepartureKind::LeaseExpired);
+    }
+
+    /// The runner says that nothing runs under its session, and that nothing ever will.
+    pub(super) fn left(&mut self, name: &NodeName, id: SessionId) {
+        let Some(session) = self.session(name, id) else { return };
+        session.leaving = true;
+        // A runner that has used its session announces the shutdown first.
+        let text = if session.observed == 1 {
+            self.depart(name, id, DepartureKind::NeverBegan);
+            format!("{name} did not begin session {id}, which was granted too late")
+        } else {
+            format!("{name} left")
+        };
+        self.end_session(name, id, "it left with children that had not ended");
+        self.event(EventKind::NodeLeft, None, Some(name), text);
+    }
+
+    /// A node had shut down while no majority could hear it, for example with the whole cluster.
+    pub(super) fn had_left(&mut self, name: &NodeName, id: SessionId) {
+        let Some(session) = self.session(name, id) else { return };
+        session.leaving = true;
+        self.depart(name, id, DepartureKind::Stopped);
+        self.event(EventKind::NodeLeft, None, Some(name), format!("{name} had left: it is back"));
+    }
+
+    fn depart(&mut self, name: &NodeName, id: SessionId, kind: DepartureKind) {
+        self.close_session(name, id);
+        self.cluster.index.siblings.shutdowns.clear();
+        self.continue_departure(Departure { node: name.clone(), session: id, kind, after: None });
+    }
+
+    /// Takes one step of a session that ends or shuts down.
+    pub fn continue_departure(&mut self, departure: Departure) {
+        let Departure { node: name, session: id, kind, after } = &departure;
+        let how = match kind {
+            DepartureKind::ShuttingDown => return self.continue_shutdown(&departure),
+            DepartureKind::LeaseExpired => Some(LEASE_EXPIRED),
+            DepartureKind::Lost(how) => Some(how.as_str()),
+            DepartureKind::Stopped | DepartureKind::NeverBegan => None,
+        };
+        let runs = self.next_runs(&departure);
+        let has_expired = *kind == DepartureKind::LeaseExpired;
+        if (has_expired || is_ending(self.cluster, *id))
+            && let Some(session) = self.session(name, *id)
+        {
+            session.silent = true; // A silent session is removed with its last run.
+        }
+        let (kept, ended): (Vec<_>, Vec<_>) =
+            runs.iter().partition(|path| has_expired && outlives_lease(self.cluster, path));
+        for path in kept {
+            let text = format!("{path} is unreachable: {name} is silent, and nothing is started in its place");
+            self.event(EventKind::ChildUnreachable, Some(path), Some(name), text);
+        }
+        let braked = if *kind == DepartureKind::NeverBegan { 0 } else { ended.len() };
+        let delays = if after.is_none() { brakes } else { further_brakes };
+        let mut delays = delays(&mut self.cluster.head, braked).into_iter();
+        if let Some(how) = how.filter(|_| after.is_none()) {
+            self.mail().mail_lost(name, *id, how);
+        } else if *kind == DepartureKind::Stopped {
+            ended.iter().for_each(|path| self.mark_stopped(path));
+        }
+        for path in &ended {
+            let over = match (how, delays.next()) {
+                (Some(how), Some(brake)) => Over::Lost { how: how.to_owned(), brake },
+                (None, Some(brake)) => Over::Stopped { brake },
+                (_, None) => Over::NeverStarted,
+            };
+            if let Some(run) = self.cluster.run(path).cloned() {
+                self.run_over(path, run, over);
+            }
+        }
+        if after.is_some() {
+            self.keep_room_for_braked(name, ended.into_iter()); // The node may be back already.
+        }
+    }
+
+    fn mark_stopped(&mut self, path: &Path) {
+        self.stop_run(path, StopReason::Shutdown);
+        // Nobody knows whether it had begun, and a temporary child never runs twice.
+        let (at, is_temporary) = (self.now(), self.member(path).restart == Restart::Temporary);
+        if let ProcessPhase::Assigned(run) = &mut self.process(path).phase
+            && is_temporary
+            && run.stage == Stage::Assigned
+        {
+            run.stage = Stage::Started { pid: 0, at };
+        }
+    }
+}
+
+/// Whether a session is over, and only waits for the steps that end its runs.
+pub(super) fn is_ending(cluster: &Cluster, id: SessionId) -> bool {
+    let goes_on = |kind: &DepartureKind| matches!(kind, DepartureKind::ShuttingDown | DepartureKind::LeaseExpired);
+    cluster.departures.iter().any(|departure| departure.session == id && !goes_on(&departure.kind))
+}
+
+fn outlives_lease(cluster: &Cluster, path: &Path) -> bool {
+    cluster.run(path).is_some_and(|run| run.keep)
+}
+
+/// The first few runs of a lost node, and how many more there were.
+fn what_ran<'a>(lost: impl IntoIterator<Item = &'a Path>) -> String {
+    Some(first_few(lost)).filter(|names| !names.is_empty()).unwrap_or_else(|| "nothing ran there".into())
+}

@@ -1,0 +1,99 @@
+//! A node shuts down (SIGTERM): the runs of each tree stop there in reverse start order, and then start elsewhere.
+
+use std::collections::BTreeSet;
+use std::ops::Bound::{Excluded, Unbounded};
+
+use imbl::OrdSet;
+use pando_protocol::ids::{NodeName, Path, SessionId};
+
+use crate::command::EventKind;
+use crate::state::change::Change;
+use crate::state::cluster::StopReason;
+use crate::state::deferred::{Departure, DepartureKind};
+use crate::state::steps::{CHILD, children_per_step};
+use crate::state::subtree::within;
+use crate::versions::RULES_3;
+
+impl Change<'_> {
+    /// A node announces its shutdown.
+    pub(super) fn leaving(&mut self, name: &NodeName, id: SessionId) {
+        let Some(session) = self.session(name, id) else { return };
+        session.leaving = true;
+        let text = format!("{name} goes: {} children stop there and start elsewhere", session.assigned.len());
+        self.event(EventKind::NodeLeaving, None, Some(name), text);
+        self.close_session(name, id);
+        self.room_changed = true; // A child that waited for room beside its colocated siblings may now go elsewhere.
+        self.stop_last_runs(name, id);
+    }
+
+    /// Gives a session no more work. Returns whether it was the current session of its node.
+    pub(super) fn close_session(&mut self, name: &NodeName, id: SessionId) -> bool {
+        let was_current = self.node(name).current.take_if(|current| *current == id).is_some();
+        if was_current {
+            self.release_places_on(name);
+        }
+        was_current
+    }
+
+    /// If a node shuts down, this stops the last run of each tree there. Steps that are under way begin again.
+    pub(super) fn stop_last_runs(&mut self, name: &NodeName, id: SessionId) {
+        let kind = DepartureKind::ShuttingDown;
+        let is_lost = self.cluster.departures.iter().any(|other| other.session == id && other.kind != kind);
+        if !is_lost && self.cluster.session(name, id).is_some_and(|session| session.leaving) {
+            self.cluster.index.siblings.shutdowns.clear();
+            self.continue_shutdown(&Departure { node: name.clone(), session: id, kind, after: None });
+        }
+    }
+
+    pub(super) fn continue_shutdown(&mut self, departure: &Departure) {
+        let runs = self.next_runs(departure);
+        for path in &runs {
+            self.mail().worker_stops(path);
+        }
+        for tree in runs.iter().map(Path::tree).collect::<BTreeSet<_>>() {
+            let Some(next) = self.next_to_stop(Path::root(&tree), &departure.node, departure.session) else { continue };
+            within(&runs, &next).for_each(|run| self.take_away(run, StopReason::Shutdown));
+        }
+    }
+
+    /// The runs that this step of a departure visits. If more are left, the departure is queued for another step.
+    pub(super) fn next_runs(&mut self, departure: &Departure) -> OrdSet<Path> {
+        self.cluster.departures.retain(|other| other.session != departure.session);
+        let Some(session) = self.cluster.session(&departure.node, departure.session) else { return OrdSet::new() };
+        let mut left = session.assigned.range((departure.after.clone().map_or(Unbounded, Excluded), Unbounded));
+        let runs: OrdSet<Path> = left.by_ref().take(children_per_step(self.cluster)).cloned().collect();
+        if left.next().is_some() {
+            self.cluster.departures.push(Departure { after: runs.get_max().cloned(), ..departure.clone() });
+        }
+        self.work += runs.len() * CHILD;
+        runs
+    }
+
+    /// A run has ended. If its node shuts down, this stops the next run of the same tree.
+    pub(super) fn stop_next_run(&mut self, ended: &Path, name: &NodeName, id: SessionId) {
+        if !self.cluster.follows(RULES_3) {
+            return self.stop_last_runs(name, id);
+        }
+        let Some(session) = self.cluster.session(name, id).filter(|session| session.leaving) else { return };
+        let runs = session.assigned.clone();
+        if let Some(pool) = ended.parent().filter(|pool| self.stops_side_by_side(pool))
+            && let Some(run) = within(&runs, &pool).next().and_then(|worker| self.cluster.run(worker))
+            && run.stopping.is_some()
+        {
+            return; // The end of that worker leads here again.
+        }
+        let Some(next) = self.next_to_stop(Path::root(&ended.tree()), name, id) else { return };
+        if within(&runs, &next).nth(children_per_step(self.cluster)).is_some() {
+            return self.stop_last_runs(name, id);
+        }
+        within(&runs, &next).for_each(|run| self.take_away(run, StopReason::Shutdown));
+    }
+
+    /// The last process or pool below `at` that runs under a session.
+    fn next_to_stop(&mut self, mut at: Path, name: &NodeName, id: SessionId) -> Option<Path> {
+        while self.cluster.supervisor(&at).is_some() && !self.stops_side_by_side(&at) {
+            at = self.cluster.last_child_on(&at, name, id)?;
+        }
+        Some(at)
+    }
+}
