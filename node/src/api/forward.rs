@@ -9,10 +9,11 @@ use pando_protocol::message::{Answer, Call, Reply};
 use pando_protocol::rejection::Rejection;
 
 use super::Api;
-use super::write::WRITE_LIMIT;
 use crate::control::{Control, Leader, Urgency};
 use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
 
+/// A write has this long to reach a leader and a majority. A client waits 5 s, so it still hears why a write failed.
+pub(super) const WRITE_LIMIT: Duration = Duration::from_secs(4);
 /// Between two tries where nothing else is to be waited for.
 const PAUSE: Duration = Duration::from_millis(10);
 /// What is asked of the cluster itself (a transfer, a change of members) has this long, leadership that moves on the way

@@ -19,8 +19,9 @@ use pando_protocol::spec::{
 use pando_supervision::{Cluster, Command, Done, Outcome, Stamp, apply};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::forward::WRITE_LIMIT;
 use super::forward::{OPERATION_LIMIT, OPERATION_SEARCH};
-use super::write::{SEARCH_LIMIT, WRITE_LIMIT};
+use super::write::SEARCH_LIMIT;
 use super::*;
 use crate::control::{EventFeed, Leader, Leadership, MailLane, NotProposed, OnDisk, ProofRequest, Proposal, Published};
 use crate::instruments::Instruments;

@@ -8,13 +8,11 @@ use pando_protocol::message::{Answer, Call, Reply, Write};
 use pando_protocol::rejection::Rejection;
 use pando_supervision::{Command, Done, Outcome};
 
-use super::forward::{Forwarded, Led};
+use super::forward::{Forwarded, Led, WRITE_LIMIT};
 use super::{Api, versions};
 use crate::control::{Control, NotProposed, Urgency};
 use crate::peer::OtherNodes;
 
-/// A write has this long to reach a leader and a majority: less than a client gives one attempt (5 s), so that it hears why.
-pub(super) const WRITE_LIMIT: Duration = Duration::from_secs(4);
 /// A leader has this long to be found. The client asks again, here or elsewhere, for as long as *its* user will wait.
 pub(super) const SEARCH_LIMIT: Duration = Duration::from_millis(500);
 
