@@ -166,6 +166,15 @@ pub enum Strategy {
 }
 
 impl Strategy {
+    /// The positions, in start order, of the children that restart if the child at position `ended` does.
+    pub fn restarts_with(self, ended: usize) -> std::ops::RangeInclusive<usize> {
+        match self {
+            Self::OneForOne => ended..=ended,
+            Self::OneForAll => 0..=usize::MAX,
+            Self::RestForOne => ended..=usize::MAX,
+        }
+    }
+
     /// Whether the children stand and fall together: both strategies but `one_for_one`.
     pub fn is_group(self) -> bool {
         match self {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use pando_protocol::added::Feature;
 use pando_protocol::codec;
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId, TreeName};
-use pando_protocol::spec::{Label, OnDisconnect, ProcessSpec, Strategy};
+use pando_protocol::spec::{Label, OnDisconnect, ProcessSpec};
 
 use crate::command::EventKind;
 use crate::placement::colocation::{colocation, kept_together_by, outermost};
@@ -437,12 +437,8 @@ fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
     let Some(by) = outermost(cluster, path) else { return Some(Vec::new()) };
     let parent = path.parent()?;
     let supervisor = cluster.supervisor(&parent)?;
-    let rest = supervisor.children.tail(Some(supervisor.children.position(path.name())?));
-    let restarts = |name: &str| match supervisor.strategy {
-        Strategy::OneForOne => name == path.name(),
-        Strategy::OneForAll => true,
-        Strategy::RestForOne => rest.contains(name),
-    };
+    let restarting = supervisor.strategy.restarts_with(supervisor.children.position(path.name())?);
+    let restarts = |name: &str| supervisor.children.position(name).is_some_and(|at| restarting.contains(&at));
     let mut moving = Vec::new();
     for below in cluster.walk(&by).into_iter().filter(|below| below != path) {
         let Some(process) = cluster.process(&below) else { continue };

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::spec::{Restart, Strategy};
+use pando_protocol::spec::Restart;
 
 use crate::command::EventKind;
 use crate::endings::intensity::{delay, dice};
@@ -54,10 +54,7 @@ impl Change<'_> {
         let Some(supervisor) = self.cluster.supervisor(path) else { return };
         let children = &supervisor.children;
         let at = |id: &str| children.position(id).unwrap_or(usize::MAX);
-        let mut first = match supervisor.strategy {
-            Strategy::OneForAll => children.positions().next().unwrap_or(0),
-            Strategy::RestForOne | Strategy::OneForOne => at(ended.name()),
-        };
+        let mut first = *supervisor.strategy.restarts_with(at(ended.name())).start();
         match supervisor.group() {
             Some(Group::TakingDown { from, not_before: earlier, charged: paid }) => {
                 first = first.min(at(from.as_str()));
@@ -70,7 +67,7 @@ impl Change<'_> {
             }
             Some(Group::Starting | Group::Settled) | None => {}
         }
-        let Some(from) = children.at(first).cloned() else { return };
+        let Some(from) = children.tail(Some(first)).iter().next().cloned() else { return };
         let taken = self.listed(children.tail(Some(first)).iter());
         let text = format!("{path} restarts {taken}: {ended} {why}");
         self.stop_waiting(path);
@@ -314,18 +311,14 @@ pub(crate) fn is_taken_down_with(cluster: &Cluster, child: &Path) -> bool {
 pub(crate) fn restarting_with(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let Some(parent) = path.parent() else { return Vec::new() };
     let Some(supervisor) = cluster.supervisor(&parent) else { return Vec::new() };
-    let taken = supervisor.children.iter().map(|id| parent.child(id));
-    let taken: Vec<Path> = match supervisor.strategy {
-        Strategy::OneForOne => return vec![path.clone()],
-        Strategy::OneForAll => taken.collect(),
-        Strategy::RestForOne => {
-            let rest = supervisor.children.tail(supervisor.children.position(path.name()));
-            rest.iter().map(|id| parent.child(id)).collect()
-        }
-    };
+    if !supervisor.strategy.is_group() {
+        return vec![path.clone()];
+    }
+    let ended = supervisor.children.position(path.name()).unwrap_or(usize::MAX);
+    let taken = supervisor.children.range(supervisor.strategy.restarts_with(ended)).map(|id| parent.child(id));
     let mut found = Vec::new();
-    for member in taken.iter().filter(|member| returns_with_its_group(cluster, member)) {
-        collect(cluster, member, &mut found);
+    for member in taken.filter(|member| returns_with_its_group(cluster, member)) {
+        collect(cluster, &member, &mut found);
     }
     found
 }

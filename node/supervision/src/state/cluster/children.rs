@@ -1,6 +1,7 @@
 //! The children of a supervisor in start order. Finding or removing one child does not visit the others.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use imbl::OrdMap;
 use pando_protocol::ids::ChildId;
@@ -53,6 +54,10 @@ impl Children {
 
     pub(crate) fn at(&self, position: usize) -> Option<&ChildId> {
         self.ids.get(&position)
+    }
+
+    pub(crate) fn range(&self, positions: RangeInclusive<usize>) -> impl Iterator<Item = &ChildId> {
+        self.ids.range(positions).map(|(_, id)| id)
     }
 
     /// The child at `position` and all later ones; none for `None`.
