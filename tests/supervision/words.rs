@@ -185,8 +185,11 @@ fn the_largest_numbers_are_taken_like_any_other() {
 #[test]
 fn rules_are_raised_and_never_lowered() {
     let mut world = world();
-    assert_eq!(world.command(Command::RaiseRules(3)).outcome, Ok(Done::Rules(3)));
-    assert_eq!(world.command(Command::RaiseRules(2)).outcome, Ok(Done::Rules(3)));
+    assert_eq!(
+        world.command(Command::RaiseRules(pando_supervision::RULES)).outcome,
+        Ok(Done::Rules(pando_supervision::RULES))
+    );
+    assert_eq!(world.command(Command::RaiseRules(2)).outcome, Ok(Done::Rules(pando_supervision::RULES)));
 }
 
 #[test]
