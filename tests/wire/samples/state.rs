@@ -52,7 +52,7 @@ pub fn parts() -> Vec<Part> {
     parts.extend(mail::parts());
     parts.push(Part::Apart(path(20)));
     parts.push(Part::QueueResumes(Duration::from_secs(2)));
-    let web: pando_protocol::ids::Path = "/shop/web".parse().unwrap();
+    let web: Path = "/shop/web".parse().unwrap();
     for kind in [
         DepartureKind::ShuttingDown,
         DepartureKind::LeaseExpired,
