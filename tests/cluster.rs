@@ -34,6 +34,8 @@ mod members;
 mod nodes;
 #[path = "cluster/poison.rs"]
 mod poison;
+#[path = "cluster/processes.rs"]
+mod processes;
 #[path = "cluster/quorum.rs"]
 mod quorum;
 #[path = "cluster/relay.rs"]

@@ -1,4 +1,4 @@
-//! Golden bytes of what only nodes send and keep: Raft's messages, words of node, guard and reapers, and the files of a data
+//! Golden bytes of what only nodes send and keep: Raft's messages, calls between nodes, and the files of a data
 //! folder, in `node/tests/fixtures/golden`. What clients and the state hold too stands in the test `wire`.
 //!
 //! The files of a folder are compared whole, and then the golden ones are opened as a node opens them.
@@ -22,10 +22,6 @@ use pando_protocol::spec::Signal;
 use pando_supervision::{Batch, Cluster, Command, Stamp, apply};
 
 use crate::directory::{self, Directory, Known};
-use crate::guard::BootTime;
-use crate::guard::words::{
-    Configuration, EndedHow, Ending, FromGuard, Order, RunId, StartOrder, ToGuard, VoterAddress, Word,
-};
 use crate::memory::capacity::Capacity;
 use crate::peer::{PeerAnswer, PeerCall, PeerItem};
 use crate::raft::sealed::Sealed;
@@ -48,7 +44,6 @@ async fn golden_bytes_of_what_nodes_send_and_keep_are_written_and_read_as_they_w
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/golden");
     let mut golden = Golden::open(&root);
     raft_messages(&mut golden);
-    words_of_guards(&mut golden);
     words_between_nodes(&mut golden);
     payloads(&mut golden);
     log_file(&mut golden).await;
@@ -124,63 +119,6 @@ fn raft_messages(golden: &mut Golden) {
         Ok(Answer::TakenPart(true)),
     ];
     golden.values("RaftAnswer", &answers);
-}
-
-fn words_of_guards(golden: &mut Golden) {
-    let run = RunId { incarnation: Incarnation(300), probe: 1 };
-    let session = SessionId(3);
-    let kill_at = BootTime::after_boot(Duration::from_millis(1_850));
-    let voter = VoterAddress { name: "n1".parse().unwrap(), address: "n1:7400".into() };
-    let configuration = Configuration {
-        node: "n1".parse().unwrap(),
-        identity: b"/etc/pando".to_vec(),
-        voters: vec![voter],
-        obituary_limit: Duration::from_secs(60),
-    };
-    let start = StartOrder {
-        run,
-        session,
-        command: vec!["shop-web".into(), "--port".into(), "8080".into()],
-        environment: vec![b"HOME=/".to_vec()],
-        folder: b"/var/lib/pando/children/shop/web".to_vec(),
-        make_folder: true,
-        keep: true,
-    };
-    let to_guard = [
-        ToGuard::Configure(configuration),
-        ToGuard::Renew { session, kill_at },
-        ToGuard::Start(start),
-        ToGuard::Stop { run, signal: Signal::TERM, grace: Some(Duration::from_secs(5)) },
-        ToGuard::Stop { run, signal: Signal::TERM, grace: None },
-        ToGuard::Kill { run },
-        ToGuard::Signal { run, signal: Signal(10) },
-        ToGuard::EndSession { session },
-        ToGuard::Leave,
-        ToGuard::Call { number: 300 },
-    ];
-    golden.values("ToGuard", &to_guard);
-    let how = [
-        EndedHow::Code(78),
-        EndedHow::Signal(Signal::KILL),
-        EndedHow::StartFailed("no such program".into()),
-        EndedHow::ReaperLost,
-    ];
-    let endings = how.map(|how| Ending { how, ran: Duration::from_millis(12), killed: true });
-    let mut from_guard = vec![
-        FromGuard::Configured,
-        FromGuard::Renewed { session, kill_at },
-        FromGuard::Started { run, pid: 4_242, reaper: 4_241 },
-        FromGuard::NotStarted { run },
-        FromGuard::Fenced { session },
-        FromGuard::Gone { session },
-        FromGuard::Here { number: 300 },
-    ];
-    from_guard.extend(endings.iter().cloned().map(|ending| FromGuard::Ended { run, ending }));
-    golden.values("FromGuard", &from_guard);
-    let grace = Some(Duration::from_secs(5));
-    golden.values("Order", &[Order::Stop { signal: Signal::TERM, grace }, Order::Kill, Order::Signal(Signal(10))]);
-    let [first, ..] = endings;
-    golden.values("Word", &[Word::Started { pid: 4_242 }, Word::Ended(first)]);
 }
 
 fn words_between_nodes(golden: &mut Golden) {

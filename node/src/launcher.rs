@@ -1,8 +1,7 @@
-//! `pando-node launch -- program args…`: PID 1 of a container, above the node.
+//! `pando-node launch -- program args…`: the main process of a service or container, above the node.
 //!
-//! It passes signals on, waits for every orphan, and after the node's death waits for its guard before it ends: the end of
-//! PID 1 is the end of the container, and a foreign init would take the guard down before it has killed and reported
-//! anything. It starts nothing again; that is for whoever runs the container.
+//! The launcher passes signals on and reaps orphans. If the node dies, the launcher waits for the guard. Without it,
+//! systemd or the kernel would kill the guard before its report. The launcher never restarts the node.
 
 use std::collections::BTreeSet;
 use std::ffi::{CString, OsStr, OsString};
@@ -15,9 +14,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, WaitStatus};
 
 use crate::guard::sys::{self, Fork, Strings};
-use crate::guard::{say, tree};
+use crate::guard::{LONGEST_OBITUARY, PROCESS_NAME, procfs, say, tree};
 
-/// How long the guard may take after the node's death.
+/// How long the guard may take to kill the children of a dead node.
 const GUARD_LIMIT: Duration = Duration::from_secs(2);
 /// The exit code where a signal ended the node.
 const KILLED: u8 = 70;
@@ -79,19 +78,28 @@ impl Launcher {
         if let Some(signal) = self.ended.and_then(WaitStatus::terminating_signal) {
             say(&format!(
                 "pando-node launch: signal {signal} ended the node; its guard kills the children and reports that, \
-                 then the container exits with {KILLED} so that it is restarted\n"
+                 then the launcher exits with {KILLED} so that it is restarted\n"
             ));
         }
-        let until = Instant::now() + GUARD_LIMIT;
-        let mut left = self.reap();
-        while left && Instant::now() < until {
-            left = self.wait(Some(until.saturating_duration_since(Instant::now())));
+        let mut left = self.wait_for_all(GUARD_LIMIT);
+        if left && only_the_guard_is_left() {
+            left = self.wait_for_all(LONGEST_OBITUARY);
         }
         if left {
             say("pando-node launch: the guard did not end in time; killing the remaining processes\n");
             tree::kill_children(&BTreeSet::new());
         }
         self.ended.and_then(WaitStatus::exit_status).map_or(KILLED, |code| u8::try_from(code).unwrap_or(KILLED))
+    }
+
+    /// Waits until all children have ended, for at most `limit`. Returns whether any is left.
+    fn wait_for_all(&mut self, limit: Duration) -> bool {
+        let until = Instant::now() + limit;
+        let mut left = self.reap();
+        while left && Instant::now() < until {
+            left = self.wait(Some(until.saturating_duration_since(Instant::now())));
+        }
+        left
     }
 
     /// Waits for signals and acts on them. Says whether any child is left.
@@ -116,6 +124,14 @@ impl Launcher {
             }
         })
     }
+}
+
+/// Whether the guard has killed everything and is only trying to report that. This may take several elections.
+fn only_the_guard_is_left() -> bool {
+    let (Ok(living), children) = (procfs::living(), tree::children().pids) else { return false };
+    let is_below =
+        |process: &&procfs::Stat| children.iter().any(|pid| process.pid == *pid || process.parent == Some(*pid));
+    living.iter().filter(is_below).all(|process| process.name.as_bytes() == PROCESS_NAME.to_bytes())
 }
 
 fn become_it(command: &[OsString]) -> ! {

@@ -1,5 +1,7 @@
 //! One node: builds the rooms, connects them, and ends them in order.
 
+mod stop_requests;
+
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
@@ -13,13 +15,14 @@ use pando_protocol::client::quic::{self, Tuning};
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::{NodeRole, ObituaryReply};
 use rand::Rng;
-use tokio::io::AsyncReadExt;
+
 use tokio::net::TcpListener;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use self::stop_requests::StopRequests;
 use crate::api::Api;
 use crate::config::{Config, Network, Times};
 use crate::control::{Control, members_of};
@@ -29,7 +32,7 @@ use crate::doors::Doors;
 use crate::freshness::Freshness;
 use crate::going;
 use crate::guard::words::{Configuration, VoterAddress};
-use crate::guard::{GuardLock, OBITUARY_LIMIT, ObituaryContext, deliver, mark, sweep};
+use crate::guard::{GuardLock, LONGEST_OBITUARY, OBITUARY_LIMIT, ObituaryContext, deliver, mark, sweep};
 use crate::http;
 use crate::local::LocalChildren;
 use crate::memory::Memory;
@@ -164,8 +167,8 @@ pub async fn run(config: Config) -> Result<()> {
         tasks.spawn_on(http::serve(web, told, stop.clone()), &Pool::Work.handle());
     }
 
-    let mut told = Told::new(config.exit_with_stdin).context("cannot listen for signals")?;
-    let mut ended = until_the_end(&mut told, runner, feeds, voter.as_mut(), &mut tasks, leave).await;
+    let mut requests = StopRequests::listen(config.exit_with_stdin).context("cannot listen for signals")?;
+    let mut ended = until_the_end(&mut requests, runner, feeds, voter.as_mut(), &mut tasks, leave).await;
     // In order: children, then what told of them, then Raft.
     match &ended {
         Ok(since) => {
@@ -173,7 +176,7 @@ pub async fn run(config: Config) -> Result<()> {
             children.shutdown(GUARD_LIMIT).await;
             // Only a vote is needed by others.
             if let Some((voter, freshness)) = voter.as_mut().filter(|voter| voter.control.votes()).zip(freshness) {
-                ended = stay(&mut told, voter, &freshness, since, config.times.lease).await.map(|()| since);
+                ended = stay(&mut requests, voter, &freshness, since, config.times.lease).await.map(|()| since);
             }
         }
         // While its own voter still runs: it may be the leader.
@@ -290,7 +293,7 @@ async fn report_loss(config: &Config, directory: &Directory, error: &anyhow::Err
 
 /// The dead node may have led, and the first election may find no winner: a report outlasts two of them.
 fn obituary_limit(times: &Times) -> Duration {
-    OBITUARY_LIMIT.max(times.election_max * 2)
+    (times.election_max * 2).clamp(OBITUARY_LIMIT, LONGEST_OBITUARY)
 }
 
 /// Tells a voter that everything which ran under a session is gone. Blocking, without a runtime: the guard calls it too.
@@ -337,19 +340,25 @@ fn make_runner(
     let (voters, heard, links) = connect(own_voter, peers, directory, tuning.dial, stop);
     let pace = Pace { beat: config.times.beat, lease: config.times.lease };
     let (runner, handle) = Runner::new(facts, pace, voters, children, record, || rand::rng().next_u64());
-    (runner, handle, Feeds { heard, children: events, stop: leave.clone() }, links)
+    (
+        runner,
+        handle,
+        Feeds { heard, children: events, stop_requested: CancellationToken::new(), stop: leave.clone() },
+        links,
+    )
 }
 
 /// Runs the runner until the node was told to go and everything has stopped, or until something that must not end has ended.
 /// Says when it was told.
 async fn until_the_end(
-    told: &mut Told,
+    requests: &mut StopRequests,
     runner: NodeRunner,
     feeds: Feeds,
     voter: Option<&mut Voter>,
     tasks: &mut JoinSet<()>,
     leave: CancellationToken,
 ) -> Result<Moment> {
+    let stop_requested = feeds.stop_requested.clone();
     let mut running = Pool::Lease.handle().spawn(runner.run(feeds));
     let control = voter.as_ref().map(|voter| voter.control.clone());
     let mut fatal = std::pin::pin!(raft_ends(voter));
@@ -365,11 +374,12 @@ async fn until_the_end(
             ended = tasks.join_next(), if !tasks.is_empty() => if let Some(Err(panicked)) = ended {
                 bail!("a task of this node panicked, which is a bug: {panicked}");
             },
-            why = told.order_to_go() => {
+            why = requests.next() => {
                 if told_at.is_some() {
                     bail!("second request to shut down ({why}): killing the remaining children");
                 }
                 told_at = Some(Moment::now());
+                stop_requested.cancel();
                 tracing::info!(why, "shutting down: moving leadership and stopping children");
                 if let Some(control) = &control {
                     hand_over(control).await;
@@ -382,7 +392,7 @@ async fn until_the_end(
 
 /// Goes on as a voter while other nodes that were told to go need one, and leads them where nobody else can.
 async fn stay(
-    told: &mut Told,
+    requests: &mut StopRequests,
     voter: &mut Voter,
     freshness: &Freshness<TokioRuntime>,
     since: Moment,
@@ -392,7 +402,7 @@ async fn stay(
     tokio::select! {
         biased;
         why = voter.ended() => bail!("the control plane cannot go on: {why}"),
-        why = told.order_to_go() => bail!("second request to shut down ({why}): other nodes that stop now may lose their majority"),
+        why = requests.next() => bail!("second request to shut down ({why}): other nodes that stop now may lose their majority"),
         () = going::until_not_needed(&control, freshness, since, lease) => {}
     }
     // Leadership may have come back from others that go; not where nobody is left to take it.
@@ -421,35 +431,4 @@ async fn raft_ends(voter: Option<&mut Voter>) -> String {
         Some(voter) => voter.ended().await,
         None => std::future::pending().await,
     }
-}
-
-/// The ways to tell a node to go.
-struct Told {
-    terminate: Signal,
-    interrupt: Signal,
-    stdin: Option<tokio::io::Stdin>,
-}
-
-impl Told {
-    fn new(with_stdin: bool) -> io::Result<Self> {
-        let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        Ok(Self { terminate, interrupt, stdin: with_stdin.then(tokio::io::stdin) })
-    }
-
-    async fn order_to_go(&mut self) -> &'static str {
-        let Self { terminate, interrupt, stdin } = self;
-        tokio::select! {
-            biased;
-            _ = terminate.recv() => "SIGTERM",
-            _ = interrupt.recv() => "SIGINT",
-            () = closed(stdin) => "standard input was closed",
-        }
-    }
-}
-
-async fn closed(stdin: &mut Option<tokio::io::Stdin>) {
-    let Some(input) = stdin else { return std::future::pending().await };
-    let mut ignored = [0; 64];
-    while !matches!(input.read(&mut ignored).await, Ok(0) | Err(_)) {}
-    *stdin = None;
 }

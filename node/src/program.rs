@@ -13,8 +13,9 @@ const USAGE: u8 = 2;
 
 const HELP: &str = "\
 pando-node run --help       shows the flags for running a node
-pando-node launch -- …      PID 1 of a container: passes signals on, reaps, and waits for the guard of a dead node
+pando-node launch -- …      for services and containers: passes signals on and waits for the guard of a dead node
 pando-node guard            started by the node itself
+pando-node sweep DATA       kills the processes that a dead node left behind; runs automatically
 ";
 
 /// Runs the program that the command line asks for: a node, its guard, or the launcher. `rules` is the version of the rules up
@@ -25,6 +26,7 @@ pub fn main(rules: u32) -> ExitCode {
     let program = words.next().unwrap_or_default();
     match words.next().as_deref().and_then(|word| word.to_str()) {
         Some("guard") => guard::main(&mut node::report_death),
+        Some("sweep") => guard::sentinel::main(words.next().unwrap_or_default().as_ref()),
         Some("launch") => launcher::main(words),
         Some("--help" | "-h" | "help") => {
             _ = io::stdout().write_all(HELP.as_bytes());

@@ -37,3 +37,14 @@ fn it_passes_signals_on_and_waits_for_what_outlives_its_program() {
     assert_eq!(launcher.wait().unwrap().code(), Some(5));
     assert!(folder.path().join("late").exists(), "it waited for the orphan");
 }
+
+#[test]
+fn it_waits_for_a_guard_whose_report_takes_several_seconds() {
+    let folder = tempfile::tempdir().unwrap();
+    let guard = folder.path().join("pando-guard");
+    std::os::unix::fs::symlink("/bin/sleep", &guard).unwrap();
+    let began = Instant::now();
+    let ended = Command::new(PROGRAM).args(["launch", "--", "sh", "-c", "\"$0\" 3 &"]).arg(guard).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&ended.stderr), "");
+    assert!(began.elapsed() >= Duration::from_secs(3));
+}

@@ -71,6 +71,84 @@ async fn a_failed_start_says_why() {
 }
 
 #[tokio::test]
+async fn a_failed_start_explains_shell_syntax_and_quotes_odd_paths() {
+    let mut node = Node::launch().await;
+    let cases = [
+        ("~/bin/x", "/", "~ and $NAME are not expanded"),
+        ("$HOME/x", "/", "~ and $NAME are not expanded"),
+        ("sleep 1000", "/", r#"no shell is involved: write ["sleep", "1000"]"#),
+        ("/bin/sleep 5 | cat", "/", r#"write ["sh", "-c", "/bin/sleep 5 | cat"]"#),
+        ("PORT=80", "/", "set variables with the key env"),
+        ("/no\x1b[2J", "/", r#"no such program: "/no\u{1b}[2J""#),
+        ("true", "/no\nfolder", r#"the working folder "/no\nfolder": No such"#),
+    ];
+    for (number, (program, cwd, expected)) in (1..).zip(cases) {
+        let command = Command { program: program.into(), args: Vec::new() };
+        let exit = node.run_to_end(number, &ProcessSpec { command, cwd: Some(cwd.into()), ..sh("") }).await;
+        assert!(matches!(&exit.how, ExitHow::StartFailed(why) if why.contains(expected)), "{exit:?}");
+    }
+    node.leave().await;
+}
+
+/// A server that needs a moment to save when it gets SIGTERM.
+fn saving_server(wrapper: &str) -> ProcessSpec {
+    let server = "trap 'trap \"\" TERM; sleep 0.2; echo saved >&2; exit' TERM; trap 'echo reloaded >&2' HUP; \
+                  echo up $PANDO_INCARNATION; while :; do sleep 0.01; done";
+    ProcessSpec { env: [("SERVER".into(), server.into())].into(), shutdown: Shutdown::Infinity, ..sh(wrapper) }
+}
+
+#[tokio::test]
+async fn a_server_below_a_shell_gets_its_grace_period() {
+    let mut node = Node::launch().await;
+    let cases = [
+        (r#"sh -c "$SERVER"; echo over"#, None),
+        (r#"sh -c "$SERVER" | cat"#, None),
+        (r#"setsid sh -c "$SERVER" & wait"#, None),
+        (r#"sh -c "$SERVER"; echo over"#, Some(Signal::TERM)),
+        (r#"sh -c "$SERVER"; echo over"#, Some(Signal(1))),
+    ];
+    for (number, (wrapper, signal)) in (1..).zip(cases) {
+        node.start(number, &saving_server(wrapper));
+        node.pid_of(number).await;
+        node.wait_for_line(&format!("up {number}")).await;
+        match signal {
+            Some(signal) => _ = node.children.signal(Incarnation(number), signal).await.unwrap(),
+            None => node.children.stop(Incarnation(number)),
+        }
+        let exit = node.exit_of(number).await;
+        let said = exit.stderr.unwrap();
+        assert!(said.contains("saved") && exit.left_behind == 0, "{wrapper}, {signal:?}: {said}");
+    }
+    node.leave().await;
+}
+
+#[tokio::test]
+async fn a_signal_that_the_main_process_handles_reaches_no_other_process() {
+    let mut node = Node::launch().await;
+    node.start(1, &sh("sleep 600 & trap 'sleep 0.1; exit 7' HUP; echo up; wait"));
+    node.pid_of(1).await;
+    node.wait_for_line("up").await;
+    node.children.signal(Incarnation(1), Signal(1)).await.unwrap();
+    let exit = node.exit_of(1).await;
+    assert_eq!((exit.how, exit.left_behind), (ExitHow::Code(7), 1), "the sleep lived until it was killed");
+    node.leave().await;
+}
+
+#[tokio::test]
+async fn a_subprocess_that_ignores_the_stop_signal_is_killed_after_the_grace_period() {
+    let mut node = Node::launch().await;
+    let grace = Duration::from_millis(500);
+    let spec = sh("(trap '' TERM; echo up; exec sleep 600); echo over");
+    node.start(1, &ProcessSpec { shutdown: Shutdown::Grace(grace), ..spec });
+    node.wait_for_line("up").await;
+    let asked = Instant::now();
+    node.children.stop(Incarnation(1));
+    assert_eq!(node.exit_of(1).await.how, ExitHow::Signal(Signal::TERM));
+    assert!(asked.elapsed() >= grace && node.left().is_empty());
+    node.leave().await;
+}
+
+#[tokio::test]
 async fn helpers_in_sessions_of_their_own_die_with_the_main_process() {
     let mut node = Node::launch().await;
     let script = "setsid sleep 600 & setsid sh -c 'setsid sleep 600 & sleep 600' & \
@@ -273,6 +351,7 @@ async fn what_is_not_ready_in_time_is_killed_as_unready() {
     spec.ready = Ready::Exec { command: shell("sleep 600"), within, interval: Duration::from_millis(10) };
     let exit = node.run_to_end(1, &spec).await;
     assert_eq!((exit.how, exit.healthy), (ExitHow::Unready(within), None));
+    assert_eq!(exit.probe_failure.as_deref(), Some("did not finish in time"));
     assert!(node.left().is_empty(), "the probe that hung is gone too");
     spec.ready = Ready::Notify { within };
     assert_eq!(node.run_to_end(2, &spec).await.how, ExitHow::Unready(within));
@@ -280,16 +359,14 @@ async fn what_is_not_ready_in_time_is_killed_as_unready() {
 }
 
 #[tokio::test]
-async fn a_child_says_itself_that_it_is_ready() {
+async fn a_child_says_that_it_is_ready_and_may_go_on_notifying() {
     let mut node = Node::launch().await;
     let mut spec = sh("");
-    spec.command = Command {
-        program: std::env::current_exe().unwrap().to_str().unwrap().into(),
-        args: ["--ignored", "--exact", "says_ready_to_its_notify_socket"].map(Into::into).into(),
-    };
+    spec.command = own("says_ready_to_its_notify_socket");
     spec.ready = Ready::Notify { within: LIMIT };
     node.start(1, &spec);
     node.wait_for("ready", |event| matches!(event, ChildEvent::Ready { incarnation: Incarnation(1), .. })).await;
+    node.wait_for_line("all sent").await;
     node.children.kill(Incarnation(1));
     assert!(node.exit_of(1).await.healthy.is_some());
     node.leave().await;
@@ -304,6 +381,11 @@ fn says_ready_to_its_notify_socket() {
     let address = SocketAddr::from_abstract_name(name.strip_prefix('@').unwrap()).unwrap();
     let socket = UnixDatagram::unbound().unwrap();
     socket.send_to_addr(b"STATUS=here\nREADY=1\n", &address).unwrap();
+    // More than the socket can queue.
+    for _ in 0..2_000 {
+        socket.send_to_addr(b"WATCHDOG=1", &address).unwrap();
+    }
+    println!("\nall sent");
     loop {
         std::thread::park();
     }

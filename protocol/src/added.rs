@@ -29,6 +29,8 @@ fields! {
     // Supervision: 20 to 39.
 
     // Processes: 40 to 59.
+    40 LeftBehind: Detail since 4, "the number of processes left behind";
+    41 ProbeFailure: Detail since 4, "the reason why a probe failed";
 
     // Mailboxes: 60 to 79.
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::added;
 use crate::ids::{Incarnation, NodeName, Path};
 use crate::spec::Signal;
 
@@ -27,6 +28,27 @@ pub struct Exit {
     /// The last lines of its standard error: at most [`MAX_STDERR_LINES`] and [`MAX_STDERR`] bytes. `None`: the same as those
     /// of the ending before on that node, and not sent again.
     pub stderr: Option<String>,
+    /// How many other processes were killed after the main process had ended.
+    #[serde(default, with = "added::LeftBehind")]
+    pub left_behind: u32,
+    /// If it was not ready in time: what its probe did, such as `failed with exit code 3: no schema`.
+    #[serde(default, with = "added::ProbeFailure")]
+    pub probe_failure: Option<String>,
+}
+
+impl Exit {
+    /// The exit of a run that was never ready, without further evidence.
+    pub fn new(how: ExitHow, ran: Duration) -> Self {
+        Self {
+            how,
+            ran,
+            healthy: None,
+            out_of_memory: OutOfMemory::No,
+            stderr: None,
+            left_behind: 0,
+            probe_failure: None,
+        }
+    }
 }
 
 /// What ended a run.
@@ -53,11 +75,11 @@ pub enum ExitHow {
 /// Whether the kernel killed a process for memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutOfMemory {
-    /// It did not.
+    /// It did not, or the node cannot tell.
     No,
-    /// The counter of such kills rose on the machine while SIGKILL, not ours, ended the process.
+    /// The kernel killed some process at about that time. Only nodes of the first release report this.
     Likely,
-    /// The process's own cgroup counted it.
+    /// The kernel's log names this process as the victim.
     Yes,
 }
 

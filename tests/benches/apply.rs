@@ -333,7 +333,15 @@ impl Bed {
         let started = self.holds(text).into_iter().take(1).collect();
         let ran = Duration::from_millis(300);
         let stderr = Some("it went wrong\n".into());
-        let exit = Exit { how: ExitHow::Code(1), ran, healthy: Some(ran), out_of_memory: OutOfMemory::No, stderr };
+        let exit = Exit {
+            how: ExitHow::Code(1),
+            ran,
+            healthy: Some(ran),
+            out_of_memory: OutOfMemory::No,
+            left_behind: 0,
+            probe_failure: None,
+            stderr,
+        };
         self.observe_of(text, |path, incarnation| Observation::Exited { path, incarnation, exit, started })
     }
 

@@ -28,7 +28,7 @@ use pando_protocol::view::NodeRow;
 use tempfile::TempDir;
 
 pub use http::Answer;
-pub use node::{NodeProcess, marked_processes, send, started_at};
+pub use node::{NodeProcess, marked_processes, send, started_at, state_of};
 pub use sleepers::{sleeper, sleepers};
 
 use crate::disk::SmallDisk;

@@ -119,6 +119,8 @@ fn exits(world: &mut World, path: &Path) {
         ran: Duration::from_secs(1),
         healthy: None,
         out_of_memory: OutOfMemory::No,
+        left_behind: 0,
+        probe_failure: None,
         stderr: None,
     };
     let number = world.sim.cluster.session(&run.node, run.session).expect("it is up").observed + 1;

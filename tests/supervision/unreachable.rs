@@ -256,6 +256,8 @@ fn a_lease_that_is_told_over_again_changes_nothing_and_the_last_report_ends_the_
         ran: Duration::from_secs(1),
         healthy: None,
         out_of_memory: pando_protocol::cause::OutOfMemory::No,
+        left_behind: 0,
+        probe_failure: None,
         stderr: None,
     };
     let observation =

@@ -24,6 +24,8 @@ fn exited(incarnation: Incarnation) -> Observation {
         ran: Duration::ZERO,
         healthy: None,
         out_of_memory: OutOfMemory::No,
+        left_behind: 0,
+        probe_failure: None,
         stderr: None,
     };
     Observation::Exited { path: path("/t/a"), incarnation, exit, started: Vec::new() }
@@ -161,6 +163,8 @@ fn the_largest_numbers_are_taken_like_any_other() {
         ran: Duration::MAX,
         healthy: Some(Duration::MAX),
         out_of_memory: OutOfMemory::Yes,
+        left_behind: 0,
+        probe_failure: None,
         stderr: Some("\n".repeat(9_999)),
     };
     let exited = |incarnation, exit| Observation::Exited { path: path("/t/a"), incarnation, exit, started: Vec::new() };

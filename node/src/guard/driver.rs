@@ -77,7 +77,7 @@ impl Driver {
         // What a terminal or a service manager sends to all processes is the node's to act on: the guard ends with it.
         sys::ignore_signals(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT, libc::SIGPIPE]);
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
-        let _ = rustix::thread::set_name(c"pando-guard");
+        let _ = rustix::thread::set_name(super::PROCESS_NAME);
         let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
         let niceness = rustix::process::getpriority_process(None).ok();
         let _ = rustix::process::setpriority_process(None, NICENESS);
@@ -232,7 +232,7 @@ impl Driver {
         let spared: BTreeSet<i32> =
             self.reapers.values().filter(|reaper| !reaper.reaped).map(|r| r.pid.as_raw_nonzero().get()).collect();
         // Killed ones are children still until they are reaped, so nothing is missed between two looks.
-        if tree::kill_children(&spared) == 0 {
+        if !tree::kill_children(&spared) {
             self.orphans = None;
             self.step(Event::OrphansGone);
         }
@@ -348,7 +348,12 @@ impl Driver {
     fn end(mut self, over: &[SessionId], report: &mut Report<'_>) -> Result<(), String> {
         // Everything is gone: a new node may begin while this one's death is reported.
         self.lock = None;
+        super::sentinel::dismiss(io::stdout());
         let Some(configuration) = &self.configuration else { return Ok(()) };
+        // If the dead node was the only voter, nobody can receive a report.
+        if configuration.voters.iter().all(|voter| voter.name == configuration.node) {
+            return Ok(());
+        }
         for session in over {
             match deliver(configuration, *session, "its process died", report) {
                 Ok(pando_protocol::session::ObituaryReply::Refused) => {

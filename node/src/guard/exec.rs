@@ -8,6 +8,7 @@ use std::path::Path;
 
 use rustix::process::{Pid, Resource, Rlimit, Signal};
 
+use super::sweep::{self, MARK_VARIABLE};
 use super::sys::{self, Strings};
 use super::words::StartOrder;
 
@@ -24,6 +25,8 @@ pub struct Program {
     environment: Strings,
     folder: CString,
     make_folder: bool,
+    /// The resource limit by which a sweep finds the process.
+    mark: u64,
 }
 
 /// Where a program without a slash in its name is looked for.
@@ -88,6 +91,7 @@ impl Program {
             environment: texts(order.environment.iter().map(Vec::as_slice))?,
             folder: text(&order.folder)?,
             make_folder: order.make_folder,
+            mark: sweep::limit_of(variable(&order.environment, format!("{MARK_VARIABLE}=").as_bytes())),
         })
     }
 
@@ -104,6 +108,7 @@ impl Program {
     }
 
     fn try_to_become_it(&self, surroundings: &Surroundings<'_>) -> (Step, io::Error) {
+        sweep::mark_this_process(self.mark);
         if let Err(error) = isolate(surroundings) {
             return (Step::Isolation, error);
         }
@@ -149,17 +154,19 @@ impl Program {
         let (step, errno) = report.split_first()?;
         let errno = i32::from_ne_bytes(errno.get(..4)?.try_into().ok()?);
         let error = io::Error::from_raw_os_error(errno);
-        let name = &self.name;
+        let (name, hint) = (quoted_if_needed(&self.name), shell_hint(&self.name));
         Some(if *step == Step::Folder as u8 {
-            format!("cannot enter the working folder {}: {error}", self.folder.to_string_lossy())
+            format!("cannot enter the working folder {}: {error}", quoted_if_needed(&self.folder.to_string_lossy()))
         } else if *step == Step::Isolation as u8 {
             format!("cannot prepare the process of {name}: {error}")
         } else if *step == Step::Interpreter as u8 {
             format!("cannot run {name}: the interpreter that its first line or its format names does not exist")
         } else {
             match (errno, &self.search) {
-                (libc::ENOENT, Some(search)) => format!("no program {name:?} in the PATH of {}", search.node),
-                (libc::ENOENT, None) => format!("no such program: {name}"),
+                (libc::ENOENT, Some(search)) => {
+                    format!("no program {:?} in the PATH of {}{hint}", self.name, search.node)
+                }
+                (libc::ENOENT, None) => format!("no such program: {name}{hint}"),
                 (libc::ENOEXEC, _) => {
                     format!("cannot run {name}: not a program; a script begins with #! and its interpreter")
                 }
@@ -167,6 +174,30 @@ impl Program {
             }
         })
     }
+}
+
+/// Quotes and escapes a path if it contains spaces or characters that a terminal would not show as they are.
+fn quoted_if_needed(path: &str) -> String {
+    if path.bytes().all(|byte| byte.is_ascii_graphic()) { path.to_owned() } else { format!("{path:?}") }
+}
+
+/// Advice for a missing program whose name only a shell would understand. Empty for other names.
+fn shell_hint(name: &str) -> String {
+    let words: Vec<&str> = name.split_whitespace().collect();
+    let expands = name.contains('$') || words.iter().any(|word| word.starts_with('~'));
+    let sets_variable = words.first().is_some_and(|word| word.contains('='));
+    let advice = if expands && words.len() == 1 {
+        "~ and $NAME are not expanded, so write the whole path".to_owned()
+    } else if sets_variable {
+        "set variables with the key env".to_owned()
+    } else if expands || name.contains(['|', '&', ';', '<', '>', '*', '`', '"', '\'', '\n']) {
+        format!("write {:?}", ["sh", "-c", name])
+    } else if !words.is_empty() && words != [name] {
+        format!("write {words:?}")
+    } else {
+        return String::new();
+    };
+    format!("; no shell is involved: {advice}")
 }
 
 /// Makes this process die with its parent, and takes away what it should not inherit.

@@ -12,6 +12,7 @@
 //! | a reaper | its child dies with it (PDEATHSIG), the rest falls to the guard, which kills it: *reaper lost* |
 //! | the guard | every reaper kills its tree; the node sees the end of the socket, sweeps and exits |
 //! | the node | the guard kills everything, waits until it is gone, and reports the death: an *obituary* |
+//! | node, guard and reapers | the sentinel finds the remaining processes by their mark and kills them |
 //! | the lease | the guard kills everything under the session, whatever the node does |
 //!
 //! The guard has one thread and never blocks on the node. It decides in `rules` and acts in `driver`. It knows no network:
@@ -28,8 +29,10 @@ mod driver;
 mod exec;
 mod lock;
 mod obituary;
+pub(crate) mod procfs;
 mod reaper;
 mod rules;
+pub(crate) mod sentinel;
 pub mod socket;
 mod sweep;
 pub(crate) mod sys;
@@ -38,12 +41,15 @@ pub mod words;
 
 pub use clock::BootTime;
 pub use lock::{GuardLock, LOCK_FILE, LockError};
-pub use obituary::{OBITUARY_LIMIT, ObituaryContext, Report, deliver};
+pub use obituary::{LONGEST_OBITUARY, OBITUARY_LIMIT, ObituaryContext, Report, deliver};
 pub use sweep::{MARK_VARIABLE, SweepError, find_marked, mark, sweep};
 
 /// How long before the end of a lease the guard kills. Covers clocks that differ by 0.1 %, a guard scheduled 100 ms late and
 /// 50 ms until SIGKILL took effect. The runner subtracts it: the guard gets the time to kill.
 pub const FENCE_MARGIN: Duration = Duration::from_millis(150);
+
+/// The name of the guard in process lists.
+pub(crate) const PROCESS_NAME: &std::ffi::CStr = c"pando-guard";
 
 /// Runs the guard and ends the process: `pando-node guard`, started by the node with its socket as standard input. To be
 /// called before any thread, runtime or logger exists. Exits with 0, or with 70 where the node's death could not be

@@ -14,6 +14,8 @@ use super::words::{Configuration, VoterAddress};
 /// For how long a guard tries to report its node's death, at least: longer where elections may take longer. After it the lease
 /// decides, as for a lost machine.
 pub const OBITUARY_LIMIT: Duration = Duration::from_secs(2);
+/// A guard never tries for longer than this, however long elections take. The launcher relies on that.
+pub const LONGEST_OBITUARY: Duration = Duration::from_secs(30);
 /// For how long one voter is waited for, so that a silent one leaves time for the others.
 const VOTER_LIMIT: Duration = Duration::from_millis(500);
 /// The pause after all voters were tried in vain: an election may be under way.

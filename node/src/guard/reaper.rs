@@ -5,10 +5,14 @@
 //!                        └── helper that called setsid
 //! ```
 //!
-//! It keeps the timer of a stop, so that SIGKILL follows also when node and guard hang. The end of the socket means that
-//! the guard is dead: it kills the tree and ends. All that from when its program runs: until then it stands still, and the guard ends
-//! it where that takes too long.
+//! The reaper keeps the timer of a stop, so SIGKILL follows even if node and guard hang. If the socket closes, the
+//! guard is dead, and the reaper kills the tree. The reaper is suspended until its program runs. The guard kills it
+//! if that takes too long.
+//!
+//! If the main process exits or crashes, the reaper kills the other processes at once. If somebody asked the main
+//! process to end, the others get the grace period too, because the main process may be just a shell around them.
 
+use std::collections::HashSet;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
@@ -26,6 +30,10 @@ use super::words::{EndedHow, Ending, Order, StartOrder, Word};
 
 /// Orders are a few bytes.
 const ORDER_BUFFER: usize = 256;
+/// How often the reaper looks for new orphans during a grace period. The kernel does not announce them.
+const ORPHAN_INTERVAL: Duration = Duration::from_millis(50);
+/// For how long a SIGTERM to the reaper counts as a sign that the service stops. A node stops within this time.
+const SERVICE_STOP: Duration = Duration::from_secs(45);
 
 /// What the guard gives a reaper.
 #[derive(Debug)]
@@ -80,8 +88,14 @@ struct Reaper<'a> {
     began: Instant,
     status: Option<(WaitStatus, Duration)>,
     start_failed: Option<String>,
-    /// A stop that came before the program ran.
-    stop_at_start: Option<Signal>,
+    /// The stop signal, once a stop was ordered.
+    stop_signal: Option<Signal>,
+    /// The process groups that have received it.
+    stopped_groups: HashSet<Pid>,
+    /// The last signal that an operator sent to the main process.
+    operator_signal: Option<Signal>,
+    /// When the reaper itself last received SIGTERM.
+    terminated_at: Option<Instant>,
     kill_at: Option<Instant>,
     killed: bool,
 }
@@ -92,7 +106,7 @@ impl<'a> Reaper<'a> {
         let cannot = |what: &'static str| move |error: io::Error| format!("cannot {what}: {error}");
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
             .map_err(|error| cannot("watch over the process")(error.into()))?;
-        let signals = sys::signal_descriptor(&[libc::SIGCHLD]).map_err(cannot("watch for its end"))?;
+        let signals = sys::signal_descriptor(&[libc::SIGCHLD, libc::SIGTERM]).map_err(cannot("watch for its end"))?;
         let (failure, failed) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)
             .map_err(|error| cannot("make a pipe")(error.into()))?;
         let main = Self::fork(assignment, &program, &failed)?;
@@ -106,7 +120,10 @@ impl<'a> Reaper<'a> {
             began: Instant::now(),
             status: None,
             start_failed: None,
-            stop_at_start: None,
+            stop_signal: None,
+            stopped_groups: HashSet::new(),
+            operator_signal: None,
+            terminated_at: None,
             kill_at: None,
             killed: false,
         })
@@ -126,22 +143,75 @@ impl<'a> Reaper<'a> {
             .map_err(|error| format!("cannot make a process: {error}"))
     }
 
-    /// Until the main process has ended or its tree is to be killed, and then until nothing is left.
+    /// Watches the run until its whole process tree is gone.
     fn attend(mut self) -> Ending {
+        let mut any_left = true;
         while self.status.is_none() && !self.killed {
-            self.wait();
-            self.look_for_failure();
-            self.take_orders();
-            if !sys::take_signals(&self.signals).is_empty() {
-                let (main, began) = (self.main, self.began);
-                tree::reap(|pid, status| note_end(main, began, pid, status, &mut self.status));
-            }
-            self.killed |= self.kill_at.is_some_and(|at| at <= Instant::now()) && self.status.is_none();
+            any_left = self.step();
         }
-        let (main, began) = (self.main, self.began);
-        tree::end_all(|pid, status| note_end(main, began, pid, status, &mut self.status));
+        let (main_ended, killed) = (self.status.is_some(), self.killed);
+        if any_left && !killed && self.begin_grace() {
+            self.send_stop_signal();
+            while self.step() && !self.killed {}
+        }
+        let mut left_behind = 0;
+        tree::end_all(|pid, status| {
+            left_behind += u32::from(main_ended && status.terminating_signal() == Some(libc::SIGKILL));
+            self.note_end(pid, status);
+        });
         self.look_for_failure();
-        self.ending()
+        self.take_signals();
+        if let Some(why) = self.start_failed {
+            return never_ran(why);
+        }
+        // The status is missing only if the kernel never said how the main process ended.
+        let (how, ran) =
+            self.status.map_or((EndedHow::ReaperLost, self.began.elapsed()), |(status, ran)| (how(status), ran));
+        Ending { how, ran, killed, left_behind, service_stops: self.service_stops() }
+    }
+
+    /// Waits for the next event and handles it. Returns whether any process is left.
+    fn step(&mut self) -> bool {
+        self.wait();
+        self.look_for_failure();
+        self.take_orders();
+        self.send_stop_signal();
+        self.take_signals();
+        let any_left = tree::reap(|pid, status| self.note_end(pid, status));
+        self.killed |= any_left && self.kill_at.is_some_and(|at| at <= Instant::now());
+        any_left
+    }
+
+    /// Decides whether the processes that outlive the main process get time to stop, and asks the node how much.
+    fn begin_grace(&self) -> bool {
+        if self.stop_signal.is_some() {
+            return true;
+        }
+        let died_of = |signal: &Signal| self.status.is_some_and(|(status, _)| how(status) == EndedHow::Signal(*signal));
+        match self.operator_signal.filter(died_of) {
+            // A shell dies of a signal that was meant for its program. For SIGTERM, the stop signal follows anyway.
+            Some(signal) if signal != Signal::TERM => self.send_signal(signal),
+            _ if died_of(&Signal::TERM) || self.service_stops() => {}
+            _ => return false,
+        }
+        tell(self.socket, &Word::MainEnded, Vec::new());
+        true
+    }
+
+    fn note_end(&mut self, pid: Pid, status: WaitStatus) {
+        if pid == self.main && self.status.is_none() {
+            self.status = Some((status, self.began.elapsed()));
+        }
+    }
+
+    fn take_signals(&mut self) {
+        if sys::take_signals(&self.signals).contains(&libc::SIGTERM) {
+            self.terminated_at = Some(Instant::now());
+        }
+    }
+
+    fn service_stops(&self) -> bool {
+        self.terminated_at.is_some_and(|at| at.elapsed() < SERVICE_STOP)
     }
 
     fn wait(&self) {
@@ -150,6 +220,7 @@ impl<'a> Reaper<'a> {
             watched.push(PollFd::new(failure, PollFlags::IN));
         }
         let left = self.kill_at.map(|at| at.saturating_duration_since(Instant::now()));
+        let left = left.into_iter().chain(self.status.map(|_| ORPHAN_INTERVAL)).min();
         let left = left.and_then(|left| Timespec::try_from(left).ok());
         // An interruption is a reason to look, like any other.
         let _ = poll(&mut watched, left.as_ref());
@@ -165,9 +236,6 @@ impl<'a> Reaper<'a> {
                 let pid = self.main.as_raw_nonzero().get().unsigned_abs();
                 let pinned = self.pinned.take().into_iter().collect();
                 tell(self.socket, &Word::Started { pid }, pinned);
-                if let Some(signal) = self.stop_at_start.take() {
-                    self.signal_group(signal);
-                }
             }
             Ok(length) => self.start_failed = self.program.failure(&report[..length]),
         }
@@ -195,37 +263,46 @@ impl<'a> Reaper<'a> {
             Order::Stop { signal, grace } => {
                 // A grace beyond what the clock can hold is for ever.
                 self.kill_at = grace.and_then(|grace| Instant::now().checked_add(grace));
-                if self.failure.is_some() { self.stop_at_start = Some(signal) } else { self.signal_group(signal) }
+                self.stop_signal = Some(signal);
             }
             Order::Signal(signal) if signal == Signal::KILL => self.killed = true,
             Order::Signal(signal) => {
-                let _ = sys::signal_process(self.main, i32::from(signal.0));
+                self.operator_signal = Some(signal);
+                self.send_signal(signal);
             }
         }
     }
 
-    /// The main process has not been waited for, so its number, and that of its group, are still its own.
-    fn signal_group(&self, signal: Signal) {
-        let _ = sys::signal_group(self.main, i32::from(signal.0));
-        // A stopped process could not act on it.
-        let _ = sys::signal_group(self.main, libc::SIGCONT);
-    }
-
-    fn ending(self) -> Ending {
-        if let Some(why) = self.start_failed {
-            return never_ran(why);
+    /// Sends a signal to the main process, or to the remaining processes if it has ended.
+    fn send_signal(&self, signal: Signal) {
+        if self.status.is_none() {
+            let _ = sys::signal_process(self.main, i32::from(signal.0));
+            return;
         }
-        match self.status {
-            Some((status, ran)) => Ending { how: how(status), ran, killed: self.killed },
-            // Only where the kernel says that there are no children, and never said how this one ended.
-            None => Ending { how: EndedHow::ReaperLost, ran: self.began.elapsed(), killed: self.killed },
+        for group in self.groups() {
+            let _ = sys::signal_group(group, i32::from(signal.0));
         }
     }
-}
 
-fn note_end(main: Pid, began: Instant, pid: Pid, status: WaitStatus, to: &mut Option<(WaitStatus, Duration)>) {
-    if pid == main {
-        *to = Some((status, began.elapsed()));
+    /// During a stop, sends the stop signal to each process group that has not received it yet.
+    fn send_stop_signal(&mut self) {
+        let Some(signal) = self.stop_signal.filter(|_| self.failure.is_none()) else { return };
+        for group in self.groups() {
+            if self.stopped_groups.insert(group) {
+                let _ = sys::signal_group(group, i32::from(signal.0));
+                // A suspended process could not act on the signal.
+                let _ = sys::signal_group(group, libc::SIGCONT);
+            }
+        }
+    }
+
+    /// The group of the main process, or the groups of the orphans if it has ended. Each group contains a child that the
+    /// reaper has not waited for, so its id cannot have been reused.
+    fn groups(&self) -> HashSet<Pid> {
+        if self.status.is_none() {
+            return HashSet::from([self.main]);
+        }
+        tree::children().pids.into_iter().filter_map(|pid| rustix::process::getpgid(Some(pid)).ok()).collect()
     }
 }
 
@@ -238,10 +315,10 @@ fn how(status: WaitStatus) -> EndedHow {
 }
 
 fn never_ran(why: String) -> Ending {
-    Ending { how: EndedHow::StartFailed(why), ran: Duration::ZERO, killed: false }
+    Ending::without_details(EndedHow::StartFailed(why), false)
 }
 
-/// Two small words in a socket of 208 KiB always fit; where the guard is gone, nobody wants them.
+/// The few small messages of a reaper always fit into its socket. If the guard is gone, nobody needs them.
 fn tell(socket: &OwnedFd, word: &Word, descriptors: Vec<OwnedFd>) {
     if let Ok(parcel) = Parcel::with(word, descriptors) {
         let _ = socket::send(socket, &parcel);

@@ -120,10 +120,11 @@ impl Rules {
             Event::Node(word) => self.hear_node(now, word),
             Event::NodeGone => self.end_all(now, End::NodeDied),
             Event::Reaper(run, Word::Started { pid }) => self.started(run, pid),
+            Event::Reaper(run, Word::MainEnded) => self.tell(FromGuard::MainEnded { run }),
             Event::Reaper(run, Word::Ended(ending)) => self.ended(run, ending),
             Event::NoReaper(run, why) => {
                 let how = EndedHow::StartFailed(why);
-                self.ended(run, Ending { how, ran: Duration::ZERO, killed: false });
+                self.ended(run, Ending::without_details(how, false));
             }
             Event::ReaperGone(run) => self.reaper_gone(run),
             Event::OrphansGone => self.bury_lost(),
@@ -322,7 +323,7 @@ impl Rules {
             .collect();
         for (run, killed) in lost {
             let how = if killed { EndedHow::Signal(Signal::KILL) } else { EndedHow::ReaperLost };
-            self.ended(run, Ending { how, ran: Duration::ZERO, killed });
+            self.ended(run, Ending::without_details(how, killed));
         }
     }
 

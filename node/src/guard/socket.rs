@@ -89,9 +89,8 @@ pub fn receive<T: DeserializeOwned>(socket: impl AsFd, buffer: &mut [u8]) -> io:
     let received = loop {
         match rustix::net::recvmsg(&socket, &mut [IoSliceMut::new(buffer)], &mut control, flags) {
             Ok(received) => break received,
-            Err(Errno::INTR) => {}
-            // The other side closed with words unread: it is gone all the same.
-            Err(Errno::CONNRESET) => return Ok(None),
+            // If the other side closed with unread input, Linux reports a reset once. Its last messages follow.
+            Err(Errno::INTR | Errno::CONNRESET) => {}
             Err(error) => return Err(error.into()),
         }
     };

@@ -1,19 +1,27 @@
-//! Finding what a dead guard left: every process of a data folder carries its mark in its environment.
+//! Finds and kills the processes that a dead guard left behind.
+//!
+//! Every process of a child carries the mark of the node's data folder twice:
+//!
+//! - In its environment. Programs that set their title or clear their environment lose this copy.
+//! - As its soft `RLIMIT_LOCKS`. Linux does not enforce that limit, but it keeps the value through `fork`, `exec`,
+//!   `setsid` and changes of the user, and it shows the value even for processes that are not dumpable.
+//!
+//! No process id is stored, so a reused id or a reboot cannot make a sweep kill an unrelated process.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::fs;
 use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, PidfdFlags, Signal};
+use rustix::process::{Pid, PidfdFlags, Resource, Rlimit, Signal};
 
-use super::tree::parse_pid;
+use super::procfs::{self, Stat};
 
 /// The variable that carries the mark.
 pub const MARK_VARIABLE: &str = "PANDO_MARK";
 /// The file in the data folder that keeps the mark.
-const MARK_FILE: &str = "mark";
+pub(super) const MARK_FILE: &str = "mark";
 /// For how long leftovers are killed before they count as unkillable.
 const SWEEP_LIMIT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(2);
@@ -57,51 +65,84 @@ pub fn mark(data: &Path) -> io::Result<String> {
     Ok(mark)
 }
 
-/// Kills every process with this mark, and returns how many there were once none is left. To be called while the
-/// [`super::GuardLock`] is held and no guard runs. Blocks the calling thread.
+/// The value of `RLIMIT_LOCKS` that stands for a mark: its FNV-1a hash, moved far above any real limit.
+/// Later builds must find the processes of this one, so the function must never change.
+pub(super) fn limit_of(mark: &[u8]) -> u64 {
+    let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+    (mark.iter().fold(0xcbf2_9ce4_8422_2325, mix) >> 2) | (1 << 62)
+}
+
+/// Marks this process, and all processes that it will start, with a value of [`limit_of`].
+pub(super) fn mark_this_process(limit: u64) {
+    // This fails only if an administrator has set a hard limit. The mark in the environment remains.
+    let _ = rustix::process::setrlimit(Resource::Locks, Rlimit { current: Some(limit), maximum: None });
+}
+
+/// Kills all processes with this mark and their descendants. Blocks until they are gone, and returns their number.
+/// The caller must hold the [`super::GuardLock`], and no guard may run.
 ///
 /// # Errors
-/// [`SweepError::Left`] where some do not die.
+/// [`SweepError::Left`] if some do not die.
 pub fn sweep(mark: &str) -> Result<usize, SweepError> {
-    let began = Instant::now();
-    let mut found = BTreeSet::new();
-    loop {
-        let marked = find_marked(mark).map_err(SweepError::Proc)?;
-        if marked.is_empty() {
-            return Ok(found.len());
+    let mut first_kill = None;
+    let mut found = HashSet::new();
+    // One search misses a process that forks and exits at just that moment.
+    let mut empty_searches = 0;
+    while empty_searches < 2 {
+        let left = search(mark, &found).map_err(SweepError::Proc)?;
+        if left.is_empty() {
+            empty_searches += 1;
+            continue;
         }
-        if began.elapsed() > SWEEP_LIMIT {
-            return Err(SweepError::Left { pids: marked.into_iter().map(number).collect() });
+        empty_searches = 0;
+        left.iter().for_each(kill);
+        if first_kill.get_or_insert_with(Instant::now).elapsed() > SWEEP_LIMIT {
+            return Err(SweepError::Left { pids: left.iter().map(|process| number(process.pid)).collect() });
         }
-        for pid in marked {
-            kill_if_marked(pid, mark);
-            found.insert(number(pid));
-        }
+        found.extend(left.iter().map(|process| (process.pid, process.started)));
         std::thread::sleep(PAUSE);
     }
+    Ok(found.len())
 }
 
-/// The processes with this mark, this one excepted.
+/// The processes with this mark and their descendants, except for the calling process.
 ///
 /// # Errors
-/// Where `/proc` cannot be read.
+/// If `/proc` cannot be read.
 pub fn find_marked(mark: &str) -> io::Result<Vec<Pid>> {
+    Ok(search(mark, &HashSet::new())?.iter().map(|process| process.pid).collect())
+}
+
+/// `known` holds the id and start time of processes that were found before. They may have lost their parent since.
+fn search(mark: &str, known: &HashSet<(Pid, u64)>) -> io::Result<Vec<Stat>> {
     let own = rustix::process::getpid();
-    let pids = fs::read_dir("/proc")?.flatten().filter_map(|entry| parse_pid(entry.file_name().to_str()?));
-    Ok(pids.filter(|pid| *pid != own && is_marked(*pid, mark)).collect())
+    let (mut found, mut others) = (Vec::new(), Vec::new());
+    for process in procfs::living()?.into_iter().filter(|process| process.pid != own) {
+        let is_ours = known.contains(&(process.pid, process.started)) || is_marked(process.pid, mark)?;
+        if is_ours { found.push(process) } else { others.push(process) }
+    }
+    let mut next = 0;
+    while let Some(&Stat { pid, started, .. }) = found.get(next) {
+        found.extend(others.extract_if(.., |other| other.parent == Some(pid) && other.started >= started));
+        next += 1;
+    }
+    Ok(found)
 }
 
-fn is_marked(pid: Pid, mark: &str) -> bool {
-    // Gone, a zombie, or another user's: not ours to kill in any case.
-    let Ok(environment) = fs::read(format!("/proc/{}/environ", number(pid))) else { return false };
+fn is_marked(pid: Pid, mark: &str) -> io::Result<bool> {
+    let limits = procfs::read(pid, "limits")?.unwrap_or_default();
+    let soft = limits.lines().find_map(|line| line.strip_prefix("Max file locks")?.split_whitespace().next());
+    if soft.is_some_and(|soft| soft.parse() == Ok(limit_of(mark.as_bytes()))) {
+        return Ok(true);
+    }
     let entry = format!("{MARK_VARIABLE}={mark}");
-    environment.split(|byte| *byte == 0).any(|found| found == entry.as_bytes())
+    Ok(procfs::read(pid, "environ")?.unwrap_or_default().split('\0').any(|found| found == entry))
 }
 
-/// The descriptor pins the process before its mark is read again, so that a reused number hits nobody.
-fn kill_if_marked(pid: Pid, mark: &str) {
-    let Ok(pinned) = rustix::process::pidfd_open(pid, PidfdFlags::empty()) else { return };
-    if is_marked(pid, mark) {
+/// Pins the process before it checks the start time again, so that the signal cannot hit a process that reuses the id.
+fn kill(process: &Stat) {
+    let Ok(pinned) = rustix::process::pidfd_open(process.pid, PidfdFlags::empty()) else { return };
+    if matches!(Stat::of(process.pid), Ok(Some(now)) if now.started == process.started) {
         let _ = rustix::process::pidfd_send_signal(pinned, Signal::KILL);
     }
 }
@@ -120,6 +161,7 @@ mod tests {
     fn a_mark_stays_the_same() {
         let data = tempfile::tempdir().unwrap();
         assert_eq!(mark(data.path()).unwrap(), mark(data.path()).unwrap());
+        assert_eq!(limit_of(b"a"), 0x6bd8_f713_2180_7b23);
     }
 
     #[test]

@@ -6,8 +6,9 @@ use std::fs;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::process::{Pid, WaitOptions, WaitStatus};
+use rustix::process::{Pid, WaitId, WaitIdOptions, WaitOptions, WaitStatus};
 
+use super::procfs::{self, parse_pid};
 use super::sys;
 
 /// Pauses between two rounds. The second is for processes that the kernel takes long to end.
@@ -15,43 +16,50 @@ const FIRST_PAUSE: Duration = Duration::from_micros(200);
 const LATER_PAUSE: Duration = Duration::from_millis(5);
 const SHORT_ROUNDS: u32 = 50;
 
-/// The children of this process, zombies included. It must have one thread.
-pub fn children() -> Vec<Pid> {
-    let own = rustix::process::getpid().as_raw_nonzero();
-    match fs::read_to_string(format!("/proc/{own}/task/{own}/children")) {
-        Ok(list) => list.split_whitespace().filter_map(parse_pid).collect(),
-        // A kernel without CONFIG_PROC_CHILDREN.
-        Err(_) => children_by_scan(own.get()),
+/// The children of this process, including zombies.
+#[derive(Debug, Default)]
+pub struct ChildList {
+    /// The children that were found.
+    pub pids: Vec<Pid>,
+    /// False if `/proc` may hide further children.
+    pub is_complete: bool,
+}
+
+/// Lists the children of this process, which must have only one thread.
+pub fn children() -> ChildList {
+    match fs::read_to_string("/proc/thread-self/children") {
+        Ok(list) => ChildList { pids: list.split_whitespace().filter_map(parse_pid).collect(), is_complete: true },
+        // The kernel was built without CONFIG_PROC_CHILDREN, or this process has no descriptors left.
+        Err(_) => children_among(procfs::pids().unwrap_or_default()),
     }
 }
 
-fn children_by_scan(own: i32) -> Vec<Pid> {
-    let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
-    let pids = entries.flatten().filter_map(|entry| parse_pid(entry.file_name().to_str()?));
-    pids.filter(|pid| parent(*pid) == Some(own)).collect()
+fn children_among(mut pids: Vec<Pid>) -> ChildList {
+    // If `/proc` hides the processes of other users, it hides the first process too.
+    let is_complete = pids.contains(&Pid::INIT) || !can_wait_for(WaitId::All);
+    pids.retain(|pid| is_child(*pid));
+    ChildList { pids, is_complete }
 }
 
-/// The parent of a process; `None` where it is gone.
-pub fn parent(pid: Pid) -> Option<i32> {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
-    // The name stands in parentheses and may hold any character.
-    stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
+/// Whether `pid` is a child of this process. Unlike `/proc`, this also works for a child that has changed its user.
+pub fn is_child(pid: Pid) -> bool {
+    can_wait_for(WaitId::Pid(pid))
 }
 
-/// The process with this number as text.
-pub fn parse_pid(text: &str) -> Option<Pid> {
-    Pid::from_raw(text.parse().ok()?)
+fn can_wait_for(id: WaitId<'_>) -> bool {
+    rustix::process::waitid(id, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT).is_ok()
 }
 
-/// Sends SIGKILL to every child of this process that is not among `spared`, and says how many there were. Their numbers
-/// cannot be reused meanwhile, because only this process waits for them.
-pub fn kill_children(spared: &BTreeSet<i32>) -> usize {
-    let doomed: Vec<Pid> = children().into_iter().filter(|pid| !spared.contains(&pid.as_raw_nonzero().get())).collect();
-    for pid in &doomed {
-        // A zombie has nothing left to kill, and what is another user's cannot be killed.
+/// Sends SIGKILL to every child of this process that is not in `spared`. Returns false only if it is certain that
+/// there was none. Their ids cannot be reused meanwhile, because only this process waits for them.
+pub fn kill_children(spared: &BTreeSet<i32>) -> bool {
+    let ChildList { mut pids, is_complete } = children();
+    pids.retain(|pid| !spared.contains(&pid.as_raw_nonzero().get()));
+    for pid in &pids {
+        // This fails for a process of another user, which then counts as not gone.
         let _ = sys::signal_process(*pid, libc::SIGKILL);
     }
-    doomed.len()
+    !pids.is_empty() || !is_complete
 }
 
 /// Waits for the children that have ended, without blocking. Says whether there are any left.
@@ -76,5 +84,22 @@ pub fn end_all(mut ended: impl FnMut(Pid, WaitStatus)) {
         }
         std::thread::sleep(if rounds < SHORT_ROUNDS { FIRST_PAUSE } else { LATER_PAUSE });
         rounds += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_child_that_proc_hides_does_not_count_as_gone() {
+        let mut child = Command::new("true").spawn().unwrap();
+        let (own, pid) = (rustix::process::getpid(), Pid::from_child(&child));
+        let (hidden, shown) = (children_among(vec![own]), children_among(vec![Pid::INIT, own, pid]));
+        child.wait().unwrap();
+        assert_eq!((hidden.pids, hidden.is_complete), (vec![], false));
+        assert_eq!((shown.pids, shown.is_complete), (vec![pid], true));
     }
 }

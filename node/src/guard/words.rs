@@ -154,6 +154,11 @@ pub enum FromGuard {
         /// The run.
         run: RunId,
     },
+    /// A signal ended the main process, and other processes remain. They run until the node stops or kills the run.
+    MainEnded {
+        /// The run.
+        run: RunId,
+    },
     /// Its whole tree is gone.
     Ended {
         /// The run.
@@ -187,6 +192,22 @@ pub struct Ending {
     pub ran: Duration,
     /// Whether SIGKILL was sent to it by us.
     pub killed: bool,
+    /// How many other processes were killed after the main process had ended by itself.
+    pub left_behind: u32,
+    /// Whether the reaper received SIGTERM. That happens if a service manager signals all processes of the node.
+    pub service_stops: bool,
+}
+
+impl Ending {
+    /// The ending of a run that never started, or whose reaper is gone.
+    pub fn without_details(how: EndedHow, killed: bool) -> Self {
+        Self { how, ran: Duration::ZERO, killed, left_behind: 0, service_stops: false }
+    }
+
+    /// Whether a SIGTERM to all processes of the node would explain this ending. Shells report SIGTERM as code 143.
+    pub fn may_be_service_stop(&self) -> bool {
+        self.service_stops || matches!(self.how, EndedHow::Signal(Signal::TERM) | EndedHow::Code(143))
+    }
 }
 
 /// How the main process ended.
@@ -227,6 +248,8 @@ pub enum Word {
         /// Its main process.
         pid: u32,
     },
+    /// See [`FromGuard::MainEnded`].
+    MainEnded,
     /// The tree is gone. The last word.
     Ended(Ending),
 }

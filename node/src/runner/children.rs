@@ -11,7 +11,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pando_protocol::cause::Exit;
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
@@ -102,8 +102,6 @@ pub enum ChildEvent {
         pid: u32,
         /// Whether it is ready with that, because its spec has no other measure.
         is_ready: bool,
-        /// When this was heard.
-        at: Instant,
     },
     /// It is ready, by its spec's measure.
     Ready {
@@ -111,8 +109,6 @@ pub enum ChildEvent {
         path: Path,
         /// The run.
         incarnation: Incarnation,
-        /// When this was heard.
-        at: Instant,
     },
     /// Its worker is ready for messages. After `Started`.
     WorkerReady {
@@ -140,8 +136,10 @@ pub enum ChildEvent {
         exit: Exit,
         /// The hands that are accused of it.
         started: Vec<u64>,
-        /// When the end of the tree was heard; backoff counts from here.
-        at: Instant,
+        /// How long ago the tree ended. The backoff delay counts from then.
+        age: Duration,
+        /// Whether a SIGTERM to all processes of the node would explain the exit.
+        may_be_service_stop: bool,
     },
     /// It was not started and never will be: its session is over, unknown or not the newest, or this node is stopping, or it
     /// was stopped first, or its number is not above those before it at this path.

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::AsyncRuntime;
-use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
+use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::session::{Desired, Ending, Observation};
 use pando_supervision::desired::{Action, Local, plan};
@@ -161,6 +161,6 @@ pub fn never_started(path: Path, incarnation: Incarnation, stood: Option<Local>)
         return Observation::NeverStarted { path, incarnation };
     }
     let how = ExitHow::StartFailed("the guard of the node did not accept it".into());
-    let exit = Exit { how, ran: Duration::ZERO, healthy: None, out_of_memory: OutOfMemory::No, stderr: None };
+    let exit = Exit::new(how, Duration::ZERO);
     Observation::Exited { path, incarnation, exit, started: Vec::new() }
 }

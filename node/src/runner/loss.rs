@@ -45,9 +45,8 @@ pub fn clean_up(data: &Path, mark: &str, reapers: &[u32]) -> Result<GuardLock, L
 
 /// Only what has become a child of this process, so that a reused number hits nobody.
 fn kill_adopted(reapers: &[u32]) {
-    let own = rustix::process::getpid().as_raw_nonzero().get();
     for pid in reapers.iter().filter_map(|pid| Pid::from_raw(i32::try_from(*pid).ok()?)) {
-        if tree::parent(pid) == Some(own) {
+        if tree::is_child(pid) {
             let _ = sys::signal_process(pid, libc::SIGKILL);
         }
     }

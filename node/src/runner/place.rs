@@ -26,7 +26,7 @@ use std::str::FromStr;
 use crate::guard::GuardLock;
 
 /// The number of the first PID namespace of every kernel.
-const FIRST_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
+pub(crate) const FIRST_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
 /// What stands for a machine without an id.
 const NO_MACHINE: &str = "-";
 

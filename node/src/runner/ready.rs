@@ -14,7 +14,7 @@ use tokio::net::UnixDatagram;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::guard::tree;
+use crate::guard::procfs::Stat;
 
 /// How long one probe may run, in intervals, and at least: one that hangs must not use up the whole limit.
 const PROBE_INTERVALS: u32 = 10;
@@ -94,7 +94,14 @@ impl NotifySocket {
         }
     }
 
+    /// Reads and discards notifications. A child may send `STATUS=`, `WATCHDOG=1` and others for as long as it runs.
+    pub async fn discard_the_rest(&self) {
+        while self.receive().await.is_ok() {}
+    }
+
     async fn receive(&self) -> io::Result<Notification> {
+        // A child that sends without a pause must not occupy this thread.
+        tokio::task::yield_now().await;
         loop {
             self.socket.readable().await?;
             match self.socket.try_io(Interest::READABLE, || receive(&self.socket)) {
@@ -118,8 +125,8 @@ impl Notification {
             if tree.contains(&pid.as_raw_nonzero().get()) {
                 return true;
             }
-            let Some(parent) = tree::parent(pid) else { return true };
-            let Some(parent) = Pid::from_raw(parent) else { return false };
+            let Ok(Some(sender)) = Stat::of(pid) else { return true };
+            let Some(parent) = sender.parent else { return false };
             pid = parent;
         }
         false

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use pando_protocol::cause::ExitHow;
 use pando_protocol::ids::{Incarnation, Path};
-use pando_protocol::mail::Readiness as WorkerReadiness;
+use pando_protocol::mail::Readiness;
 use pando_protocol::spec::{Command, ProcessSpec, Ready};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
+use super::probe::Probe;
 use super::ready::{NotifySocket, Prober, probe_until_ready};
 use super::runs::Report;
 use super::start::Beginning;
@@ -18,6 +19,11 @@ use super::worker::DeskHandle;
 use super::worker::desk::{Remains, Verdict};
 use crate::guard::words::{EndedHow, Ending};
 use crate::threads::Pool;
+
+/// If a service manager signals all processes of a node, the signals arrive within this time of each other.
+const SIGNAL_SPREAD: Duration = Duration::from_millis(250);
+/// The same for exit code 0. It is shorter, because most programs that exit with 0 have received no signal.
+const CLEAN_EXIT_SPREAD: Duration = Duration::from_millis(100);
 
 /// A run, from the order to start it to the end of its tree, its probe and its output.
 pub struct Run {
@@ -35,18 +41,26 @@ pub struct Run {
     pub ready_at: Option<Instant>,
     /// Killed because it was not ready in this time.
     pub unready: Option<Duration>,
-    /// Waits for it to be ready.
-    pub readiness: Option<Readiness>,
+    /// The task that runs its probes or reads its notify socket.
+    pub readiness: Option<AbortOnDropHandle<()>>,
     /// How many probes were started.
     pub probes: u32,
     /// The one that runs.
     pub probe: Option<Probe>,
+    /// Why the last probe failed.
+    pub probe_failure: Option<String>,
+    /// Whether the kernel has logged that it killed the main process for lack of memory.
+    pub is_oom_victim: bool,
+    /// Whether an operator has sent it SIGTERM.
+    pub terminated_by_operator: bool,
+    /// Whether its exit waits for [`Self::report_delay`].
+    pub is_delayed: bool,
     /// It was told to stop: nobody waits for it to be ready.
     pub stopping: bool,
     /// Where its messages go, where it has a mailbox.
     pub desk: Option<DeskHandle>,
     /// What its worker said that it is ready for, until that is told.
-    pub worker_ready: Option<WorkerReadiness>,
+    pub worker_ready: Option<Readiness>,
     /// What its desk had it killed for.
     pub verdict: Option<Verdict>,
     /// What its worker left, once all that it said is told.
@@ -70,23 +84,6 @@ pub struct Process {
     pub started: Instant,
 }
 
-/// The probe that runs now.
-pub struct Probe {
-    /// Its number among the probes of the run.
-    pub number: u32,
-    /// Told whether it exited with 0.
-    pub reply: oneshot::Sender<bool>,
-}
-
-/// A task that ends with the run.
-pub struct Readiness(JoinHandle<()>);
-
-impl Drop for Readiness {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 impl Run {
     /// A run that was ordered.
     pub fn new(
@@ -108,6 +105,10 @@ impl Run {
             readiness: None,
             probes: 0,
             probe: None,
+            probe_failure: None,
+            is_oom_victim: false,
+            terminated_by_operator: false,
+            is_delayed: false,
             stopping: false,
             remains: desk.is_none().then(Remains::default),
             desk,
@@ -124,7 +125,7 @@ impl Run {
         &mut self,
         incarnation: Incarnation,
         report: mpsc::UnboundedSender<Report>,
-    ) -> Option<Readiness> {
+    ) -> Option<AbortOnDropHandle<()>> {
         let Process { pid, reaper, .. } = self.process?;
         let task = match (&self.spec.ready, self.notify.take()) {
             (Ready::Exec { command, within, interval }, _) => {
@@ -140,11 +141,25 @@ impl Run {
                 Pool::Work.handle().spawn(async move {
                     let ready = timeout(within, socket.wait_until_ready(pid, reaper)).await;
                     report_readiness(&report, incarnation, within, ready.is_ok());
+                    socket.discard_the_rest().await;
                 })
             }
             (Ready::Notify { .. } | Ready::Started, _) => return None,
         };
-        Some(Readiness(task))
+        Some(AbortOnDropHandle::new(task))
+    }
+
+    /// How long to wait before the exit is reported. If SIGTERM from outside may have ended the run, the node's own
+    /// SIGTERM may be about to arrive, and the cluster must hear of that first. Crashes are never delayed.
+    pub fn report_delay(&self, ending: &Ending) -> Option<Duration> {
+        if self.stopping || self.terminated_by_operator || ending.killed {
+            return None;
+        }
+        match ending.how {
+            _ if ending.may_be_service_stop() => Some(SIGNAL_SPREAD),
+            EndedHow::Code(0) if ending.ran > CLEAN_EXIT_SPREAD => Some(CLEAN_EXIT_SPREAD),
+            _ => None,
+        }
     }
 
     /// How long its main process ran.

@@ -11,15 +11,17 @@ use pando_protocol::mail::Hand;
 use pando_protocol::spec::{Command, MailboxSpec, ProcessSpec, Ready, Shutdown, Signal};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::LEAVE_LIMIT;
 use super::children::{ChildEvent, ChildrenError, Options, SignalError, Start};
 use super::environment::{BaseEnvironment, RunIdentity, Sockets};
 use super::logs::capture::{Pipes, capture};
 use super::logs::expiry::LOGS_KEPT_FOR;
 use super::logs::writer::LogWriter;
-use super::memory::OutOfMemoryKills;
+use super::oom::KernelLog;
 use super::outbox::Outbox;
+use super::probe::Probe;
 use super::ready::NotifySocket;
-use super::run::{Probe, Process, Run};
+use super::run::{Process, Run};
 use super::runs::Report;
 use super::start::Beginning;
 use super::worker::desk::Terms;
@@ -49,8 +51,7 @@ pub struct RunTable {
     /// Sessions of which the guard has nothing left.
     gone: BTreeSet<SessionId>,
     stopping: bool,
-    /// The kernel's kills for memory.
-    pub out_of_memory: OutOfMemoryKills,
+    kernel_log: Option<KernelLog>,
     /// What the session has not taken yet.
     pub events: VecDeque<ChildEvent>,
 }
@@ -85,7 +86,7 @@ impl RunTable {
             memory_of_paths: BTreeMap::new(),
             gone: BTreeSet::new(),
             stopping: false,
-            out_of_memory: OutOfMemoryKills::watch(Instant::now()),
+            kernel_log: KernelLog::open(),
             events: VecDeque::new(),
         })
     }
@@ -118,6 +119,8 @@ impl RunTable {
             return;
         }
         (memory.newest, memory.ended) = (incarnation, None);
+        // The new process may get the id of an earlier victim.
+        self.note_oom_victims();
         if let Err(why) = self.try_start(&path, incarnation, session, &spec, outbox) {
             self.refuse_start(path, incarnation, why);
         }
@@ -203,15 +206,9 @@ impl RunTable {
 
     fn refuse_start(&mut self, path: Path, incarnation: Incarnation, why: String) {
         self.note_end(&path, incarnation);
-        let exit = Exit {
-            how: ExitHow::StartFailed(why),
-            ran: Duration::ZERO,
-            healthy: None,
-            out_of_memory: OutOfMemory::No,
-            stderr: Some(String::new()),
-        };
-        let (started, at) = (Vec::new(), Instant::now());
-        self.events.push_back(ChildEvent::Exited { path, incarnation, exit, started, at });
+        let exit = Exit { stderr: Some(String::new()), ..Exit::new(ExitHow::StartFailed(why), Duration::ZERO) };
+        let (started, age) = (Vec::new(), Duration::ZERO);
+        self.events.push_back(ChildEvent::Exited { path, incarnation, exit, started, age, may_be_service_stop: false });
     }
 
     /// Gives messages to the workers that they are for.
@@ -235,8 +232,10 @@ impl RunTable {
     /// Orders a stop, with at most this grace. A worker is told before its signal comes.
     pub fn stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut Outbox) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
-        // From now on it may end as it likes: nobody waits for it to be ready.
-        run.readiness = None;
+        // Probing ends. A notify socket stays open, because the child may still send `STOPPING=1`.
+        if matches!(run.spec.ready, Ready::Exec { .. }) {
+            run.readiness = None;
+        }
         run.stopping = true;
         match &run.desk {
             Some(desk) if run.end.is_none() && run.spec.shutdown != Shutdown::BrutalKill => desk.stop(most),
@@ -279,7 +278,7 @@ impl RunTable {
         }
         match run.probe {
             0 => self.not_started(run.incarnation),
-            _ => self.probe_ended(run, false),
+            _ => self.probe_ended(run, None),
         }
     }
 
@@ -293,8 +292,10 @@ impl RunTable {
         signal: Signal,
         outbox: &mut Outbox,
     ) -> Result<u32, SignalError> {
-        let run = self.runs.get(&incarnation).filter(|run| run.end.is_none());
-        let process = run.and_then(|run| run.process).ok_or(SignalError::NotRunning(incarnation))?;
+        let run = self.runs.get_mut(&incarnation).filter(|run| run.end.is_none());
+        let (process, run) =
+            run.and_then(|run| Some((run.process?, run))).ok_or(SignalError::NotRunning(incarnation))?;
+        run.terminated_by_operator |= signal == Signal::TERM;
         outbox.say(&ToGuard::Signal { run: RunId { incarnation, probe: 0 }, signal });
         Ok(process.pid)
     }
@@ -321,10 +322,12 @@ impl RunTable {
             }
             FromGuard::Started { run, pid, reaper } if run.probe == 0 => self.started(run.incarnation, pid, reaper),
             FromGuard::Started { .. } => {}
+            FromGuard::MainEnded { run } if run.probe == 0 => self.main_ended(run.incarnation, outbox),
+            FromGuard::MainEnded { run } => self.kill_run(run, outbox),
             FromGuard::NotStarted { run } if run.probe == 0 => self.not_started(run.incarnation),
-            FromGuard::NotStarted { run } => self.probe_ended(run, false),
+            FromGuard::NotStarted { run } => self.probe_ended(run, None),
             FromGuard::Ended { run, ending } if run.probe == 0 => self.ended(run.incarnation, ending, outbox),
-            FromGuard::Ended { run, ending } => self.probe_ended(run, ending.how == EndedHow::Code(0)),
+            FromGuard::Ended { run, ending } => self.probe_ended(run, Some(&ending)),
         }
     }
 
@@ -335,8 +338,8 @@ impl RunTable {
         // The worker of a mailbox says by itself that it is ready.
         let is_ready = !run.stopping && run.desk.is_none() && run.spec.ready == Ready::Started;
         run.ready_at = is_ready.then_some(at);
-        self.events.push_back(ChildEvent::Started { path: run.path.clone(), incarnation, pid, is_ready, at });
-        if run.stopping {
+        self.events.push_back(ChildEvent::Started { path: run.path.clone(), incarnation, pid, is_ready });
+        if run.stopping && run.notify.is_none() {
             return;
         }
         match (&run.desk, &run.spec.ready) {
@@ -394,10 +397,26 @@ impl RunTable {
         }
     }
 
+    /// Stops the processes that have outlived the main process. The restart waits for them, so their time is limited.
+    fn main_ended(&mut self, incarnation: Incarnation, outbox: &mut Outbox) {
+        let Some(run) = self.runs.get(&incarnation).filter(|run| !run.stopping) else { return };
+        let most = (run.spec.shutdown == Shutdown::Infinity).then_some(LEAVE_LIMIT);
+        self.send_stop(incarnation, most, outbox);
+    }
+
     fn ended(&mut self, incarnation: Incarnation, ending: Ending, outbox: &mut Outbox) {
+        self.note_oom_victims();
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         run.readiness = None;
         run.output = None;
+        if let Some(delay) = run.report_delay(&ending) {
+            run.is_delayed = true;
+            let report = self.report.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(delay).await;
+                _ = report.send(Report::DelayOver(incarnation));
+            });
+        }
         run.end = Some((ending, Instant::now()));
         if let Some(desk) = &run.desk {
             desk.ended();
@@ -408,11 +427,16 @@ impl RunTable {
         self.finish(incarnation);
     }
 
-    fn probe_ended(&mut self, run: RunId, succeeded: bool) {
+    fn probe_ended(&mut self, run: RunId, ending: Option<&Ending>) {
         let Some(owner) = self.runs.get_mut(&run.incarnation) else { return };
         if let Some(probe) = owner.probe.take_if(|probe| probe.number == run.probe) {
+            // Once the run is being killed, a probe fails for that reason. The probe before it says more.
+            let is_cut_short = owner.unready.is_some() && owner.probe_failure.is_some();
+            if let Some(ending) = ending.filter(|_| !is_cut_short) {
+                owner.probe_failure = probe.failure(ending);
+            }
             // Its task may have given up.
-            let _ = probe.reply.send(succeeded);
+            let _ = probe.reply.send(ending.is_some_and(|ending| ending.how == EndedHow::Code(0)));
         }
         self.finish(run.incarnation);
     }
@@ -445,6 +469,13 @@ impl RunTable {
                 }
             }
             Report::Desk(incarnation, word) => self.desk_says(incarnation, word, outbox),
+            Report::DelayOver(incarnation) => {
+                if let Some(run) = self.runs.get_mut(&incarnation) {
+                    run.is_delayed = false;
+                }
+                self.finish(incarnation);
+                self.publish_gone_sessions();
+            }
             Report::Drained(incarnation, stderr) => {
                 if let Some(run) = self.runs.get_mut(&incarnation) {
                     run.stderr = Some(stderr);
@@ -459,9 +490,8 @@ impl RunTable {
         let Some(run) = self.runs.get_mut(&incarnation).filter(|run| run.end.is_none() && !run.stopping) else {
             return;
         };
-        let at = Instant::now();
-        run.ready_at = Some(at);
-        self.events.push_back(ChildEvent::Ready { path: run.path.clone(), incarnation, at });
+        run.ready_at = Some(Instant::now());
+        self.events.push_back(ChildEvent::Ready { path: run.path.clone(), incarnation });
     }
 
     fn probe(
@@ -476,36 +506,49 @@ impl RunTable {
         };
         run.probes += 1;
         let order = run.beginning.order(run.probes, command);
-        match outbox.push(&ToGuard::Start(order), Vec::new()) {
-            Ok(()) => run.probe = Some(Probe { number: run.probes, reply }),
-            Err(error) => tracing::warn!(path = %run.path, error, "a probe cannot be handed over"),
+        let probe = Probe::new(run.probes, reply).map_err(|error| error.to_string());
+        match probe.and_then(|(probe, output)| outbox.push(&ToGuard::Start(order), output).map(|()| probe)) {
+            Ok(probe) => run.probe = Some(probe),
+            Err(why) => run.probe_failure = Some(format!("could not be started: {why}")),
         }
     }
 
     /// Publishes an ending once tree, probe, output and messages are done with.
     fn finish(&mut self, incarnation: Incarnation) {
         let Some(run) = self.runs.get(&incarnation) else { return };
-        if run.end.is_none() || run.stderr.is_none() || run.remains.is_none() || run.probe.is_some() {
+        if run.end.is_none() || run.stderr.is_none() || run.remains.is_none() || run.probe.is_some() || run.is_delayed {
             return;
         }
         let Some(run) = self.runs.remove(&incarnation) else { return };
         self.note_end(&run.path, incarnation);
         let (Some((ending, at)), Some(stderr)) = (run.end.clone(), run.stderr.clone()) else { return };
         let started = run.accused(&ending);
+        let (age, may_be_service_stop) = (at.elapsed(), ending.may_be_service_stop());
         let exit = Exit {
             ran: run.ran(&ending, at),
             healthy: run.healthy(&ending, at),
-            out_of_memory: self.judge_memory(&run, &ending, at),
+            out_of_memory: if run.is_oom_victim { OutOfMemory::Yes } else { OutOfMemory::No },
+            left_behind: ending.left_behind,
+            probe_failure: run.unready.and(run.probe_failure.clone()),
             stderr: Some(stderr),
             how: run.how(ending),
         };
-        self.events.push_back(ChildEvent::Exited { path: run.path, incarnation, exit, started, at });
+        self.events.push_back(ChildEvent::Exited {
+            path: run.path,
+            incarnation,
+            exit,
+            started,
+            age,
+            may_be_service_stop,
+        });
     }
 
-    fn judge_memory(&mut self, run: &Run, ending: &Ending, at: Instant) -> OutOfMemory {
-        let suspicious = ending.how == EndedHow::Signal(Signal::KILL) && !ending.killed;
-        let since = run.process.map_or(at, |process| process.started);
-        if suspicious && self.out_of_memory.rose_since(since, at) { OutOfMemory::Likely } else { OutOfMemory::No }
+    fn note_oom_victims(&mut self) {
+        for pid in self.kernel_log.iter_mut().flat_map(KernelLog::new_victims) {
+            for run in self.runs.values_mut().filter(|run| run.end.is_none()) {
+                run.is_oom_victim |= run.process.is_some_and(|process| process.pid == pid);
+            }
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::mail::Hand;
@@ -20,6 +20,7 @@ use super::loss;
 use super::outbox::Outbox;
 use super::run_table::RunTable;
 use super::worker::DeskWord;
+use crate::guard::sentinel::Sentinel;
 use crate::guard::socket::{self, Parcel};
 use crate::guard::words::{Configuration, FromGuard, ToGuard, VoterAddress};
 use crate::guard::{BootTime, GuardLock};
@@ -95,6 +96,8 @@ pub enum Report {
     KillProbe(Incarnation),
     /// Its output is read to the end; the last lines of standard error.
     Drained(Incarnation, String),
+    /// Its exit may be reported now.
+    DelayOver(Incarnation),
     /// What its desk says.
     Desk(Incarnation, DeskWord),
 }
@@ -118,6 +121,7 @@ enum Ending {
 pub struct Runs {
     link: Link,
     guard: tokio::process::Child,
+    sentinel: Sentinel,
     lock: Option<GuardLock>,
     orders: mpsc::UnboundedReceiver<Order>,
     renewals: mpsc::UnboundedReceiver<Order>,
@@ -148,7 +152,9 @@ impl Runs {
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
             .map_err(|error| cannot("become a subreaper")(error.into()))?;
         let (ours, theirs) = socket::pair().map_err(cannot("make a socket for the guard"))?;
-        let guard = spawn_guard(&options, theirs)?;
+        let pipe = io::pipe().map_err(cannot("make a pipe for the sentinel"))?;
+        let guard = spawn_guard(&options, theirs, pipe.1.try_clone().map_err(cannot("share a pipe with the guard"))?)?;
+        let sentinel = Sentinel::start(options.program.clone(), options.data.clone(), pipe);
         raise_open_files();
         let (report, reports) = mpsc::unbounded_channel();
         let configuration = configuration(&options);
@@ -156,6 +162,7 @@ impl Runs {
         let mut runs = Self {
             link: Link::new(ours).map_err(cannot("watch the socket of the guard"))?,
             guard,
+            sentinel,
             orders,
             renewals,
             events,
@@ -194,6 +201,7 @@ impl Runs {
         match self.work().await {
             Ending::Goes => {
                 let _ = self.guard.wait().await;
+                self.sentinel.end().await;
                 drop(self.lock.take());
                 for done in self.leaving.drain(..) {
                     let _ = done.send(());
@@ -275,7 +283,6 @@ impl Runs {
                 let _ = reply.send(self.table.signal(incarnation, signal, &mut self.outbox));
             }
             Order::Renew { session, kill_at } => {
-                self.table.out_of_memory.look_now_and_then(Instant::now());
                 self.outbox.say(&ToGuard::Renew { session, kill_at });
             }
             Order::EndSession(session) => self.outbox.say(&ToGuard::EndSession { session }),
@@ -312,19 +319,26 @@ impl Runs {
             Err(error) => tracing::error!(%error, "the removal of the processes that the guard left was cut short"),
         }
         self.table.abandon();
-        // Nobody listens where the node is on its way out already.
         let nothing_left = self.lock.is_some();
+        if nothing_left {
+            self.sentinel.end().await;
+        }
+        // Nobody listens if the node is shutting down already.
         let _ = self.events.send(ChildEvent::GuardLost { nothing_left }).await;
         // The lock goes with the process: nobody else may run on this data folder before.
         std::mem::forget(self.lock);
     }
 }
 
-fn spawn_guard(options: &Options, socket: OwnedFd) -> Result<tokio::process::Child, ChildrenError> {
+fn spawn_guard(
+    options: &Options,
+    socket: OwnedFd,
+    sentinel: io::PipeWriter,
+) -> Result<tokio::process::Child, ChildrenError> {
     tokio::process::Command::new(&options.program)
         .arg("guard")
         .stdin(Stdio::from(socket))
-        .stdout(Stdio::null())
+        .stdout(sentinel)
         // A group of its own: what a terminal sends to the node's is not for it.
         .process_group(0)
         .spawn()

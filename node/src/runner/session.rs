@@ -168,6 +168,8 @@ pub struct Feeds {
     pub heard: mpsc::Receiver<Heard>,
     /// What processes do.
     pub children: mpsc::Receiver<ChildEvent>,
+    /// Cancelled as soon as the node is asked to shut down. `stop` follows once leadership has moved away.
+    pub stop_requested: CancellationToken,
     /// When to go.
     pub stop: CancellationToken,
 }
@@ -240,6 +242,11 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
                 return Err(self.without_guard(silence, &mut feeds.children).await);
             }
             self.end_lease();
+            // The signal that stops the node may have ended this child too. The cluster must hear of the shutdown first.
+            let is_exit = matches!(input, Input::Child(Some(ChildEvent::Exited { .. })));
+            if is_exit && self.leaves_since.is_none() && feeds.stop_requested.is_cancelled() {
+                self.leave();
+            }
             match input {
                 Input::ToldToGo => self.leave(),
                 Input::Child(Some(event)) => self.child(event)?,

@@ -52,6 +52,9 @@ const REDIAL: Duration = Duration::from_millis(100);
 /// The longest pause after tries in vain, each twice as long as the one before. Below half a lease of a LAN.
 const LONGEST_REDIAL: Duration = Duration::from_millis(800);
 
+/// The node warns once if it cannot connect to a voter for this long. A restart of the voter usually takes less.
+const WARN_AFTER: Duration = Duration::from_secs(3);
+
 /// Something from a voter.
 #[derive(Debug)]
 pub enum Heard {
@@ -284,10 +287,28 @@ impl Link {
     /// Until nobody has a way to it any more.
     async fn run(self, mut said: Said) {
         let mut pause = REDIAL;
+        let (mut failing_since, mut warned) = (None, false);
         while !said.session.is_closed() {
             let begun = tokio::time::Instant::now();
-            if let Err(error) = self.streams(&mut said).await {
-                tracing::debug!(voter = %self.name, %error, "no session streams");
+            match self.open(Channel::Lease).await {
+                Ok(lease) => {
+                    if warned {
+                        tracing::info!(voter = %self.name, address = self.address, "reached the voter");
+                    }
+                    (failing_since, warned) = (None, false);
+                    if let Err(error) = self.streams(lease, &mut said).await {
+                        tracing::debug!(voter = %self.name, %error, "no session streams");
+                    }
+                }
+                Err(error) if !warned && failing_since.get_or_insert(begun).elapsed() >= WARN_AFTER => {
+                    warned = true;
+                    tracing::warn!(
+                        voter = %self.name, address = self.address, %error,
+                        "cannot reach a voter, still trying: check that it runs, that the address is right, and that \
+                         its UDP port is open"
+                    );
+                }
+                Err(error) => tracing::debug!(voter = %self.name, %error, "no session streams"),
             }
             let stood = begun.elapsed() > self.dial * 2;
             pause = if stood { REDIAL } else { (pause * 2).min(LONGEST_REDIAL) };
@@ -297,8 +318,7 @@ impl Link {
     }
 
     /// Carries words both ways until the stream of beats ends, or another one cannot be made again.
-    async fn streams(&self, said: &mut Said) -> io::Result<()> {
-        let lease = self.open(Channel::Lease).await?;
+    async fn streams(&self, lease: Stream, said: &mut Said) -> io::Result<()> {
         let session = self.open(Channel::Session).await?;
         let mail = self.open(Channel::Mail).await?;
         let connection = self.peers.connection(Lane::Session, &self.name, &self.address, self.dial).await?;

@@ -146,7 +146,7 @@ async fn take_part(
     let pace = Pace { beat: LEASE / 10, lease: LEASE };
     let (runner, _handle) =
         Runner::<TokioRuntime, _>::new(facts, pace, voters, processes, record(&data), || rand::rng().next_u64());
-    let feeds = Feeds { heard, children, stop };
+    let feeds = Feeds { heard, children, stop_requested: stop.clone(), stop };
     runner.run(feeds).await.unwrap_or_else(|error| panic!("an agent: {error}"));
 }
 
@@ -177,7 +177,7 @@ impl Processes for NoProcesses {
     }
 
     fn start(&mut self, path: Path, incarnation: Incarnation, _: SessionId, _: Arc<ProcessSpec>) {
-        self.say(ChildEvent::Started { path, incarnation, pid: 1, is_ready: true, at: Instant::now() });
+        self.say(ChildEvent::Started { path, incarnation, pid: 1, is_ready: true });
     }
 
     fn renew(&mut self, session: SessionId, kill_at: BootTime) {

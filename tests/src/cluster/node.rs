@@ -161,6 +161,15 @@ impl NodeProcess {
         wait_until_blocking("the guard", SOON, look, Option::is_some).unwrap_or_default()
     }
 
+    /// The process id of its sentinel.
+    ///
+    /// # Panics
+    /// If there is none within [`SOON`].
+    pub fn sentinel(&self) -> u32 {
+        let look = || children_of(self.pid()).into_iter().find(|child| command_line(*child).ends_with(" sentinel "));
+        wait_until_blocking("the sentinel", SOON, look, Option::is_some).unwrap_or_default()
+    }
+
     /// The process ids of its reapers: the children of its guard.
     pub fn reapers(&self) -> Vec<u32> {
         children_of(self.guard())

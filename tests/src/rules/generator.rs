@@ -458,6 +458,8 @@ impl Generator {
                     ran: Duration::MAX,
                     healthy: Some(Duration::MAX),
                     out_of_memory: pando_protocol::cause::OutOfMemory::No,
+                    left_behind: 0,
+                    probe_failure: None,
                     stderr: None,
                 };
                 Observation::Exited { path, incarnation, exit, started: Vec::new() }

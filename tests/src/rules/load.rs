@@ -107,8 +107,15 @@ impl Load {
     /// A child exits with code 0 after two seconds.
     pub fn exit(&self, child: &str) -> Command {
         let ran = Duration::from_secs(2);
-        let exit =
-            Exit { how: ExitHow::Code(0), ran, healthy: Some(ran), out_of_memory: OutOfMemory::No, stderr: None };
+        let exit = Exit {
+            how: ExitHow::Code(0),
+            ran,
+            healthy: Some(ran),
+            out_of_memory: OutOfMemory::No,
+            left_behind: 0,
+            probe_failure: None,
+            stderr: None,
+        };
         let incarnation = self.run(child).incarnation;
         self.report(child, Observation::Exited { path: path(child), incarnation, exit, started: Vec::new() })
     }

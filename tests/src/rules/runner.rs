@@ -303,6 +303,8 @@ impl Runner {
             ran: if has_started { now.saturating_sub(run.started) } else { Duration::ZERO },
             healthy: run.ready.map(|ready| now.saturating_sub(ready)),
             out_of_memory,
+            left_behind: 0,
+            probe_failure: None,
             stderr: stderr.map(str::to_owned),
         };
         run.state = Local::Over;

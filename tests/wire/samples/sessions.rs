@@ -91,6 +91,8 @@ pub fn observations() -> Vec<Observation> {
             ran: Duration::from_millis(12),
             healthy: Some(Duration::ZERO),
             out_of_memory: OutOfMemory::Likely,
+            left_behind: 0,
+            probe_failure: None,
             stderr: Some("boom\n".into()),
         },
         started: vec![299, 300],

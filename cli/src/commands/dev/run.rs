@@ -46,7 +46,7 @@ pub async fn run(folder: &Path, wanted: Wanted, context_name: &str, environment:
     output::say(
         "pando: stopping every node; children get their grace period (at most 30 s); press Ctrl-C again to kill them",
     );
-    let stopped = grove.stop(stop.next()).await;
+    let stopped = grove.stop(stop.repeated()).await;
     if served.is_ok() && stopped.is_ok() {
         output::say("pando: stopped; nothing runs any more, and the data is kept for the next `pando dev`");
     }
@@ -211,6 +211,17 @@ impl StopSignals {
         })
     }
 
+    /// Waits for a second signal. It ignores those that come right after the first one.
+    async fn repeated(&mut self) {
+        let first = Instant::now();
+        loop {
+            self.next().await;
+            if first.elapsed() >= SAME_SIGNAL {
+                return;
+            }
+        }
+    }
+
     /// Waits for one of them. Cancel-safe.
     async fn next(&mut self) {
         tokio::select! {
@@ -222,6 +233,8 @@ impl StopSignals {
     }
 }
 
+/// Signals within this time count as one. Wrappers such as `timeout` signal both the process and its group.
+const SAME_SIGNAL: Duration = Duration::from_millis(250);
 /// Most time from the start of the nodes to a leader. It takes a second; a machine that is busy with a build needs far more.
 const LEADER_LIMIT: Duration = Duration::from_secs(60);
 /// Once there is a leader, nodes have this long to take part before they are said to be missing.

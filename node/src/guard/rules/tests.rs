@@ -35,11 +35,11 @@ fn renew(session: SessionId, kill_at: u64) -> Event {
 }
 
 fn ended(number: u64, how: EndedHow, killed: bool) -> FromGuard {
-    FromGuard::Ended { run: run(number), ending: Ending { how, ran: Duration::ZERO, killed } }
+    FromGuard::Ended { run: run(number), ending: Ending::without_details(how, killed) }
 }
 
 fn last_word(number: u64) -> Event {
-    let ending = Ending { how: EndedHow::Code(0), ran: Duration::ZERO, killed: false };
+    let ending = Ending::without_details(EndedHow::Code(0), false);
     Event::Reaper(run(number), Word::Ended(ending))
 }
 

@@ -110,10 +110,10 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             | ChildEvent::Renewed { .. }
             | ChildEvent::Fenced { .. }
             | ChildEvent::SessionGone { .. } => {}
-            ChildEvent::Started { path, incarnation, pid, is_ready, .. } => {
+            ChildEvent::Started { path, incarnation, pid, is_ready } => {
                 self.started(incarnation, Observation::Started { path, incarnation, pid, is_ready });
             }
-            ChildEvent::Ready { path, incarnation, .. } => {
+            ChildEvent::Ready { path, incarnation } => {
                 self.observe_alive(incarnation, Observation::Ready { path, incarnation });
             }
             ChildEvent::NeverStarted { path, incarnation } => self.never_started(path, incarnation),
@@ -121,8 +121,11 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
                 self.observe_alive(incarnation, Observation::WorkerReady { path, incarnation, readiness });
             }
             ChildEvent::Settled { incarnation, settlements } => self.settled(incarnation, settlements),
-            ChildEvent::Exited { path, incarnation, mut exit, started, .. } => {
-                if self.runs().exited(&path, incarnation, R::Instant::now(), Some(&mut exit)) {
+            ChildEvent::Exited { path, incarnation, mut exit, started, age, may_be_service_stop } => {
+                if may_be_service_stop {
+                    self.count_as_stopped(&path, incarnation);
+                }
+                if self.runs().exited(&path, incarnation, R::Instant::now() - age, Some(&mut exit)) {
                     // What its worker settled counts only before its end.
                     self.say_all_settled();
                     self.observe(Observation::Exited { path, incarnation, exit, started });

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use openraft::AsyncRuntime;
+use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::Observation;
 use pando_supervision::desired::Local;
 
@@ -54,6 +55,13 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             said_left: false,
             lost_patience: false,
         });
+    }
+
+    /// During a shutdown, tells the cluster that the run was stopped. The service manager has signalled it directly.
+    pub(super) fn count_as_stopped(&mut self, path: &Path, incarnation: Incarnation) {
+        if self.leaves_since.is_some() && self.runs().stands(incarnation) == Some(Local::Running) {
+            self.observe(Observation::Stopping { path: path.clone(), incarnation });
+        }
     }
 
     /// A node that was told to go, and that no leader hears, stops all itself while its lease lasts, the newest first; so does

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use openraft_rt_sim::{SimInstant, SimJoinHandle, SimRuntime};
-use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
+use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::mail::{Hand, Readiness, Settlement, Word};
 use pando_protocol::session::{Ending, LeaderWord, Observation, RunnerWord, SessionRequest, Wanted};
@@ -168,7 +168,7 @@ fn play(guard: Guard, test: impl AsyncFnOnce(&mut World)) {
         let pace = Pace { beat: BEAT, lease: LEASE };
         let (runner, _handle) = Runner::<SimRuntime, _>::new(facts, pace, voters, played, record, another);
         let stop = CancellationToken::new();
-        let feeds = Feeds { heard: hearing, children, stop: stop.clone() };
+        let feeds = Feeds { heard: hearing, children, stop_requested: stop.clone(), stop: stop.clone() };
         let running = Some(SimRuntime::spawn(runner.run(feeds)));
         let answers = true;
         test(&mut World { words, beside, heard, events, orders, guard, stop, running, answers, _folder: folder }).await;
@@ -205,20 +205,21 @@ fn ending(number: u64) -> Ending {
 }
 
 fn started(number: u64) -> ChildEvent {
-    ChildEvent::Started {
-        path: path(),
-        incarnation: Incarnation(number),
-        pid: 9,
-        is_ready: false,
-        at: std::time::Instant::now(),
-    }
+    ChildEvent::Started { path: path(), incarnation: Incarnation(number), pid: 9, is_ready: false }
 }
 
 fn exited(number: u64) -> ChildEvent {
     let how = ExitHow::Code(1);
-    let exit = Exit { how, ran: BEAT, healthy: None, out_of_memory: OutOfMemory::No, stderr: None };
-    let (started, at) = (Vec::new(), std::time::Instant::now());
-    ChildEvent::Exited { path: path(), incarnation: Incarnation(number), exit, started, at }
+    let exit = Exit::new(how, BEAT);
+    let (started, age) = (Vec::new(), Duration::ZERO);
+    ChildEvent::Exited {
+        path: path(),
+        incarnation: Incarnation(number),
+        exit,
+        started,
+        age,
+        may_be_service_stop: false,
+    }
 }
 
 fn gone(session: SessionId) -> ChildEvent {

@@ -1,7 +1,7 @@
 use std::sync::atomic::Ordering;
 
 use openraft_rt_sim::SimRuntime;
-use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
+use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Change, Write};
 use pando_protocol::session::Desired;
@@ -59,7 +59,7 @@ fn one_child() -> TreeSpec {
 fn exited(desired: &Desired) -> Observation {
     let (path, incarnation) = (desired.run[0].path.clone(), desired.run[0].incarnation);
     let (ran, how) = (Duration::from_millis(5), ExitHow::Code(1));
-    let exit = Exit { how, ran, healthy: None, out_of_memory: OutOfMemory::No, stderr: None };
+    let exit = Exit::new(how, ran);
     Observation::Exited { path, incarnation, exit, started: Vec::new() }
 }
 

@@ -19,10 +19,11 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &Over, s
         }
         reason => reason.as_str(),
     });
-    let (class, message) = classify(run, stopped, over, spec);
+    let (class, mut message) = classify(run, stopped, over, spec);
     let (code, signal, stderr) = match over {
         Over::NeverStarted | Over::Stopped { .. } | Over::Lost { .. } => (None, None, String::new()),
         Over::Exited { exit, .. } => {
+            message.extend(remark(exit, class));
             let stderr = match &exit.stderr {
                 Some(text) => evidence(text).to_owned(),
                 None => last_stderr(cluster, path, &run.node),
@@ -41,6 +42,18 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &Over, s
     };
     let (incarnation, node) = (Some(run.incarnation), Some(run.node.clone()));
     Cause { path: path.clone(), class, message, code, signal, incarnation, node, stderr }
+}
+
+/// What the message adds about the probe, or about processes that outlived the main process.
+fn remark(exit: &Exit, class: CauseClass) -> Option<String> {
+    let killed = || format!("; killed {} process{}", exit.left_behind, if exit.left_behind == 1 { "" } else { "es" });
+    match exit.how {
+        _ if exit.left_behind == 0 => Some(format!("; the probe {}", clipped(exit.probe_failure.as_ref()?, MAX_WHY))),
+        _ if class == CauseClass::Stopped => Some(killed() + " that did not stop in time"),
+        ExitHow::Code(0) => Some(killed() + " that it left behind (a child must stay in the foreground)"),
+        ExitHow::Code(_) => Some(killed() + " that it left behind"),
+        _ => None,
+    }
 }
 
 /// The standard error of the last process of this child that ended on `node`, which its runner does not send twice.

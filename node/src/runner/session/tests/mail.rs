@@ -104,9 +104,13 @@ fn all_that_a_run_settled_is_told_before_its_end() {
         world.runs(&[1]).await;
         world.happens(settles(1, &[1])).await;
         world.happens(settles(1, &[2])).await;
-        let ChildEvent::Exited { path, incarnation, exit, at, .. } = exited(1) else { unreachable!() };
+        let ChildEvent::Exited { path, incarnation, exit, age, may_be_service_stop, .. } = exited(1) else {
+            unreachable!()
+        };
         let (started, end) = (vec![3], exit.clone());
-        world.happens(ChildEvent::Exited { path, incarnation, exit, started: started.clone(), at }).await;
+        world
+            .happens(ChildEvent::Exited { path, incarnation, exit, started: started.clone(), age, may_be_service_stop })
+            .await;
         world.happens(settles(1, &[4])).await;
         assert_eq!(world.observed().await, (FIRST, 1, settled(&[1])));
         assert_eq!(world.observed().await, (FIRST, 2, settled(&[2])));

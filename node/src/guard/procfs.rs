@@ -1,0 +1,88 @@
+//! Reads what `/proc` says about processes.
+
+use std::fs;
+use std::io;
+
+use rustix::process::Pid;
+
+/// What `/proc/PID/stat` says about a process.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stat {
+    /// The process.
+    pub pid: Pid,
+    /// Its short name.
+    pub name: String,
+    /// Its parent. `None` for the first process of a PID namespace.
+    pub parent: Option<Pid>,
+    /// When it started, in clock ticks since boot. Together with the pid, this identifies a process.
+    pub started: u64,
+    /// Whether all its threads have ended.
+    pub is_dead: bool,
+}
+
+impl Stat {
+    /// Returns `None` if the process is gone or hidden.
+    pub fn of(pid: Pid) -> io::Result<Option<Self>> {
+        Ok(read(pid, "stat")?.and_then(|text| Self::parse(pid, &text)))
+    }
+
+    fn parse(pid: Pid, text: &str) -> Option<Self> {
+        // The name is in parentheses and may contain any character.
+        let (name, fields) = text.split_once('(')?.1.rsplit_once(')')?;
+        let fields: Vec<&str> = fields.split_whitespace().collect();
+        let (state, parent, threads, started) = (*fields.first()?, fields.get(1)?, *fields.get(17)?, fields.get(19)?);
+        // A process whose first thread has ended looks like a zombie, although its other threads still run.
+        let is_dead = matches!(state, "Z" | "X") && matches!(threads, "0" | "1");
+        Some(Self { pid, name: name.to_owned(), parent: parse_pid(parent), started: started.parse().ok()?, is_dead })
+    }
+}
+
+/// The ids of all visible processes.
+pub fn pids() -> io::Result<Vec<Pid>> {
+    let mut pids = Vec::new();
+    for entry in fs::read_dir("/proc")? {
+        pids.extend(entry?.file_name().to_str().and_then(parse_pid));
+    }
+    Ok(pids)
+}
+
+/// All visible processes that have not ended.
+pub fn living() -> io::Result<Vec<Stat>> {
+    let mut living = Vec::new();
+    for pid in pids()? {
+        living.extend(Stat::of(pid)?.filter(|stat| !stat.is_dead));
+    }
+    Ok(living)
+}
+
+/// Reads a file of a process. Returns `None` if the process is gone, or if this user may not read the file.
+pub fn read(pid: Pid, file: &str) -> io::Result<Option<String>> {
+    match fs::read(format!("/proc/{}/{file}", pid.as_raw_nonzero())) {
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Err(error) => match error.raw_os_error() {
+            Some(libc::ENOENT | libc::ESRCH | libc::EACCES | libc::EPERM) => Ok(None),
+            _ => Err(error),
+        },
+    }
+}
+
+/// Parses a process id.
+pub fn parse_pid(text: &str) -> Option<Pid> {
+    Pid::from_raw(text.parse().ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_zombie_is_dead_only_if_it_has_no_other_thread() {
+        let stat = |threads: u32| {
+            let text = format!("1 (a) R (b) Z 7 1 1 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads} 0 4242 0 0");
+            Stat::parse(Pid::INIT, &text).unwrap()
+        };
+        let name = "a) R (b".into();
+        assert_eq!(stat(1), Stat { pid: Pid::INIT, name, parent: Pid::from_raw(7), started: 4242, is_dead: true });
+        assert!(!stat(2).is_dead);
+    }
+}

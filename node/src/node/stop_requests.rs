@@ -1,0 +1,56 @@
+//! The ways to ask a node to shut down: SIGTERM, SIGINT, and optionally the end of standard input.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use tokio::io::{AsyncReadExt, Stdin};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Requests within this time count as one. Wrappers such as `timeout` signal both the process and its group.
+const SAME_REQUEST: Duration = Duration::from_millis(250);
+
+/// The requests to shut down.
+pub struct StopRequests {
+    requests: mpsc::Receiver<&'static str>,
+    _listener: AbortOnDropHandle<()>,
+}
+
+impl StopRequests {
+    /// Listens in a task of its own, so that each request is timed when it arrives.
+    pub fn listen(with_stdin: bool) -> io::Result<Self> {
+        let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let mut stdin = with_stdin.then(tokio::io::stdin);
+        // The second request ends the node, so a third one may be dropped.
+        let (sender, requests) = mpsc::channel(2);
+        let listener = tokio::spawn(async move {
+            let mut last: Option<Instant> = None;
+            loop {
+                let why = tokio::select! {
+                    biased;
+                    Some(()) = terminate.recv() => "SIGTERM",
+                    Some(()) = interrupt.recv() => "SIGINT",
+                    () = closed(&mut stdin) => "standard input was closed",
+                };
+                if last.is_none_or(|last| last.elapsed() >= SAME_REQUEST) {
+                    last = Some(Instant::now());
+                    _ = sender.try_send(why);
+                }
+            }
+        });
+        Ok(Self { requests, _listener: AbortOnDropHandle::new(listener) })
+    }
+
+    /// Waits for the next request, and says where it came from.
+    pub async fn next(&mut self) -> &'static str {
+        self.requests.recv().await.unwrap_or("the listener for signals has ended")
+    }
+}
+
+async fn closed(stdin: &mut Option<Stdin>) {
+    let Some(input) = stdin else { return std::future::pending().await };
+    let mut ignored = [0; 64];
+    while !matches!(input.read(&mut ignored).await, Ok(0) | Err(_)) {}
+    *stdin = None;
+}
