@@ -11,7 +11,10 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
-use crate::control::{CHANGES_WAITING, Control, MailLane, PROOFS_WAITING, PROPOSALS_WAITING, members_of};
+use crate::control::{
+    CHANGES_WAITING, ChangeRequest, Control, Leadership, MailLane, PROOFS_WAITING, PROPOSALS_WAITING, ProofRequest,
+    Proposal, Question, members_of,
+};
 use crate::directory::Directory;
 use crate::instruments::Instruments;
 use crate::memory::Memory;
@@ -22,7 +25,7 @@ use crate::raft::fatal::reason;
 use crate::raft::network::{Deadlines, Network};
 use crate::raft::proposer::Proposer;
 use crate::raft::service::{Evidence, Service};
-use crate::raft::state_machine::{Rules, StateMachine};
+use crate::raft::state_machine::{EventFeed, Published, Rules, StateMachine};
 use crate::raft::{Raft, bootstrap, campaign, leadership, members, pace, questions, raising, standing};
 use crate::sessions::MARGIN;
 use crate::storage::identity::DataFolder;
@@ -64,144 +67,41 @@ impl Voter {
         stop: &CancellationToken,
     ) -> Result<Self> {
         let rules = Rules { known: config.rules, ..RULES };
-        let snapshots = SnapshotStore::open(folder.path()).context("cannot open the snapshot")?;
-        let instruments = Instruments::default();
-        let (machine, published, events) =
-            StateMachine::open(snapshots.clone(), rules).context("cannot load the snapshot")?;
+        let (storage, machine) = VoterStorage::open(config, folder, memory, rules)?;
         let state_ended = machine.end();
-        let options = LogOptions::for_size(config.log_bytes).within_memory(memory.reading().usable);
-        let log = LogStore::open(&folder.log(), &options).context("cannot open the log")?;
-        for Cut { path, offset, bytes } in log.cuts() {
-            tracing::warn!(
-                file = %path.display(), offset, bytes,
-                "the log ended inside a record, which happens after a crash or on a full disk: that end was cut; the \
-                 record was never acknowledged, and the leader sends any missing entries, so there is nothing to do"
-            );
-        }
-        let log = log.noting(instruments.sync.clone());
-        let snapshot = published.borrow().applied.map(|applied| applied.index);
-        log.ensure_follows(snapshot).context("cannot use the log")?;
-        log.ensure_known_rules(snapshot, rules.known).context("cannot use the log")?;
-        let times = config.times;
-        let raft_times =
-            Times { heartbeat: times.heartbeat, election_min: times.election_min, election_max: times.election_max };
-        let raft_config = raft_config(credentials.now().cluster(), &raft_times)
-            .validate()
-            .context("the Raft timeouts are inconsistent")?;
-        let network = Network::<Snapshot>::new(peers.clone(), Deadlines::of(times.heartbeat, times.election_max));
-        let raft = NodeRaft::new(
-            folder.raft_id(),
-            Arc::new(raft_config),
-            network,
-            log.clone(),
-            machine.noting(instruments.clone()),
-        )
-        .await
-        .map_err(|fatal| anyhow!("raft does not start: {}", reason(&fatal)))?;
+        let raft = start_raft(machine, &storage, config, folder, credentials, peers).await?;
+        let (control, ends) = make_control(config, &storage);
+        let mut parts = VoterTasks { raft: &raft, control: &control, config, peers, stop, tasks: JoinSet::new() };
+        parts.propose(ends.proposed, ends.mailed, memory);
+        parts.lead(ends.asked, credentials);
+        parts.manage_members(ends.wanted);
+        parts.raise_rules();
+        let mut tasks = parts.tasks;
+        tasks.spawn(questions::answer(raft.clone(), folder.raft_id(), ends.about_raft, TRANSFER_LIMIT, stop.clone()));
 
-        let (proposals, proposed) = mpsc::channel(PROPOSALS_WAITING);
-        let (mail, mailed) = MailLane::new();
-        let (proofs, asked) = mpsc::channel(PROOFS_WAITING);
-        let (asking, about_raft) = mpsc::channel(64);
-        let (changes, wanted) = mpsc::channel(CHANGES_WAITING);
-        let (led, leadership) = watch::channel(leadership::unknown());
-        let (keeps, kept) = watch::channel(OnDisk::default());
-        let control = Control {
-            builds: Default::default(),
-            own: config.name.clone(),
-            proposals,
-            mail,
-            proofs,
-            questions: asking,
-            changes,
-            published: published.clone(),
-            leadership: leadership.clone(),
-            events,
-            instruments: instruments.clone(),
-            kept: kept.clone(),
-        };
+        let VoterStorage { log, snapshots, published, .. } = storage;
         let (fail, failed) = watch::channel(None);
-        let own = folder.raft_id();
-        let mut tasks = JoinSet::new();
-        let capacities = Capacities::new(config.name.clone(), memory.clone());
-        tasks.spawn(ask_capacities(capacities.clone(), control.clone(), peers.clone(), stop.clone()));
-        let proposer = Proposer {
-            raft: raft.clone(),
-            published: published.clone(),
-            leadership,
-            proposals: proposed,
-            mail: mailed,
-            wall,
-            took: instruments.commit.clone(),
-            capacities,
-            stop: stop.clone(),
-        };
-        tasks.spawn_on(proposer.run(), &Pool::Work.handle());
-        // Between two heartbeats of a quiet leader nobody answers anything.
-        let of_late = times.heartbeat * 2;
-        tasks.spawn(leadership::prove(raft.clone(), asked, times.election_max, of_late, stop.clone()));
-        tasks.spawn(questions::answer(raft.clone(), own, about_raft, TRANSFER_LIMIT, stop.clone()));
-        let (state, ruled) = (published.clone(), published.clone());
-        let keeper = members::Keeper {
-            raft: raft.clone(),
-            neighbours: peers.clone(),
-            configured: config.voters.clone(),
-            session_is_over: times.lease + MARGIN,
-            // What is kept may run on after a lease, and knows nothing of Raft.
-            leases: Box::new(move |name| state.borrow().cluster.nodes.get(name).map_or(0, |node| node.leases())),
-            rules: Box::new(move || ruled.borrow().cluster.head.rules),
-            changes: wanted,
-            stop: stop.clone(),
-        };
-        tasks.spawn(keeper.run());
-        tasks.spawn(pace::keep(raft.clone(), times.heartbeat, times.election_min, stop.clone()));
-        tasks.spawn(standing::tell(raft.clone(), control.clone(), stop.clone()));
-        let (held, _) = watch::channel(None);
-        tasks.spawn(campaign::watch_leader(raft.clone(), credentials.clone(), times.election_max, held, stop.clone()));
         let retention = Retention {
             log,
             snapshots: snapshots.clone(),
             limits: Limits::for_size(config.log_bytes),
             wall,
-            kept: keeps,
+            kept: ends.on_disk,
         };
         let evidence = Evidence::default();
-        let beginning = bootstrap::Beginning {
-            own: config.name.clone(),
-            configured: config.voters.clone(),
-            joins: config.joins,
-            advertise: config.advertise.clone(),
-            evidence: evidence.clone(),
-            listens: LISTENS.max(times.heartbeat * 4),
-        };
+        let beginning = beginning(config, &evidence);
         let follow = leadership::follow(
             raft.clone(),
             !config.joins,
             directory.watch(),
             published,
-            led,
+            ends.led,
             // After this the others have elected another one, where they could.
-            times.election_max * 2,
+            config.times.election_max * 2,
             state_ended,
             stop.clone(),
         );
         tasks.spawn(watch_over(raft.clone(), peers.clone(), beginning, retention, follow, fail, stop.clone()));
-        let (leading, raising) = (control.clone(), control.clone());
-        let behind = async move || leading.leads_by_rules_below(rules.known).await;
-        let propose = async move |version| {
-            tracing::info!(version, "every voter knows newer rules: switching the cluster to them");
-            // Where it leads no more the next leader asks anew.
-            _ = raising.propose(Command::RaiseRules(version)).await;
-        };
-        tasks.spawn(raising::raise(
-            raft.clone(),
-            peers.clone(),
-            rules.known,
-            raising::ASK_EVERY,
-            behind,
-            propose,
-            stop.clone(),
-        ));
         let name = config.name.clone();
         let service = Service::new(raft.clone(), snapshots, name, directory.clone(), evidence, rules.known);
         Ok(Self { control, service, raft, failed, tasks })
@@ -235,6 +135,205 @@ impl Voter {
             while self.tasks.join_next().await.is_some() {}
         })
         .await;
+    }
+}
+
+/// What a voter has on disk, and the state that it has loaded from there.
+pub struct VoterStorage {
+    /// The Raft log.
+    pub log: LogStore,
+    /// The snapshots.
+    pub snapshots: SnapshotStore,
+    /// The state after the last applied entry.
+    pub published: watch::Receiver<Published<TokioRuntime>>,
+    /// The events of applied entries.
+    pub events: EventFeed,
+    /// The measurements of log and state machine.
+    pub instruments: Instruments,
+}
+
+impl VoterStorage {
+    /// Opens snapshot and log, and checks that they fit together. Also returns the state machine, for Raft.
+    ///
+    /// # Errors
+    /// If a file is damaged or needs newer rules.
+    pub fn open(
+        config: &Config,
+        folder: &DataFolder,
+        memory: &Memory,
+        rules: Rules,
+    ) -> Result<(Self, StateMachine<TokioRuntime>)> {
+        let snapshots = SnapshotStore::open(folder.path()).context("cannot open the snapshot")?;
+        let instruments = Instruments::default();
+        let (machine, published, events) =
+            StateMachine::open(snapshots.clone(), rules).context("cannot load the snapshot")?;
+        let options = LogOptions::for_size(config.log_bytes).within_memory(memory.reading().usable);
+        let log = LogStore::open(&folder.log(), &options).context("cannot open the log")?;
+        for Cut { path, offset, bytes } in log.cuts() {
+            tracing::warn!(
+                file = %path.display(), offset, bytes,
+                "the log ended inside a record, which happens after a crash or on a full disk: that end was cut; the \
+                 record was never acknowledged, and the leader sends any missing entries, so there is nothing to do"
+            );
+        }
+        let log = log.noting(instruments.sync.clone());
+        let snapshot = published.borrow().applied.map(|applied| applied.index);
+        log.ensure_follows(snapshot).context("cannot use the log")?;
+        log.ensure_known_rules(snapshot, rules.known).context("cannot use the log")?;
+        Ok((Self { log, snapshots, published, events, instruments }, machine))
+    }
+}
+
+async fn start_raft(
+    machine: StateMachine<TokioRuntime>,
+    storage: &VoterStorage,
+    config: &Config,
+    folder: &DataFolder,
+    credentials: &Credentials,
+    peers: &Peers,
+) -> Result<NodeRaft> {
+    let VoterStorage { log, instruments, .. } = storage;
+    let times = config.times;
+    let raft_times =
+        Times { heartbeat: times.heartbeat, election_min: times.election_min, election_max: times.election_max };
+    let raft_config = raft_config(credentials.now().cluster(), &raft_times)
+        .validate()
+        .context("the Raft timeouts are inconsistent")?;
+    let network = Network::<Snapshot>::new(peers.clone(), Deadlines::of(times.heartbeat, times.election_max));
+    NodeRaft::new(folder.raft_id(), Arc::new(raft_config), network, log.clone(), machine.noting(instruments.clone()))
+        .await
+        .map_err(|fatal| anyhow!("raft does not start: {}", reason(&fatal)))
+}
+
+/// The other ends of the channels in a [`Control`].
+struct ControlEnds {
+    proposed: mpsc::Receiver<Proposal>,
+    mailed: mpsc::Receiver<Proposal>,
+    asked: mpsc::Receiver<ProofRequest>,
+    about_raft: mpsc::Receiver<Question>,
+    wanted: mpsc::Receiver<ChangeRequest>,
+    led: watch::Sender<Leadership<TokioRuntime>>,
+    on_disk: watch::Sender<OnDisk>,
+}
+
+fn make_control(config: &Config, storage: &VoterStorage) -> (Control<TokioRuntime>, ControlEnds) {
+    let VoterStorage { published, events, instruments, .. } = storage;
+    let (proposals, proposed) = mpsc::channel(PROPOSALS_WAITING);
+    let (mail, mailed) = MailLane::new();
+    let (proofs, asked) = mpsc::channel(PROOFS_WAITING);
+    let (asking, about_raft) = mpsc::channel(64);
+    let (changes, wanted) = mpsc::channel(CHANGES_WAITING);
+    let (led, leadership) = watch::channel(leadership::unknown());
+    let (on_disk, kept) = watch::channel(OnDisk::default());
+    let control = Control {
+        builds: Default::default(),
+        own: config.name.clone(),
+        proposals,
+        mail,
+        proofs,
+        questions: asking,
+        changes,
+        published: published.clone(),
+        leadership,
+        events: events.clone(),
+        instruments: instruments.clone(),
+        kept,
+    };
+    (control, ControlEnds { proposed, mailed, asked, about_raft, wanted, led, on_disk })
+}
+
+/// Starts the tasks that work beside Raft.
+struct VoterTasks<'a> {
+    raft: &'a NodeRaft,
+    control: &'a Control<TokioRuntime>,
+    config: &'a Config,
+    peers: &'a Peers,
+    stop: &'a CancellationToken,
+    tasks: JoinSet<()>,
+}
+
+impl VoterTasks<'_> {
+    /// Writes commands to the log, as long as the voters have memory for them.
+    fn propose(&mut self, proposed: mpsc::Receiver<Proposal>, mailed: mpsc::Receiver<Proposal>, memory: &Memory) {
+        let Self { raft, control, config, peers, stop, ref mut tasks } = *self;
+        let Control { published, instruments, .. } = control;
+        let capacities = Capacities::new(config.name.clone(), memory.clone());
+        tasks.spawn(ask_capacities(capacities.clone(), control.clone(), peers.clone(), stop.clone()));
+        let proposer = Proposer {
+            raft: raft.clone(),
+            published: published.clone(),
+            leadership: control.leadership.clone(),
+            proposals: proposed,
+            mail: mailed,
+            wall,
+            took: instruments.commit.clone(),
+            capacities,
+            stop: stop.clone(),
+        };
+        tasks.spawn_on(proposer.run(), &Pool::Work.handle());
+    }
+
+    /// Confirms this voter's leadership, paces its heartbeats, and starts an election if the leader dies.
+    fn lead(&mut self, asked: mpsc::Receiver<ProofRequest>, credentials: &Credentials) {
+        let Self { raft, control, config: Config { times, .. }, stop, ref mut tasks, .. } = *self;
+        // Between two heartbeats of a quiet leader nobody answers anything.
+        let of_late = times.heartbeat * 2;
+        tasks.spawn(leadership::prove(raft.clone(), asked, times.election_max, of_late, stop.clone()));
+        tasks.spawn(pace::keep(raft.clone(), times.heartbeat, times.election_min, stop.clone()));
+        tasks.spawn(standing::tell(raft.clone(), control.clone(), stop.clone()));
+        let (held, _) = watch::channel(None);
+        tasks.spawn(campaign::watch_leader(raft.clone(), credentials.clone(), times.election_max, held, stop.clone()));
+    }
+
+    /// Adds and removes voters.
+    fn manage_members(&mut self, wanted: mpsc::Receiver<ChangeRequest>) {
+        let Self { raft, control: Control { published, .. }, config, peers, stop, ref mut tasks } = *self;
+        let (state, ruled) = (published.clone(), published.clone());
+        let keeper = members::Keeper {
+            raft: raft.clone(),
+            neighbours: peers.clone(),
+            configured: config.voters.clone(),
+            session_is_over: config.times.lease + MARGIN,
+            // What is kept may run on after a lease, and knows nothing of Raft.
+            leases: Box::new(move |name| state.borrow().cluster.nodes.get(name).map_or(0, |node| node.leases())),
+            rules: Box::new(move || ruled.borrow().cluster.head.rules),
+            changes: wanted,
+            stop: stop.clone(),
+        };
+        tasks.spawn(keeper.run());
+    }
+
+    /// Switches the cluster to newer rules once all voters know them.
+    fn raise_rules(&mut self) {
+        let Self { raft, control, config, peers, stop, ref mut tasks } = *self;
+        let known = config.rules;
+        let (leading, raising) = (control.clone(), control.clone());
+        let behind = async move || leading.leads_by_rules_below(known).await;
+        let propose = async move |version| {
+            tracing::info!(version, "every voter knows newer rules: switching the cluster to them");
+            // Where it leads no more the next leader asks anew.
+            _ = raising.propose(Command::RaiseRules(version)).await;
+        };
+        tasks.spawn(raising::raise(
+            raft.clone(),
+            peers.clone(),
+            known,
+            raising::ASK_EVERY,
+            behind,
+            propose,
+            stop.clone(),
+        ));
+    }
+}
+
+fn beginning(config: &Config, evidence: &Evidence) -> bootstrap::Beginning {
+    bootstrap::Beginning {
+        own: config.name.clone(),
+        configured: config.voters.clone(),
+        joins: config.joins,
+        advertise: config.advertise.clone(),
+        evidence: evidence.clone(),
+        listens: LISTENS.max(config.times.heartbeat * 4),
     }
 }
 

@@ -1,0 +1,168 @@
+//! What all parts of a node share: its identity, its data folder, its sockets and its view of the other nodes.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use pando_protocol::client::identity::{Identity, IdentityFiles, Role};
+use pando_protocol::client::quic::{self, Tuning};
+use rand::Rng;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::{Config, Network};
+use crate::directory::Directory;
+use crate::disk::remedy;
+use crate::guard::{GuardLock, mark, sweep};
+use crate::memory::Memory;
+use crate::runner::place::Place;
+use crate::runner::record::SessionRecord;
+use crate::storage::identity::DataFolder;
+use crate::traces::Traces;
+use crate::transport::{Credentials, Peers};
+
+/// The guard and the reapers of a former node process of this folder have this long to be gone.
+const LOCK_LIMIT: Duration = Duration::from_secs(10);
+
+/// What all parts of a node share.
+pub struct Resources {
+    /// The node's configuration.
+    pub config: Config,
+    /// The name of its cluster.
+    pub cluster: String,
+    /// Its data folder.
+    pub folder: DataFolder,
+    /// Its QUIC endpoint.
+    pub endpoint: quinn::Endpoint,
+    /// The timeouts of its connections.
+    pub tuning: Tuning,
+    /// Its current certificate.
+    pub credentials: Credentials,
+    /// Its connections to other nodes.
+    pub peers: Peers,
+    /// The voters that it knows.
+    pub directory: Directory,
+    /// Its memory limit.
+    pub memory: Memory,
+    /// Where its traces go.
+    pub traces: Traces,
+    /// Ends all its tasks.
+    pub stop: CancellationToken,
+}
+
+impl Resources {
+    /// Takes over the data folder and opens the QUIC endpoint. Adds the tasks that keep the resources current.
+    ///
+    /// # Errors
+    /// If the identity, the data folder or the address cannot be used.
+    pub async fn open(config: Config, tasks: &mut JoinSet<()>) -> Result<(Self, FolderClaim)> {
+        let (files, identity) = own_identity(&config)?;
+        let claim = FolderClaim::take(&config).await?;
+        let cluster = identity.cluster().to_owned();
+        let folder = DataFolder::open(&config.data, &cluster, &config.name, || rand::rng().next_u64())
+            .context("cannot use the data folder")?;
+        let tuning = match config.network {
+            Network::Lan => Tuning::lan(),
+            Network::Wan => Tuning::wan(),
+        };
+        let bound = quic::bind(&identity, config.listen, &tuning)
+            .with_context(|| format!("cannot listen on {}, UDP", config.listen))?;
+        tracing::info!(
+            node = %config.name, cluster, raft_id = folder.raft_id(), listen = %config.listen, http = ?config.http,
+            send_buffer = bound.send_buffer, receive_buffer = bound.receive_buffer, "the node starts"
+        );
+        let (credentials, renewal) =
+            Credentials::renewable(config.identity.clone(), (files, identity), bound.endpoint.clone(), tuning.clone());
+        let peers = Peers::new(bound.endpoint.clone(), credentials.clone(), &tuning);
+        let traces = traces_of(&config, &cluster).await?;
+        let stop = CancellationToken::new();
+        tasks.spawn(renewal.run(stop.clone()));
+        let directory = Directory::open(&config.data, config.voters.clone());
+        tasks.spawn(directory.clone().keep(config.data.clone(), stop.clone()));
+        let memory = Memory::new(config.memory_limit);
+        tracing::info!(limit = %memory.reading(), "the memory of this node");
+        let endpoint = bound.endpoint;
+        Ok((
+            Self { config, cluster, folder, endpoint, tuning, credentials, peers, directory, memory, traces, stop },
+            claim,
+        ))
+    }
+}
+
+/// The exclusive use of a data folder. No process of an earlier run on this folder is left.
+pub struct FolderClaim {
+    /// The lock, which the guard will share.
+    pub lock: GuardLock,
+    /// The mark for the processes of children.
+    pub mark: String,
+    /// The sessions of earlier runs, which are now proven to be over.
+    pub record: SessionRecord,
+}
+
+impl FolderClaim {
+    async fn take(config: &Config) -> Result<Self> {
+        let (lock, mark) = take_folder(config).await?;
+        let here = Place::here(&lock).context("cannot tell where this node runs")?;
+        let record = SessionRecord::open(&config.data, here)
+            .with_context(|| format!("cannot read the sessions of this node in {}", config.data.display()))?;
+        Ok(Self { lock, mark, record })
+    }
+}
+
+/// Opens the TCP port for other nodes, and the port for metrics and health checks if there is one.
+pub(super) async fn listen(config: &Config) -> Result<(TcpListener, Option<TcpListener>)> {
+    let tcp =
+        TcpListener::bind(config.listen).await.with_context(|| format!("cannot listen on {}, TCP", config.listen))?;
+    let web = match config.http {
+        Some(address) => Some(
+            TcpListener::bind(address)
+                .await
+                .with_context(|| format!("cannot serve metrics and health on {address}: choose another --http"))?,
+        ),
+        None => None,
+    };
+    Ok((tcp, web))
+}
+
+async fn traces_of(config: &Config, cluster: &str) -> Result<Traces> {
+    let Some(collector) = config.collector.clone() else { return Ok(Traces::off()) };
+    let (cluster, node) = (cluster.to_owned(), config.name.clone());
+    let traces = tokio::task::spawn_blocking(move || Traces::to(&collector, &cluster, &node)).await?;
+    traces.map_err(anyhow::Error::msg).context("cannot send traces")
+}
+
+fn own_identity(config: &Config) -> Result<(IdentityFiles, Identity)> {
+    let files = IdentityFiles::read(&config.identity).context("cannot use the identity of this node")?;
+    let identity = Identity::from_files(&files).context("cannot use the identity of this node")?;
+    if identity.role() != Role::Node || *identity.name() != config.name {
+        bail!(
+            "the certificate in {} is for {} with the role {}, but this node is {}: make its own certificate with \
+             `pando certs --node {}`",
+            config.identity.display(),
+            identity.name(),
+            identity.role().as_str(),
+            config.name,
+            config.name
+        );
+    }
+    Ok((files, identity))
+}
+
+/// Takes the lock that the guard of a former node process held, and kills what that one left: both together prove that
+/// nothing runs under its sessions.
+async fn take_folder(config: &Config) -> Result<(GuardLock, String)> {
+    let data = config.data.clone();
+    tokio::task::spawn_blocking(move || {
+        let lock = GuardLock::acquire(&data, LOCK_LIMIT).context("cannot lock the data folder")?;
+        let mark = mark(&data).map_err(|error| {
+            let advice = format!("cannot mark {}: {}, then start the node again", data.display(), remedy(&error));
+            anyhow::Error::new(error).context(advice)
+        })?;
+        let killed = sweep(&mark).context("processes of a former run of this node do not die")?;
+        if killed > 0 {
+            tracing::warn!(killed, "killed processes that a former run of this node had left");
+        }
+        Ok((lock, mark))
+    })
+    .await?
+}

@@ -1,0 +1,145 @@
+//! Waits for the end of a node, and stops its parts in order: first the children, then the network, then Raft.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use openraft::impls::TokioRuntime;
+use openraft::{AsyncRuntime, Instant};
+use pando_protocol::ids::NodeName;
+use tokio::task::JoinSet;
+
+use super::obituary::report_loss;
+use super::stop_requests::StopRequests;
+use super::{NodeRunner, RunnerParts, StartedNode};
+use crate::control::{Control, members_of};
+use crate::freshness::Freshness;
+use crate::going;
+use crate::runner::Feeds;
+use crate::threads::Pool;
+use crate::voter::Voter;
+
+/// Leadership has this long to move away from a node that was told to go.
+const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
+/// The guard has this long to end after everything was stopped.
+const GUARD_LIMIT: Duration = Duration::from_secs(2);
+
+type Moment = <TokioRuntime as AsyncRuntime>::Instant;
+
+impl StartedNode {
+    /// Runs children until the node is asked to shut down or cannot continue, and then ends all its parts.
+    ///
+    /// # Errors
+    /// See [`super::run`].
+    pub async fn run(self) -> Result<()> {
+        let Self { resources, mut voter, freshness, runner, mut tasks } = self;
+        let super::Resources { config, directory, peers, traces, stop, .. } = resources;
+        let RunnerParts { runner, feeds, children, links, .. } = runner;
+        let mut requests = StopRequests::listen(config.exit_with_stdin).context("cannot listen for signals")?;
+        let mut ended = until_the_end(&mut requests, runner, feeds, voter.as_mut(), &mut tasks).await;
+        match &ended {
+            Ok(since) => {
+                let since = *since;
+                children.shutdown(GUARD_LIMIT).await;
+                // Only a vote is needed by others.
+                if let Some((voter, freshness)) = voter.as_mut().filter(|voter| voter.control.votes()).zip(freshness) {
+                    ended = stay(&mut requests, voter, &freshness, since, config.times.lease).await.map(|()| since);
+                }
+            }
+            // While its own voter still runs: it may be the leader.
+            Err(error) => report_loss(&config, &directory, error).await,
+        }
+        stop.cancel();
+        drop(links);
+        peers.close();
+        if let Some(voter) = voter {
+            voter.end().await;
+        }
+        _ = tokio::time::timeout(GUARD_LIMIT, async { while tasks.join_next().await.is_some() {} }).await;
+        _ = tokio::task::spawn_blocking(move || traces.close()).await;
+        ended.map(|_| ())
+    }
+}
+
+/// Runs the runner until the node was told to go and everything has stopped, or until something that must not end has ended.
+/// Says when it was told.
+async fn until_the_end(
+    requests: &mut StopRequests,
+    runner: NodeRunner,
+    feeds: Feeds,
+    voter: Option<&mut Voter>,
+    tasks: &mut JoinSet<()>,
+) -> Result<Moment> {
+    let (stop_requested, leave) = (feeds.stop_requested.clone(), feeds.stop.clone());
+    let mut running = Pool::Lease.handle().spawn(runner.run(feeds));
+    let control = voter.as_ref().map(|voter| voter.control.clone());
+    let mut fatal = std::pin::pin!(raft_ends(voter));
+    let mut requested_at = None;
+    loop {
+        tokio::select! {
+            biased;
+            ended = &mut running => {
+                ended.context("the runner panicked")??;
+                return Ok(requested_at.unwrap_or_else(Moment::now));
+            }
+            why = &mut fatal => bail!("the control plane cannot go on: {why}"),
+            ended = tasks.join_next(), if !tasks.is_empty() => if let Some(Err(panicked)) = ended {
+                bail!("a task of this node panicked, which is a bug: {panicked}");
+            },
+            why = requests.next() => {
+                if requested_at.is_some() {
+                    bail!("second request to shut down ({why}): killing the remaining children");
+                }
+                requested_at = Some(Moment::now());
+                stop_requested.cancel();
+                tracing::info!(why, "shutting down: moving leadership and stopping children");
+                if let Some(control) = &control {
+                    hand_over(control).await;
+                }
+                leave.cancel();
+            }
+        }
+    }
+}
+
+/// Goes on as a voter while other nodes that were told to go need one, and leads them where nobody else can.
+async fn stay(
+    requests: &mut StopRequests,
+    voter: &mut Voter,
+    freshness: &Freshness<TokioRuntime>,
+    since: Moment,
+    lease: Duration,
+) -> Result<()> {
+    let control = voter.control.clone();
+    tokio::select! {
+        biased;
+        why = voter.ended() => bail!("the control plane cannot go on: {why}"),
+        why = requests.next() => bail!("second request to shut down ({why}): other nodes that stop now may lose their majority"),
+        () = going::until_not_needed(&control, freshness, since, lease) => {}
+    }
+    // Leadership may have come back from others that go; not where nobody is left to take it.
+    let (cluster, stored) = {
+        let published = control.published.borrow();
+        (published.cluster.clone(), published.membership.clone())
+    };
+    let is_up = |name: &NodeName| cluster.nodes.get(name).is_some_and(|node| node.current.is_some());
+    let is_another_up = members_of(&stored)
+        .is_some_and(|members| members.members.iter().any(|m| m.votes && m.name != control.own && is_up(&m.name)));
+    if is_another_up {
+        hand_over(&control).await;
+    }
+    Ok(())
+}
+
+async fn hand_over(control: &Control<TokioRuntime>) {
+    if control.leads() {
+        _ = tokio::time::timeout(HAND_OVER_LIMIT, control.transfer(None)).await;
+    }
+}
+
+/// Why the control plane cannot go on, when that happens; never on an agent.
+async fn raft_ends(voter: Option<&mut Voter>) -> String {
+    match voter {
+        Some(voter) => voter.ended().await,
+        None => std::future::pending().await,
+    }
+}
