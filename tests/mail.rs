@@ -63,7 +63,7 @@ fn mailboxes_keep_their_books_whatever_happens_and_drain_once_all_is_well() {
 }
 
 /// What the books tell apart.
-const REACHED: [&str; 28] = [
+const REACHED: [&str; 29] = [
     "a message killed its node",
     "a probe crashed",
     "back from the dead",
@@ -88,6 +88,7 @@ const REACHED: [&str; 28] = [
     "returned",
     "returned by a stop",
     "several accused",
+    "sick of failures",
     "swept in steps",
     "taken for sick",
     "the budget pays late",

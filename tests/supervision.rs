@@ -26,6 +26,10 @@ mod long_lives;
 mod mail_blame;
 #[path = "supervision/mail_cases.rs"]
 mod mail_cases;
+#[path = "supervision/mail_failures.rs"]
+mod mail_failures;
+#[path = "supervision/mail_ids.rs"]
+mod mail_ids;
 #[path = "supervision/mailboxes.rs"]
 mod mailboxes;
 #[cfg(feature = "probes")]

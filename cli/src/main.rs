@@ -17,6 +17,7 @@ mod differences;
 mod exit;
 mod following;
 mod human;
+mod message_text;
 mod output;
 #[cfg(test)]
 mod scripted_node;

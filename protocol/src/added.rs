@@ -33,6 +33,10 @@ fields! {
     41 ProbeFailure: Detail since 4, "the reason why a probe failed";
 
     // Mailboxes: 60 to 79.
+    60 MessageNumbers: Detail since 4, "the message numbers that are in use";
+    61 MailThrottle: Detail since 4, "the recent events of a mailbox";
+    62 WorkerFailures: Detail since 4, "the failures of a worker";
+    63 SentDuplicates: Detail since 4, "the states of messages that were sent again";
 
     // Logs: 80 to 99.
     80 LogCallOptions: Detail since 4, "the options of a client's request for logs";
@@ -71,6 +75,7 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         | Change::Redrive { .. }
         | Change::PurgeDead { .. }
         | Change::PurgeWaiting(_) => (2, "a request about mailboxes"),
+        Change::PurgeMessages { .. } => (4, "purging single messages"),
     };
     Some(Feature { since, name })
 }

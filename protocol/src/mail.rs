@@ -15,6 +15,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
+use crate::added;
 use crate::cause::CauseClass;
 use crate::ids::{Incarnation, NodeName, Path};
 
@@ -34,6 +35,8 @@ pub const MAX_FAILURE: usize = 4 << 10;
 pub const MAX_BATCH: usize = 10_000;
 /// Most bytes of messages in one request: with it, no request comes near the bound of a frame.
 pub const MAX_BATCH_BYTES: usize = 2 << 20;
+/// The reason in a rejection begins with these words if the mailbox does not know a message id.
+pub const UNKNOWN_MESSAGE: &str = "knows no message";
 
 /// Bytes that nobody but sender and worker reads.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -137,7 +140,7 @@ pub type Headers = BTreeMap<String, String>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewMessage {
     /// The producer's own name for it: another message of this id is taken for the same one, as long as this one is known and
-    /// ten minutes after. `None`: the mailbox names it, and every send is another message. 1 to [`MAX_MESSAGE_ID`] bytes, not
+    /// ten minutes after it is done. `None`: the mailbox names it, and every send is another message. 1 to [`MAX_MESSAGE_ID`] bytes, not
     /// beginning with `#`.
     pub id: Option<Arc<str>>,
     /// Small texts beside the payload; at most [`MAX_HEADERS`] bytes.
@@ -169,6 +172,31 @@ pub struct Sent {
     pub accepted: u64,
     /// Those that were known by their id already, and were not sent again.
     pub known: Vec<Known>,
+    /// What has become of the known ones. All counts are zero before version 4 of the rules.
+    #[serde(default, with = "added::SentDuplicates")]
+    pub duplicates: Duplicates,
+}
+
+/// The states of earlier messages whose ids were sent again.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Duplicates {
+    /// How many wait for a worker.
+    pub waiting: u64,
+    /// How many are held by workers.
+    pub in_flight: u64,
+    /// How many are done.
+    pub done: u64,
+    /// How many are dead letters.
+    pub dead: u64,
+}
+
+impl std::ops::AddAssign for Duplicates {
+    fn add_assign(&mut self, Self { waiting, in_flight, done, dead }: Self) {
+        self.waiting += waiting;
+        self.in_flight += in_flight;
+        self.done += done;
+        self.dead += dead;
+    }
 }
 
 /// A message that was known already.
@@ -392,6 +420,49 @@ pub struct WorkerRow {
     pub streak: u32,
     /// Whether it is taken for sick: it gets one message at a time, and crashes are its own.
     pub sick: bool,
+}
+
+/// A message that waits or is in flight, in `pando mailbox`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MessageRow {
+    /// Its id.
+    pub id: String,
+    /// Its number. Later messages have higher numbers.
+    pub number: u64,
+    /// Its mailbox.
+    pub mailbox: Path,
+    /// Where it is.
+    pub state: MessageState,
+    /// Its life, from 1.
+    pub life: u32,
+    /// The attempts of this life that were charged to it.
+    pub charged: u32,
+    /// When it was enqueued, in milliseconds since the Unix epoch.
+    pub enqueued: u64,
+    /// Its headers, if whole messages were requested.
+    pub headers: Headers,
+    /// Its payload as text. Only the beginning, unless whole messages were requested.
+    pub payload: String,
+    /// Its whole payload as base64, if it is not UTF-8.
+    pub payload_base64: Option<String>,
+    /// The length of its payload.
+    pub bytes: u64,
+    /// Its recorded attempts, the oldest first, if whole messages were requested.
+    pub attempts: Vec<AttemptRow>,
+    /// The number of attempts whose records were dropped.
+    pub attempts_left_out: u32,
+}
+
+/// Where a message is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MessageState {
+    /// It waits for a worker.
+    Waiting,
+    /// It waits for the end of a retry delay, or for its turn in a redrive.
+    Delayed,
+    /// A worker or its node holds it.
+    InFlight,
 }
 
 /// A dead letter, in `pando dead-letters`.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::added;
 use crate::ids::{ClientId, Incarnation, NodeName, Path, TreeName};
 use crate::logs::{LogOptions, LogPosition, LogPositions};
-use crate::mail::{DeadLetterRow, Leftover, Letters, MailboxRow, NewMessage, Payload, Sent};
+use crate::mail::{DeadLetterRow, Leftover, Letters, MailboxRow, MessageRow, NewMessage, Payload, Sent};
 use crate::rejection::Rejection;
 use crate::spec::{Signal, TreeSpec};
 use crate::view::{ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, TreeRow, Verdict};
@@ -262,6 +262,13 @@ pub enum Change {
     },
     /// Forgets the messages of a mailbox that wait.
     PurgeWaiting(Path),
+    /// Deletes single waiting messages. It is refused if one of them is not waiting.
+    PurgeMessages {
+        /// Their mailbox.
+        from: Path,
+        /// Their ids; at most 1,000.
+        ids: Vec<String>,
+    },
 }
 
 /// What a change did.
@@ -377,6 +384,24 @@ pub enum Query {
     },
     /// The first row of each tree: [`Found::Tree`]. Nodes of the first release answer with [`Rejection::BadRequest`].
     Roots,
+    /// Messages that wait or are in flight, in order of number: [`Found::Messages`].
+    Messages {
+        /// The mailbox.
+        of: Path,
+        /// Only those with a higher number than this.
+        after: u64,
+        /// The most to return. An answer holds at most 1,000, and fewer if they are large. Only an empty page is the end.
+        limit: u32,
+        /// Whether to include headers, whole payloads and attempts.
+        whole: bool,
+    },
+    /// One whole message that waits or is in flight: [`Found::Messages`].
+    Message {
+        /// The mailbox.
+        of: Path,
+        /// Its id.
+        id: String,
+    },
 }
 
 /// The answer to a [`Call`] with one answer.
@@ -458,6 +483,8 @@ pub enum Found {
     },
     /// What became of a message.
     Asked(Asked),
+    /// Messages in order of number.
+    Messages(Vec<MessageRow>),
 }
 
 /// What became of a message whose sender waits for a reply.

@@ -157,7 +157,7 @@ pub enum Rejection {
         why: String,
     },
     /// A message that nobody could take.
-    #[error("message {index} of the request is refused: {why}; none of them was taken in")]
+    #[error("message {} of the request is refused: {why}; none of them was taken in", .index.saturating_add(1))]
     BadMessage {
         /// Its place in the request, from 0.
         index: u64,

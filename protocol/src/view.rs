@@ -53,7 +53,8 @@ pub enum Verdict {
     Stopped,
     /// Waits for room, and `waiting` says for what.
     Waiting,
-    /// Three endings in a row with the delay at its cap: something it depends on is down.
+    /// Three endings in a row with the delay at its cap, or a worker that fails on every message:
+    /// something it depends on is down.
     Looping,
     /// Restarted within the last 60 s.
     Churning,

@@ -70,9 +70,12 @@ async fn what_is_sent_waits_for_a_worker_and_looking_leaves_it_as_it_is() {
     let first = pando(&cluster, named).with_code(0).json();
     assert_eq!(first, json!({ "path": "/t/orders", "id": "order-7", "accepted": 1, "known": 0 }));
     let again = pando(&cluster, named).with_code(0).json();
-    assert_eq!(again, json!({ "path": "/t/orders", "id": "order-7", "accepted": 0, "known": 1 }));
+    assert_eq!([&again["accepted"], &again["known"], &again["known_as"]["waiting"]], [0, 1, 1]);
     let known = pando(&cluster, "send t/orders other --id order-7").with_code(0);
-    assert_eq!(known.stdout, "message order-7 of /t/orders is known already: nothing was sent\n");
+    assert_eq!(
+        known.stdout,
+        "message order-7 of /t/orders is known already: nothing was sent; it waits for a worker\n"
+    );
 
     let orders = mailbox(&cluster, "t/orders");
     assert_eq!(ledger(&orders), [2, 0, 0, 2, 0, 0]);
@@ -101,7 +104,6 @@ async fn many_lines_are_sent_together_and_a_full_mailbox_takes_what_fits_and_say
     assert!(sent.stdout.starts_with("2000 messages sent to /t/orders in "), "{sent:#?}");
     assert_eq!(ledger(&mailbox(&cluster, "t/orders"))[0], 2_000);
 
-    // The same command again and again sends each line once: what was purged is known for a while.
     let named = ["send", "t/small", "--lines", "lines", "--id", "line-{}"];
     let full = words(&cluster, &named).with_code(4);
     assert!(full.stdout.is_empty() && full.stderr.contains("the mailbox of /t/small has lines 1"), "{full:#?}");
@@ -114,13 +116,19 @@ async fn many_lines_are_sent_together_and_a_full_mailbox_takes_what_fits_and_say
         unsure.stderr.contains("deletes 1000 waiting messages of /t/small for good: confirm with --yes"),
         "{unsure:#?}"
     );
-    for enqueued in [2_000, 2_500] {
-        let purged = pando(&cluster, "mailbox purge t/small --yes").with_code(0);
-        assert_eq!(purged.stdout, "1000 waiting messages of /t/small purged\n");
-        words(&cluster, &named).with_code(if enqueued == 2_500 { 0 } else { 4 });
-        assert_eq!(ledger(&mailbox(&cluster, "t/small"))[0], enqueued);
-    }
-    assert_eq!(ledger(&mailbox(&cluster, "t/small")), [2_500, 0, 0, 500, 0, 2_000]);
+    let purged = pando(&cluster, "mailbox purge t/small --yes").with_code(0);
+    assert_eq!(purged.stdout, "1000 waiting messages of /t/small purged\n");
+    pando(&cluster, "send t/small corrected --id line-1").with_code(0);
+    assert_eq!(ledger(&mailbox(&cluster, "t/small")), [1_001, 0, 0, 1, 0, 1_000], "a purged id is free");
+
+    let listed = pando(&cluster, "mailbox ls t/orders --messages --output json").with_code(0).json();
+    assert_eq!((listed.as_array().map(Vec::len), &listed[1_999]["id"]), (Some(2_000), &json!("#2000")));
+    let shown = pando(&cluster, "mailbox show-message t/small line-1").with_code(0).stdout;
+    assert!(shown.starts_with("message line-1 of /t/small: waiting") && shown.contains("│ corrected"), "{shown}");
+    pando(&cluster, "mailbox purge t/orders --id 1").with_code(2);
+    pando(&cluster, "mailbox purge t/orders --id 1 --yes").with_code(0);
+    let oldest = pando(&cluster, "mailbox ls t/orders --messages --limit 1").with_code(0).stdout;
+    assert!(oldest.lines().count() == 2 && oldest.contains("#2  waiting") && oldest.contains("order "), "{oldest}");
 }
 
 #[tokio::test]
@@ -150,7 +158,11 @@ async fn what_no_mailbox_takes_is_refused_with_what_may_be_meant() {
         (4, "send t/orders/0 hello", "/t/orders/0 has no mailbox (did you mean /t/orders?)"),
         (4, "send t hello", "/t has no mailbox"),
         (4, "ask t hello", "/t has no mailbox"),
-        (4, "send t/orders hello --id #1", "begins with #"),
+        (4, "send t/orders hello --id #1", "the message is refused: its id \"#1\" begins with #"),
+        (4, "dead-letters redrive t/orders --id 9", "knows no message"),
+        (4, "dead-letters purge t/orders --id nope --yes", "knows no message"),
+        (4, "mailbox purge t/orders --id nope --yes", "knows no message"),
+        (4, "mailbox ls t --messages", "/t has no mailbox"),
         (2, "send t/orders --lines t.toml --id same", "would give every line the same id"),
         (2, "send t/orders --file nowhere", "nowhere cannot be read"),
         (2, "send t/orders", "required"),
@@ -193,6 +205,7 @@ async fn what_a_spec_leaves_over_is_refused_or_kept_as_dead_letters_with_a_life_
     assert_eq!(ledger(&mailbox(&cluster, "t/orders")), [2, 0, 2, 0, 0, 0]);
     let show = pando(&cluster, "dead-letters show t/orders a").with_code(0).stdout;
     assert!(show.contains("header source: till-3") && show.contains("│ first words"), "{show}");
+    pando(&cluster, "dead-letters show t/orders 2").with_code(0);
     let closed = pando(&cluster, "dead-letters redrive t/orders").with_code(4);
     assert!(closed.stderr.contains("apply a spec that has it, then redrive"), "{closed:#?}");
 
@@ -210,7 +223,7 @@ async fn what_a_spec_leaves_over_is_refused_or_kept_as_dead_letters_with_a_life_
     assert!(unsure.stderr.contains("deletes 1 dead letter of /t/orders for good"), "{unsure:#?}");
     let other = pando(&cluster, "dead-letters purge t/orders --cause rejected --yes").with_code(0).stdout;
     assert_eq!(other, "no dead letter of /t/orders matches: nothing was changed\n");
-    let purged = pando(&cluster, "dead-letters purge t/orders --cause closed --yes").with_code(0).stdout;
+    let purged = pando(&cluster, "dead-letters purge t/orders --id 2 --cause closed --yes").with_code(0).stdout;
     assert_eq!(purged, "1 dead letter of /t/orders purged\n");
     assert_eq!(ledger(&mailbox(&cluster, "t/orders")), [2, 0, 0, 1, 0, 1]);
     pando(&cluster, "delete t --purge --wait").with_code(0);

@@ -323,16 +323,16 @@ fn one_broken_worker_among_healthy_peers_empties_nothing() {
 fn a_message_that_ends_every_node_it_is_on_is_set_aside_by_the_loss_that_finds_it_alone() {
     let mut story = Story::new(&["n1", "n2", "n3"], 1, |mailbox| mailbox.prefetch = 2);
     story.send(3);
-    for expected in [vec![1, 2], vec![1, 2], vec![1]] {
+    for expected in [vec![1, 2], vec![1]] {
         story.until_ready(0);
-        assert_eq!((story.holds(0), story.dead()), (expected, vec![]), "at full speed until it is accused twice");
+        assert_eq!((story.holds(0), story.dead()), (expected, vec![]), "it costs two nodes");
         let node = story.node_of(0);
         story.lose(&node);
         story.join(&node);
     }
     story.until_ready(0);
     assert_eq!((story.dead(), story.mailbox().dead[&1].kind), (vec![1], DeathKind::NodeLosses));
-    assert_eq!((story.holds(0), story.row().charged), (vec![2], 0), "it is accused of two losses, too");
+    assert_eq!((story.holds(0), story.row().charged), (vec![2], 0), "its neighbour is tried alone too");
     story.done(2);
     assert_eq!(story.holds(0), [3]);
     story.done(3);
@@ -365,7 +365,7 @@ fn while_a_message_is_tried_alone_on_a_node_the_others_flow_on_the_other_nodes()
 
 #[test]
 fn two_mailboxes_do_not_try_a_message_alone_on_one_node_at_a_time() {
-    let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.max_node_losses = 1);
+    let mut story = Story::new(&["n1"], 1, |_| {});
     let mut other = story.sim.spec();
     other.name = "v".parse().expect("a name");
     story.change(Change::Apply(other)).expect("it is applied");
@@ -490,4 +490,64 @@ fn looks_beside(suspects: usize) -> u64 {
 fn a_hand_out_costs_as_much_beside_thousands_of_suspects_as_beside_ten() {
     let (few, many) = (looks_beside(10), looks_beside(5_000));
     assert!(many <= few + 4, "{few} looks beside ten suspects, {many} beside five thousand");
+}
+
+/// Whether a budget paid for each ending in the history of a worker, and the payer in words.
+fn payers(story: &Story, index: u32) -> Vec<(bool, String)> {
+    let history = &story.sim.cluster.member(&story.worker(index)).expect("it is there").history;
+    history.iter().map(|entry| (entry.charged, entry.payer.clone())).collect()
+}
+
+#[test]
+fn history_and_ledger_agree_if_the_same_worker_handles_the_message_after_a_crash() {
+    let mut story = Story::new(&["n1"], 1, |_| {});
+    story.send(1);
+    story.crash(0, &[1]);
+    assert!(payers(&story, 0)[0].1.starts_with("nobody yet") && story.row().charged == 0);
+    story.until_ready(0);
+    story.done(1);
+    assert_eq!(payers(&story, 0), [(false, "nobody: message #1 of /w/p, which it worked on, pays".into())]);
+    assert_eq!((story.row().charged, story.paid(0)), (1, 0));
+}
+
+#[test]
+fn the_budget_pays_if_another_worker_handles_the_message_and_can_be_spent_that_way() {
+    let mut story = Story::with(&["n1"], 2, Wanted { intensity: budget(1, 60), ..Wanted::default() }, |_| {});
+    for number in 1..=2 {
+        story.until_ready(0);
+        story.send(1);
+        story.crash(0, &[number]);
+        assert_eq!(story.holder(number), Some(1));
+        story.done(number);
+    }
+    let payers = payers(&story, 0);
+    assert!(payers[0].0 && payers[0].1.ends_with("because another worker handled #1 of /w/p"), "{payers:?}");
+    assert!(payers[1].0 && payers[1].1.contains("which is spent"), "{payers:?}");
+    assert!(story.sim.cluster.events.values().any(|event| event.kind == EventKind::Escalated));
+    assert_eq!(story.row().charged, 0);
+}
+
+#[test]
+fn a_crash_on_several_messages_is_one_ending_in_the_history() {
+    let mut story = one_worker(2);
+    story.crash(0, &[1, 2]);
+    story.until_ready(0);
+    story.all_done();
+    assert!(matches!(payers(&story, 0)[..], [(true, _)]), "{:?}", payers(&story, 0));
+}
+
+#[test]
+fn a_message_that_is_alone_costs_exactly_max_node_losses_nodes() {
+    for most in 1..=3 {
+        let mut story = Story::new(&["n1", "n2"], 1, |mailbox| mailbox.max_node_losses = most);
+        story.send(1);
+        for _ in 0..most {
+            story.until_ready(0);
+            assert_eq!(story.holds(0), [1]);
+            let node = story.node_of(0);
+            story.lose(&node);
+            story.join(&node);
+        }
+        assert_eq!(story.dead(), [1]);
+    }
 }

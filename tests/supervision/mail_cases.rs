@@ -182,6 +182,7 @@ fn t20_redriven_letters_begin_a_new_life_at_their_pace_and_the_others_stay() {
     let mut story = Story::new(&["n1"], 1, |mailbox| {
         mailbox.max_attempts = Attempts::Limited(2);
         mailbox.prefetch = 1;
+        mailbox.suspect_after = 20;
     });
     story.send(10);
     for _ in 0..20 {

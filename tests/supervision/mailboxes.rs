@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use pando_protocol::codec::{SECTION_LIMIT, encode};
 use pando_protocol::ids::{ClientId, Path};
-use pando_protocol::mail::{Leftover, MAX_BATCH, MAX_PAYLOAD, NewMessage, Payload, Word};
+use pando_protocol::mail::{Leftover, MAX_BATCH, MAX_PAYLOAD, NewMessage, Payload, Readiness, Word};
 use pando_protocol::message::{Asked, Change, MailChanged, Write};
 use pando_protocol::rejection::Rejection;
+use pando_protocol::session::Observation;
 use pando_protocol::spec::Attempts;
 use pando_supervision::check::check;
 use pando_supervision::desired::desired;
@@ -70,7 +71,7 @@ fn an_id_is_known_while_its_message_is_and_ten_minutes_after() {
 }
 
 #[test]
-fn the_id_of_a_dead_letter_is_known_until_ten_minutes_after_it_is_purged_with_its_mailbox() {
+fn a_snapshot_knows_the_same_ids_after_a_dead_letter_is_purged_with_its_mailbox() {
     let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.prefetch = 2);
     story.send_named("a");
     story.send_named("b");
@@ -507,4 +508,16 @@ fn what_one_client_was_answered_stays_small_however_many_messages_were_known() {
     let record = cluster.clients[&ClientId(77)].clone();
     let part = encode::<SECTION_LIMIT>(&Part::Client(ClientId(77), record)).expect("it fits");
     assert!(part.len() < 2 << 20, "{} bytes", part.len());
+}
+
+#[test]
+fn messages_go_to_the_idle_worker_if_a_node_lowers_the_prefetch_of_a_busy_one() {
+    let mut story = Story::new(&["n1"], 2, |_| {});
+    story.send(10);
+    let run = story.sim.cluster.run(&story.worker(0)).expect("it runs").clone();
+    let (path, readiness) = (story.worker(0), Readiness { starts: true, prefetch: 1 });
+    let runner = &mut story.sim.machines.get_mut(&run.node).expect("it is known").runner;
+    runner.say(Observation::WorkerReady { path, incarnation: run.incarnation, readiness });
+    story.holds(0).into_iter().skip(1).for_each(|number| story.say(number, Word::Untouched));
+    assert_eq!((story.holds(0), story.holds(1).len(), story.row().redelivered), (vec![1], 9, 0));
 }

@@ -1,5 +1,6 @@
 //! `pando ask`: sends a message, and waits for the reply of whoever handles it.
 
+use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ impl Ask {
         let message = labels.message(what::payload(text, file.as_deref())?)?;
         let reply = with(target, async |connection| {
             let given = message.id.clone();
-            let Sent { first, accepted, known } = connection.send(&path, vec![message], true, timeout).await?;
+            let Sent { first, accepted, known, .. } = connection.send_one(&path, message, true, timeout).await?;
             let number = known.first().map_or(first, |known| known.number);
             let id = given.map_or_else(|| format!("#{number}"), |id| id.to_string());
             let question = Question { path, id, number, is_new: accepted > 0, begun, timeout, fail_fast };
@@ -159,11 +160,11 @@ impl Seen {
     }
 }
 
-/// Prints the reply as it is; a text gets an end of line where it has none.
+/// Prints the reply byte for byte. Only a terminal gets a missing line end.
 fn print(reply: &Payload) -> Result<(), Failure> {
     output::emit_bytes(reply.bytes())?;
     let is_open_text = std::str::from_utf8(reply.bytes()).is_ok_and(|text| !text.is_empty() && !text.ends_with('\n'));
-    if is_open_text { output::emit("\n") } else { Ok(()) }
+    if is_open_text && std::io::stdout().is_terminal() { output::emit("\n") } else { Ok(()) }
 }
 
 /// What is said of a message that nobody knows.
@@ -197,7 +198,12 @@ mod tests {
             let reply = match call {
                 Call::Write(write) => {
                     assert!(matches!(write.change, Change::Send { asks: Some(_), .. }));
-                    let mail = MailChanged::Sent(Sent { first: 17, accepted: 1, known: Vec::new() });
+                    let mail = MailChanged::Sent(Sent {
+                        first: 17,
+                        accepted: 1,
+                        known: Vec::new(),
+                        duplicates: Default::default(),
+                    });
                     Reply::Changed(Changed { differences: Vec::new(), event: 1, mail: Some(mail) })
                 }
                 Call::Read { query: Query::Asked { number: 17, .. }, .. } => {
@@ -220,7 +226,7 @@ mod tests {
         let connection = Connection::to(&cluster.context()).unwrap();
         let path: Path = "/shop/orders".parse().unwrap();
         let message = pando_protocol::mail::NewMessage::of("hello");
-        let sent = connection.send(&path, vec![message], true, timeout).await.unwrap();
+        let sent = connection.send_one(&path, message, true, timeout).await.unwrap();
         let (number, begun) = (sent.first, Instant::now());
         let question = Question { path, id: "#17".into(), number, is_new: true, begun, timeout, fail_fast };
         let reply = question.reply(&connection).await;

@@ -37,7 +37,7 @@ enum Verb {
         /// The worker or pool
         #[arg(value_parser = values::path)]
         path: Path,
-        /// The id of the message, as `ls` shows it
+        /// The id of the message, as `ls` shows it; `7` also finds `#7`
         id: String,
         #[command(flatten)]
         reading: Reading,
@@ -52,7 +52,7 @@ struct Which {
     /// The worker or pool
     #[arg(value_parser = values::path)]
     path: Path,
-    /// Only the message with this id; repeatable
+    /// Only the message with this id; `7` also finds `#7`; repeatable
     #[arg(long = "id", value_name = "ID")]
     ids: Vec<String>,
     /// Only dead letters with this cause: attempts, node_losses, rejected or closed

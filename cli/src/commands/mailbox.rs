@@ -1,5 +1,6 @@
 //! `pando mailbox`: what stands in mailboxes, what became of it, and who works on it.
 
+mod messages;
 pub mod rows;
 
 use anyhow::anyhow;
@@ -45,8 +46,26 @@ struct One {
 
 #[derive(Debug, Subcommand)]
 enum MailboxVerb {
-    /// Lists all mailboxes, or those at and below a path
-    Ls(Look),
+    /// Lists all mailboxes, those at and below a path, or the messages of one
+    Ls {
+        #[command(flatten)]
+        look: Look,
+        /// List the messages of the mailbox at PATH that wait or are in flight; JSON holds their whole payloads
+        #[arg(long, requires = "path")]
+        messages: bool,
+        /// With --messages: list only the oldest N
+        #[arg(long, value_name = "N", requires = "messages")]
+        limit: Option<u32>,
+    },
+    /// Shows a message that waits or is in flight, with its payload and its attempts
+    ShowMessage {
+        #[command(flatten)]
+        one: One,
+        /// The id of the message; `7` also finds `#7`
+        id: String,
+        #[command(flatten)]
+        reading: Reading,
+    },
     /// Shows one mailbox with its ledger and its workers
     Show {
         #[command(flatten)]
@@ -62,6 +81,9 @@ enum MailboxVerb {
     Purge {
         #[command(flatten)]
         one: One,
+        /// Delete only the waiting message with this id; repeatable
+        #[arg(long = "id", value_name = "ID")]
+        ids: Vec<String>,
         /// Confirm the purge; it cannot be undone
         #[arg(long)]
         yes: bool,
@@ -76,7 +98,13 @@ impl Mailbox {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         match self.verb {
             None => look(target, self.look).await,
-            Some(MailboxVerb::Ls(Look { path, reading })) => list(target, path, reading).await,
+            Some(MailboxVerb::Ls { look: Look { path: Some(path), reading }, messages: true, limit }) => {
+                with(target, async |connection| messages::list(connection, &path, limit, reading).await).await
+            }
+            Some(MailboxVerb::ShowMessage { one, id, reading }) => {
+                with(target, async |connection| messages::show(connection, one.path, id, reading).await).await
+            }
+            Some(MailboxVerb::Ls { look: Look { path, reading }, .. }) => list(target, path, reading).await,
             Some(MailboxVerb::Show { one, reading }) => show(target, one.path, reading).await,
             Some(MailboxVerb::Pause(One { path })) => {
                 let (done, same) = (format!("{path} is paused\n"), format!("{path} is paused already\n"));
@@ -86,8 +114,8 @@ impl Mailbox {
                 let (done, same) = (format!("{path} is resumed\n"), format!("{path} is not paused\n"));
                 change(target, Change::Resume(path), done, same).await
             }
-            Some(MailboxVerb::Purge { one, yes }) => {
-                with(target, async |connection| purge(connection, one.path, yes).await).await
+            Some(MailboxVerb::Purge { one, ids, yes }) => {
+                with(target, async |connection| purge(connection, one.path, ids, yes).await).await
             }
         }
     }
@@ -137,13 +165,15 @@ async fn change(target: &Target, change: Change, done: String, same: String) -> 
     output::emit(if changed.differences.is_empty() { &same } else { &done })
 }
 
-async fn purge(connection: &Connection, path: Path, is_sure: bool) -> Result<(), Failure> {
+async fn purge(connection: &Connection, path: Path, ids: Vec<String>, is_sure: bool) -> Result<(), Failure> {
     if is_sure {
-        let purged = connection.move_messages(Change::PurgeWaiting(path.clone())).await?;
+        let from = path.clone();
+        let change = if ids.is_empty() { Change::PurgeWaiting(from) } else { Change::PurgeMessages { from, ids } };
+        let purged = connection.move_messages(change).await?;
         return output::emit(&format!("{} of {path} purged\n", human::count(purged, "waiting message")));
     }
     let read = connection.mailboxes(Some(path.clone()), Freshness::Linearizable).await?;
     let waiting = read.value.iter().filter(|row| row.path == path).map(|row| row.waiting).sum();
-    let what = human::count(waiting, "waiting message");
+    let what = human::count(if ids.is_empty() { waiting } else { ids.len() as u64 }, "waiting message");
     Err(Failure::usage(anyhow!("this deletes {what} of {path} for good: confirm with --yes; nothing was changed")))
 }

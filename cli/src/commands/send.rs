@@ -14,7 +14,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{NewMessage, Sent};
+use pando_protocol::mail::{Duplicates, NewMessage, Sent};
 use serde::Serialize;
 
 use self::lines::Lines;
@@ -28,8 +28,8 @@ use crate::{human, values};
 /// Sends messages to a worker or pool, and returns once a majority of the voters has them on disk
 ///
 /// A full mailbox refuses new messages; it never drops any. A message with --id is accepted only once, however often it
-/// is sent. The mailbox remembers the id while it has the message, and for ten minutes after the message is done or
-/// purged.
+/// is sent. The mailbox remembers the id while it has the message, and for ten minutes after the message is done. The
+/// id of a purged message is free again at once.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("what").required(true))]
 #[command(override_usage = "pando send [OPTIONS] <PATH> <TEXT|--file <FILE>|--lines <FILE>>")]
@@ -69,6 +69,9 @@ struct Outcome<'a> {
     accepted: u64,
     /// How many were known by their ids already, and were not sent again.
     known: u64,
+    /// The states of the known messages. It is left out if there are none.
+    #[serde(skip_serializing_if = "is_empty")]
+    known_as: Duplicates,
 }
 
 impl Send {
@@ -86,22 +89,46 @@ impl Send {
         let (accepted, known) = (taken.accepted, taken.known);
         match output {
             Format::Table => output::emit(&taken.in_words(&path)),
-            Format::Json => output::emit_json(&Outcome { path: &path, id: None, accepted, known }),
+            Format::Json => {
+                output::emit_json(&Outcome { path: &path, id: None, accepted, known, known_as: taken.duplicates })
+            }
         }
     }
 }
 
 async fn send_one(target: &Target, path: &Path, message: NewMessage, format: Format) -> Result<(), Failure> {
     let given = message.id.clone();
-    let sent = with(target, async |connection| connection.send(path, vec![message], false, CALL_LIMIT).await).await?;
-    let Sent { first, accepted, known } = sent;
+    let sent = with(target, async |connection| connection.send_one(path, message, false, CALL_LIMIT).await).await?;
+    let Sent { first, accepted, known, duplicates } = sent;
     let id = given.map_or_else(|| format!("#{first}"), |id| id.to_string());
     match format {
-        Format::Table if accepted == 0 => {
-            output::emit(&format!("message {id} of {path} is known already: nothing was sent\n"))
-        }
+        Format::Table if accepted == 0 => output::emit(&format!(
+            "message {id} of {path} is known already: nothing was sent{}\n",
+            state_of(duplicates)
+        )),
         Format::Table => output::emit(&format!("message {id} is in the mailbox of {path}\n")),
-        Format::Json => output::emit_json(&Outcome { path, id: Some(id), accepted, known: known.len() as u64 }),
+        Format::Json => output::emit_json(&Outcome {
+            path,
+            id: Some(id),
+            accepted,
+            known: known.len() as u64,
+            known_as: duplicates,
+        }),
+    }
+}
+
+fn is_empty(duplicates: &Duplicates) -> bool {
+    *duplicates == Duplicates::default()
+}
+
+/// What has become of the one earlier message with the same id. An older cluster does not say.
+fn state_of(duplicates: Duplicates) -> &'static str {
+    match duplicates {
+        Duplicates { dead: 1.., .. } => "; it is a dead letter: redrive it, or purge it and send again",
+        Duplicates { done: 1.., .. } => "; it is done",
+        Duplicates { in_flight: 1.., .. } => "; a worker holds it",
+        Duplicates { waiting: 1.., .. } => "; it waits for a worker",
+        Duplicates { .. } => "",
     }
 }
 

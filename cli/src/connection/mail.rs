@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{DeadLetterRow, Letters, MailboxRow, NewMessage, Sent};
+use pando_protocol::mail::{DeadLetterRow, Letters, MailboxRow, MessageRow, NewMessage, Sent};
 use pando_protocol::message::{Asked, Change, Found, Freshness, MailChanged, Query, Reply};
 use pando_protocol::rejection::Rejection;
 use tokio::time::{Instant, sleep};
@@ -45,9 +45,42 @@ impl Connection {
     ) -> Result<Read<SomeLetters>, Failure> {
         let (of, letters) = (of.clone(), letters.clone());
         let query = Query::DeadLetters { of, letters, after, limit: u32::MAX, whole };
+        self.page(query, after, freshness, some_letters).await
+    }
+
+    /// A page of the messages that wait or are in flight. It is empty if there are none after the number `after`.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn messages(
+        &self,
+        of: Path,
+        after: u64,
+        limit: u32,
+        whole: bool,
+        freshness: Freshness,
+    ) -> Result<Read<Vec<MessageRow>>, Failure> {
+        self.page(Query::Messages { of, after, limit, whole }, after, freshness, messages).await
+    }
+
+    /// One message that waits or is in flight.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn message(&self, of: Path, id: String, freshness: Freshness) -> Result<Read<MessageRow>, Failure> {
+        self.read(Query::Message { of, id }, freshness, |found| messages(found)?.pop()).await
+    }
+
+    async fn page<T>(
+        &self,
+        query: Query,
+        after: u64,
+        freshness: Freshness,
+        take: fn(Found) -> Option<T>,
+    ) -> Result<Read<T>, Failure> {
         let end = Instant::now() + CALL_LIMIT;
         loop {
-            let page = self.read(query.clone(), freshness, some_letters).await;
+            let page = self.read(query.clone(), freshness, take).await;
             let is_busy =
                 page.as_ref().is_err_and(|failure| matches!(failure.rejection(), Some(Rejection::Busy { .. })));
             // A command that is half done does not give up because one page was refused.
@@ -110,6 +143,19 @@ impl Connection {
         }
     }
 
+    /// Like [`Self::send`], for a single message.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn send_one(&self, to: &Path, message: NewMessage, asks: bool, limit: Duration) -> Result<Sent, Failure> {
+        self.send(to, vec![message], asks, limit).await.map_err(|failure| match failure.rejection() {
+            Some(Rejection::BadMessage { why, .. }) => {
+                Failure::refused(anyhow::anyhow!("the message is refused: {why}"))
+            }
+            _ => failure,
+        })
+    }
+
     /// Redrives or purges messages, and gives how many.
     ///
     /// # Errors
@@ -124,4 +170,8 @@ impl Connection {
 
 fn some_letters(found: Found) -> Option<SomeLetters> {
     if let Found::DeadLetters { letters, total } = found { Some(SomeLetters { letters, total }) } else { None }
+}
+
+fn messages(found: Found) -> Option<Vec<MessageRow>> {
+    if let Found::Messages(rows) = found { Some(rows) } else { None }
 }

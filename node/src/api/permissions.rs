@@ -108,6 +108,8 @@ fn deed(call: &Call) -> Deed {
             | Query::Diff(_)
             | Query::Settled(_)
             | Query::Mailboxes(_)
+            | Query::Messages { .. }
+            | Query::Message { .. }
             | Query::DeadLetters { .. }
             | Query::DeadLetter { .. } => Deed::Look,
             Query::Asked { .. } => Deed::Produce,
@@ -138,6 +140,7 @@ fn deed_of(change: &Change) -> Deed {
         | Change::Resume(_)
         | Change::Redrive { .. }
         | Change::PurgeDead { .. }
+        | Change::PurgeMessages { .. }
         | Change::PurgeWaiting(_) => Deed::Operate,
         Change::Send { .. } => Deed::Produce,
     }

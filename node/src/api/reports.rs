@@ -32,6 +32,10 @@ pub(super) fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> 
         Query::DeadLetter { of, id } => {
             Found::DeadLetters { letters: vec![mail::report::dead_letter(cluster, &of, &id)?], total: 1 }
         }
+        Query::Messages { of, after, limit, whole } => {
+            Found::Messages(mail::report::messages(cluster, &of, mail::report::Page { after, limit, whole })?)
+        }
+        Query::Message { of, id } => Found::Messages(vec![mail::report::message(cluster, &of, &id)?]),
         Query::Asked { of, number, by } => Found::Asked(mail::report::asked(cluster, &of, number, &by)?),
         Query::Diff(spec) => {
             spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
@@ -55,6 +59,10 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
             is_searched(path) || has_many(path)
         }
         Query::History(path) | Query::DeadLetter { of: path, .. } | Query::Asked { of: path, .. } => is_searched(path),
+        Query::Message { of, .. } => is_searched(of),
+        Query::Messages { of, .. } => {
+            is_searched(of) || cluster.mailbox(of).is_some_and(|mailbox| mailbox.messages.len() > FEW)
+        }
         Query::DeadLetters { of, .. } => {
             is_searched(of) || cluster.mailbox(of).is_some_and(|mailbox| mailbox.dead.len() > FEW)
         }

@@ -109,6 +109,7 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
         | Change::Resume(_)
         | Change::Redrive { .. }
         | Change::PurgeDead { .. }
+        | Change::PurgeMessages { .. }
         | Change::PurgeWaiting(_) => 0,
     }
 }

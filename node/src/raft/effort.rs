@@ -57,6 +57,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         }
         Change::Send { messages, .. } => messages.len() as u64 / MESSAGES_A_MEMBER,
         Change::Redrive { letters, .. } | Change::PurgeDead { letters, .. } => of_letters(letters),
+        Change::PurgeMessages { ids, .. } => ids.len() as u64,
         Change::PurgeWaiting(_) => MOST,
         Change::Pause(_) | Change::Resume(_) => 1,
     }

@@ -291,6 +291,7 @@ fn weight(command: &Command) -> usize {
             | Change::Pause(_)
             | Change::Resume(_)
             | Change::PurgeWaiting(_) => USUAL_BYTES,
+            Change::PurgeMessages { ids, .. } => USUAL_BYTES + ids.iter().map(|id| id.len() + 4).sum::<usize>(),
             Change::Redrive { letters, .. } | Change::PurgeDead { letters, .. } => {
                 let Letters { ids, cause: _, worker: _, older_than: _, text } = letters;
                 USUAL_BYTES

@@ -54,7 +54,7 @@ pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
         ),
         ("mailbox_paused", "1 while an operator has paused the mailbox", |mailbox| u64::from(mailbox.paused)),
         ("mailbox_sick_workers", "Workers that are considered sick: alert on it", |mailbox| {
-            mailbox.workers.values().filter(|worker| worker.sick).count() as u64
+            mailbox.workers.values().filter(|worker| worker.is_sick()).count() as u64
         }),
     ];
     for (name, help, value) in gauges {

@@ -84,6 +84,7 @@ impl Change<'_> {
         self.tell_who_waits();
         self.begin_step();
         self.mail().settle_mail();
+        self.apply_rulings(); // None of these charges a budget: only results of workers do.
         self.update_index();
         debug_assert!(self.counted.is_true(self.cluster), "something changed that was counted, and was not noted");
     }
@@ -105,6 +106,7 @@ impl Change<'_> {
 
     fn raise_rules(&mut self, version: u32) -> Done {
         if version > self.cluster.head.rules {
+            self.mail().skip_used_numbers(version);
             self.cluster.head.rules = version;
             self.reindex_drained();
             self.event(EventKind::RulesRaised, None, None, format!("the rules of version {version} hold from here on"));

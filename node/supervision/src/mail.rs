@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::{OrdMap, OrdSet};
+use pando_protocol::added;
 use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind, Leftover, Payload, Readiness};
@@ -31,6 +32,8 @@ pub(crate) mod context;
 mod crashes;
 mod dead_letters;
 mod delivery;
+mod events;
+mod failures;
 mod ids;
 mod mailboxes;
 mod node_losses;
@@ -47,6 +50,8 @@ mod workers;
 
 pub use content::{Content, Label};
 pub use delivery::deliveries;
+pub use events::EventThrottle;
+pub use failures::Failures;
 pub(crate) use ids::id_weight;
 pub use pace::{MOST_AHEAD, Pace};
 pub use sweeps::{Chore, SWEPT_AT_ONCE, Sweep};
@@ -63,9 +68,9 @@ pub const FIRST_KEPT: usize = 3;
 pub const SHORT_WHY: usize = 128;
 /// Most bytes of standard error that an attempt keeps.
 pub const ATTEMPT_STDERR: usize = 1 << 10;
-/// Cluster time for which the id of a message that is done or purged is still known. See `docs/mailboxes.md`.
+/// Cluster time for which the id of a message that is done is still known. See `docs/mailboxes.md`.
 pub const IDS_KNOWN_FOR: Duration = Duration::from_secs(600);
-/// Ids of messages that are done or purged that a mailbox still knows in any case, the newest.
+/// Ids of messages that are done that a mailbox still knows in any case, the newest.
 pub const IDS_KEPT: usize = 100_000;
 /// Beyond them all mailboxes together know ids that weigh so much: some 700,000. Those of ten minutes at 60,000 a second would take
 /// more than 6 GB.
@@ -88,7 +93,7 @@ pub struct Mailbox {
     pub closed: Option<Leftover>,
     /// What is still to be done with all that is in it. Nothing is delivered before.
     pub sweeps: BTreeMap<Chore, Sweep>,
-    /// Messages that were named so far.
+    /// No message of this mailbox has a higher number.
     pub named: u64,
     /// Accusations that were made so far.
     pub accused: u64,
@@ -106,7 +111,7 @@ pub struct Mailbox {
     pub dead: OrdMap<u64, Arc<DeadLetter>>,
     /// Producers' ids that are known, with the number of each.
     pub ids: OrdMap<Arc<str>, u64>,
-    /// Those of messages that are done or purged, by when.
+    /// Those of messages that are done, by when.
     pub ended_ids: OrdMap<(Duration, u64), Arc<str>>,
     /// What these weigh.
     pub id_bytes: u64,
@@ -134,6 +139,12 @@ pub struct Mailbox {
     pub enqueue_rate: Rate,
     /// Messages done of late.
     pub done_rate: Rate,
+    /// Limits the number of its events.
+    #[serde(default, with = "added::MailThrottle")]
+    pub throttle: EventThrottle,
+    /// Workers that are sick because of their failures.
+    #[serde(skip)]
+    pub failing: OrdSet<Path>,
 }
 
 /// What became of messages.
@@ -177,7 +188,7 @@ pub struct Queues {
     pub fresh: Numbers,
     /// Accused before, or redriven.
     pub again: Numbers,
-    /// Accused of as many losses of nodes as the mailbox allows: each is tried alone on a node.
+    /// One more node loss would reach `max_node_losses`: each is tried alone on a node.
     pub risky: Numbers,
     /// Accused of a crash together with others: delivered alone.
     pub suspects: Numbers,
@@ -232,7 +243,7 @@ pub struct Trouble {
     pub accused: bool,
     /// Whether it was delivered in this life.
     pub delivered: bool,
-    /// It crashed a worker that was well afterwards: whatever it crashes from then on, it pays at once.
+    /// It crashed or failed at a worker that was well afterwards: whatever it crashes from then on, it pays at once.
     pub guilty: bool,
     /// The accusation that it is part of.
     pub accusation: Option<u64>,
@@ -348,6 +359,9 @@ pub struct Worker {
     pub streak: Vec<Strike>,
     /// Taken for sick: it gets one message at a time, and its crashes are its own.
     pub sick: bool,
+    /// The failures that it has reported since its last success.
+    #[serde(default, with = "added::WorkerFailures")]
+    pub failures: Option<Arc<Failures>>,
 }
 
 /// A run that is ready for messages.
@@ -490,7 +504,7 @@ impl Worker {
 
     /// Whether it is ready, not being stopped, and under no suspicion.
     pub fn is_well(&self) -> bool {
-        self.streak.is_empty() && self.run.as_ref().is_some_and(|run| !run.stopping)
+        self.streak.is_empty() && self.failing().is_none() && self.run.as_ref().is_some_and(|run| !run.stopping)
     }
 
     /// Messages that it holds.

@@ -137,7 +137,7 @@ fn fail(replies: Vec<oneshot::Sender<Result<Receipt, Arc<ClientError>>>>, error:
 
 /// The receipts of a request, in its order.
 fn receipts(sent: Sent) -> impl Iterator<Item = Receipt> {
-    let Sent { first, accepted: _, known } = sent;
+    let Sent { first, accepted: _, known, .. } = sent;
     let (mut next, mut known) = (first, known.into_iter().peekable());
     (0u32..).map(move |index| match known.next_if(|known| known.index == index) {
         Some(known) => Receipt { number: known.number, known: true },
@@ -156,7 +156,8 @@ mod tests {
     #[test]
     fn new_messages_are_numbered_in_order_around_those_that_were_known() {
         let known = vec![Known { index: 1, number: 3 }, Known { index: 3, number: 11 }];
-        let numbers: Vec<_> = receipts(Sent { first: 10, accepted: 2, known }).take(4).collect();
+        let numbers: Vec<_> =
+            receipts(Sent { first: 10, accepted: 2, known, duplicates: Default::default() }).take(4).collect();
         let receipt = |number, known| Receipt { number, known };
         assert_eq!(numbers, [receipt(10, false), receipt(3, true), receipt(11, false), receipt(11, true)]);
     }

@@ -26,9 +26,9 @@ pub struct MailboxSpec {
     pub max_messages: u32,
     /// Most bytes, dead letters included. Default 64 MiB.
     pub max_bytes: u64,
-    /// Different messages that a worker crashes on in a row, with no success between, before it is taken for sick. Default 5.
+    /// Different messages that a worker crashes or fails on in a row before it counts as sick. Default 5.
     pub suspect_after: u32,
-    /// Losses of nodes that a message can be accused of before it is tried alone on one. Default 2.
+    /// The number of lost nodes at which a message becomes a dead letter. Default 2.
     pub max_node_losses: u32,
 }
 

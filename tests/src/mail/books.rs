@@ -91,6 +91,10 @@ pub struct Books {
     closed: Option<Leftover>,
     entries: BTreeMap<u64, Entry>,
     workers: BTreeMap<Path, Standing>,
+    /// The messages on which each worker has failed since its last success, and whether that made it sick.
+    failures: BTreeMap<Path, (BTreeSet<u64>, bool)>,
+    /// The highest number that any mailbox at this path has used.
+    highest: u64,
     /// Messages that each run of a worker settled so far, and when the last.
     settled: BTreeMap<Incarnation, (u32, Duration)>,
     groups: BTreeMap<u64, Group>,
@@ -155,6 +159,10 @@ impl Books {
         self.entries.iter().filter(|(_, entry)| which(entry)).map(|(number, _)| *number).collect()
     }
 
+    fn is_failing(&self, worker: &Path) -> bool {
+        self.failures.get(worker).is_some_and(|(_, sick)| *sick)
+    }
+
     fn held_by(&self, worker: &Path) -> usize {
         self.held(worker).count()
     }
@@ -184,7 +192,7 @@ impl Books {
             ));
         }
         let (at, reached) = (self.at.take(), std::mem::take(&mut self.reached));
-        *self = Self { at, reached, ..Self::default() };
+        *self = Self { at, reached, highest: self.highest, ..Self::default() };
         Ok(())
     }
 

@@ -270,6 +270,13 @@ fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, dice: &mut Dice)
             let change = match dice.below(8) {
                 0 => Change::PurgeWaiting(at()),
                 1..4 => Change::PurgeDead { from: at(), letters: some_letter(sim, dice) },
+                4..7 => {
+                    let numbers: Vec<u64> = sim.mailbox().iter().flat_map(|mailbox| mailbox.messages.keys()).collect();
+                    Change::PurgeMessages {
+                        from: at(),
+                        ids: dice.pick(&numbers).iter().map(|number| format!("#{number}")).collect(),
+                    }
+                }
                 _ => Change::Resume(at()),
             };
             sim.change(change)?.ok();
@@ -325,6 +332,7 @@ fn kill(sim: &mut MailSim, node: &NodeName, dice: &mut Dice) {
 
 fn send(sim: &mut MailSim, trouble: Trouble, dice: &mut Dice) -> Result<(), String> {
     let harmful = dice.once_in(2);
+    let is_bad_batch = dice.once_in(6);
     let asks = dice.once_in(5);
     let count = if asks { 1 } else { 1 + dice.below(6) };
     let mut kinds = Vec::new();
@@ -334,6 +342,7 @@ fn send(sim: &mut MailSim, trouble: Trouble, dice: &mut Dice) -> Result<(), Stri
             2 if harmful => Kind::Hang,
             3 if harmful => Kind::KillsNode,
             4 => Kind::Fails,
+            7.. if is_bad_batch => Kind::Fails,
             5 if dice.once_in(2) => Kind::Rejected,
             6 => Kind::Returned,
             _ => Kind::Good,
@@ -398,11 +407,11 @@ fn heal(sim: &mut MailSim, nodes: &[NodeName], dice: &mut Dice) -> Result<(), St
             for path in stopped_by_a_rule(sim) {
                 sim.change(Change::Start(path))?.ok();
             }
-            if sim.mailbox().is_some_and(|mailbox| mailbox.workers.values().any(|worker| worker.sick)) {
+            if sim.mailbox().is_some_and(|mailbox| mailbox.workers.values().any(|worker| worker.is_sick())) {
                 sim.send(&[(Kind::Good, None)], false)?;
             }
         }
-        let is_well = |mailbox: &Mailbox| !mailbox.workers.values().any(|worker| worker.sick);
+        let is_well = |mailbox: &Mailbox| !mailbox.workers.values().any(|worker| worker.is_sick());
         let no_trouble = sim.mailbox().is_none_or(|mailbox| mailbox.messages.is_empty() && is_well(mailbox));
         if no_trouble && is_there && sim.books.open() == 0 {
             return Ok(());

@@ -24,6 +24,7 @@ pub fn change_name(change: &Change) -> &'static str {
         Change::Resume(_) => "resume",
         Change::Redrive { .. } => "redrive",
         Change::PurgeDead { .. } => "purge_dead",
+        Change::PurgeMessages { .. } => "purge_messages",
         Change::PurgeWaiting(_) => "purge_waiting",
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::Incarnation;
 use pando_protocol::mail::{
-    AttemptEnd, AttemptRow, DeadLetterRow, DeathKind, Hand, Headers, Known, Leftover, Letters, MailboxRow, NewMessage,
-    Sent, Settlement, Word, WorkerRow,
+    AttemptEnd, AttemptRow, DeadLetterRow, DeathKind, Hand, Headers, Known, Leftover, Letters, MailboxRow, MessageRow,
+    MessageState, NewMessage, Sent, Settlement, Word, WorkerRow,
 };
 use pando_protocol::message::{Asked, Change, Found, MailChanged, Query};
 
@@ -29,6 +29,7 @@ pub fn changes() -> Vec<Change> {
         Change::Redrive { from: from.clone(), letters: Letters::default(), rate: None },
         Change::PurgeDead { from, letters: letters() },
         Change::PurgeWaiting(path()),
+        Change::PurgeMessages { from: path(), ids: vec!["#7".into()] },
     ]
 }
 
@@ -42,6 +43,8 @@ pub fn queries() -> Vec<Query> {
         Query::DeadLetters { of: path(), letters: Letters::default(), after: 0, limit: 1, whole: false },
         Query::DeadLetter { of: path(), id: "order-7".into() },
         Query::Asked { of: path(), number: 300, by: node() },
+        Query::Messages { of: path(), after: 300, limit: 100, whole: true },
+        Query::Message { of: path(), id: "#7".into() },
     ]);
     queries
 }
@@ -57,12 +60,18 @@ pub fn found() -> Vec<Found> {
     let mut found: Vec<Found> = asked.into_iter().map(Found::Asked).collect();
     let letters = DeathKind::ALL.map(|cause| DeadLetterRow { cause, ..dead_letter_row() }).to_vec();
     found.extend([Found::Mailboxes(vec![mailbox_row()]), Found::DeadLetters { letters, total: 300 }]);
+    found.push(Found::Messages(
+        [MessageState::Waiting, MessageState::Delayed, MessageState::InFlight].map(message_row).to_vec(),
+    ));
     found
 }
 
 pub fn mail_changed() -> Vec<MailChanged> {
     let known = vec![Known { index: 1, number: 299 }];
-    vec![MailChanged::Sent(Sent { first: 300, accepted: 2, known }), MailChanged::Moved(300)]
+    vec![
+        MailChanged::Sent(Sent { first: 300, accepted: 2, known, duplicates: Default::default() }),
+        MailChanged::Moved(300),
+    ]
 }
 
 pub fn hand() -> Hand {
@@ -158,6 +167,24 @@ fn dead_letter_row() -> DeadLetterRow {
         cause: DeathKind::Attempts,
         why: "3 of 3 attempts charged".into(),
         died: 1_700_000_000_100,
+        enqueued: 1_700_000_000_000,
+        headers: headers(),
+        payload: "hello".into(),
+        payload_base64: Some("AP8=".into()),
+        bytes: 2,
+        attempts: attempt_rows(),
+        attempts_left_out: 7,
+    }
+}
+
+fn message_row(state: MessageState) -> MessageRow {
+    MessageRow {
+        id: "order-7".into(),
+        number: 300,
+        mailbox: path(),
+        state,
+        life: 2,
+        charged: 1,
         enqueued: 1_700_000_000_000,
         headers: headers(),
         payload: "hello".into(),

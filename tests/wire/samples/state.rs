@@ -101,6 +101,7 @@ fn head() -> Head {
         mail_bytes: 70_000,
         id_bytes: 80_000,
         reply_bytes: 90_000,
+        message_numbers: 0,
         standing: standing().into(),
     }
 }

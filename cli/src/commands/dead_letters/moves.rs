@@ -1,18 +1,21 @@
 //! `pando dead-letters redrive` and `purge`: what is done with dead letters.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::ids::Path;
-use pando_protocol::mail::Letters;
+use pando_protocol::mail::{Letters, UNKNOWN_MESSAGE};
 use pando_protocol::message::{Change, Freshness};
+use pando_protocol::rejection::Rejection;
 use tokio::time::sleep;
 
 use super::{Which, all, rows};
 use crate::connection::{Connection, SomeLetters, with};
 use crate::context::Target;
 use crate::exit::Failure;
+use crate::stderr::say;
 use crate::terminal::Progress;
 use crate::{human, output, values};
 
@@ -55,6 +58,7 @@ impl Redrive {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { which, rate, dry_run } = self;
         with(target, async |connection| {
+            check_ids(connection, &which).await?;
             if dry_run {
                 return show(connection, &which, "redriven").await;
             }
@@ -81,6 +85,7 @@ impl Purge {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { which, dry_run, yes } = self;
         with(target, async |connection| {
+            check_ids(connection, &which).await?;
             if dry_run {
                 return show(connection, &which, "purged").await;
             }
@@ -100,6 +105,28 @@ impl Purge {
         })
         .await
     }
+}
+
+/// Refuses an id that the mailbox does not know. A message that is not dead only gets a note, so that the same
+/// command can be repeated.
+async fn check_ids(connection: &Connection, which: &Which) -> Result<(), Failure> {
+    if which.ids.is_empty() {
+        return Ok(());
+    }
+    let found = all(connection, which, false, Freshness::Linearizable).await?.value;
+    let found: BTreeSet<&str> = found.iter().map(|letter| letter.id.as_str()).collect();
+    for id in which.ids.iter().filter(|id| !found.contains(id.as_str())) {
+        let Err(failure) = connection.dead_letter(which.path.clone(), id.clone(), Freshness::Linearizable).await else {
+            continue;
+        };
+        match failure.rejection() {
+            Some(Rejection::WrongState { path, why }) if !why.starts_with(UNKNOWN_MESSAGE) => {
+                say(format_args!("pando: {path} {why}"))
+            }
+            _ => return Err(failure.context("nothing was changed")),
+        }
+    }
+    Ok(())
 }
 
 async fn show(connection: &Connection, which: &Which, word: &str) -> Result<(), Failure> {

@@ -1,13 +1,11 @@
 //! Dead letters as tables and stories.
 
-use std::fmt::Write;
-
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{AttemptEnd, AttemptRow, DeadLetterRow};
+use pando_protocol::mail::DeadLetterRow;
 use pando_protocol::safe_text::one_line;
 
-use crate::human;
 use crate::output::{Cell, Style, Table};
+use crate::{human, message_text};
 
 /// Dead letters, one line each.
 pub fn list(path: &Path, letters: &[DeadLetterRow], now: u64, colour: bool) -> String {
@@ -42,64 +40,8 @@ pub fn one(letter: &DeadLetterRow, now: u64, colour: bool) -> String {
     let least = if letter.attempts_left_out > 0 { "at least " } else { "" };
     let charged = human::count(u64::from(charged(letter)), "attempt");
     text.push_str(&format!("  sent {sent}, dead {died} in life {life}, {least}{charged} of it charged\n"));
-    for (name, value) in headers {
-        text.push_str(&format!("  header {}: {}\n", one_line(name), one_line(value)));
-    }
-    text.push_str(&payload(letter, *bytes, colour));
-    if attempts.is_empty() {
-        return text + "\nno attempt was made\n";
-    }
-    text.push_str(&format!("\n{}\n", Style::Dim.paint("attempts, the oldest first", colour)));
-    for attempt in attempts {
-        text.push_str(&story(attempt, now));
-    }
-    if letter.attempts_left_out > 0 {
-        let left_out = human::count(u64::from(letter.attempts_left_out), "attempt");
-        text.push_str(&format!(
-            "  {left_out} not shown: only the first and the newest attempts of each life are kept\n"
-        ));
-    }
-    text
-}
-
-fn payload(letter: &DeadLetterRow, bytes: u64, colour: bool) -> String {
-    let (what, content) = match &letter.payload_base64 {
-        Some(base64) => ("base64", base64),
-        None => ("payload", &letter.payload),
-    };
-    let mut text = format!("\n{}\n", Style::Dim.paint(&format!("{what}, {}", human::count(bytes, "byte")), colour));
-    quote(&mut text, "  ", content);
-    text
-}
-
-fn story(attempt: &AttemptRow, now: u64) -> String {
-    let AttemptRow { life, worker, node, incarnation, began, ended, how, class: _, why, stderr, charged, payer } =
-        attempt;
-    let how = match how {
-        AttemptEnd::Crashed => "crashed",
-        AttemptEnd::Failed => "failed",
-        AttemptEnd::Rejected => "rejected",
-        AttemptEnd::NodeLost => "its node was lost",
-        AttemptEnd::Returned => "returned",
-    };
-    let paid = if *charged { "charged".to_owned() } else { format!("not charged: {payer}") };
-
-    let (when, took) = (human::ago(*ended, now), human::millis(ended.saturating_sub(*began)));
-    let mut text =
-        format!("  life {life}, {worker} on {node}, incarnation {incarnation}: {how} {when} after {took}; {paid}\n");
-    let (first, further) = why.split_once('\n').unwrap_or((why, ""));
-    text.push_str(&format!("    {}\n", one_line(first)));
-    quote(&mut text, "    ", further);
-    quote(&mut text, "    ", stderr);
-    text
-}
-
-/// Adds a text as a quotation.
-fn quote(text: &mut String, indent: &str, quoted: &str) {
-    for line in quoted.lines() {
-        // Writing to a string cannot fail.
-        let _ = writeln!(text, "{indent}│ {}", one_line(line));
-    }
+    text + &message_text::content(headers, &letter.payload, letter.payload_base64.as_deref(), *bytes, colour)
+        + &message_text::attempts(attempts, letter.attempts_left_out, now, colour)
 }
 
 /// Attempts of its last life that it was charged with.
@@ -113,7 +55,7 @@ mod tests {
 
     use pando_protocol::cause::CauseClass;
     use pando_protocol::ids::Incarnation;
-    use pando_protocol::mail::DeathKind;
+    use pando_protocol::mail::{AttemptEnd, AttemptRow, DeathKind};
 
     use super::*;
 

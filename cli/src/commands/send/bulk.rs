@@ -100,6 +100,7 @@ impl<'c> Sending<'c> {
         match answer {
             Ok(sent) => {
                 self.taken.add(batch.first, batch.last(), sent.accepted, sent.known.len() as u64);
+                self.taken.duplicates += sent.duplicates;
                 self.show();
                 Ok(())
             }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
+use pando_protocol::mail::Duplicates;
 
 use super::messages;
 use crate::exit::Failure;
@@ -15,6 +16,8 @@ pub struct Taken {
     pub accepted: u64,
     /// Messages that were known by their ids already.
     pub known: u64,
+    /// The states of those.
+    pub duplicates: Duplicates,
     /// Lines that the mailbox has, as ranges from and to in order, none beside another.
     lines: Vec<(u64, u64)>,
     /// Lines of which nobody knows whether it has them.
@@ -48,8 +51,12 @@ impl Taken {
             0 => String::new(),
             known => format!("; {known} more were known already, and were not sent again"),
         };
+        let dead = match self.duplicates.dead {
+            0 => String::new(),
+            dead => format!(" ({} among them: redrive, or purge and send again)", human::count(dead, "dead letter")),
+        };
         let (sent, took, rate) = (messages(self.accepted), human::duration(self.took), self.rate(self.took));
-        format!("{sent} sent to {path} in {took} ({rate}/s){known}\n")
+        format!("{sent} sent to {path} in {took} ({rate}/s){known}{dead}\n")
     }
 
     /// The failure, with how far it got and how to go on. `skipped` lines were left out from the start.

@@ -130,7 +130,8 @@ pub(super) fn a_mailbox_knows_what_it_weighs(cluster: &Cluster) -> Result<(), Br
 fn credit(mailbox: &Mailbox, worker: &Worker) -> u64 {
     match &worker.run {
         None => 0,
-        Some(run) if run.readiness.starts && !worker.sick => {
+        Some(_) if worker.failing().is_some_and(|failures| failures.paused_until.is_some()) => 0,
+        Some(run) if run.readiness.starts && !worker.is_sick() => {
             let in_doubt = mailbox.workers.values().any(|worker| !worker.streak.is_empty());
             let ahead = if in_doubt { 0 } else { run.pace.ahead };
             u64::from(run.readiness.prefetch.min(mailbox.spec.prefetch).max(1)) + u64::from(ahead)
@@ -143,11 +144,6 @@ fn is_free(mailbox: &Mailbox, worker: &Worker) -> bool {
     worker.run.as_ref().is_some_and(|run| !run.stopping && !run.alone) && worker.held() < credit(mailbox, worker)
 }
 
-/// Ready, not being stopped, and no crash of it is unexplained.
-fn is_well(worker: &Worker) -> bool {
-    worker.streak.is_empty() && worker.run.as_ref().is_some_and(|run| !run.stopping)
-}
-
 pub(super) fn the_lists_of_workers_are_true(cluster: &Cluster) -> Result<(), Broken> {
     each(cluster, |_, mailbox| {
         let free = mailbox.workers.iter().filter(|(_, worker)| is_free(mailbox, worker));
@@ -158,7 +154,10 @@ pub(super) fn the_lists_of_workers_are_true(cluster: &Cluster) -> Result<(), Bro
             let (listed, in_streak) = (&mailbox.free, &mailbox.streaks);
             return Err(format!("free are {free:?}, listed {listed:?}; streaks {streaks:?}, listed {in_streak:?}"));
         }
-        let well = mailbox.workers.values().filter(|worker| is_well(worker)).count() as u64;
+        if !mailbox.workers.keys().filter(|path| mailbox.workers[*path].failing().is_some()).eq(&mailbox.failing) {
+            return Err(format!("other workers than {:?} are failing", mailbox.failing));
+        }
+        let well = mailbox.workers.values().filter(|worker| worker.is_well()).count() as u64;
         if well != mailbox.well {
             return Err(format!("{well} workers are well, and {} are counted", mailbox.well));
         }
@@ -228,7 +227,7 @@ pub(super) fn nothing_waits_that_a_free_worker_could_take(cluster: &Cluster) -> 
             return Ok(());
         }
         let Queues { fresh, again, risky, suspects, delayed: _, undecided: _ } = &mailbox.queues;
-        let one_is_well = mailbox.workers.values().any(|worker| is_well(worker));
+        let one_is_well = mailbox.workers.values().any(|worker| worker.is_well());
         let others_wait = !(fresh.is_empty() && again.is_empty() && suspects.is_empty());
         let trial = risky.first().filter(|_| mailbox.risky.is_empty() || !others_wait);
         let held = held_by_node(mailbox);
@@ -437,7 +436,7 @@ pub(super) fn charged_never_falls_within_a_life(before: &Cluster, after: &Cluste
             if is.0 < was.0 || (is.0 == was.0 && is.1 < was.1) {
                 return Err(format!("{number} of {path} was in life {} charged {}, and is {is:?}", was.0, was.1));
             }
-            if is.0 > was.0 && !old.dead.contains_key(&number) {
+            if is.0 > was.0 && !old.dead.contains_key(&number) && new.ledger.died == old.ledger.died {
                 return Err(format!("{number} of {path} got a new life and was not dead"));
             }
         }

@@ -14,6 +14,7 @@ use crate::placement::choice::fits_elsewhere_alone;
 use crate::state::change::{Change, chain, escalated, human};
 use crate::state::cluster::{Cluster, DownReason, ProcessPhase, Refusal, Run, Stage, StopReason};
 use crate::tree::supervisors::Escalation;
+use crate::versions::RULES_4;
 
 /// Endings in a row that may go unpaid; the next is charged whatever it is, so that nothing restarts for ever for free.
 pub const MAX_UNPAID: u32 = 3;
@@ -71,6 +72,7 @@ impl Change<'_> {
             Over::Exited { .. } | Over::NeverStarted => Duration::ZERO,
         };
         if let Some(why) = self.unwanted(path, &run) {
+            let why = message.as_deref().filter(|_| self.cluster.follows(RULES_4)).unwrap_or(why);
             return self.stay_down(path, &run, &cause, why, brake);
         }
         match class {
@@ -372,30 +374,6 @@ impl Change<'_> {
         }
     }
 
-    /// Charges an ending of a worker that was not charged when it came, since messages were accused of it.
-    pub fn charge_late(&mut self, path: &Path, cause: Arc<CauseChain>) {
-        const DECISION: &str = "none of the messages that it worked on did it";
-        let is_there = self.cluster.member(path).is_some_and(|member| !member.removed);
-        let Some(parent) = path.parent().filter(|parent| is_there && self.supervisor(parent).is_up()) else { return };
-        let now = self.now();
-        let member = self.member(path);
-        if let Some(own) = cause.levels.iter().rfind(|level| level.path == *path) {
-            *member.restarts.entry(own.class).or_default() += 1;
-        }
-        member.rate.count(now);
-        match self.charge_own(path, &cause) {
-            Own::Paid(payer) => self.note(path, &cause, true, payer, DECISION.into()),
-            Own::Passed(cause, _) => match self.charge(&parent, path, cause.clone()) {
-                Ok(payer) => self.note(path, &cause, true, payer, DECISION.into()),
-                Err(escalation) => {
-                    let payer = format!("budget of {parent}, which is spent");
-                    self.note(path, &cause, true, payer, format!("{DECISION}; escalated to {parent}"));
-                    self.escalate(&parent, escalation);
-                }
-            },
-        }
-    }
-
     fn escalate_at_once(&mut self, path: &Path, cause: Arc<CauseChain>) {
         let Some(parent) = path.parent() else { return };
         let payer = format!("budget of {parent}: a rule of on_exit spends it");
@@ -443,7 +421,7 @@ impl Change<'_> {
         }
     }
 
-    fn charge_own(&mut self, path: &Path, cause: &Arc<CauseChain>) -> Own {
+    pub(super) fn charge_own(&mut self, path: &Path, cause: &Arc<CauseChain>) -> Own {
         let at = self.now();
         let process = self.process(path);
         let Some(intensity) = process.spec.intensity else { return Own::Passed(cause.clone(), None) };
@@ -488,7 +466,7 @@ pub(crate) fn is_held_or_removed(cluster: &Cluster, path: &Path) -> bool {
 }
 
 /// Where the charge for an ending went.
-enum Own {
+pub(super) enum Own {
     /// To the child's own account; who paid.
     Paid(String),
     /// On to the supervisor's, with this cause; what the child's own account said, where it has one.

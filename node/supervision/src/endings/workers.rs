@@ -1,9 +1,22 @@
 //! The payer of a worker's crash may become known only later, from the results of messages.
 
-use pando_protocol::ids::{NodeName, SessionId};
+use pando_protocol::cause::CauseChain;
+use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::Settlement;
+use pando_protocol::spec::Restart;
+use std::sync::Arc;
 
+use crate::endings::exits::Own;
+use crate::mail::context::Ruling;
 use crate::state::change::Change;
+use crate::tree::supervisors::Escalation;
+
+struct LateCharge {
+    cause: Arc<CauseChain>,
+    payer: String,
+    /// The supervisor whose budget the charge has spent.
+    escalation: Option<(Path, Escalation)>,
+}
 
 impl Change<'_> {
     /// Applies results of workers, and what these results say about earlier crashes.
@@ -11,9 +24,67 @@ impl Change<'_> {
         for result in results {
             let Some(delivery) = self.mail().take_delivery(node, session, &result) else { continue };
             for (worker, cause) in std::mem::take(&mut self.mail_effects.late_charges) {
-                self.charge_late(&worker, cause);
+                self.charge_late(&worker, &cause);
             }
             self.mail().settle(node, &delivery, result);
+            self.apply_rulings();
         }
+    }
+
+    /// Writes the payers that became known into the histories, and charges the budgets among them.
+    pub fn apply_rulings(&mut self) {
+        for Ruling { worker, pending, is_for_budget, text } in std::mem::take(&mut self.mail_effects.rulings) {
+            while let Some(member) = self.cluster.member(&worker)
+                && let Some(index) = member.history.iter().position(|entry| entry.payer == pending)
+            {
+                let mut entry = member.history[index].as_ref().clone();
+                let charges = if is_for_budget && member.restart != Restart::Temporary { entry.count } else { 0 };
+                entry.payer =
+                    if is_for_budget { format!("nobody: it was not to run again, and {text}") } else { text.clone() };
+                let mut escalation = None;
+                for _ in 0..charges {
+                    let Some(charge) = self.pay_late(&worker, &entry.cause) else { break };
+                    (entry.charged, entry.payer) = (true, format!("{}, because {text}", charge.payer));
+                    escalation = charge.escalation;
+                    if escalation.is_some() {
+                        break;
+                    }
+                }
+                self.member(&worker).history[index] = Arc::new(entry);
+                if let Some((parent, escalation)) = escalation {
+                    self.escalate(&parent, escalation);
+                }
+            }
+        }
+    }
+
+    /// Before version 4 of the rules, a late charge is a second entry in the history.
+    fn charge_late(&mut self, path: &Path, cause: &Arc<CauseChain>) {
+        let Some(LateCharge { cause, payer, escalation }) = self.pay_late(path, cause) else { return };
+        let rest = escalation.as_ref().map(|(parent, _)| format!("; escalated to {parent}")).unwrap_or_default();
+        self.note(path, &cause, true, payer, format!("none of the messages that it worked on did it{rest}"));
+        if let Some((parent, escalation)) = escalation {
+            self.escalate(&parent, escalation);
+        }
+    }
+
+    /// Charges a budget for an earlier crash, unless the worker is gone or its supervisor is not up.
+    fn pay_late(&mut self, path: &Path, cause: &Arc<CauseChain>) -> Option<LateCharge> {
+        let is_there = self.cluster.process(path).is_some() && !self.cluster.member(path)?.removed;
+        let parent = path.parent().filter(|parent| is_there && self.supervisor(parent).is_up())?;
+        let (now, member) = (self.now(), self.member(path));
+        if let Some(own) = cause.levels.iter().rfind(|level| level.path == *path) {
+            *member.restarts.entry(own.class).or_default() += 1;
+        }
+        member.rate.count(now);
+        let (paid, cause) = match self.charge_own(path, cause) {
+            Own::Paid(payer) => (Ok(payer), cause.clone()),
+            Own::Passed(cause, _) => (self.charge(&parent, path, cause.clone()), cause),
+        };
+        let (payer, escalation) = match paid {
+            Ok(payer) => (payer, None),
+            Err(escalation) => (format!("budget of {parent}, which is spent"), Some((parent, escalation))),
+        };
+        Some(LateCharge { cause, payer, escalation })
     }
 }

@@ -83,7 +83,7 @@ impl Mail<'_> {
     }
 
     pub(super) fn put_back_until(&mut self, at: &Path, number: u64, until: Option<Duration>) {
-        let mailbox = self.mailbox(at);
+        let (has_rules_4, mailbox) = (self.has_rules_4(), self.mailbox(at));
         mailbox.trouble(number, |trouble| trouble.delivered = true);
         let Some(message) = mailbox.messages.get(number) else { return };
         let charged = message.charged();
@@ -94,7 +94,8 @@ impl Mail<'_> {
         if mailbox.closed.is_some() {
             return self.leave_over(at, number);
         }
-        let state = mailbox.place_of(number, message, until);
+        let trial_at = mailbox.spec.max_node_losses.saturating_sub(has_rules_4.into()).max(1);
+        let state = mailbox.place_of(number, message, until, trial_at);
         mailbox.move_to(number, state);
     }
 

@@ -10,6 +10,7 @@ use pando_protocol::ids::Path;
 use super::Mailbox;
 use crate::command::{Event, EventKind};
 use crate::state::cluster::Cluster;
+use crate::versions::RULES_4;
 
 /// Access to the mailboxes during one command.
 pub(crate) struct Mail<'a> {
@@ -25,13 +26,28 @@ pub(crate) struct Mail<'a> {
 pub(crate) struct MailEffects {
     /// Mailboxes that may have something to deliver.
     pub(super) changed: BTreeSet<Path>,
-    /// Earlier crashes of workers for which a restart budget must pay.
+    /// Earlier crashes whose payer is known now.
+    pub rulings: Vec<Ruling>,
+    /// Before version 4 of the rules: earlier crashes for which a restart budget must pay.
     pub late_charges: Vec<(Path, Arc<CauseChain>)>,
+}
+
+/// Says who pays for the endings in a worker's history that have `pending` as their payer.
+pub(crate) struct Ruling {
+    pub worker: Path,
+    pub pending: String,
+    /// Whether a restart budget pays. Then `text` is the reason; otherwise it names the payer.
+    pub is_for_budget: bool,
+    pub text: String,
 }
 
 impl Mail<'_> {
     pub(super) fn now(&self) -> Duration {
         self.cluster.head.now
+    }
+
+    pub(super) fn has_rules_4(&self) -> bool {
+        self.cluster.follows(RULES_4)
     }
 
     /// Panics if `path` has no mailbox.

@@ -7,6 +7,7 @@
 //!            none     ──► the worker's budget pays
 //!
 //!   strikes  their worker succeeds                      ──► the messages pay, and at once when they do it again
+//!            another worker handles the message         ──► the budget of the worker that crashed pays
 //!            a message had all its attempts, and        ──► it pays, and is set aside
 //!            nothing new is left to try workers with
 //!            suspect_after different messages           ──► the worker is taken for sick: its budget pays for what follows, and
@@ -20,12 +21,10 @@ use std::sync::Arc;
 
 use pando_protocol::cause::CauseChain;
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_FAILURE};
+use pando_protocol::mail::{AttemptEnd, MAX_FAILURE};
 
-use super::context::Mail;
-use super::{
-    ATTEMPT_STDERR, Accusation, Attempt, DeadLetter, Delivery, Mailbox, Message, Payer, State, Strike, Trouble, Worker,
-};
+use super::context::{Mail, Ruling};
+use super::{ATTEMPT_STDERR, Accusation, Attempt, Delivery, Mailbox, Message, Payer, State, Strike, Trouble, Worker};
 use crate::command::EventKind;
 use crate::state::change::clipped;
 use crate::state::cluster::{Run, StopReason};
@@ -118,7 +117,7 @@ impl Mail<'_> {
             return None;
         }
         self.suspect(at, worker);
-        Some(format!("nobody: message {id} of {at}, which it worked on, pays"))
+        Some(payer_text(at, &id, if self.has_rules_4() { payer } else { Payer::Message }))
     }
 
     /// A worker that crashes on one message after the other is taken for sick, and what it crashed on goes free for now.
@@ -153,16 +152,7 @@ impl Mail<'_> {
             self.put_back(at, number, false);
             return false;
         }
-        let died_of_it = |letter: &Arc<DeadLetter>| {
-            let Trouble { life: died_in, guilty, .. } = *letter.trouble;
-            letter.kind == DeathKind::Attempts && died_in == life && !guilty
-        };
-        let may_be = mailbox.sweeps.is_empty();
-        let is_back = may_be && mailbox.dead.get(&number).is_some_and(died_of_it);
-        if is_back {
-            mailbox.revive(number, State::Again);
-        }
-        is_back
+        mailbox.dead.get(&number).is_some_and(|letter| letter.trouble.life == life) && mailbox.revive_innocent(number)
     }
 
     /// A worker ended while it worked on several messages: each is delivered alone.
@@ -189,6 +179,9 @@ impl Mail<'_> {
             });
             self.put_back(at, *number, false);
         }
+        if self.has_rules_4() {
+            return several_text(at, name);
+        }
         let count = several.len();
         format!("nobody yet: it worked on {count} messages of {at}, and each is handed out alone to see which did it")
     }
@@ -208,7 +201,14 @@ impl Mail<'_> {
         }
         let Accusation { worker, cause, explained, .. } = accusation.clone();
         mailbox.accusations.remove(&name);
-        if !explained {
+        if self.has_rules_4() {
+            let text = match explained {
+                true => "nobody: it worked on several messages, and not all of them proved harmless",
+                false => "none of the messages that it worked on crashed a worker alone",
+            };
+            let pending = several_text(at, name);
+            self.effects.rulings.push(Ruling { worker, pending, is_for_budget: !explained, text: text.into() });
+        } else if !explained {
             self.effects.late_charges.push((worker, cause));
         }
     }
@@ -264,9 +264,9 @@ impl Mail<'_> {
     pub fn worker_replaced(&mut self, worker: &Path) {
         let Some(at) = self.mailbox_with(worker) else { return };
         self.mail_changed(&at);
-        let payer = Payer::Replaced;
+        self.mailbox(&at).worker(worker, |worker| worker.failures = None);
         for strike in self.end_streak(&at, worker).0 {
-            self.decide(&at, strike, &[(worker.clone(), strike.crashes, payer)]);
+            self.decide(&at, strike, &[(worker.clone(), strike.crashes, Payer::Replaced)]);
         }
     }
 
@@ -283,17 +283,52 @@ impl Mail<'_> {
             return; // It was done, set aside, redriven or purged meanwhile.
         }
         for (worker, crashes, payer) in crashes {
-            mailbox.trouble(number, |trouble| trouble.decide(worker, *crashes, *payer));
-            match payer {
-                Payer::Message => mailbox.ledger.charged += u64::from(*crashes),
-                _ => mailbox.ledger.unpaid += u64::from(*crashes),
-            }
+            self.assign_crashes(at, number, worker, *crashes, *payer);
         }
+        let mailbox = self.mailbox(at);
         match mailbox.messages.get(number).map(|message| message.state) {
             None | Some(State::Held(_)) => {}         // Looked at when it comes back.
             Some(_) if mailbox.closed.is_some() => {} // Swept with all that is left over.
             Some(State::Delayed(until)) => self.put_back_until(at, number, Some(until)),
             Some(_) => self.put_back(at, number, false),
+        }
+    }
+
+    /// Books crashes of a worker on a message in the evidence, in the ledger and in the worker's history.
+    fn assign_crashes(&mut self, at: &Path, number: u64, worker: &Path, crashes: u32, payer: Payer) {
+        let mailbox = self.mailbox(at);
+        mailbox.trouble(number, |trouble| trouble.decide(worker, crashes, payer));
+        match payer {
+            Payer::Message => mailbox.ledger.charged += u64::from(crashes),
+            Payer::Worker => mailbox.ledger.worker_paid += u64::from(crashes),
+            _ => mailbox.ledger.unpaid += u64::from(crashes),
+        }
+        let id = mailbox.messages[number].content.shown_id(number);
+        let (pending, text) = (payer_text(at, &id, Payer::Undecided), payer_text(at, &id, payer));
+        self.effects.rulings.push(Ruling {
+            worker: worker.clone(),
+            pending,
+            is_for_budget: payer == Payer::Worker,
+            text,
+        });
+    }
+
+    /// A message is about to leave the queue, so each undecided crash on it gets its payer.
+    pub(super) fn close_strikes(&mut self, at: &Path, number: u64, handled_by: Option<&Path>) {
+        let Some(mailbox) = self.cluster.mailbox(at).filter(|mailbox| !mailbox.streaks.is_empty()) else { return };
+        let Some(message) = mailbox.messages.get(number).filter(|_| self.has_rules_4()) else { return };
+        let (life, is_open) = (message.life(), message.counted() > message.charged());
+        let payer = |path: &Path, worker: &Worker| match handled_by {
+            _ if worker.sick => Payer::Replaced,
+            Some(handler) if handler == path => Payer::Message,
+            Some(_) => Payer::Worker,
+            None => Payer::Nobody,
+        };
+        let open = mailbox.crashes_on(number, life).filter(|_| is_open);
+        let open: Vec<_> = open.map(|(path, worker, crashes)| (path.clone(), crashes, payer(path, worker))).collect();
+        for (worker, crashes, payer) in open {
+            self.assign_crashes(at, number, &worker, crashes, payer);
+            self.mailbox(at).worker(&worker, |worker| worker.is_decided(number, life));
         }
     }
 
@@ -347,4 +382,19 @@ impl Worker {
         let of_it = |strike: &&mut Strike| (strike.message, strike.life) == (message, life);
         self.streak.iter_mut().filter(of_it).for_each(|strike| strike.crashes = 0);
     }
+}
+
+/// The payer of a crash on one message, for the worker's history.
+fn payer_text(at: &Path, id: &str, payer: Payer) -> String {
+    match payer {
+        Payer::Message => format!("nobody: message {id} of {at}, which it worked on, pays"),
+        Payer::Undecided => format!("nobody yet: the fault lies with message {id} of {at} or with the worker"),
+        Payer::Worker => format!("another worker handled {id} of {at}"),
+        Payer::Replaced => format!("nobody: it crashed on {id} of {at}, and then turned out sick or was replaced"),
+        _ => format!("nobody: {id} of {at} left the queue before the fault was found"),
+    }
+}
+
+fn several_text(at: &Path, accusation: u64) -> String {
+    format!("nobody yet: it worked on several messages of {at}, and each is retried alone (case {accusation})")
 }

@@ -28,13 +28,14 @@ impl Mail<'_> {
         let id = message.content.shown_id(number);
         let text = format!("message {id} of {at} is a dead letter: {why}");
         self.set_aside(at, number, kind, why);
-        self.event(EventKind::MessageDead, at, text);
+        self.report_death(at, text);
     }
 
     /// Sets a message aside, with all its evidence.
     pub(super) fn set_aside(&mut self, at: &Path, number: u64, kind: DeathKind, why: String) {
         let (now, wall) = (self.now(), self.wall);
         self.absolve(at, number, Finding::Unknown);
+        self.close_strikes(at, number, None);
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.take(number) else { return };
         let Message { content, trouble, state: _ } = message;
@@ -156,6 +157,17 @@ impl Trouble {
 }
 
 impl Mailbox {
+    /// Revives a dead letter whose attempts a sick worker has used up. Returns whether there was one.
+    pub(super) fn revive_innocent(&mut self, number: u64) -> bool {
+        let is_innocent = |letter: &Arc<DeadLetter>| letter.kind == DeathKind::Attempts && !letter.trouble.guilty;
+        let is_back =
+            self.closed.is_none() && self.sweeps.is_empty() && self.dead.get(&number).is_some_and(is_innocent);
+        if is_back {
+            self.revive(number, State::Again);
+        }
+        is_back
+    }
+
     /// A dead letter begins another life.
     pub(super) fn revive(&mut self, number: u64, state: State) {
         let Some(letter) = self.dead.remove(&number) else { return };

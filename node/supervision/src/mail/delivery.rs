@@ -136,7 +136,17 @@ fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Duration) -> O
         return suspect;
     }
     closed.worker = reserved;
-    usual(mailbox, &closed, now)
+    probe_failing(mailbox, &closed).or_else(|| usual(mailbox, &closed, now))
+}
+
+/// A message for a failing worker whose pause is over.
+fn probe_failing(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
+    mailbox.failing.iter().find_map(|path| {
+        let worker = &mailbox.workers[path];
+        let is_able = mailbox.is_free(worker) && worker.streak.is_empty() && !closed.has(path, worker);
+        let number = mailbox.next_to_try(worker.failing().filter(|_| is_able)?)?;
+        Some(Choice { number, worker: path.clone(), company: Company::Any })
+    })
 }
 
 /// Who gets nothing for now.

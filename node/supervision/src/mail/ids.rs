@@ -3,20 +3,77 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{ID_OVERHEAD, IDS_KEPT, IDS_KNOWN_FOR, Mailbox};
+use pando_protocol::ids::Path;
+use pando_protocol::mail::UNKNOWN_MESSAGE;
+use pando_protocol::rejection::Rejection;
+
+use super::context::Mail;
+use super::{ID_OVERHEAD, IDS_KEPT, IDS_KNOWN_FOR, MAIL_RULES, Mailbox, State};
+use crate::command::EventKind;
+use crate::versions::RULES_4;
+
+/// All mailboxes share one sequence of numbers. Each reserves blocks of it, because dense numbers take less memory.
+const BLOCK: u64 = 1_000;
+/// A mailbox would need half a year at full speed to reach this number.
+const NEVER_REACHED: u64 = 1_000_000_000_000;
+
+impl Mail<'_> {
+    /// The first of `count` consecutive numbers that no message in the cluster has ever had.
+    pub(super) fn next_number(&self, mailbox: &Mailbox, count: u64) -> u64 {
+        let (own, reserved) = (mailbox.named.next_multiple_of(BLOCK), self.cluster.head.message_numbers);
+        1 + if mailbox.named + count > own && own < reserved { reserved } else { mailbox.named }
+    }
+
+    pub(super) fn use_numbers(&mut self, at: &Path, last: u64) {
+        self.mailbox(at).named = last;
+        if self.has_rules_4() {
+            let reserved = &mut self.cluster.head.message_numbers;
+            *reserved = last.next_multiple_of(BLOCK).max(*reserved);
+        }
+    }
+
+    /// The rules are about to be raised. Before version 4, each mailbox counted from 1 and took its count with it.
+    pub fn skip_used_numbers(&mut self, version: u32) {
+        let cluster = &mut *self.cluster;
+        if version < RULES_4 || !(MAIL_RULES..RULES_4).contains(&cluster.head.rules) {
+            return;
+        }
+        let is_all_known = cluster.events.contains_key(&1)
+            && cluster.events.values().all(|event| event.kind != EventKind::MailboxClosed);
+        let least = if is_all_known { 0 } else { NEVER_REACHED };
+        let used = cluster.mail.values().map(|mailbox| mailbox.named).fold(least, u64::max).next_multiple_of(BLOCK);
+        cluster.head.message_numbers = used;
+        for path in cluster.mail.clone().keys() {
+            self.mailbox(path).named = used;
+        }
+    }
+}
 
 impl Mailbox {
     /// The number of the message with this id, as people see it.
     pub(super) fn number_of(&self, id: &str) -> Option<u64> {
         match id.strip_prefix('#') {
-            Some(number) => number.parse().ok().filter(|number| *number <= self.named),
+            Some(number) => number.parse().ok().filter(|number| (1..=self.named).contains(number)),
             None => self.ids.get(id).copied(),
         }
     }
 
-    /// A message with a producer's id is gone: the id is known for a while.
-    pub(super) fn remember_id(&mut self, now: Duration, number: u64, id: Option<&Arc<str>>) {
+    /// Like [`Self::number_of`], but `7` also stands for `#7` unless a sender has used it as an id.
+    pub(super) fn find(&self, id: &str) -> Option<u64> {
+        let is_named = |number: u64| {
+            let dead = self.dead.get(&number).map(|letter| &letter.content);
+            self.messages.get(number).map(|message| &message.content).or(dead).is_some_and(|one| one.id().is_some())
+        };
+        self.number_of(id).or_else(|| self.number_of(&format!("#{id}")).filter(|number| !is_named(*number)))
+    }
+
+    /// A message is gone. The sender's id for it is either free at once or remembered for a while.
+    pub(super) fn end_id(&mut self, now: Duration, number: u64, id: Option<&Arc<str>>, is_free: bool) {
         let Some(id) = id else { return };
+        if is_free {
+            self.ids.remove(id);
+            return;
+        }
         self.ended_ids.insert((now, number), id.clone());
         self.id_bytes += id_weight(id);
     }
@@ -40,6 +97,23 @@ impl Mailbox {
     }
 }
 
+/// Refuses a request for a message that is not where the request expects it, and says where it is.
+pub(super) fn not_found(at: &Path, mailbox: &Mailbox, id: &str, consequence: &str) -> Rejection {
+    let shown = &id[..id.floor_char_boundary(pando_protocol::mail::MAX_MESSAGE_ID)];
+    let why = match mailbox.find(id).map(|number| (number, mailbox.messages.get(number).map(|one| one.state))) {
+        None => format!(
+            "{UNKNOWN_MESSAGE} {shown:?}: see `pando mailbox ls {at} --messages` and `pando dead-letters ls {at}`"
+        ),
+        Some((_, Some(State::Held(_)))) => format!("has delivered message {shown:?} to a worker: {consequence}"),
+        Some((_, Some(_))) => format!("has message {shown:?} waiting for a worker: {consequence}"),
+        Some((number, None)) if mailbox.dead.contains_key(&number) => {
+            format!("has message {shown:?} as a dead letter: use `pando dead-letters` to show, redrive or purge it")
+        }
+        Some(_) => format!("has no message {shown:?}: it is done, was purged or belongs to another mailbox"),
+    };
+    Rejection::WrongState { path: at.clone(), why }
+}
+
 /// What an id takes of [`IDS_BYTES`](super::IDS_BYTES).
 pub(crate) fn id_weight(id: &str) -> u64 {
     id.len() as u64 + ID_OVERHEAD
@@ -55,7 +129,7 @@ mod tests {
         for number in 0..IDS_KEPT as u64 + 10 {
             let id: Arc<str> = number.to_string().into();
             mailbox.ids.insert(id.clone(), number);
-            mailbox.remember_id(if number < 4 { long_ago } else { now }, number, Some(&id));
+            mailbox.end_id(if number < 4 { long_ago } else { now }, number, Some(&id), false);
         }
         let all = mailbox.id_bytes;
         mailbox.keep_ids_within(all, now);

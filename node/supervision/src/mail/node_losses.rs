@@ -1,19 +1,10 @@
-//! The loss of a node: all messages that were held there are accused, since nobody knows which were started.
-//! See `docs/failed-messages.md`.
+//! A node is lost while its workers hold messages. See `docs/failed-messages.md`.
 //!
-//! ```text
-//!   fewer losses than max_node_losses ──► delivered as ever, but never ahead
-//!   as many                           ──► tried alone on a node ── done ──► acquitted
-//!                                                               └─ the node is lost, too ──► a dead letter
-//! ```
-//!
-//! The log cannot tell what a worker had started: what it settled last may have been lost with its node, so that it was further on
-//! than its prefetch says. So all are accused, which costs them nothing but being delivered ahead. Of those that are accused again
-//! each worker held no more than its prefetch, and these are the few that are tried alone. So a message that ends every node it
-//! is on ends one node more than `max_node_losses`, or a few where others like it were about; and one that only was there when
-//! nodes were lost dies of that only where its trial itself was hit.
+//! The log does not say which messages a worker had started, so the loss counts for all that it may have reached.
+//! Before a message can reach `max_node_losses`, it is tried alone on a node. If that node is lost too, the message
+//! becomes a dead letter.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind};
@@ -21,20 +12,31 @@ use pando_protocol::mail::{AttemptEnd, DeathKind};
 use super::context::Mail;
 use super::{Delivery, Payer};
 
+/// The last results of a worker are lost with its node, so it may have been this far beyond its prefetch. Trials of
+/// all that a fast worker has buffered would take seconds, and an unrelated loss during a trial makes a dead letter.
+const UNREPORTED: u32 = 64;
+
 impl Mail<'_> {
-    /// A session is over without its node's word: whatever was held under it is accused of that. One that was tried alone there is
-    /// set aside, unless a message of another mailbox is accused of as much.
+    /// A session ended while its workers held messages.
     pub fn mail_lost(&mut self, node: &NodeName, session: SessionId, how: &str) {
         let Some(session) = self.cluster.session_mut(node, session) else { return };
         let deliveries: Vec<(u64, Delivery)> = std::mem::take(&mut session.deliveries).into_iter().collect();
         let before: Vec<u32> = deliveries.iter().map(|(_, held)| self.losses_of(held)).collect();
         let most = before.iter().copied().max().unwrap_or_default();
         let is_one = before.iter().filter(|losses| **losses == most).count() == 1;
+        let (has_rules_4, mut positions) = (self.has_rules_4(), BTreeMap::new());
         for ((delivery, held), before) in deliveries.iter().zip(before) {
             let Delivery { mailbox: at, message: number, worker, .. } = held;
             self.mail_changed(at);
             let was_tried = self.end_trial(at, *number);
-            let is_allowed = before < self.mailbox(at).spec.max_node_losses; // It may be more by now.
+            let position = *positions.entry(worker).and_modify(|position| *position += 1).or_insert(0);
+            let spec = &self.mailbox(at).spec;
+            let counts = !has_rules_4 || position < spec.prefetch.saturating_add(UNREPORTED);
+            let losses = before + u32::from(counts);
+            let is_fatal = match has_rules_4 {
+                true => losses >= spec.max_node_losses && (was_tried || deliveries.len() == 1),
+                false => losses > spec.max_node_losses && was_tried && is_one && before == most,
+            };
             self.mailbox(at).worker(worker, |worker| {
                 if let Some(run) = &mut worker.run {
                     run.held.remove(delivery);
@@ -43,15 +45,18 @@ impl Mail<'_> {
             let why = format!("node {node} was lost: {how}");
             let attempt = self.attempt(held, node, AttemptEnd::NodeLost, &why, Payer::NodeLoss);
             self.note_attempt(at, *number, attempt);
-            let losses = before + 1;
+
             self.mailbox(at).trouble(*number, |trouble| {
                 trouble.accused = true;
                 trouble.node_losses = losses;
             });
-            if was_tried && !is_allowed && is_one && before == most {
-                self.absolve(at, *number, super::crashes::Finding::Unknown);
-                let why =
-                    format!("{losses} nodes were lost while they held it, the last while it was tried alone there");
+            if is_fatal {
+                let why = match losses {
+                    1 => "a node was lost while it held only this message".into(),
+                    _ => {
+                        format!("{losses} nodes were lost while they held it, the last while it was tried alone there")
+                    }
+                };
                 self.die(at, *number, DeathKind::NodeLosses, why);
             } else {
                 self.put_back(at, *number, false);

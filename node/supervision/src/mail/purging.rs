@@ -1,6 +1,6 @@
 //! Operators delete waiting messages and dead letters.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use pando_protocol::ids::Path;
 use pando_protocol::mail::Letters;
@@ -8,18 +8,20 @@ use pando_protocol::rejection::Rejection;
 
 use super::context::Mail;
 use super::crashes::Finding;
+use super::dead_letters::MOVED_AT_ONCE;
+use super::ids::not_found;
 use super::sending::any_mailbox;
-use super::{Chore, Mailbox};
+use super::{Chore, State};
 use crate::command::EventKind;
+use crate::state::change::first_few;
 
 impl Mail<'_> {
     /// Forgets dead letters.
     pub fn purge_dead(&mut self, from: &Path, letters: &Letters) -> Result<u64, Rejection> {
         let chosen = self.chosen(from, letters)?;
-        let now = self.now();
-        let mailbox = self.mailbox(from);
+
         for number in &chosen {
-            mailbox.purge_letter(now, *number);
+            self.purge_letter(from, *number);
         }
         let count = chosen.len() as u64;
         if count > 0 {
@@ -39,19 +41,41 @@ impl Mail<'_> {
         Ok(count)
     }
 
+    /// Deletes the messages with these ids. If one of them is not waiting, nothing is deleted.
+    pub fn purge_messages(&mut self, from: &Path, ids: &[String]) -> Result<u64, Rejection> {
+        let mailbox = any_mailbox(self.cluster, from)?;
+        if ids.len() > MOVED_AT_ONCE {
+            return Err(Rejection::TooMany {
+                what: format!("{} ids in one request", ids.len()),
+                limit: MOVED_AT_ONCE as u64,
+            });
+        }
+        let waits =
+            |number: &u64| mailbox.messages.get(*number).is_some_and(|one| !matches!(one.state, State::Held(_)));
+        let refusal = |id| not_found(from, mailbox, id, "only waiting messages can be purged, so nothing was changed");
+        let numbers = ids.iter().map(|id| mailbox.find(id).filter(waits).ok_or_else(|| refusal(id)));
+        let numbers = numbers.collect::<Result<BTreeSet<u64>, _>>()?;
+        let names = first_few(numbers.iter().map(|number| mailbox.messages[*number].content.shown_id(*number)));
+        numbers.iter().for_each(|number| self.purge(from, *number));
+        if !numbers.is_empty() {
+            self.event(EventKind::MailPurged, from, format!("an operator purged waiting messages of {from}: {names}"));
+        }
+        self.mail_changed(from);
+        Ok(numbers.len() as u64)
+    }
+
+    pub(super) fn purge_letter(&mut self, at: &Path, number: u64) {
+        let (now, is_id_free, mailbox) = (self.now(), self.has_rules_4(), self.mailbox(at));
+        let Some(letter) = mailbox.dead.remove(&number) else { return };
+        mailbox.bytes -= letter.weight();
+        mailbox.ledger.purged += 1;
+        mailbox.end_id(now, number, letter.content.id(), is_id_free);
+    }
+
     pub(super) fn purge(&mut self, at: &Path, number: u64) {
         self.absolve(at, number, Finding::Unknown);
+        self.close_strikes(at, number, None);
         self.end_message(at, number, Err("it was purged by an operator".into()));
         self.mailbox(at).ledger.purged += 1;
-    }
-}
-
-impl Mailbox {
-    /// Forgets a dead letter for good.
-    pub(super) fn purge_letter(&mut self, now: Duration, number: u64) {
-        let Some(letter) = self.dead.remove(&number) else { return };
-        self.bytes -= letter.weight();
-        self.ledger.purged += 1;
-        self.remember_id(now, number, letter.content.id());
     }
 }

@@ -69,14 +69,15 @@ impl Mailbox {
     }
 
     /// Where a message that nobody holds is to stand; `after` is the end of its retry delay.
-    pub(super) fn place_of(&self, number: u64, message: &Message, after: Option<Duration>) -> State {
+    /// From `trial_at` node losses on, it is tried alone on a node.
+    pub(super) fn place_of(&self, number: u64, message: &Message, after: Option<Duration>, trial_at: u32) -> State {
         let Some(trouble) = &message.trouble else { return State::Fresh };
         if self.spec.max_attempts.are_spent(self.counted(number, trouble)) {
             return State::Undecided;
         }
         match after {
             Some(until) => State::Delayed(until),
-            None if self.is_risky(trouble) => State::Risky,
+            None if trouble.node_losses >= trial_at => State::Risky,
             None if trouble.accusation.is_some() => State::Suspect,
             None if trouble.accused || trouble.life > 1 => State::Again,
             None => State::Fresh,
@@ -96,11 +97,6 @@ impl Mailbox {
     pub(super) fn crashes_on(&self, number: u64, life: u32) -> impl Iterator<Item = (&Path, &Worker, u32)> {
         let workers = self.streaks.iter().filter_map(|path| Some((path, self.workers.get(path)?.as_ref())));
         workers.filter_map(move |(path, worker)| Some((path, worker, worker.crashes_on(number, life)?)))
-    }
-
-    /// Whether a message is accused of so many losses of nodes that it is tried alone on one. That tells of a crash, too.
-    fn is_risky(&self, trouble: &Trouble) -> bool {
-        trouble.node_losses >= self.spec.max_node_losses
     }
 
     /// Changes what a message went through. Only called with messages that are there.

@@ -1,13 +1,16 @@
 //! What people see of mailboxes. Looking never changes anything.
 
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::mail::{AttemptEnd, AttemptRow, DeadLetterRow, Letters, MailboxRow, Shown, WorkerRow};
+use pando_protocol::mail::{
+    AttemptEnd, AttemptRow, DeadLetterRow, Letters, MailboxRow, MessageRow, MessageState, Shown, WorkerRow,
+};
 use pando_protocol::message::Asked;
 use pando_protocol::rejection::Rejection;
 
 use super::dead_letters::select;
+use super::ids::not_found;
 use super::sending::any_mailbox;
-use super::{Attempt, DeadLetter, Mailbox, Message, Payer, Worker};
+use super::{Attempt, Content, DeadLetter, Mailbox, Message, Payer, State, Worker};
 use crate::state::change::{first_few, human};
 use crate::state::cluster::Cluster;
 
@@ -17,6 +20,8 @@ pub const LETTERS_SHOWN: usize = 1_000;
 const LETTERS_BYTES: usize = 1 << 20;
 /// What a dead letter or an attempt takes in an answer beyond its texts.
 const ROW_OVERHEAD: usize = 256;
+/// A list without whole messages has this much of each payload.
+const PREVIEW_BYTES: usize = 256;
 
 /// The mailboxes at and below a path, or all, in order of path.
 ///
@@ -34,7 +39,7 @@ pub fn mailboxes(cluster: &Cluster, from: Option<&Path>) -> Result<Vec<MailboxRo
 fn row(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> MailboxRow {
     let now = cluster.head.now;
     let millis = |age: std::time::Duration| u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-    let oldest = mailbox.messages.values().find(|message| !matches!(message.state, super::State::Held(_)));
+    let oldest = mailbox.messages.values().find(|message| !matches!(message.state, State::Held(_)));
     MailboxRow {
         path: path.clone(),
         enqueued: mailbox.ledger.enqueued,
@@ -66,6 +71,7 @@ fn row(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> MailboxRow {
 fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> {
     let left: u64 = mailbox.sweeps.values().map(|sweep| sweep.upto - sweep.after).sum();
     if left > 0 {
+        let left = left.min((mailbox.messages.len() + mailbox.dead.len()) as u64);
         return Some(format!("what is in it is purged, set aside or looked at again: at most {left} are left"));
     }
     if mailbox.waiting() == 0 || mailbox.closed.is_some() {
@@ -85,6 +91,12 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
         let who = first_few(sick);
         return Some(format!(
             "{who} crashed on one message after the other: the messages stay, and a spec that mends it lets them flow"
+        ));
+    }
+    if !mailbox.failing.is_empty() && mailbox.well == 0 {
+        let who = first_few(&mailbox.failing);
+        return Some(format!(
+            "{who} failed on one message after the other: the messages stay until an attempt succeeds"
         ));
     }
     if mailbox.in_flight() > 0 {
@@ -107,10 +119,10 @@ fn workers(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Vec<WorkerRow> 
             node: worker.run.as_ref().map(|run| run.node.clone()),
             incarnation: worker.run.as_ref().map(|run| run.incarnation),
             in_flight: worker.held(),
-            prefetch: mailbox.credit(worker),
+            prefetch: mailbox.credit(worker).max(worker.run.is_some().into()),
             done: worker.done,
             streak: u32::try_from(worker.different()).unwrap_or(u32::MAX),
-            sick: worker.sick,
+            sick: worker.is_sick(),
             path,
         }
     });
@@ -143,6 +155,8 @@ pub fn dead_letters(
 ) -> Result<(Vec<DeadLetterRow>, u64), Rejection> {
     let Page { after, limit, whole } = page;
     let mailbox = any_mailbox(cluster, of)?;
+    let exact = |id: &String| mailbox.find(id).map_or_else(|| id.clone(), |number| format!("#{number}"));
+    let letters = &Letters { ids: letters.ids.iter().map(exact).collect(), ..letters.clone() };
     let meant = |after| select(mailbox, letters, after, cluster.head.now);
     let limit = usize::try_from(limit).unwrap_or(LETTERS_SHOWN).min(LETTERS_SHOWN);
     let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -174,21 +188,67 @@ fn size(row: &DeadLetterRow) -> usize {
 /// There is no such mailbox, or no such dead letter in it; says where the message is, if anywhere.
 pub fn dead_letter(cluster: &Cluster, of: &Path, id: &str) -> Result<DeadLetterRow, Rejection> {
     let mailbox = any_mailbox(cluster, of)?;
-    let Some(number) = mailbox.number_of(id) else {
-        let why = format!("knows no message {id:?}: `pando dead-letters ls {of}` lists its dead letters");
-        return Err(Rejection::WrongState { path: of.clone(), why });
-    };
-    if let Some(found) = mailbox.dead.get(&number) {
-        return Ok(letter(of, number, found, true));
+    let found = mailbox.find(id).and_then(|number| Some(letter(of, number, mailbox.dead.get(&number)?, true)));
+    found.ok_or_else(|| not_found(of, mailbox, id, "it is no dead letter"))
+}
+
+/// A page of the messages that wait or are in flight, in the order in which they were sent.
+///
+/// # Errors
+/// There is no such mailbox.
+pub fn messages(cluster: &Cluster, of: &Path, page: Page) -> Result<Vec<MessageRow>, Rejection> {
+    let rest = any_mailbox(cluster, of)?.messages.range(page.after.saturating_add(1)..);
+    let mut bytes = 0;
+    let rest = rest.take(LETTERS_SHOWN.min(page.limit as usize)).take_while(|(_, message)| {
+        let has_room = bytes < LETTERS_BYTES as u64;
+        bytes += of.as_str().len() as u64 + if page.whole { message.weight() } else { 0 };
+        has_room
+    });
+    Ok(rest.map(|(number, message)| message_row(of, number, message, page.whole)).collect())
+}
+
+/// One message that waits or is in flight.
+///
+/// # Errors
+/// There is no such mailbox or message.
+pub fn message(cluster: &Cluster, of: &Path, id: &str) -> Result<MessageRow, Rejection> {
+    let mailbox = any_mailbox(cluster, of)?;
+    let found = mailbox.find(id).and_then(|number| Some(message_row(of, number, mailbox.messages.get(number)?, true)));
+    found.ok_or_else(|| not_found(of, mailbox, id, "it cannot be shown"))
+}
+
+fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> MessageRow {
+    let Message { content, trouble, state } = message;
+    let start = String::from_utf8_lossy(&content.payload.bytes()[..content.payload.len().min(PREVIEW_BYTES)]);
+    let (payload, payload_base64) = if whole { payload(content) } else { (start.into(), None) };
+    let attempts = trouble.iter().filter(|_| whole).flat_map(|trouble| &trouble.attempts);
+    MessageRow {
+        id: content.shown_id(number),
+        number,
+        mailbox: of.clone(),
+        state: match state {
+            State::Held(_) => MessageState::InFlight,
+            State::Delayed(_) => MessageState::Delayed,
+            State::Fresh | State::Again | State::Risky | State::Suspect | State::Undecided => MessageState::Waiting,
+        },
+        life: message.life(),
+        charged: message.charged(),
+        enqueued: content.wall,
+        headers: if whole { content.label().headers.clone() } else { Default::default() },
+        payload,
+        payload_base64,
+        bytes: content.payload.len() as u64,
+        attempts: attempts.map(|attempt| attempt_row(attempt, true)).collect(),
+        attempts_left_out: trouble.as_ref().map_or(0, |trouble| trouble.left_out),
     }
-    let why = match mailbox.messages.get(number) {
-        Some(Message { state: super::State::Held(_), .. }) => {
-            format!("has message {id:?} held by a worker: it is no dead letter")
-        }
-        Some(_) => format!("has message {id:?} waiting for a worker: it is no dead letter"),
-        None => format!("has no message {id:?} any more: it is done, or was purged"),
-    };
-    Err(Rejection::WrongState { path: of.clone(), why })
+}
+
+/// The payload as text, or else as base64.
+fn payload(content: &Content) -> (String, Option<String>) {
+    match content.payload.shown() {
+        Shown::Text(text) => (text, None),
+        Shown::Base64(text) => (String::new(), Some(text)),
+    }
 }
 
 /// What became of a message, for whoever sent it and waits: nobody else learns anything, since numbers are easily guessed.
@@ -218,11 +278,7 @@ pub fn asked(cluster: &Cluster, of: &Path, number: u64, by: &NodeName) -> Result
 
 fn letter(of: &Path, number: u64, letter: &DeadLetter, whole: bool) -> DeadLetterRow {
     let DeadLetter { content, trouble, kind, why, at: _, wall } = letter;
-    let (payload, payload_base64) = match content.payload.shown() {
-        _ if !whole => (String::new(), None),
-        Shown::Text(text) => (text, None),
-        Shown::Base64(text) => (String::new(), Some(text)),
-    };
+    let (payload, payload_base64) = if whole { payload(content) } else { Default::default() };
     DeadLetterRow {
         id: content.shown_id(number),
         number,

@@ -13,7 +13,7 @@ use crate::state::change::clipped;
 /// What was given back waits so long at first.
 const FIRST_REST: Duration = Duration::from_millis(10);
 /// And no longer than this, however often it was: it costs one delivery a second.
-const LONGEST_REST: Duration = Duration::from_secs(1);
+pub(super) const LONGEST_REST: Duration = Duration::from_secs(1);
 
 impl Mail<'_> {
     /// Takes the delivery that a result is about. Returns `None` if the result is late.
@@ -45,13 +45,10 @@ impl Mail<'_> {
         });
         match word {
             Word::Done { reply } => self.done(held, reply),
+            // No worker saw the message, so its next delivery is no redelivery.
+            Word::Untouched if self.has_rules_4() => self.requeue(at, *number, None),
             Word::Untouched => self.put_back(at, *number, false),
-            Word::Failed { error } => {
-                let attempt = self.attempt(held, node, AttemptEnd::Failed, &error, Payer::Message);
-                self.note_attempt(at, *number, attempt);
-                self.charge_message(at, *number);
-                self.put_back(at, *number, true);
-            }
+            Word::Failed { error } => self.failed(held, node, &error),
             Word::Rejected { error } => {
                 let attempt = self.attempt(held, node, AttemptEnd::Rejected, &error, Payer::Nobody);
                 self.note_attempt(at, *number, attempt);
@@ -75,36 +72,45 @@ impl Mail<'_> {
             trouble.returns = trouble.returns.saturating_add(1);
             trouble.returns
         });
-        let doublings = returns.unwrap_or_default().saturating_sub(1);
-        FIRST_REST.saturating_mul(2u32.saturating_pow(doublings)).min(LONGEST_REST)
+        rest_after(returns.unwrap_or_default())
     }
 
     fn done(&mut self, held: &Delivery, reply: Option<Payload>) {
         let Delivery { mailbox: at, message: number, worker, at: delivered, .. } = held;
         let (number, now) = (*number, self.now());
         let reply = reply.filter(|reply| reply.len() <= MAX_PAYLOAD);
+        self.close_strikes(at, number, Some(worker));
         self.end_message(at, number, Ok(reply));
         let mailbox = self.mailbox(at);
         mailbox.ledger.done += 1;
         mailbox.ledger.worked += now.saturating_sub(*delivered);
         mailbox.done_rate.count_many(now, 1);
-        mailbox.worker(worker, |worker| {
+        let failures = mailbox.worker(worker, |worker| {
             worker.done += 1;
             if let Some(run) = &mut worker.run {
                 run.succeeded = true;
             }
+            worker.failures.take()
         });
+        if let Some(failures) = failures {
+            self.end_failures(at, worker, &failures);
+        }
         self.worker_is_well(at, worker);
     }
 
     /// A message leaves for good: it is done, or was purged.
     pub(super) fn end_message(&mut self, at: &Path, number: u64, reply: Result<Option<Payload>, String>) {
-        let now = self.now();
+        let (now, is_id_free) = (self.now(), reply.is_err() && self.has_rules_4());
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.take(number) else { return };
         if let Some(to) = message.content.label().asks.clone() {
             mailbox.keep_reply(now, number, to, reply);
         }
-        mailbox.remember_id(now, number, message.content.id());
+        mailbox.end_id(now, number, message.content.id(), is_id_free);
     }
+}
+
+/// The wait after this many returns or failures in a row.
+pub(super) fn rest_after(times: u32) -> Duration {
+    FIRST_REST.saturating_mul(2u32.saturating_pow(times.saturating_sub(1))).min(LONGEST_REST)
 }

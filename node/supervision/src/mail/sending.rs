@@ -2,7 +2,8 @@
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{
-    Known, MAX_BATCH, MAX_BATCH_BYTES, MAX_HEADERS, MAX_MAIL_BYTES, MAX_MESSAGE_ID, MAX_PAYLOAD, NewMessage, Sent,
+    Duplicates, Known, MAX_BATCH, MAX_BATCH_BYTES, MAX_HEADERS, MAX_MAIL_BYTES, MAX_MESSAGE_ID, MAX_PAYLOAD,
+    NewMessage, Sent,
 };
 use pando_protocol::rejection::Rejection;
 
@@ -16,20 +17,25 @@ impl Mail<'_> {
     pub fn send(&mut self, to: &Path, messages: Vec<NewMessage>, asks: Option<NodeName>) -> Result<Sent, Rejection> {
         let mailbox = open_mailbox(self.cluster, to)?;
         check(&messages, asks.is_some())?;
-        let (known, weight) = sort_out(mailbox, &messages);
+        let (mut known, weight) = sort_out(mailbox, &messages);
         let accepted = (messages.len() - known.len()) as u64;
         room_for(self.cluster, mailbox, to, accepted, weight)?;
         let (at, wall) = (self.now(), self.wall);
-        let mailbox = self.mailbox(to);
-        let first = mailbox.named + 1;
+        let first = self.next_number(mailbox, accepted);
+        // An id that the request itself repeats refers to one of the new messages.
+        known
+            .iter_mut()
+            .filter(|one| one.number > mailbox.named)
+            .for_each(|one| one.number += first - 1 - mailbox.named);
+        self.use_numbers(to, first - 1 + accepted);
+        let (has_rules_4, mailbox, mut number) = (self.has_rules_4(), self.mailbox(to), first - 1);
         let mut is_known = known.iter().peekable();
         for (index, message) in messages.into_iter().enumerate() {
             if is_known.next_if(|known| known.index as usize == index).is_some() {
                 continue;
             }
             let NewMessage { id, headers, payload } = message;
-            mailbox.named += 1;
-            let number = mailbox.named;
+            number += 1;
             if let Some(id) = &id {
                 mailbox.ids.insert(id.clone(), number);
             }
@@ -38,8 +44,17 @@ impl Mail<'_> {
         }
         mailbox.ledger.enqueued += accepted;
         mailbox.enqueue_rate.count_many(at, accepted);
+        let mut duplicates = Duplicates::default();
+        for Known { number, .. } in known.iter().filter(|_| has_rules_4) {
+            match mailbox.messages.get(*number).map(|message| message.state) {
+                Some(State::Held(_)) => duplicates.in_flight += 1,
+                Some(_) => duplicates.waiting += 1,
+                None if mailbox.dead.contains_key(number) => duplicates.dead += 1,
+                None => duplicates.done += 1,
+            }
+        }
         self.mail_changed(to);
-        Ok(Sent { first, accepted, known })
+        Ok(Sent { first, accepted, known, duplicates })
     }
 }
 

@@ -93,7 +93,7 @@ impl Mail<'_> {
     fn swept(&mut self, at: &Path, chore: Chore, number: u64) -> bool {
         let now = self.now();
         if chore == Chore::PurgeDead {
-            self.mailbox(at).purge_letter(now, number);
+            self.purge_letter(at, number);
             return true;
         }
         let mailbox = self.mailbox(at);

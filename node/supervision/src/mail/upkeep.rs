@@ -21,6 +21,7 @@ impl Mail<'_> {
         while let Some(path) = self.effects.changed.pop_first() {
             if self.cluster.mail.contains_key(&path) {
                 let is_unfinished = self.deliver(&path);
+                self.flush_deaths(&path);
                 self.sum_up(&path);
                 self.reschedule(&path, is_unfinished);
                 self.cluster.update_trials(&path);
@@ -48,6 +49,7 @@ impl Mail<'_> {
         }
         let mailbox = self.mailbox(path);
         mailbox.wake = None;
+        mailbox.end_pauses(now);
         let remembered = |mailbox: &Mailbox| mailbox.ended_ids.len() + mailbox.replies.len();
         let before = remembered(mailbox);
         mailbox.forget_old(now);
@@ -71,7 +73,7 @@ impl Mail<'_> {
         let mailbox = self.mailbox(path);
         let (was, wake) = (mailbox.wake, mailbox.due(now, is_unfinished));
         mailbox.wake = wake;
-        let is_over = mailbox.closed.is_some() && mailbox.is_empty() && mailbox.sweeps.is_empty();
+        let is_over = mailbox.is_over();
         if was != wake || is_over {
             if let Some(was) = was {
                 self.cluster.mail_timers.remove(&(was, path.clone()));
@@ -88,6 +90,11 @@ impl Mail<'_> {
 }
 
 impl Mailbox {
+    /// Whether it is closed and nothing is left in it.
+    pub(super) fn is_over(&self) -> bool {
+        self.closed.is_some() && self.is_empty() && self.sweeps.is_empty()
+    }
+
     /// When something of it is due. `is_unfinished` says that messages are left to deliver.
     fn due(&self, now: Duration, is_unfinished: bool) -> Option<Duration> {
         let soon = now + NEXT_STEP;
@@ -101,7 +108,8 @@ impl Mailbox {
         let forget = id.into_iter().chain(reply).min().map(|at| at.max(now + FORGET_EVERY));
         // One that is set already is not moved by what comes after it.
         let forget = forget.map(|at| self.wake.filter(|wake| *wake > now && *wake < at).unwrap_or(at));
-        retry.into_iter().chain(sweep).chain(forget).min()
+        let pauses = self.pauses().map(|(_, until)| if until > now { until } else { soon });
+        pauses.chain(retry).chain(sweep).chain(forget).chain(self.throttle.due()).min()
     }
 
     fn forget_old(&mut self, now: Duration) {

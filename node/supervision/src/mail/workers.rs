@@ -10,15 +10,17 @@ use super::{Mailbox, Pace, Worker, WorkerRun};
 use crate::state::cluster::Run;
 
 impl Mail<'_> {
-    /// A worker is ready for messages.
+    /// A worker is ready for messages. Its node reports this again to lower or restore the prefetch.
     pub fn worker_ready(&mut self, worker: &Path, run: &Run, readiness: Readiness) {
         let (incarnation, node, session) = (run.incarnation, run.node.clone(), run.session);
         let leaving = self.cluster.session(&node, session).is_some_and(|session| session.leaving);
         let Some(at) = self.cluster.mailbox_of(worker).filter(|at| self.cluster.mail.contains_key(at)) else { return };
         let (stopping, pace) = (run.stopping.is_some() || leaving, Pace::new(self.now()));
         let (alone, succeeded, held) = Default::default();
+        let may_change = self.has_rules_4();
         let new = WorkerRun { incarnation, node, session, readiness, stopping, alone, succeeded, pace, held };
         self.mailbox(&at).worker(worker, |worker| match &mut worker.run {
+            Some(known) if known.incarnation == incarnation && may_change => known.readiness = readiness,
             Some(known) if known.incarnation == incarnation => {}
             run => *run = Some(new),
         });
@@ -69,6 +71,11 @@ impl Mailbox {
         } else {
             self.streaks.insert(path.clone());
         }
+        if worker.failing().is_some() {
+            self.failing.insert(path.clone());
+        } else {
+            self.failing.remove(path);
+        }
         self.workers.insert(path.clone(), worker);
         self.recount_if_changed(was_trusting);
         result
@@ -102,7 +109,8 @@ impl Mailbox {
     pub(super) fn credit(&self, worker: &Worker) -> u32 {
         match &worker.run {
             None => 0,
-            Some(_) if worker.sick => 1,
+            Some(_) if worker.failing().is_some_and(|failures| failures.paused_until.is_some()) => 0,
+            Some(_) if worker.is_sick() => 1,
             Some(run) if run.readiness.starts => self.allowance(run) + self.ahead(run),
             Some(_) => 1, // Getting it is starting it.
         }

@@ -206,7 +206,13 @@ fn row(cluster: &Cluster, path: &Path, member: &Member, missing: &mut Missing) -
         waiting: waiting(cluster, path, member, missing),
         mailbox: cluster.mailbox(path).map(mailbox_depth),
     };
-    row.verdict = own_verdict(member, &row);
+    let is_failing = state == State::Running
+        && matches!(&member.body, Body::Process(process) if process.spec.mailbox.is_some())
+        && cluster
+            .mailbox_of(path)
+            .and_then(|at| cluster.mailbox(&at))
+            .is_some_and(|mailbox| mailbox.failing.contains(path));
+    row.verdict = if is_failing { Verdict::Looping } else { own_verdict(member, &row) };
     row
 }
 

@@ -15,7 +15,7 @@ use crate::placement::counted::Counted;
 use crate::probes::look;
 use crate::state::cluster::{Body, Cluster, HistoryEntry, Member, Node, Process, Session, Supervisor};
 use crate::tree::diff::Compared;
-use crate::versions::RULES_3;
+use crate::versions::{RULES_3, RULES_4};
 
 /// Events that the state keeps.
 pub const EVENTS_KEPT: usize = 4_096;
@@ -143,9 +143,11 @@ impl<'a> Change<'a> {
 
     /// Adds an ending to the history of a member, folded with the one before where they are equal.
     pub fn record(&mut self, path: &Path, entry: HistoryEntry) {
+        // The text about a budget differs with each charge. Any other text names another payer.
+        let ignores_payer = entry.charged || !self.cluster.follows(RULES_4);
         let member = self.member(path);
         match member.history.last_mut() {
-            Some(last) if is_same(last, &entry) => {
+            Some(last) if is_same(last, &entry) && (ignores_payer || last.payer == entry.payer) => {
                 let HistoryEntry { cause, charged, payer, decision, count, first: _, last: at, earlier } = entry;
                 let first = last.first;
                 let count = last.count + count;

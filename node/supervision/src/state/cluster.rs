@@ -93,6 +93,9 @@ pub struct Head {
     pub id_bytes: u64,
     /// What all replies to clients weigh that are kept.
     pub reply_bytes: u64,
+    /// Mailboxes have reserved the message numbers up to this one.
+    #[serde(default, with = "pando_protocol::added::MessageNumbers")]
+    pub message_numbers: u64,
     /// Who leads and who votes, as it was told last.
     pub standing: Arc<Standing>,
 }
@@ -110,6 +113,7 @@ impl Default for Head {
             mail_bytes: 0,
             id_bytes: 0,
             reply_bytes: 0,
+            message_numbers: 0,
             standing: Arc::default(),
         }
     }

@@ -183,6 +183,12 @@ impl Numbers {
         self.rows.get_min().map(|(first, _)| *first)
     }
 
+    /// The least that is greater than `number`.
+    pub fn first_after(&self, number: u64) -> Option<u64> {
+        let has_next = self.rows.get_prev(&number).is_some_and(|(_, last)| *last > number);
+        if has_next { Some(number + 1) } else { self.rows.get_next(&(number + 1)).map(|(first, _)| *first) }
+    }
+
     /// The greatest.
     pub fn last(&self) -> Option<u64> {
         self.rows.get_max().map(|(_, last)| *last)

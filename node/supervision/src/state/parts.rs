@@ -188,6 +188,8 @@ pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, Stri
         let mailbox = mailbox(&mut cluster, &path)?;
         let streaks = mailbox.workers.iter().filter(|(_, worker)| !worker.streak.is_empty());
         mailbox.streaks = streaks.map(|(path, _)| path.clone()).collect();
+        let failing = mailbox.workers.iter().filter(|(_, worker)| worker.failing().is_some());
+        mailbox.failing = failing.map(|(path, _)| path.clone()).collect();
         mailbox.well = mailbox.workers.values().filter(|worker| worker.is_well()).count() as u64;
         mailbox.recount_free(); // Last: it goes by the streaks.
     }
@@ -253,7 +255,7 @@ fn session_parts(node: &NodeName, id: SessionId, session: &mut Session) -> impl 
 /// A mailbox in pieces. What follows from them is not written.
 fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + use<> {
     let mut rest = mailbox.clone();
-    (rest.queues, rest.free, rest.ids, rest.streaks, rest.well, rest.replied) = Default::default();
+    (rest.queues, rest.free, rest.ids, rest.streaks, rest.well, rest.replied, rest.failing) = Default::default();
     let workers = std::mem::take(&mut rest.workers);
     let accusations = std::mem::take(&mut rest.accusations);
     let risky = std::mem::take(&mut rest.risky);

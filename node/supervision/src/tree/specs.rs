@@ -49,6 +49,10 @@ impl Change<'_> {
                 mail = Some(MailChanged::Moved(self.mail().purge_dead(&from, &letters)?));
                 Vec::new()
             }
+            Request::PurgeMessages { from, ids } => {
+                mail = Some(MailChanged::Moved(self.mail().purge_messages(&from, &ids)?));
+                Vec::new()
+            }
             Request::PurgeWaiting(from) => {
                 mail = Some(MailChanged::Moved(self.mail().purge_waiting(&from)?));
                 Vec::new()

@@ -43,7 +43,7 @@ impl Books {
             let most = self.spec.max_node_losses;
             self.entries.entry(number).and_modify(|entry| {
                 (entry.place, entry.delay) = (Place::Held(hand), None);
-                entry.tried = entry.losses >= most;
+                entry.tried = entry.losses > 0 && entry.losses + 1 >= most;
             });
         }
         let workers: BTreeSet<Path> = handed.iter().filter_map(|number| self.holder(*number)).collect();
@@ -71,7 +71,7 @@ impl Books {
         let is_sick = self.workers.get(worker).is_some_and(|standing| standing.sick);
         let run = mailbox.workers.get(worker).and_then(|worker| worker.run.as_ref());
         let most = match run {
-            Some(run) if run.readiness.starts && !is_sick => {
+            Some(run) if run.readiness.starts && !is_sick && !self.is_failing(worker) => {
                 let (settled, last) = self.settled.get(&run.incarnation).copied().unwrap_or_default();
                 if run.pace.ahead > settled {
                     return Err(format!(
@@ -130,7 +130,7 @@ impl Books {
         let has_suspects = !mailbox.queues.suspects.is_empty() || !mailbox.queues.risky.is_empty();
         // One that is taken for sick is tried with whatever there is.
         let is_sick = self.workers.get(&hand.worker).is_some_and(|standing| standing.sick);
-        if entry.last.as_ref() == Some(&hand.worker) && !has_suspects && !is_sick {
+        if entry.last.as_ref() == Some(&hand.worker) && !has_suspects && !is_sick && !self.is_failing(&hand.worker) {
             let fits = |path: &Path| {
                 let run = mailbox.workers.get(path).and_then(|worker| worker.run.as_ref());
                 let node = run.map(|run| run.node.clone());
@@ -202,6 +202,15 @@ impl Books {
             }
         }
         for (path, worker) in &mailbox.workers {
+            if worker.failing().is_some() != self.is_failing(path) {
+                return Err(format!("{path} has {:?}, by the books {:?}", worker.failures, self.failures.get(path)));
+            }
+            let history = step.after.member(path).into_iter().flat_map(|member| &member.history);
+            let is_open = worker.streak.iter().any(|strike| strike.crashes > 0)
+                || mailbox.accusations.values().any(|one| one.worker == *path);
+            if let Some(entry) = history.filter(|_| !is_open).find(|entry| entry.payer.starts_with("nobody yet")) {
+                return Err(format!("all crashes of {path} are decided, but its history says {entry:?}"));
+            }
             let nothing = Standing::default();
             let expected = self.workers.get(path).unwrap_or(&nothing);
             // How often it crashed on each is held against what the messages know of it, by an invariant.
@@ -254,7 +263,8 @@ impl Books {
 /// Workers that were ready and under no suspicion before a step, and are the same after it.
 fn well_all_the_time(before: Option<&Mailbox>, after: &Mailbox) -> BTreeSet<Path> {
     let well = |mailbox: &Mailbox, path: &Path| {
-        let worker = mailbox.workers.get(path).filter(|worker| worker.streak.is_empty())?;
+        let worker =
+            mailbox.workers.get(path).filter(|worker| worker.streak.is_empty() && worker.failing().is_none())?;
         Some(worker.run.as_ref().filter(|run| !run.stopping)?.incarnation)
     };
     let is_well = |path: &&Path| {

@@ -31,12 +31,19 @@ impl Books {
         match word {
             Word::Done { .. } => {
                 self.absolve(number, false);
+                let strike = (number, self.entries[&number].life);
+                for (path, other) in self.workers.iter().filter(|(path, other)| **path != held.worker && !other.sick) {
+                    self.late.extend(other.streak.iter().filter(|one| **one == strike).map(|_| path.clone()));
+                }
+                for failed in self.failures.remove(&held.worker).unwrap_or_default().0 {
+                    self.entries.entry(failed).and_modify(|entry| entry.guilty |= !super::is_dead(entry));
+                }
                 self.end(number, Place::Done, now);
                 self.is_well(&held.worker, now);
             }
             Word::Failed { .. } => {
                 self.absolve(number, false);
-                self.charge(number);
+                self.fails(number, &held.worker, step);
                 self.entries.entry(number).and_modify(|entry| entry.returns = 0);
                 self.put_back(number, Some(self.attempts(number)), now);
                 self.reach("failed");
@@ -64,6 +71,29 @@ impl Books {
                 }
                 self.reach("returned");
             }
+        }
+    }
+
+    /// A failure is charged, but a worker that fails on everything takes no message's last attempt.
+    fn fails(&mut self, number: u64, worker: &Path, step: Step<'_>) {
+        self.workers.entry(worker.clone()).or_default();
+        let (failed, is_sick) = self.failures.entry(worker.clone()).or_default();
+        failed.extend((!self.entries[&number].guilty).then_some(number));
+        if !*is_sick && failed.len() >= self.spec.suspect_after as usize {
+            *is_sick = true;
+            let mailbox = self.at.as_ref().and_then(|at| step.before.mailbox(at));
+            let is_open = self.closed.is_none() && mailbox.is_some_and(|mailbox| mailbox.sweeps.is_empty());
+            for (_, entry) in self.entries.iter_mut().filter(|(number, _)| is_open && failed.contains(number)) {
+                if entry.place == Place::Dead(DeathKind::Attempts) && !entry.guilty {
+                    entry.begin_life();
+                }
+            }
+            self.reach("sick of failures");
+        }
+        if self.is_failing(worker) && self.spec.max_attempts.are_spent(self.attempts(number) + 1) {
+            self.entries.entry(number).and_modify(|entry| entry.accused = true);
+        } else {
+            self.charge(number);
         }
     }
 
@@ -152,13 +182,16 @@ impl Books {
     pub(super) fn lost(&mut self, node: &NodeName, session: SessionId, now: Duration) {
         let is_it =
             |entry: &Entry| matches!(&entry.place, Place::Held(held) if held.node == *node && held.session == session);
-        for number in &self.all(is_it) {
+        let lost = self.all(is_it);
+        let holders: Vec<Place> = lost.iter().map(|number| self.entries[number].place.clone()).collect();
+        for number in &lost {
             let Some(entry) = self.entries.get_mut(number) else { continue };
             let Place::Held(hand) = &entry.place else { continue };
             entry.last = Some(hand.worker.clone());
             (entry.accused, entry.returns) = (true, 0);
-            entry.losses += 1;
-            if entry.tried && entry.losses > self.spec.max_node_losses {
+            let is_earlier = |other: &&Place| matches!(other, Place::Held(other) if other.worker == hand.worker && other.number < hand.number);
+            entry.losses += u32::from(holders.iter().filter(is_earlier).count() < self.spec.prefetch as usize + 64);
+            if (entry.tried || lost.len() == 1) && entry.losses >= self.spec.max_node_losses {
                 self.absolve(*number, true);
                 self.die(*number, DeathKind::NodeLosses);
                 self.reach("died of losses");
@@ -256,6 +289,9 @@ impl Books {
         let Some(entry) = self.entries.get_mut(&number) else { return };
         entry.place = place;
         self.ended.insert(number);
+        if entry.place == Place::Purged {
+            self.ids.retain(|_, (of, _)| *of != number);
+        }
         if let Some(known) = entry.id.as_ref().and_then(|id| self.ids.get_mut(id)) {
             known.1 = Some(now);
         }
@@ -285,6 +321,7 @@ impl Books {
     }
 
     pub(super) fn replaced(&mut self, worker: &Path, _now: Duration) {
+        self.failures.remove(worker);
         let Some(standing) = self.workers.get_mut(worker).map(std::mem::take) else { return };
         if standing.sick {
             self.reach("replaced while sick");

@@ -109,6 +109,11 @@ impl Books {
                 }
                 chosen.into_iter().for_each(|number| self.end(number, Place::Purged, now));
             }
+            Change::PurgeMessages { ids, .. } => {
+                let mut purged = self.all(|entry| entry.place == Place::Waiting);
+                purged.retain(|number| ids.contains(&format!("#{number}")));
+                purged.into_iter().for_each(|number| self.swept(number, Chore::PurgeWaiting, now));
+            }
             Change::PurgeWaiting(_) => _ = self.begun.insert(Chore::PurgeWaiting, self.named),
             _ => {}
         }
@@ -131,6 +136,12 @@ impl Books {
     ) -> Result<(), String> {
         let mut weight = 0;
         let Some(MailChanged::Sent(sent)) = &changed.mail else { return Err("a send is not answered as one".into()) };
+        if sent.accepted > 0 {
+            if sent.first <= self.highest {
+                return Err(format!("the number {} is used twice", sent.first));
+            }
+            (self.named, self.highest) = (sent.first - 1, sent.first - 1 + sent.accepted);
+        }
         let mut known = Vec::new();
         for (index, message) in (0u32..).zip(messages) {
             let id = message.id.as_ref().map(ToString::to_string);

@@ -108,7 +108,13 @@ fn worker() -> Worker {
         pace: Pace { since: Duration::from_secs(69), settled: 310, ahead: 25, known: true },
         held: Default::default(),
     };
-    Worker { run: Some(run), done: 280, streak: vec![Strike { message: 4, life: 2, crashes: 3 }], sick: true }
+    Worker {
+        run: Some(run),
+        done: 280,
+        streak: vec![Strike { message: 4, life: 2, crashes: 3 }],
+        sick: true,
+        failures: None,
+    }
 }
 
 fn states() -> [State; 8] {

@@ -1,0 +1,83 @@
+//! `pando mailbox ls --messages` and `show-message`: the messages that wait or are in flight.
+
+use pando_protocol::ids::Path;
+use pando_protocol::mail::{MessageRow, MessageState};
+use pando_protocol::safe_text::one_line;
+
+use crate::connection::{Connection, Reading};
+use crate::exit::Failure;
+use crate::output::{self, Format, Style, Table};
+use crate::{human, message_text};
+
+/// The number of characters of a payload that a list shows.
+const PREVIEW: usize = 60;
+
+/// Lists the messages of a mailbox, the oldest first.
+pub async fn list(connection: &Connection, path: &Path, limit: Option<u32>, reading: Reading) -> Result<(), Failure> {
+    let (whole, mut left) = (reading.output == Format::Json, limit.unwrap_or(u32::MAX));
+    // Senders may be faster than this command, so it lists no more messages than the mailbox has now.
+    let mailboxes = connection.mailboxes(Some(path.clone()), reading.freshness()).await?;
+    if let Some(row) = mailboxes.value.iter().find(|row| row.path == *path) {
+        left = left.min(u32::try_from(row.waiting + row.in_flight).unwrap_or(u32::MAX));
+    }
+    let (mut rows, mut view) = (Vec::<MessageRow>::new(), mailboxes.view);
+    while left > 0 {
+        let after = rows.last().map_or(0, |last| last.number);
+        let page = connection.messages(path.clone(), after, left, whole, reading.freshness()).await?;
+        left = if page.value.is_empty() { 0 } else { left.saturating_sub(page.value.len() as u32) };
+        rows.extend(page.value);
+        if !page.view.confirmed {
+            view = page.view;
+        }
+    }
+    match reading.output {
+        Format::Table if rows.is_empty() => output::emit(&format!("no messages in {path}\n"))?,
+        Format::Table => output::emit(&table(&rows, human::now()).render(output::wants_colour()))?,
+        Format::Json => output::emit_json(&rows)?,
+    }
+    reading.judge(&view)
+}
+
+/// Shows one message.
+pub async fn show(connection: &Connection, path: Path, id: String, reading: Reading) -> Result<(), Failure> {
+    let read = connection.message(path, id, reading.freshness()).await?;
+    match reading.output {
+        Format::Table => output::emit(&one(&read.value, human::now(), output::wants_colour()))?,
+        Format::Json => output::emit_json(&read.value)?,
+    }
+    reading.judge(&read.view)
+}
+
+fn table(rows: &[MessageRow], now: u64) -> Table {
+    let mut table = Table::new(["ID", "STATE", "SENT", "CHARGED", "BYTES", "PAYLOAD"]);
+    for row in rows {
+        let mut characters = row.payload.chars();
+        let mut preview: String = characters.by_ref().take(PREVIEW).collect();
+        preview.extend(characters.next().map(|_| '…'));
+        table.row([
+            one_line(&row.id).into(),
+            state(row).into(),
+            human::ago(row.enqueued, now).into(),
+            row.charged.to_string().into(),
+            row.bytes.to_string().into(),
+            one_line(&preview).into(),
+        ]);
+    }
+    table
+}
+
+fn one(row: &MessageRow, now: u64, colour: bool) -> String {
+    let (id, sent) = (Style::Bold.paint(&one_line(&row.id), colour), human::ago(row.enqueued, now));
+    let charged = human::count(row.charged.into(), "attempt");
+    format!("message {id} of {}: {}\n  sent {sent}, life {}, {charged} charged\n", row.mailbox, state(row), row.life)
+        + &message_text::content(&row.headers, &row.payload, row.payload_base64.as_deref(), row.bytes, colour)
+        + &message_text::attempts(&row.attempts, row.attempts_left_out, now, colour)
+}
+
+fn state(row: &MessageRow) -> &'static str {
+    match row.state {
+        MessageState::Waiting => "waiting",
+        MessageState::Delayed => "delayed",
+        MessageState::InFlight => "in flight",
+    }
+}

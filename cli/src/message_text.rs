@@ -1,0 +1,70 @@
+//! The content and the attempts of a message or dead letter, as text.
+
+use std::fmt::Write;
+
+use pando_protocol::mail::{AttemptEnd, AttemptRow, Headers};
+use pando_protocol::safe_text::one_line;
+
+use crate::human;
+use crate::output::Style;
+
+/// The headers and the payload.
+pub fn content(headers: &Headers, payload: &str, base64: Option<&str>, bytes: u64, colour: bool) -> String {
+    let mut text = String::new();
+    for (name, value) in headers {
+        text.push_str(&format!("  header {}: {}\n", one_line(name), one_line(value)));
+    }
+    let title = format!("{}, {}", if base64.is_some() { "base64" } else { "payload" }, human::count(bytes, "byte"));
+    text.push_str(&format!("\n{}\n", Style::Dim.paint(&title, colour)));
+    quote(&mut text, "  ", base64.unwrap_or(payload));
+    text
+}
+
+/// The attempts with their evidence.
+pub fn attempts(attempts: &[AttemptRow], left_out: u32, now: u64, colour: bool) -> String {
+    let mut text = String::new();
+    if attempts.is_empty() {
+        return text + "\nno attempt was made\n";
+    }
+    text.push_str(&format!("\n{}\n", Style::Dim.paint("attempts, the oldest first", colour)));
+    for attempt in attempts {
+        text.push_str(&story(attempt, now));
+    }
+    if left_out > 0 {
+        let left_out = human::count(u64::from(left_out), "attempt");
+        text.push_str(&format!(
+            "  {left_out} not shown: only the first and the newest attempts of each life are kept\n"
+        ));
+    }
+    text
+}
+
+fn story(attempt: &AttemptRow, now: u64) -> String {
+    let AttemptRow { life, worker, node, incarnation, began, ended, how, class: _, why, stderr, charged, payer } =
+        attempt;
+    let how = match how {
+        AttemptEnd::Crashed => "crashed",
+        AttemptEnd::Failed => "failed",
+        AttemptEnd::Rejected => "rejected",
+        AttemptEnd::NodeLost => "its node was lost",
+        AttemptEnd::Returned => "returned",
+    };
+    let paid = if *charged { "charged".to_owned() } else { format!("not charged: {payer}") };
+
+    let (when, took) = (human::ago(*ended, now), human::millis(ended.saturating_sub(*began)));
+    let mut text =
+        format!("  life {life}, {worker} on {node}, incarnation {incarnation}: {how} {when} after {took}; {paid}\n");
+    let (first, further) = why.split_once('\n').unwrap_or((why, ""));
+    text.push_str(&format!("    {}\n", one_line(first)));
+    quote(&mut text, "    ", further);
+    quote(&mut text, "    ", stderr);
+    text
+}
+
+/// Adds a text as a quotation.
+fn quote(text: &mut String, indent: &str, quoted: &str) {
+    for line in quoted.lines() {
+        // Writing to a string cannot fail.
+        let _ = writeln!(text, "{indent}│ {}", one_line(line));
+    }
+}

@@ -1,0 +1,72 @@
+//! Limits the events of one mailbox, so that a bad batch does not push all other events out of the state.
+
+use std::time::Duration;
+
+use pando_protocol::ids::Path;
+use serde::{Deserialize, Serialize};
+
+use super::context::Mail;
+use crate::command::EventKind;
+
+/// This many dead letters get an event each. Further ones are summed up, at intervals that double from one second.
+const SINGLE_EVENTS: u32 = 10;
+const LONGEST_INTERVAL: Duration = Duration::from_secs(60);
+/// After this long without such an event, dead letters get their own events again.
+const RESET_AFTER: Duration = Duration::from_secs(600);
+
+/// What a mailbox has reported lately.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventThrottle {
+    /// The number of events about dead letters since the last reset.
+    pub events: u32,
+    /// The earliest time for the next one.
+    pub next: Duration,
+    /// Dead letters that no event has reported yet.
+    pub unreported: u64,
+    /// The description of the last of them.
+    pub last: String,
+    /// The earliest time for the next event about a worker that may be sick only for a moment.
+    pub next_sick: Duration,
+}
+
+impl EventThrottle {
+    pub(super) fn due(&self) -> Option<Duration> {
+        (self.unreported > 0).then_some(self.next)
+    }
+
+    pub(super) fn allows_sick(&mut self, now: Duration) -> bool {
+        let allows = self.next_sick <= now;
+        if allows {
+            self.next_sick = now + LONGEST_INTERVAL;
+        }
+        allows
+    }
+}
+
+impl Mail<'_> {
+    pub(super) fn report_death(&mut self, at: &Path, text: String) {
+        if !self.has_rules_4() {
+            return self.event(EventKind::MessageDead, at, text);
+        }
+        let throttle = &mut self.mailbox(at).throttle;
+        (throttle.unreported, throttle.last) = (throttle.unreported + 1, text);
+        self.flush_deaths(at);
+    }
+
+    /// Reports the unreported dead letters if that is due, or if the mailbox is about to be removed.
+    pub(super) fn flush_deaths(&mut self, at: &Path) {
+        let (now, mailbox) = (self.now(), self.mailbox(at));
+        if mailbox.throttle.due().is_none_or(|due| due > now && !mailbox.is_over()) {
+            return;
+        }
+        let throttle = &mut mailbox.throttle;
+        throttle.events = if now >= throttle.next + RESET_AFTER { 1 } else { throttle.events.saturating_add(1) };
+        let seconds = throttle.events.checked_sub(SINGLE_EVENTS).map_or(0, |doublings| 2u64.saturating_pow(doublings));
+        throttle.next = now + Duration::from_secs(seconds).min(LONGEST_INTERVAL);
+        let text = match (std::mem::take(&mut throttle.unreported), std::mem::take(&mut throttle.last)) {
+            (1, last) => last,
+            (count, last) => format!("{count} more messages of {at} are dead letters; the last one: {last}"),
+        };
+        self.event(EventKind::MessageDead, at, text);
+    }
+}

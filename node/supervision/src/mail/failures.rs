@@ -1,0 +1,131 @@
+//! A worker reports `failed`. The message pays, but a worker that fails on everything makes no dead letters.
+//!
+//! After failures on `suspect_after` different messages the worker is sick. It then gets single messages with pauses
+//! between them, until one succeeds. See `docs/failed-messages.md`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::mail::AttemptEnd;
+use serde::{Deserialize, Serialize};
+
+use super::context::Mail;
+use super::results::{LONGEST_REST, rest_after};
+use super::{Delivery, Mailbox, Payer, Worker};
+use crate::command::EventKind;
+use crate::state::change::clipped;
+
+/// A sick worker remembers at most this many messages on which it failed.
+const MESSAGES_KEPT: usize = 1_000;
+
+/// The failures of a worker since its last success.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failures {
+    /// The messages that failed, except those that were already known to be bad.
+    pub messages: BTreeSet<u64>,
+    /// The message that failed last.
+    pub last: u64,
+    /// Whether they were so many that the worker is sick.
+    pub sick: bool,
+    /// Whether an event has said so.
+    pub announced: bool,
+    /// The number of pauses so far.
+    pub pauses: u32,
+    /// The end of the current pause.
+    pub paused_until: Option<Duration>,
+}
+
+impl Mail<'_> {
+    pub(super) fn failed(&mut self, delivery: &Delivery, node: &NodeName, error: &str) {
+        let (at, number) = (&delivery.mailbox, delivery.message);
+        let is_sick = self.has_rules_4() && self.count_failure(delivery, error);
+        let mailbox = self.mailbox(at);
+        let is_free = is_sick && mailbox.spec.max_attempts.are_spent(mailbox.messages[number].counted() + 1);
+        let payer = if is_free { Payer::Nobody } else { Payer::Message };
+        self.note_attempt(at, number, self.attempt(delivery, node, AttemptEnd::Failed, error, payer));
+        if is_free {
+            self.mailbox(at).trouble(number, |trouble| trouble.accused = true); // Other messages get their turn.
+        } else {
+            self.charge_message(at, number);
+        }
+        self.put_back(at, number, true);
+    }
+
+    /// Returns whether the worker is sick.
+    fn count_failure(&mut self, delivery: &Delivery, error: &str) -> bool {
+        let Delivery { mailbox: at, message: number, worker, .. } = delivery;
+        let (now, mailbox) = (self.now(), self.mailbox(at));
+        let mut shared = mailbox.worker(worker, |worker| worker.failures.take()).unwrap_or_default();
+        let failures = Arc::make_mut(&mut shared);
+        let is_known_bad = mailbox.messages[*number].trouble.as_ref().is_some_and(|trouble| trouble.guilty);
+        if !is_known_bad && (!failures.sick || failures.messages.len() < MESSAGES_KEPT) {
+            failures.messages.insert(*number);
+        }
+        failures.last = *number;
+        if !failures.sick && failures.messages.len() >= mailbox.spec.suspect_after as usize {
+            failures.sick = true;
+            failures.messages.iter().for_each(|number| _ = mailbox.revive_innocent(*number));
+        }
+        if failures.sick && mailbox.workers[worker].held() == 0 {
+            failures.pauses = failures.pauses.saturating_add(1);
+            failures.paused_until = Some(now + rest_after(failures.pauses));
+        }
+        let (is_sick, lasts) = (failures.sick, rest_after(failures.pauses) == LONGEST_REST);
+        if is_sick && !failures.announced && (mailbox.throttle.allows_sick(now) || lasts) {
+            failures.announced = true;
+            let (count, error) = (failures.messages.len(), clipped(error, 200));
+            let text = format!(
+                "{worker} is sick: it failed on {count} different messages of {at} in a row. Until it succeeds, it \
+                 gets one message at a time and its failures make no dead letters. The last error: {error}"
+            );
+            self.event(EventKind::WorkerSick, worker, text);
+        }
+        self.mailbox(at).worker(worker, |worker| worker.failures = Some(shared));
+        is_sick
+    }
+
+    /// The worker succeeded. If the same messages fail again, that says nothing about a worker.
+    pub(super) fn end_failures(&mut self, at: &Path, worker: &Path, failures: &Failures) {
+        for number in &failures.messages {
+            self.mailbox(at).trouble(*number, |trouble| trouble.guilty = true);
+        }
+        if failures.announced {
+            self.event(EventKind::WorkerWell, worker, format!("{worker} is well again: it handled a message of {at}"));
+        }
+    }
+}
+
+impl Mailbox {
+    /// The next message for a failing worker. The choice varies, so that bad messages cannot hide a recovery.
+    pub(super) fn next_to_try(&self, failures: &Failures) -> Option<u64> {
+        let (fresh, again) = (&self.queues.fresh, &self.queues.again);
+        let untried = if failures.pauses.is_multiple_of(2) { fresh.first() } else { fresh.last() };
+        untried.or_else(|| again.first_after(failures.last)).or_else(|| again.first())
+    }
+
+    /// The paused workers, each with the end of its pause.
+    pub(super) fn pauses(&self) -> impl Iterator<Item = (&Path, Duration)> {
+        self.failing.iter().filter_map(|path| Some((path, self.workers[path].failing()?.paused_until?)))
+    }
+
+    pub(super) fn end_pauses(&mut self, now: Duration) {
+        let due: Vec<Path> = self.pauses().filter(|(_, until)| *until <= now).map(|(path, _)| path.clone()).collect();
+        for path in due {
+            self.worker(&path, |worker| Arc::make_mut(worker.failures.get_or_insert_default()).paused_until = None);
+        }
+    }
+}
+
+impl Worker {
+    /// Its failures, if they made it sick.
+    pub fn failing(&self) -> Option<&Failures> {
+        self.failures.as_deref().filter(|failures| failures.sick)
+    }
+
+    /// Whether it is sick because of crashes or failures.
+    pub fn is_sick(&self) -> bool {
+        self.sick || self.failing().is_some()
+    }
+}
