@@ -30,7 +30,7 @@ def handle(message):
     return {"type": "done", "reply": "handled " + order, "drop_large_reply": True}
 
 
-say(type="ready", starts=True, prefetch=16)
+say(type="ready", starts=True, prefetch=16, concurrency=1)
 for line in node.makefile("rb"):
     message = json.loads(line)
     if message["type"] == "stop":

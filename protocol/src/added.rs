@@ -37,6 +37,7 @@ fields! {
     61 MailThrottle: Detail since 4, "the recent events of a mailbox";
     62 WorkerFailures: Detail since 4, "the failures of a worker";
     63 SentDuplicates: Detail since 4, "the states of messages that were sent again";
+    64 RefusedLine: Detail since 4, "the last line of a worker that was refused";
 
     // Logs: 80 to 99.
     80 LogCallOptions: Detail since 4, "the options of a client's request for logs";

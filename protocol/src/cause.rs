@@ -34,6 +34,9 @@ pub struct Exit {
     /// If it was not ready in time: what its probe did, such as `failed with exit code 3: no schema`.
     #[serde(default, with = "added::ProbeFailure")]
     pub probe_failure: Option<String>,
+    /// For a worker: a sentence about the last of its lines that the node refused.
+    #[serde(default, with = "added::RefusedLine")]
+    pub refused_line: Option<String>,
 }
 
 impl Exit {
@@ -47,6 +50,7 @@ impl Exit {
             stderr: None,
             left_behind: 0,
             probe_failure: None,
+            refused_line: None,
         }
     }
 }

@@ -340,6 +340,7 @@ impl Bed {
             out_of_memory: OutOfMemory::No,
             left_behind: 0,
             probe_failure: None,
+            refused_line: None,
             stderr,
         };
         self.observe_of(text, |path, incarnation| Observation::Exited { path, incarnation, exit, started })

@@ -257,3 +257,13 @@ async fn attempts_without_end_are_warned_of_when_they_are_applied() {
     assert!(applied.stderr.starts_with("pando: warning: /t/a: mailbox.max_attempts \"unlimited\":"), "{applied:#?}");
     assert_eq!(applied.stdout, "+ /t    added\n+ /t/a  added\n");
 }
+
+#[tokio::test]
+async fn a_reply_is_printed_byte_for_byte() {
+    let cluster = one_node().await;
+    let spec = r#"name = "t"
+children = [{ id = "cat", command = ["pando", "work", "--", "cat"], mailbox = {} }]"#;
+    spec_file(&cluster, "t.toml", spec);
+    apply_with_mailboxes(&cluster, "t.toml").await.with_code(0);
+    assert_eq!(pando(&cluster, "ask t/cat abc").with_code(0).stdout, "abc");
+}

@@ -186,7 +186,7 @@ impl Run {
 
     /// The hands that are accused of its ending.
     pub fn accused(&self, ending: &Ending) -> Vec<u64> {
-        let Some(Remains { started, blamed }) = self.remains.clone() else { return Vec::new() };
+        let Some(Remains { started, blamed, .. }) = self.remains.clone() else { return Vec::new() };
         if self.is_executed(ending) { blamed } else { started }
     }
 

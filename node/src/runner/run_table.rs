@@ -157,7 +157,7 @@ impl RunTable {
             .map_err(|error| format!("its command and environment cannot be handed over: {error}"))?;
         let output = self.capture(pipes, path, incarnation);
         let desk = mail.map(|(mailbox, socket)| {
-            let (terms, handling) = (terms(mailbox, spec), Handling::new(self.traces.clone()));
+            let (terms, handling) = (terms(path, mailbox, spec), Handling::new(self.traces.clone()));
             DeskHandle::open(socket, terms, incarnation, self.report.clone(), self.holds_workers.subscribe(), handling)
         });
         let run = Run::new(path.clone(), Arc::clone(spec), beginning, notify, desk, output);
@@ -193,7 +193,7 @@ impl RunTable {
     pub fn adapt(&mut self, incarnation: Incarnation, spec: Arc<ProcessSpec>) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         if let (Some(desk), Some(mailbox)) = (&run.desk, &spec.mailbox) {
-            desk.change(terms(mailbox, &spec));
+            desk.change(terms(&run.path, mailbox, &spec));
         }
         run.spec = spec;
     }
@@ -360,7 +360,7 @@ impl RunTable {
         }
         let Some(readiness) = run.worker_ready.take() else { return };
         let (path, makes_ready) = (run.path.clone(), run.spec.ready == Ready::Started);
-        if makes_ready {
+        if makes_ready && run.ready_at.is_none() {
             self.ready(incarnation);
         }
         self.events.push_back(ChildEvent::WorkerReady { path, incarnation, readiness });
@@ -530,6 +530,7 @@ impl RunTable {
             out_of_memory: if run.is_oom_victim { OutOfMemory::Yes } else { OutOfMemory::No },
             left_behind: ending.left_behind,
             probe_failure: run.unready.and(run.probe_failure.clone()),
+            refused_line: run.remains.as_ref().and_then(|remains| remains.refused.clone()),
             stderr: Some(stderr),
             how: run.how(ending),
         };
@@ -552,7 +553,8 @@ impl RunTable {
     }
 }
 
-fn terms(mailbox: &MailboxSpec, spec: &ProcessSpec) -> Terms {
+fn terms(path: &Path, mailbox: &MailboxSpec, spec: &ProcessSpec) -> Terms {
     let MailboxSpec { handling_timeout, prefetch, .. } = *mailbox;
-    Terms { handling_timeout, prefetch, makes_ready: spec.ready == Ready::Started }
+    let is_in_pool = path.name().parse::<u32>().is_ok(); // The workers of a pool are named by their index.
+    Terms { handling_timeout, prefetch, is_in_pool, makes_ready: spec.ready == Ready::Started }
 }

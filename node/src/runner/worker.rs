@@ -11,6 +11,7 @@
 
 pub mod desk;
 pub mod socket;
+mod window;
 
 use std::io;
 use std::time::Duration;

@@ -255,7 +255,7 @@ impl Worker {
         let mut terminated =
             signal(SignalKind::terminate()).map_err(|source| WorkerError::Io { what: "hear from", source })?;
         let mut working = FuturesUnordered::new();
-        self.say_ready();
+        self.say_ready(u32::try_from(self.concurrency).ok());
         loop {
             let mut begun = Vec::new();
             while working.len() + begun.len() < self.concurrency
@@ -295,7 +295,7 @@ impl Worker {
     /// # Errors
     /// The connection failed, or one side does not keep to the protocol.
     pub async fn next(&mut self) -> Result<Option<Message>, WorkerError> {
-        self.say_ready();
+        self.say_ready(None);
         loop {
             if let Some(message) = self.take_up() {
                 return Ok(Some(message));
@@ -367,9 +367,9 @@ impl Worker {
         self.stream.try_write(&self.said[self.written..])
     }
 
-    fn say_ready(&mut self) {
+    fn say_ready(&mut self, concurrency: Option<u32>) {
         if !std::mem::replace(&mut self.is_ready, true) {
-            self.say(&FromWorker::Ready { starts: self.starts, prefetch: self.prefetch });
+            self.say(&FromWorker::Ready { starts: self.starts, prefetch: self.prefetch, concurrency });
         }
     }
 

@@ -45,6 +45,8 @@ pub enum FromWorker {
         starts: bool,
         /// Most that it wants to hold, at least 1; `None`: what its mailbox says.
         prefetch: Option<u32>,
+        /// How many messages it handles at once. If this is `None`, the node finds it out.
+        concurrency: Option<u32>,
     },
     /// It works on this one from now on.
     Started {
@@ -118,11 +120,23 @@ impl FromWorker {
     /// # Errors
     /// It is none of these; why, in words.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
-        let LineFields { kind, id, ids, error, starts, prefetch, reply, reply_base64, drop_large_reply, retry, .. } =
-            LineFields::parse(line)?;
+        let LineFields {
+            kind,
+            id,
+            ids,
+            error,
+            starts,
+            prefetch,
+            concurrency,
+            reply,
+            reply_base64,
+            drop_large_reply,
+            retry,
+            ..
+        } = LineFields::parse(line)?;
         match kind.as_deref() {
             Some("ready") if prefetch == Some(0) => Err("a prefetch of 0: expected at least 1".into()),
-            Some("ready") => Ok(Self::Ready { starts: starts.unwrap_or_default(), prefetch }),
+            Some("ready") => Ok(Self::Ready { starts: starts.unwrap_or_default(), prefetch, concurrency }),
             Some("started") => Ok(Self::Started { id: id.ok_or(missing("id"))? }),
             Some("progress") => Ok(Self::Progress { id: id.ok_or(missing("id"))? }),
             Some("done") => {
@@ -160,6 +174,7 @@ struct LineFields {
     // From it.
     starts: Option<bool>,
     prefetch: Option<u32>,
+    concurrency: Option<u32>,
     reply: Option<String>,
     reply_base64: Option<String>,
     drop_large_reply: Option<bool>,
@@ -252,11 +267,14 @@ impl Serialize for FromWorker {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut line = serializer.serialize_map(None)?;
         match self {
-            Self::Ready { starts, prefetch } => {
+            Self::Ready { starts, prefetch, concurrency } => {
                 line.serialize_entry("type", "ready")?;
                 line.serialize_entry("starts", starts)?;
                 if let Some(prefetch) = prefetch {
                     line.serialize_entry("prefetch", prefetch)?;
+                }
+                if let Some(concurrency) = concurrency {
+                    line.serialize_entry("concurrency", concurrency)?;
                 }
             }
             Self::Started { id } => write_about(&mut line, "started", std::slice::from_ref(id))?,
@@ -335,8 +353,8 @@ mod tests {
     fn every_line_is_read_as_it_was_written() {
         let id = || "a".to_owned();
         for word in [
-            FromWorker::Ready { starts: true, prefetch: Some(7) },
-            FromWorker::Ready { starts: false, prefetch: None },
+            FromWorker::Ready { starts: true, prefetch: Some(7), concurrency: Some(2) },
+            FromWorker::Ready { starts: false, prefetch: None, concurrency: None },
             FromWorker::Started { id: id() },
             FromWorker::Progress { id: id() },
             FromWorker::Done { ids: vec![id()], reply: Some("yes".into()) },
@@ -384,7 +402,7 @@ mod tests {
     #[test]
     fn what_is_left_out_has_its_default_and_what_is_unknown_is_ignored() {
         let read = |line: &str| FromWorker::parse(line.as_bytes()).unwrap();
-        assert_eq!(read(r#"{"type":"ready"}"#), FromWorker::Ready { starts: false, prefetch: None });
+        assert_eq!(read(r#"{"type":"ready"}"#), FromWorker::Ready { starts: false, prefetch: None, concurrency: None });
         let failed = FromWorker::Failed { id: "a".into(), error: String::new(), retry: true };
         assert_eq!(read(r#"{"id":"a","mood":[{"x":1}],"type":"failed","retry":null}"#), failed);
         let done = FromWorker::Done { ids: vec!["a".into()], reply: None };

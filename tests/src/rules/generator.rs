@@ -460,6 +460,7 @@ impl Generator {
                     out_of_memory: pando_protocol::cause::OutOfMemory::No,
                     left_behind: 0,
                     probe_failure: None,
+                    refused_line: None,
                     stderr: None,
                 };
                 Observation::Exited { path, incarnation, exit, started: Vec::new() }

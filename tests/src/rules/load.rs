@@ -114,6 +114,7 @@ impl Load {
             out_of_memory: OutOfMemory::No,
             left_behind: 0,
             probe_failure: None,
+            refused_line: None,
             stderr: None,
         };
         let incarnation = self.run(child).incarnation;

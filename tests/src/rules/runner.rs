@@ -305,6 +305,7 @@ impl Runner {
             out_of_memory,
             left_behind: 0,
             probe_failure: None,
+            refused_line: None,
             stderr: stderr.map(str::to_owned),
         };
         run.state = Local::Over;

@@ -93,6 +93,7 @@ pub fn observations() -> Vec<Observation> {
             out_of_memory: OutOfMemory::Likely,
             left_behind: 0,
             probe_failure: None,
+            refused_line: None,
             stderr: Some("boom\n".into()),
         },
         started: vec![299, 300],

@@ -16,6 +16,8 @@ use pando_protocol::worker::{
     FromWorker, Line, MAX_LINE, Message, NONSENSE_IN_A_ROW, NONSENSE_IN_A_RUN, READY_WITHIN, ToWorker,
 };
 
+use super::window::{Load, Window};
+
 /// Lines are written together up to this many bytes.
 const WRITE_BYTES: usize = 64 << 10;
 /// Messages that were settled last and are still known by their ids: as many as one line may settle, and more than are worked on.
@@ -23,6 +25,10 @@ const SETTLED_KNOWN: usize = 1_000;
 /// What was handed ahead to a quick worker goes back where it still waits after so long, so that others get it: 20 times what the worker
 /// should have taken.
 const AHEAD_PATIENCE: Duration = Duration::from_millis(500);
+/// If a worker in a pool settles nothing for this long, all messages that wait for it go back to the mailbox.
+const STALLED_AFTER: Duration = Duration::from_millis(250);
+/// The number of bytes of a refused line that are quoted in the cause of an ending.
+const QUOTED_BYTES: usize = 120;
 /// A process that dies closes its socket a moment before its death is heard of. One that lives on after this has closed it.
 const CLOSED_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -35,6 +41,8 @@ pub struct Terms {
     pub prefetch: u32,
     /// Whether the worker's `ready` is what makes its run ready.
     pub makes_ready: bool,
+    /// Whether other workers may share the mailbox.
+    pub is_in_pool: bool,
 }
 
 /// Why a run is to be killed.
@@ -60,7 +68,7 @@ pub enum Verdict {
 /// What the cluster is to be told, and whether the run is to be killed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Told {
-    /// What the worker is ready for. Once in a run.
+    /// What the worker is ready for. It is reported again if the worker stalls or recovers.
     pub ready: Option<Readiness>,
     /// What it says that it has begun to work on.
     pub begun: Vec<u64>,
@@ -77,6 +85,8 @@ pub struct Remains {
     pub started: Vec<u64>,
     /// Those of them that the verdict blames, where it was killed for one.
     pub blamed: Vec<u64>,
+    /// The last line that the node refused, and the reason.
+    pub refused: Option<String>,
 }
 
 /// The desk.
@@ -86,6 +96,13 @@ pub struct Desk {
     /// When its process began; the time to be ready counts from there.
     began: Option<Instant>,
     readiness: Option<Readiness>,
+    /// Only a worker in a pool that reports its starts has a window.
+    window: Option<Window>,
+    /// When the worker last settled a message.
+    last_result: Option<Instant>,
+    /// The lower prefetch that the cluster was asked to use because the worker stalled.
+    lowered: Option<usize>,
+    refused: Option<String>,
     /// The number of the newest hand; older ones are late.
     newest: u64,
     held: BTreeMap<u64, Stage>,
@@ -119,8 +136,8 @@ enum Stage {
     Waiting,
     /// It was told, or is just being told.
     Given,
-    /// It works on it, and was last heard of then.
-    Started(Instant),
+    /// The worker has worked on it `since` then, and last reported progress at `heard`.
+    Started { since: Instant, heard: Instant },
 }
 
 impl Desk {
@@ -130,6 +147,10 @@ impl Desk {
             terms,
             began: None,
             readiness: None,
+            window: None,
+            last_result: None,
+            lowered: None,
+            refused: None,
             newest: 0,
             held: BTreeMap::new(),
             asked: BTreeSet::new(),
@@ -172,6 +193,7 @@ impl Desk {
             self.waiting.push_back((number, now, Message { id, attempt, life, payload, headers }));
         }
         self.look_for_work(now);
+        self.update_window(now);
     }
 
     /// The run is being stopped: nothing more is given out, and nobody judges it.
@@ -196,7 +218,9 @@ impl Desk {
         self.heard_of =
             std::mem::take(&mut self.heard_of).into_iter().map(|(at, number)| (later(at), number)).collect();
         for (at, number) in &self.heard_of {
-            self.held.insert(*number, Stage::Started(*at));
+            if let Some(Stage::Started { heard, .. }) = self.held.get_mut(number) {
+                *heard = *at;
+            }
         }
     }
 
@@ -213,8 +237,13 @@ impl Desk {
         };
         match heard {
             Ok(()) => self.nonsense_in_a_row = 0,
-            Err(why) => self.complain(why, told),
+            Err(why) => {
+                self.refused = Some(refusal(&line, &why));
+                self.complain(why, told);
+            }
         }
+        self.update_window(now);
+        self.restore_prefetch(told);
     }
 
     /// The worker says and hears nothing any more.
@@ -227,8 +256,9 @@ impl Desk {
         if self.stopping || self.held_up.is_some() || self.verdict.is_some() {
             return None;
         }
-        let back = self.room().and_then(|room| self.waiting.get(room)).map(|(_, since, _)| *since + AHEAD_PATIENCE);
-        [self.verdict_at(), back].into_iter().flatten().min()
+        let back = self.waiting.get(self.prefetch_left()).map(|(_, since, _)| *since + AHEAD_PATIENCE);
+        let growth = self.window.as_ref().and_then(Window::deadline);
+        [self.verdict_at(), back, self.stalls_at(), growth].into_iter().flatten().min()
     }
 
     /// When the worker has been silent for too long.
@@ -249,6 +279,8 @@ impl Desk {
         if self.deadline().is_none_or(|deadline| deadline > now) {
             return;
         }
+        self.update_window(now);
+        self.restore_prefetch(told);
         self.give_back(now, told);
         if self.verdict_at().is_none_or(|at| at > now) {
             return;
@@ -287,6 +319,7 @@ impl Desk {
 
     /// All that was appended is with the worker. Gives the one that it begins to work on by that.
     pub fn written(&mut self, now: Instant) -> Option<u64> {
+        self.update_window(now);
         if self.says_what_it_starts() || self.closed_since.is_some() {
             return None;
         }
@@ -297,7 +330,7 @@ impl Desk {
 
     /// What its end leaves.
     pub fn remains(&self) -> Remains {
-        let is_started = |stage: &Stage| matches!(stage, Stage::Started(_));
+        let is_started = |stage: &Stage| matches!(stage, Stage::Started { .. });
         let started: Vec<u64> =
             self.held.iter().filter(|(_, stage)| is_started(stage)).map(|(number, _)| *number).collect();
         let blamed = match &self.verdict {
@@ -307,7 +340,9 @@ impl Desk {
             Some(Verdict::Closed) => started.clone(),
             Some(Verdict::Unready(_) | Verdict::Idle(_) | Verdict::Nonsense(_)) | None => Vec::new(),
         };
-        Remains { started, blamed }
+        // The verdict on too many invalid lines names the last one already.
+        let refused = self.refused.clone().filter(|_| !matches!(self.verdict, Some(Verdict::Nonsense(_))));
+        Remains { started, blamed, refused }
     }
 
     fn says_what_it_starts(&self) -> bool {
@@ -316,24 +351,66 @@ impl Desk {
 
     fn may_give(&self) -> bool {
         // What the cluster handed ahead waits here.
-        !self.waiting.is_empty() && !self.stopping && self.room().is_some_and(|room| room > 0)
+        !self.waiting.is_empty() && !self.stopping && self.readiness.is_some() && self.room() > 0
     }
 
-    /// How many messages more the worker may be given now; `None` before it is ready.
-    fn room(&self) -> Option<usize> {
-        let most = self.readiness?.prefetch.min(self.terms.prefetch).max(1) as usize;
-        Some(most.saturating_sub(self.numbers.len()))
+    /// The most messages that both the worker and its mailbox allow. There is no limit before the worker is ready.
+    fn prefetch(&self) -> usize {
+        self.readiness.map_or(usize::MAX, |readiness| readiness.prefetch.min(self.terms.prefetch).max(1) as usize)
     }
 
-    /// Gives back what was handed ahead to a worker that has become slow. What it has room for stays: it would get that again.
+    fn prefetch_left(&self) -> usize {
+        self.prefetch().saturating_sub(self.numbers.len())
+    }
+
+    /// How many more messages the worker may get now.
+    fn room(&self) -> usize {
+        let window = self.window.as_ref().map_or(usize::MAX, Window::size);
+        window.min(self.prefetch()).saturating_sub(self.numbers.len())
+    }
+
+    fn update_window(&mut self, now: Instant) {
+        let has_backlog = !self.waiting.is_empty() || self.lowered.is_some();
+        if let Some(window) = &mut self.window {
+            window.update(Load { given: self.numbers.len(), started: self.heard_of.len(), has_backlog }, now);
+        }
+    }
+
+    /// When the messages that the window holds back have waited too long for a busy worker.
+    fn stalls_at(&self) -> Option<Instant> {
+        let is_held_back = self.room() < self.prefetch_left() && !self.heard_of.is_empty();
+        let (_, since, _) = self.waiting.get(self.room()).filter(|_| is_held_back)?;
+        Some(self.last_result.map_or(*since, |last| last.max(*since)) + STALLED_AFTER)
+    }
+
+    /// Returns messages that wait for a slow worker to the mailbox. Those that the worker has room for stay.
     fn give_back(&mut self, now: Instant, told: &mut Told) {
-        let Some(room) = self.room() else { return };
-        while self.waiting.get(room).is_some_and(|(_, since, _)| *since + AHEAD_PATIENCE <= now) {
-            let Some((number, ..)) = self.waiting.remove(room) else { return };
+        let is_stalled = self.stalls_at().is_some_and(|at| at <= now);
+        let staying = if is_stalled { self.room() } else { self.prefetch_left() };
+        while self.waiting.get(staying).is_some_and(|(_, since, _)| is_stalled || *since + AHEAD_PATIENCE <= now) {
+            let Some((number, ..)) = self.waiting.remove(staying) else { return };
             self.held.remove(&number);
             self.asked.remove(&number);
             told.settlements.push(Settlement { hand: number, word: Word::Untouched });
         }
+        if is_stalled {
+            // Otherwise the cluster would deliver the same messages here again.
+            self.lowered = self.window.as_ref().map(Window::size);
+            told.ready = self.lowered.map(|size| Readiness { starts: true, prefetch: size as u32 });
+        }
+    }
+
+    /// Asks the cluster for the full prefetch again once the window has grown.
+    fn restore_prefetch(&mut self, told: &mut Told) {
+        let size = self.window.as_ref().map_or(0, Window::size);
+        if self.lowered.take_if(|lowered| size > *lowered).is_some() {
+            told.ready = self.readiness;
+        }
+    }
+
+    /// Whether the worker settled this message a moment ago. Further lines about it are ignored.
+    fn was_settled(&self, id: &str) -> bool {
+        self.settled.iter().rev().any(|settled| settled == id)
     }
 
     fn take(&mut self, word: FromWorker, now: Instant, told: &mut Told) -> Result<(), String> {
@@ -341,7 +418,7 @@ impl Desk {
             return Err("the first line must be \"ready\"".into());
         }
         match word {
-            FromWorker::Ready { starts, prefetch } => {
+            FromWorker::Ready { starts, prefetch, concurrency } => {
                 if self.readiness.is_some() {
                     return Err("\"ready\" was said already".into());
                 }
@@ -349,8 +426,10 @@ impl Desk {
                 let prefetch = if starts { prefetch.unwrap_or(u32::MAX) } else { 1 };
                 let readiness = Readiness { starts, prefetch };
                 self.readiness = Some(readiness);
+                self.window = (starts && self.terms.is_in_pool).then(|| Window::new(concurrency, now));
                 told.ready = Some(readiness);
             }
+            FromWorker::Started { id } if !self.numbers.contains_key(&id) && self.was_settled(&id) => {}
             FromWorker::Started { id } => {
                 let number = self.number_of(&id)?;
                 if self.start(number, now, true) {
@@ -359,11 +438,11 @@ impl Desk {
             }
             FromWorker::Progress { id } => {
                 let number = self.number_of(&id);
-                let is_started = |number: &u64| matches!(self.held.get(number), Some(Stage::Started(_)));
+                let is_started = |number: &u64| matches!(self.held.get(number), Some(Stage::Started { .. }));
                 match number {
                     Ok(number) if is_started(&number) => _ = self.start(number, now, true),
                     // It may be with the worker again, for another attempt.
-                    _ if self.settled.contains(&id) => {}
+                    _ if self.was_settled(&id) => {}
                     Ok(_) => return Err(format!("{id:?} was not started")),
                     Err(why) => return Err(why),
                 }
@@ -386,15 +465,12 @@ impl Desk {
     /// It works on this one; heard of now, where that is news. Says whether it has just begun.
     fn start(&mut self, number: u64, now: Instant, again: bool) -> bool {
         let Some(stage) = self.held.get_mut(&number) else { return false };
-        let mut begins = true;
-        if let Stage::Started(before) = *stage {
-            if !again {
-                return false;
-            }
-            begins = false;
-            self.heard_of.remove(&(before, number));
+        let begins = !matches!(stage, Stage::Started { .. });
+        match stage {
+            Stage::Started { .. } if !again => return false,
+            Stage::Started { heard, .. } => _ = self.heard_of.remove(&(std::mem::replace(heard, now), number)),
+            Stage::Waiting | Stage::Given => *stage = Stage::Started { since: now, heard: now },
         }
-        *stage = Stage::Started(now);
         self.heard_of.insert((now, number));
         self.idle_since = None;
         begins
@@ -405,12 +481,23 @@ impl Desk {
         let mut wrong = None;
         for id in ids {
             let Some(number) = self.numbers.remove(&id) else {
-                wrong.get_or_insert_with(|| not_held(&id));
+                if wrong.is_none() && !self.was_settled(&id) {
+                    wrong = Some(not_held(&id));
+                }
                 continue;
             };
-            if let Some(Stage::Started(at)) = self.held.remove(&number) {
-                self.heard_of.remove(&(at, number));
+            let (mut took, prefetch) = (Duration::ZERO, self.prefetch());
+            if let Some(Stage::Started { since, heard }) = self.held.remove(&number) {
+                self.heard_of.remove(&(heard, number));
+                took = now.saturating_duration_since(since);
             }
+            if let Some(window) = &mut self.window {
+                window.settled(took, prefetch);
+            }
+            if took < STALLED_AFTER && self.lowered.take().is_some() {
+                told.ready = self.readiness;
+            }
+            self.last_result = Some(now);
             self.idle_since = None;
             // A reply that nobody waits for would only cost the log its bytes.
             let word = match word {
@@ -419,7 +506,7 @@ impl Desk {
             };
             self.asked.remove(&number);
             told.settlements.push(Settlement { hand: number, word });
-            if self.settled.len() >= SETTLED_KNOWN {
+            if self.settled.len() >= SETTLED_KNOWN.max(prefetch) {
                 self.settled.pop_front();
             }
             self.settled.push_back(id);
@@ -455,6 +542,15 @@ impl Desk {
         self.verdict = Some(verdict.clone());
         told.verdict = Some(verdict);
     }
+}
+
+/// Describes a refused line for the cause of an ending.
+fn refusal(line: &Line<'_>, why: &str) -> String {
+    let why = &why[..why.floor_char_boundary(2 * QUOTED_BYTES)];
+    let Line::Whole(line) = line else { return format!("the node refused {why}") };
+    let quoted = String::from_utf8_lossy(&line[..line.len().min(QUOTED_BYTES)]);
+    let rest = if line.len() > QUOTED_BYTES { "…" } else { "" };
+    format!("the node refused the line `{}{rest}`: {why}", quoted.trim_end().replace(char::is_control, "\u{fffd}"))
 }
 
 fn not_held(id: &str) -> String {

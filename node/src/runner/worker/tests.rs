@@ -75,7 +75,7 @@ impl Played {
 }
 
 fn terms(handling_timeout: Duration) -> Terms {
-    Terms { handling_timeout, prefetch: 10_000, makes_ready: true }
+    Terms { handling_timeout, prefetch: 10_000, makes_ready: true, is_in_pool: false }
 }
 
 fn hand(number: u64, bytes: usize) -> Hand {
@@ -171,7 +171,7 @@ async fn a_worker_that_closes_its_socket_is_told_of_and_its_end_names_what_it_st
     assert!(matches!(played.told().await, DeskWord::Verdict(Verdict::Closed)));
     played.desk.ended();
     let DeskWord::Closed(remains) = played.told().await else { panic!("not closed") };
-    assert_eq!(remains, Remains { started: vec![1], blamed: vec![1] });
+    assert_eq!(remains, Remains { started: vec![1], blamed: vec![1], refused: None });
 }
 
 #[tokio::test]

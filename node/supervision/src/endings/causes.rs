@@ -24,6 +24,8 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &Over, s
         Over::NeverStarted | Over::Stopped { .. } | Over::Lost { .. } => (None, None, String::new()),
         Over::Exited { exit, .. } => {
             message.extend(remark(exit, class));
+            let refused = exit.refused_line.iter().filter(|_| class != CauseClass::Stopped);
+            message.extend(refused.map(|line| format!("; {}", clipped(line, MAX_WHY))));
             let stderr = match &exit.stderr {
                 Some(text) => evidence(text).to_owned(),
                 None => last_stderr(cluster, path, &run.node),

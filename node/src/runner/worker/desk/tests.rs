@@ -6,7 +6,7 @@ use pando_protocol::mail::{Headers, MAX_PAYLOAD, Payload};
 use super::*;
 
 const LIMIT: Duration = Duration::from_secs(30);
-const TERMS: Terms = Terms { handling_timeout: LIMIT, prefetch: 16, makes_ready: true };
+const TERMS: Terms = Terms { handling_timeout: LIMIT, prefetch: 16, makes_ready: true, is_in_pool: false };
 
 /// A desk, and the time there.
 struct Scene {
@@ -102,7 +102,7 @@ fn a_worker_that_says_what_it_starts_gets_all_and_is_accused_of_what_it_started(
     scene.of("started", 2);
     scene.of("started", 3);
     assert_eq!(scene.of("done", 2).settlements, [done(2)]);
-    assert_eq!(scene.desk.remains(), Remains { started: vec![3], blamed: vec![] });
+    assert_eq!(scene.desk.remains(), Remains { started: vec![3], blamed: vec![], refused: None });
 }
 
 #[test]
@@ -240,9 +240,9 @@ fn a_started_message_without_progress_is_hung_and_no_other_is_blamed() {
     let hung = Verdict::Hung { limit: LIMIT, hands: [1].into() };
     assert_eq!(scene.after(Duration::from_secs(1)), Some(hung));
     assert_eq!(scene.after(LIMIT), None, "said once");
-    assert_eq!(scene.desk.remains(), Remains { started: vec![1, 2], blamed: vec![1] });
+    assert_eq!(scene.desk.remains(), Remains { started: vec![1, 2], blamed: vec![1], refused: None });
     assert_eq!(scene.of("done", 1).settlements, [done(1)], "what it settles before its end counts");
-    assert_eq!(scene.desk.remains(), Remains { started: vec![2], blamed: vec![] });
+    assert_eq!(scene.desk.remains(), Remains { started: vec![2], blamed: vec![], refused: None });
 }
 
 #[test]
@@ -326,7 +326,7 @@ fn one_that_closed_its_socket_and_lives_on_is_told_of_and_what_it_started_is_bla
     assert_eq!(scene.lines(), [""; 0]);
     assert_eq!(scene.after(CLOSED_PATIENCE / 2), None, "its death may be on its way");
     assert_eq!(scene.after(CLOSED_PATIENCE / 2), Some(Verdict::Closed));
-    assert_eq!(scene.desk.remains(), Remains { started: vec![1], blamed: vec![1] });
+    assert_eq!(scene.desk.remains(), Remains { started: vec![1], blamed: vec![1], refused: None });
 }
 
 #[test]
@@ -383,7 +383,7 @@ fn nonsense_in_a_row_is_too_much_and_blames_no_message() {
     }
     let verdict = scene.say("hello").verdict;
     assert_eq!(verdict, Some(Verdict::Nonsense("this is no JSON object".into())));
-    assert_eq!(scene.desk.remains(), Remains { started: vec![1], blamed: vec![] });
+    assert_eq!(scene.desk.remains(), Remains { started: vec![1], blamed: vec![], refused: None });
     for _ in 0..100_000 {
         assert_eq!(scene.say("hello"), Told::default(), "said once");
     }
@@ -477,4 +477,88 @@ fn what_begins_while_a_worker_is_held_up_counts_from_the_end_of_that() {
     scene.now += LIMIT;
     scene.desk.hold_up(false, scene.now);
     assert_eq!(scene.desk.deadline(), Some(scene.now + LIMIT));
+}
+
+#[test]
+fn further_lines_about_a_settled_message_are_ignored() {
+    let mut scene = starting(&[1]);
+    scene.lines();
+    assert_eq!(scene.of("done", 1).settlements, [done(1)]);
+    for _ in 0..=NONSENSE_IN_A_RUN {
+        for kind in ["done", "failed", "returned", "started", "progress"] {
+            assert_eq!(scene.of(kind, 1), Told::default(), "{kind}");
+        }
+    }
+    assert_eq!((scene.lines(), scene.desk.remains()), (vec![], Remains::default()));
+}
+
+#[test]
+fn the_last_refused_line_is_evidence() {
+    let mut scene = silent();
+    scene.say("first");
+    scene.say("I am\x1b ready");
+    assert_eq!(scene.after(READY_WITHIN), Some(Verdict::Unready(READY_WITHIN)));
+    let refused = scene.desk.remains().refused.unwrap();
+    assert!(refused.starts_with("the node refused the line `I am\u{fffd} ready`: "), "{refused}");
+}
+
+/// A worker in a pool with ten deliveries. `more` holds further fields of its first line.
+fn in_pool(more: &str) -> Scene {
+    let mut scene = silent();
+    scene.desk.change(Terms { is_in_pool: true, ..TERMS });
+    scene.say(&format!(r#"{{"type":"ready","starts":true{more}}}"#));
+    scene.hand(&(1..=10).collect::<Vec<_>>());
+    scene
+}
+
+/// Waits for the next deadline. Returns the prefetch that is reported then, and how many messages go back.
+fn at_deadline(scene: &mut Scene) -> (Option<u32>, usize) {
+    scene.now = scene.desk.deadline().unwrap();
+    let mut told = Told::default();
+    scene.desk.judge(scene.now, &mut told);
+    assert_eq!(told.verdict, None);
+    (told.ready.map(|ready| ready.prefetch), told.settlements.len())
+}
+
+#[test]
+fn in_a_pool_no_message_waits_behind_a_long_job() {
+    let mut scene = in_pool("");
+    assert_eq!(scene.lines(), ["m1"]);
+    scene.of("started", 1);
+    assert_eq!((scene.lines().len(), at_deadline(&mut scene)), (0, (Some(1), 9)));
+    assert_eq!(at_deadline(&mut scene), (Some(u32::MAX), 0), "a trial opens, but other workers took everything");
+    scene.lines();
+    scene.now += Duration::from_secs(2);
+    scene.hand(&[11, 12]);
+    assert_eq!((scene.lines().len(), at_deadline(&mut scene)), (0, (Some(1), 2)));
+}
+
+#[test]
+fn a_worker_in_a_pool_gets_as_many_messages_as_it_handles_at_once() {
+    assert_eq!(in_pool(r#","concurrency":4"#).lines().len(), 4);
+    let mut scene = in_pool("");
+    scene.lines();
+    scene.of("started", 1);
+    at_deadline(&mut scene);
+    at_deadline(&mut scene);
+    scene.hand(&[11, 12, 13]);
+    for number in 11..=13 {
+        assert_eq!(scene.lines(), [format!("m{number}")]);
+        scene.of("started", number);
+    }
+}
+
+#[test]
+fn a_worker_in_a_pool_gets_more_if_it_is_fast_or_waits_for_a_batch() {
+    let mut fast = in_pool("");
+    for batch in [1..2, 2..4, 4..8] {
+        assert_eq!(fast.lines().len(), batch.clone().count());
+        for number in batch {
+            fast.of("started", number);
+            fast.of("done", number);
+        }
+    }
+    let mut batching = in_pool("");
+    assert_eq!((batching.lines().len(), at_deadline(&mut batching)), (1, (None, 0)));
+    assert_eq!(batching.lines().len(), 9);
 }
