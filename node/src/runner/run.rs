@@ -15,8 +15,8 @@ use super::probe::Probe;
 use super::ready::{NotifySocket, Prober, probe_until_ready};
 use super::runs::Report;
 use super::start::Beginning;
-use super::worker::DeskHandle;
-use super::worker::desk::{Remains, Verdict};
+use super::worker::WorkerHandle;
+use super::worker::state::{KillReason, Remains};
 use crate::guard::words::{EndedHow, Ending};
 use crate::threads::Pool;
 
@@ -58,11 +58,11 @@ pub struct Run {
     /// It was told to stop: nobody waits for it to be ready.
     pub stopping: bool,
     /// Where its messages go, where it has a mailbox.
-    pub desk: Option<DeskHandle>,
+    pub worker: Option<WorkerHandle>,
     /// What its worker said that it is ready for, until that is told.
     pub worker_ready: Option<Readiness>,
-    /// What its desk had it killed for.
-    pub verdict: Option<Verdict>,
+    /// What its worker connection had it killed for.
+    pub verdict: Option<KillReason>,
     /// What its worker left, once all that it said is told.
     pub remains: Option<Remains>,
     /// Dropped to say that the tree is gone.
@@ -91,7 +91,7 @@ impl Run {
         spec: Arc<ProcessSpec>,
         beginning: Beginning,
         notify: Option<NotifySocket>,
-        desk: Option<DeskHandle>,
+        worker: Option<WorkerHandle>,
         output: oneshot::Sender<()>,
     ) -> Self {
         Self {
@@ -110,8 +110,8 @@ impl Run {
             terminated_by_operator: false,
             is_delayed: false,
             stopping: false,
-            remains: desk.is_none().then(Remains::default),
-            desk,
+            remains: worker.is_none().then(Remains::default),
+            worker,
             worker_ready: None,
             verdict: None,
             output: Some(output),
@@ -179,7 +179,7 @@ impl Run {
         Some(at.saturating_duration_since(ready_at).min(self.ran(ending, at)))
     }
 
-    /// Whether its ending is the execution of its desk's verdict, and not one that came before.
+    /// Whether its ending is the execution of its worker connection's verdict, and not one that came before.
     fn is_executed(&self, ending: &Ending) -> bool {
         self.verdict.is_some() && ending.killed && !matches!(ending.how, EndedHow::StartFailed(_))
     }
@@ -194,13 +194,13 @@ impl Run {
     pub fn how(&self, ending: Ending) -> ExitHow {
         if let Some(verdict) = self.verdict.as_ref().filter(|_| self.is_executed(&ending)) {
             return match verdict {
-                Verdict::Unready(within) => ExitHow::Unready(*within),
-                Verdict::Hung { limit, .. } => ExitHow::Hung(*limit),
-                Verdict::Idle(limit) => ExitHow::Idle(*limit),
-                Verdict::Nonsense(last) => {
+                KillReason::Unready(within) => ExitHow::Unready(*within),
+                KillReason::Hung { limit, .. } => ExitHow::Hung(*limit),
+                KillReason::Idle(limit) => ExitHow::Idle(*limit),
+                KillReason::InvalidLines(last) => {
                     ExitHow::Misbehaved(format!("too many lines that cannot be taken; the last: {last}"))
                 }
-                Verdict::Closed => ExitHow::Misbehaved("closed its socket".into()),
+                KillReason::Closed => ExitHow::Misbehaved("closed its socket".into()),
             };
         }
         match (ending.how, self.unready) {

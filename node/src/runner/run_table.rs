@@ -24,9 +24,9 @@ use super::ready::NotifySocket;
 use super::run::{Process, Run};
 use super::runs::Report;
 use super::start::Beginning;
-use super::worker::desk::Terms;
 use super::worker::socket::SocketFolder;
-use super::worker::{DeskHandle, DeskWord};
+use super::worker::state::WorkerLimits;
+use super::worker::{WorkerEvent, WorkerHandle};
 use crate::guard::words::{EndedHow, Ending, FromGuard, RunId, ToGuard};
 use crate::threads::Pool;
 use crate::traces::{Handling, Traces};
@@ -156,11 +156,18 @@ impl RunTable {
             .push(&ToGuard::Start(beginning.order(0, &spec.command)), ends)
             .map_err(|error| format!("its command and environment cannot be handed over: {error}"))?;
         let output = self.capture(pipes, path, incarnation);
-        let desk = mail.map(|(mailbox, socket)| {
-            let (terms, handling) = (terms(path, mailbox, spec), Handling::new(self.traces.clone()));
-            DeskHandle::open(socket, terms, incarnation, self.report.clone(), self.holds_workers.subscribe(), handling)
+        let worker = mail.map(|(mailbox, socket)| {
+            let (limits, handling) = (limits(path, mailbox, spec), Handling::new(self.traces.clone()));
+            WorkerHandle::open(
+                socket,
+                limits,
+                incarnation,
+                self.report.clone(),
+                self.holds_workers.subscribe(),
+                handling,
+            )
         });
-        let run = Run::new(path.clone(), Arc::clone(spec), beginning, notify, desk, output);
+        let run = Run::new(path.clone(), Arc::clone(spec), beginning, notify, worker, output);
         self.runs.insert(incarnation, run);
         self.remove_old_logs();
         Ok(())
@@ -192,8 +199,8 @@ impl RunTable {
     /// A run goes on by another spec, which differs from its own in nothing but the mailbox.
     pub fn adapt(&mut self, incarnation: Incarnation, spec: Arc<ProcessSpec>) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
-        if let (Some(desk), Some(mailbox)) = (&run.desk, &spec.mailbox) {
-            desk.change(terms(&run.path, mailbox, &spec));
+        if let (Some(worker), Some(mailbox)) = (&run.worker, &spec.mailbox) {
+            worker.change(limits(&run.path, mailbox, &spec));
         }
         run.spec = spec;
     }
@@ -218,8 +225,8 @@ impl RunTable {
             of_each.entry(hand.incarnation).or_default().push(hand);
         }
         for (incarnation, hands) in of_each {
-            if let Some(desk) = self.runs.get(&incarnation).and_then(|run| run.desk.as_ref()) {
-                desk.hand(hands);
+            if let Some(worker) = self.runs.get(&incarnation).and_then(|run| run.worker.as_ref()) {
+                worker.deliver(hands);
             }
         }
     }
@@ -237,8 +244,8 @@ impl RunTable {
             run.readiness = None;
         }
         run.stopping = true;
-        match &run.desk {
-            Some(desk) if run.end.is_none() && run.spec.shutdown != Shutdown::BrutalKill => desk.stop(most),
+        match &run.worker {
+            Some(worker) if run.end.is_none() && run.spec.shutdown != Shutdown::BrutalKill => worker.stop(most),
             _ => self.send_stop(incarnation, most, outbox),
         }
     }
@@ -336,14 +343,14 @@ impl RunTable {
         let at = Instant::now();
         run.process = Some(Process { pid, reaper, started: at });
         // The worker of a mailbox says by itself that it is ready.
-        let is_ready = !run.stopping && run.desk.is_none() && run.spec.ready == Ready::Started;
+        let is_ready = !run.stopping && run.worker.is_none() && run.spec.ready == Ready::Started;
         run.ready_at = is_ready.then_some(at);
         self.events.push_back(ChildEvent::Started { path: run.path.clone(), incarnation, pid, is_ready });
         if run.stopping && run.notify.is_none() {
             return;
         }
-        match (&run.desk, &run.spec.ready) {
-            (Some(desk), Ready::Started) => desk.begun(),
+        match (&run.worker, &run.spec.ready) {
+            (Some(worker), Ready::Started) => worker.begun(),
             (None, Ready::Started) => {}
             (_, Ready::Exec { .. } | Ready::Notify { .. }) => {
                 run.readiness = run.watch_readiness(incarnation, self.report.clone());
@@ -366,23 +373,25 @@ impl RunTable {
         self.events.push_back(ChildEvent::WorkerReady { path, incarnation, readiness });
     }
 
-    fn desk_says(&mut self, incarnation: Incarnation, word: DeskWord, outbox: &mut Outbox) {
+    fn on_worker_event(&mut self, incarnation: Incarnation, word: WorkerEvent, outbox: &mut Outbox) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         match word {
-            DeskWord::Ready(readiness) => {
+            WorkerEvent::Ready(readiness) => {
                 run.worker_ready = Some(readiness);
                 self.tell_worker_ready(incarnation);
             }
-            DeskWord::Settled(settlements) => self.events.push_back(ChildEvent::Settled { incarnation, settlements }),
-            DeskWord::Verdict(verdict) => {
+            WorkerEvent::Settled(settlements) => {
+                self.events.push_back(ChildEvent::Settled { incarnation, settlements })
+            }
+            WorkerEvent::Kill(verdict) => {
                 if run.end.is_none() && !run.stopping {
                     tracing::warn!(path = %run.path, %incarnation, ?verdict, "a worker is killed");
                     run.verdict = Some(verdict);
                     self.kill(incarnation, outbox);
                 }
             }
-            DeskWord::StopSaid(most) => self.send_stop(incarnation, most, outbox),
-            DeskWord::Closed(remains) => {
+            WorkerEvent::StopSent(most) => self.send_stop(incarnation, most, outbox),
+            WorkerEvent::Closed(remains) => {
                 run.remains = Some(remains);
                 self.finish(incarnation);
                 self.publish_gone_sessions();
@@ -418,8 +427,8 @@ impl RunTable {
             });
         }
         run.end = Some((ending, Instant::now()));
-        if let Some(desk) = &run.desk {
-            desk.ended();
+        if let Some(worker) = &run.worker {
+            worker.ended();
         }
         if let Some(probe) = run.probe.as_ref().map(|probe| probe.number) {
             self.kill_run(RunId { incarnation, probe }, outbox);
@@ -468,7 +477,7 @@ impl RunTable {
                     self.kill_run(RunId { incarnation, probe: probe.number }, outbox);
                 }
             }
-            Report::Desk(incarnation, word) => self.desk_says(incarnation, word, outbox),
+            Report::Worker(incarnation, word) => self.on_worker_event(incarnation, word, outbox),
             Report::DelayOver(incarnation) => {
                 if let Some(run) = self.runs.get_mut(&incarnation) {
                     run.is_delayed = false;
@@ -553,8 +562,8 @@ impl RunTable {
     }
 }
 
-fn terms(path: &Path, mailbox: &MailboxSpec, spec: &ProcessSpec) -> Terms {
+fn limits(path: &Path, mailbox: &MailboxSpec, spec: &ProcessSpec) -> WorkerLimits {
     let MailboxSpec { handling_timeout, prefetch, .. } = *mailbox;
     let is_in_pool = path.name().parse::<u32>().is_ok(); // The workers of a pool are named by their index.
-    Terms { handling_timeout, prefetch, is_in_pool, makes_ready: spec.ready == Ready::Started }
+    WorkerLimits { handling_timeout, prefetch, is_in_pool, makes_ready: spec.ready == Ready::Started }
 }

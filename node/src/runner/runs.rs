@@ -19,7 +19,7 @@ use super::link::{Buffer, Link};
 use super::loss;
 use super::outbox::Outbox;
 use super::run_table::RunTable;
-use super::worker::DeskWord;
+use super::worker::WorkerEvent;
 use crate::guard::sentinel::Sentinel;
 use crate::guard::socket::{self, Parcel};
 use crate::guard::words::{Configuration, FromGuard, ToGuard, VoterAddress};
@@ -98,8 +98,8 @@ pub enum Report {
     Drained(Incarnation, String),
     /// Its exit may be reported now.
     DelayOver(Incarnation),
-    /// What its desk says.
-    Desk(Incarnation, DeskWord),
+    /// What its worker connection says.
+    Worker(Incarnation, WorkerEvent),
 }
 
 enum Input {

@@ -1,16 +1,15 @@
-//! The worker of a run that has a mailbox: its socket, its desk, and the task between them.
+//! The connection to one run of a worker.
 //!
 //! ```text
-//!   run table ── begun, hands, stop, ended ──► [Attendant: Desk] ══ socket ══ worker
-//!             ◄─ ready, settled, verdict, stop said, closed ──┘
+//!   run table ── begun, deliveries, stop, ended ──► [WorkerTask: WorkerState] ══ socket ══ worker
+//!             ◄─ ready, settled, kill, stop sent, closed ──┘
 //! ```
 //!
-//! The desk decides; the task reads and writes, many lines at a time, and never waits for the worker: what it does not read stays
-//! at the desk as it came, which is what the cluster lets it hold. The other way round a worker may have to wait: while too much
-//! that workers settled is not confirmed, nothing is read of them, and no time counts against them.
+//! The state decides. The task reads and writes many lines at a time, and never waits for the worker. A worker may have
+//! to wait for the task: while too many results are unconfirmed, the task reads nothing and the worker's timeouts pause.
 
-pub mod desk;
 pub mod socket;
+pub mod state;
 mod window;
 
 use std::io;
@@ -24,8 +23,8 @@ use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use self::desk::{Desk, Remains, Terms, Told, Verdict};
 use self::socket::WorkerSocket;
+use self::state::{KillReason, Outputs, Remains, WorkerLimits, WorkerState};
 use super::runs::Report;
 use crate::traces::Handling;
 
@@ -37,40 +36,40 @@ const READS_AT_ONCE: usize = 16;
 /// socket can hold it open longer.
 const DRAIN_LIMIT: Duration = Duration::from_millis(100);
 
-/// What the desk of a run tells.
+/// What the connection reports to the run table.
 #[derive(Debug)]
-pub enum DeskWord {
+pub enum WorkerEvent {
     /// The worker is ready.
     Ready(Readiness),
     /// It settled these.
     Settled(Vec<Settlement>),
     /// The run is to be killed.
-    Verdict(Verdict),
+    Kill(KillReason),
     /// The worker was told to stop, where it takes lines; the stop signal may follow, with at most this grace.
-    StopSaid(Option<Duration>),
-    /// All that the worker ever said is told.
+    StopSent(Option<Duration>),
+    /// Every line of the worker has been read and reported.
     Closed(Remains),
 }
 
-enum Order {
-    Terms(Terms),
+enum WorkerOrder {
+    Limits(WorkerLimits),
     Begun,
-    Hands(Vec<Hand>),
+    Deliver(Vec<Hand>),
     Stop(Option<Duration>),
     Ended,
 }
 
-/// The way to the desk of a run. Dropped, the desk is cleared.
+/// Controls the connection to a worker. Dropping it ends the connection.
 #[derive(Debug)]
-pub struct DeskHandle {
-    orders: mpsc::UnboundedSender<Order>,
+pub struct WorkerHandle {
+    orders: mpsc::UnboundedSender<WorkerOrder>,
 }
 
-impl DeskHandle {
-    /// Opens a desk behind a socket. While it is `held_up` the worker is not read, unless it stops.
+impl WorkerHandle {
+    /// Waits for the worker on a socket. While it is `held_up` the worker is not read, unless it stops.
     pub fn open(
         socket: WorkerSocket,
-        terms: Terms,
+        limits: WorkerLimits,
         incarnation: Incarnation,
         report: mpsc::UnboundedSender<Report>,
         held_up: watch::Receiver<bool>,
@@ -78,118 +77,118 @@ impl DeskHandle {
     ) -> Self {
         // As many as the cluster has handed out, which it bounds.
         let (orders, received) = mpsc::unbounded_channel();
-        let desk = Desk::new(terms);
-        let connection = Connection::Awaited(socket);
+        let state = WorkerState::new(limits);
+        let connection = SocketState::Awaited(socket);
         let (lines, out) = (Lines::of(MAX_LINE), Vec::new());
-        let attendant = Attendant { incarnation, report, desk, handling, held_up, connection, lines, out, written: 0 };
-        tokio::spawn(attendant.attend(received));
+        let task = WorkerTask { incarnation, report, state, handling, held_up, connection, lines, out, written: 0 };
+        tokio::spawn(task.run(received));
         Self { orders }
     }
 
     /// The spec of the run says something else from now on.
-    pub fn change(&self, terms: Terms) {
-        self.order(Order::Terms(terms));
+    pub fn change(&self, limits: WorkerLimits) {
+        self.order(WorkerOrder::Limits(limits));
     }
 
     /// The process has begun.
     pub fn begun(&self) {
-        self.order(Order::Begun);
+        self.order(WorkerOrder::Begun);
     }
 
     /// Messages for the worker.
-    pub fn hand(&self, hands: Vec<Hand>) {
-        self.order(Order::Hands(hands));
+    pub fn deliver(&self, deliveries: Vec<Hand>) {
+        self.order(WorkerOrder::Deliver(deliveries));
     }
 
-    /// The worker is to stop. [`DeskWord::StopSaid`] follows, with this grace.
+    /// The worker is to stop. [`WorkerEvent::StopSent`] follows, with this grace.
     pub fn stop(&self, most: Option<Duration>) {
-        self.order(Order::Stop(most));
+        self.order(WorkerOrder::Stop(most));
     }
 
-    /// The whole tree of the run is gone. [`DeskWord::Closed`] follows.
+    /// The whole tree of the run is gone. [`WorkerEvent::Closed`] follows.
     pub fn ended(&self) {
-        self.order(Order::Ended);
+        self.order(WorkerOrder::Ended);
     }
 
-    /// The task ends only by [`Order::Ended`] or without this handle.
-    fn order(&self, order: Order) {
+    /// The task ends only by [`WorkerOrder::Ended`] or without this handle.
+    fn order(&self, order: WorkerOrder) {
         _ = self.orders.send(order);
     }
 }
 
-enum Connection {
+enum SocketState {
     Awaited(WorkerSocket),
     Open(UnixStream),
     /// The worker says nothing any more.
     Closed,
 }
 
-struct Attendant {
+struct WorkerTask {
     incarnation: Incarnation,
     report: mpsc::UnboundedSender<Report>,
-    desk: Desk,
+    state: WorkerState,
     handling: Handling,
     held_up: watch::Receiver<bool>,
-    connection: Connection,
+    connection: SocketState,
     lines: Lines,
     /// Lines that are on their way, from `written` on.
     out: Vec<u8>,
     written: usize,
 }
 
-enum Input {
-    Order(Option<Order>),
+enum Wakeup {
+    Order(Option<WorkerOrder>),
     HeldUp,
     Time,
     Connected(io::Result<UnixStream>),
     Ready,
 }
 
-impl Attendant {
-    async fn attend(mut self, mut orders: mpsc::UnboundedReceiver<Order>) {
+impl WorkerTask {
+    async fn run(mut self, mut orders: mpsc::UnboundedReceiver<WorkerOrder>) {
         loop {
             let held_up = *self.held_up.borrow_and_update();
-            self.desk.hold_up(held_up, now());
+            self.state.hold_up(held_up, now());
             self.write();
             let wants_room = self.written < self.out.len();
             let input = tokio::select! {
                 biased;
-                order = orders.recv() => Input::Order(order),
-                Ok(()) = self.held_up.changed() => Input::HeldUp,
-                () = until(self.desk.deadline()) => Input::Time,
-                connected = accepted(&self.connection) => Input::Connected(connected),
-                () = ready(&self.connection, !self.desk.is_held_up(), wants_room) => Input::Ready,
+                order = orders.recv() => Wakeup::Order(order),
+                Ok(()) = self.held_up.changed() => Wakeup::HeldUp,
+                () = until(self.state.deadline()) => Wakeup::Time,
+                connected = accepted(&self.connection) => Wakeup::Connected(connected),
+                () = ready(&self.connection, !self.state.is_held_up(), wants_room) => Wakeup::Ready,
             };
             match input {
-                Input::Order(None) => return,
-                Input::HeldUp => {}
-                Input::Order(Some(Order::Terms(terms))) => self.desk.change(terms),
-                Input::Order(Some(Order::Begun)) => self.desk.begun(now()),
-                Input::Order(Some(Order::Hands(mut hands))) => {
-                    self.handling.hand(&mut hands);
-                    self.desk.hand(hands, now());
+                Wakeup::Order(None) => return,
+                Wakeup::HeldUp => {}
+                Wakeup::Order(Some(WorkerOrder::Limits(limits))) => self.state.change(limits),
+                Wakeup::Order(Some(WorkerOrder::Begun)) => self.state.begun(now()),
+                Wakeup::Order(Some(WorkerOrder::Deliver(mut deliveries))) => {
+                    self.handling.hand(&mut deliveries);
+                    self.state.deliver(deliveries, now());
                 }
-                Input::Order(Some(Order::Stop(most))) => {
-                    self.desk.stop();
+                Wakeup::Order(Some(WorkerOrder::Stop(most))) => {
+                    self.state.stop();
                     self.write();
-                    self.tell(DeskWord::StopSaid(most));
+                    self.report(WorkerEvent::StopSent(most));
                 }
-                Input::Order(Some(Order::Ended)) => return self.end().await,
+                Wakeup::Order(Some(WorkerOrder::Ended)) => return self.end().await,
                 // What was said in time counts, also where this process was held up meanwhile.
-                Input::Time => {
+                Wakeup::Time => {
                     self.read();
-                    let mut told = Told::default();
-                    self.desk.judge(now(), &mut told);
-                    self.tell_all(told);
+                    let mut outputs = Outputs::default();
+                    self.state.judge(now(), &mut outputs);
+                    self.report_all(outputs);
                 }
                 // One connection a run: the socket goes with the wait for it.
-                Input::Connected(Ok(stream)) => self.connection = Connection::Open(stream),
-                Input::Connected(Err(error)) => {
+                Wakeup::Connected(Ok(stream)) => self.connection = SocketState::Open(stream),
+                Wakeup::Connected(Err(error)) => {
                     tracing::warn!(incarnation = %self.incarnation, %error, "cannot accept the connection of a worker");
                     self.close();
                 }
-                Input::Ready if self.desk.is_held_up() => {}
-                Input::Ready => self.read(),
+                Wakeup::Ready if self.state.is_held_up() => {}
+                Wakeup::Ready => self.read(),
             }
         }
     }
@@ -197,7 +196,7 @@ impl Attendant {
     /// Reads what is there.
     fn read(&mut self) {
         for _ in 0..READS_AT_ONCE {
-            let Connection::Open(stream) = &self.connection else { return };
+            let SocketState::Open(stream) = &self.connection else { return };
             let mut bytes = [0; READ_BYTES];
             match stream.try_read(&mut bytes) {
                 Ok(0) => return self.close(),
@@ -209,26 +208,26 @@ impl Attendant {
     }
 
     fn hear(&mut self, bytes: &[u8]) {
-        let (now, mut told) = (now(), Told::default());
+        let (now, mut outputs) = (now(), Outputs::default());
         self.lines.push(bytes);
         while let Some(line) = self.lines.next_line() {
-            self.desk.hear(line, now, &mut told);
+            self.state.hear(line, now, &mut outputs);
         }
-        self.tell_all(told);
+        self.report_all(outputs);
     }
 
     /// Writes what the worker takes.
     fn write(&mut self) {
-        let Connection::Open(stream) = &self.connection else { return };
+        let SocketState::Open(stream) = &self.connection else { return };
         loop {
             if self.written == self.out.len() {
-                if let Some(begun) = self.desk.written(now()) {
+                if let Some(begun) = self.state.written(now()) {
                     self.handling.begun(&[begun]);
                 }
                 self.out.clear();
                 self.out.shrink_to(READ_BYTES);
                 self.written = 0;
-                self.desk.write(&mut self.out);
+                self.state.write(&mut self.out);
                 if self.out.is_empty() {
                     return;
                 }
@@ -238,7 +237,7 @@ impl Attendant {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 // It hears nothing any more; what it has said is still read, to its end.
                 Err(_) => {
-                    self.desk.closed(now());
+                    self.state.closed(now());
                     self.out.clear();
                     self.written = 0;
                     return;
@@ -250,42 +249,42 @@ impl Attendant {
     fn close(&mut self) {
         self.lines.finish();
         self.hear(&[]);
-        self.connection = Connection::Closed;
-        self.desk.closed(now());
+        self.connection = SocketState::Closed;
+        self.state.closed(now());
     }
 
     /// Reads what the worker said before it was gone, and ends.
     async fn end(mut self) {
         let rest = timeout(DRAIN_LIMIT, async {
-            while matches!(self.connection, Connection::Open(_)) {
+            while matches!(self.connection, SocketState::Open(_)) {
                 ready(&self.connection, true, false).await;
                 self.read();
             }
         });
         _ = rest.await;
         self.handling.ended();
-        let remains = self.desk.remains();
-        self.tell(DeskWord::Closed(remains));
+        let remains = self.state.remains();
+        self.report(WorkerEvent::Closed(remains));
     }
 
-    fn tell_all(&mut self, told: Told) {
-        let Told { ready, begun, settlements, verdict } = told;
+    fn report_all(&mut self, outputs: Outputs) {
+        let Outputs { ready, begun, settlements, verdict } = outputs;
         self.handling.begun(&begun);
         self.handling.settled(&settlements);
         if let Some(readiness) = ready {
-            self.tell(DeskWord::Ready(readiness));
+            self.report(WorkerEvent::Ready(readiness));
         }
         if !settlements.is_empty() {
-            self.tell(DeskWord::Settled(settlements));
+            self.report(WorkerEvent::Settled(settlements));
         }
         if let Some(verdict) = verdict {
-            self.tell(DeskWord::Verdict(verdict));
+            self.report(WorkerEvent::Kill(verdict));
         }
     }
 
     /// Nobody hears it where the node leaves.
-    fn tell(&self, word: DeskWord) {
-        _ = self.report.send(Report::Desk(self.incarnation, word));
+    fn report(&self, word: WorkerEvent) {
+        _ = self.report.send(Report::Worker(self.incarnation, word));
     }
 }
 
@@ -300,16 +299,16 @@ async fn until(deadline: Option<std::time::Instant>) {
     }
 }
 
-async fn accepted(connection: &Connection) -> io::Result<UnixStream> {
+async fn accepted(connection: &SocketState) -> io::Result<UnixStream> {
     match connection {
-        Connection::Awaited(socket) => socket.accept().await,
-        Connection::Open(_) | Connection::Closed => std::future::pending().await,
+        SocketState::Awaited(socket) => socket.accept().await,
+        SocketState::Open(_) | SocketState::Closed => std::future::pending().await,
     }
 }
 
 /// Returns when something can be read or written, where that is wanted.
-async fn ready(connection: &Connection, wants_words: bool, wants_room: bool) {
-    let Connection::Open(stream) = connection else { return std::future::pending().await };
+async fn ready(connection: &SocketState, wants_words: bool, wants_room: bool) {
+    let SocketState::Open(stream) = connection else { return std::future::pending().await };
     let interest = match (wants_words, wants_room) {
         (true, true) => Interest::READABLE | Interest::WRITABLE,
         (true, false) => Interest::READABLE,

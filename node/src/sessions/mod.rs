@@ -13,9 +13,9 @@
 //! decides what runs: that is derived from the state.
 
 mod beats;
+mod deliveries;
 #[cfg(test)]
 pub(crate) mod fixture;
-mod hands;
 mod keeper;
 mod leases;
 mod rivals;

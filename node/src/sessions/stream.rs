@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   stream ══ [read]  ── words ──► [attend] ──► proposer            or [beats::attend] ──► keeper
-//!          ══ [write] ◄─ said ──────┘   ◄── what should run         or [hands::attend] ◄── messages, by the state
+//!          ══ [write] ◄─ said ──────┘   ◄── what should run         or [deliveries::attend] ◄── messages, by the state
 //! ```
 //!
 //! Each stream is served for itself, and reading, attending and writing do not wait for one another, but where a queue is full.
@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 use super::keeper::KeeperHandle;
 use super::rivals::{self, Rival};
 use super::sent::Sent;
-use super::{beats, hands};
+use super::{beats, deliveries};
 use crate::control::{Control, NotProposed, Urgency, members_of};
 use crate::transport::IncomingStream;
 
@@ -65,7 +65,7 @@ pub async fn serve<R: AsyncRuntime>(
         let node = node.clone();
         match channel {
             Channel::Lease => beats::attend(node, words, say, control, keeper).await,
-            Channel::Mail => hands::attend(node, words, say, control).await,
+            Channel::Mail => deliveries::attend(node, words, say, control).await,
             _ => attend(node, purpose == Some(Purpose::Cluster), words, say, control, keeper).await,
         }
     };

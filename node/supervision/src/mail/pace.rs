@@ -1,8 +1,7 @@
-//! How much a worker is handed beyond its prefetch: what it works off while one delivery goes through the log.
+//! How many messages a fast worker gets beyond its prefetch.
 //!
-//! A delivery is in the log of a majority before its worker has it, and so is a settlement before the next delivery. A quick worker
-//! would have worked off its prefetch long before more comes. So its runner is handed more ahead, which waits at the worker's
-//! desk: the worker itself never has more than its prefetch. A slow worker gets nothing ahead, since others could do it sooner.
+//! Each result and each delivery goes through the log. A fast worker would finish its prefetch long before more arrives,
+//! so its node buffers further messages. A slow worker gets no buffer, because other workers could handle them sooner.
 
 use std::time::Duration;
 

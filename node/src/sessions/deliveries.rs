@@ -1,7 +1,6 @@
-//! Messages for the workers of one runner: told in the order in which they were handed out, as the runner takes them.
+//! Sends the deliveries for the workers of one runner, in order and as fast as the runner takes them.
 //!
-//! What it has, it says; what was told on this stream comes to it, or the stream ends. So nothing is told twice on a stream,
-//! whoever led meanwhile, and a stream that is made anew goes on where the runner is.
+//! The runner reports the last delivery that it has. A new stream continues there, whichever node leads.
 
 use openraft::AsyncRuntime;
 use pando_protocol::ids::{NodeName, SessionId};
@@ -13,7 +12,7 @@ use crate::control::Control;
 
 /// Bytes of messages in one word, but for a single one that is larger: what has come since the last word goes together, and a
 /// slow runner is seen to take something.
-const HANDS_AT_ONCE: u64 = 256 << 10;
+const BYTES_AT_ONCE: u64 = 256 << 10;
 
 /// Tells `node` of messages until one of its channels or the control plane ends.
 pub async fn attend<R: AsyncRuntime>(
@@ -23,24 +22,24 @@ pub async fn attend<R: AsyncRuntime>(
     control: Control<R>,
 ) {
     let (mut published, mut leadership) = (control.published.clone(), control.leadership.clone());
-    let mut teller = Teller { node, control, told: None };
+    let mut feed = DeliveryFeed { node, control, sent: None };
     loop {
         // Not before there is room: what comes meanwhile goes into the same word.
         let Ok(room) = say.reserve().await else { return };
-        if let Some(hands) = teller.next() {
+        if let Some(hands) = feed.next() {
             room.send(hands);
             // Between two words, so that it is known how far the runner is.
             while let Ok(word) = words.try_recv() {
-                teller.hear(&word);
+                feed.hear(&word);
             }
             continue;
         }
         drop(room);
-        let leads = teller.control.leads();
+        let leads = feed.control.leads();
         tokio::select! {
             biased;
             word = words.recv() => match word {
-                Some(word) => teller.hear(&word),
+                Some(word) => feed.hear(&word),
                 None => return,
             },
             changed = leadership.changed() => if changed.is_err() { return },
@@ -50,25 +49,25 @@ pub async fn attend<R: AsyncRuntime>(
     }
 }
 
-struct Teller<R: AsyncRuntime> {
+struct DeliveryFeed<R: AsyncRuntime> {
     node: NodeName,
     control: Control<R>,
-    /// The session that is held there, once it is known, and the newest hand that it has or was told of.
-    told: Option<(SessionId, u64)>,
+    /// The session that is held there, once it is known, and the last delivery that it has or was sent.
+    sent: Option<(SessionId, u64)>,
 }
 
-impl<R: AsyncRuntime> Teller<R> {
+impl<R: AsyncRuntime> DeliveryFeed<R> {
     fn hear(&mut self, word: &RunnerWord) {
         let RunnerWord::Holds { session, hand } = word else { return };
-        match &mut self.told {
+        match &mut self.sent {
             Some((of, newest)) if of == session => *newest = (*newest).max(*hand),
-            told => *told = Some((*session, *hand)),
+            sent => *sent = Some((*session, *hand)),
         }
     }
 
     /// The next messages that workers there hold, where this node leads.
     fn next(&mut self) -> Option<LeaderWord> {
-        let (session, newest) = self.told.as_mut()?;
+        let (session, newest) = self.sent.as_mut()?;
         self.control.led_round()?;
         let cluster = {
             let published = self.control.published.borrow();
@@ -77,7 +76,7 @@ impl<R: AsyncRuntime> Teller<R> {
             }
             published.cluster.clone()
         };
-        let hands = deliveries(&cluster, &self.node, *session, *newest, HANDS_AT_ONCE);
+        let hands = deliveries(&cluster, &self.node, *session, *newest, BYTES_AT_ONCE);
         *newest = match hands.last() {
             Some(hand) => hand.number,
             None => cluster.session(&self.node, *session)?.last_delivery, // All of them are settled by now.

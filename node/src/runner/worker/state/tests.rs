@@ -1,4 +1,4 @@
-//! Conversations at a desk, on time that the test tells.
+//! Conversations with a worker, on a simulated clock.
 
 use pando_protocol::ids::Incarnation;
 use pando_protocol::mail::{Headers, MAX_PAYLOAD, Payload};
@@ -6,31 +6,32 @@ use pando_protocol::mail::{Headers, MAX_PAYLOAD, Payload};
 use super::*;
 
 const LIMIT: Duration = Duration::from_secs(30);
-const TERMS: Terms = Terms { handling_timeout: LIMIT, prefetch: 16, makes_ready: true, is_in_pool: false };
+const LIMITS: WorkerLimits =
+    WorkerLimits { handling_timeout: LIMIT, prefetch: 16, makes_ready: true, is_in_pool: false };
 
-/// A desk, and the time there.
+/// The state of a worker, and the time.
 struct Scene {
-    desk: Desk,
+    state: WorkerState,
     now: Instant,
 }
 
 /// A worker that has begun, and said nothing.
 fn silent() -> Scene {
-    let (mut desk, now) = (Desk::new(TERMS), Instant::now());
-    desk.begun(now);
-    Scene { desk, now }
+    let (mut state, now) = (WorkerState::new(LIMITS), Instant::now());
+    state.begun(now);
+    Scene { state, now }
 }
 
-/// A worker that said this first, and holds these hands.
-fn ready(line: &str, hands: &[u64]) -> Scene {
+/// A worker that said this first, and holds these deliveries.
+fn ready(line: &str, deliveries: &[u64]) -> Scene {
     let mut scene = silent();
     assert!(scene.say(line).ready.is_some());
-    scene.hand(hands);
+    scene.hand(deliveries);
     scene
 }
 
-fn starting(hands: &[u64]) -> Scene {
-    ready(r#"{"type":"ready","starts":true}"#, hands)
+fn starting(deliveries: &[u64]) -> Scene {
+    ready(r#"{"type":"ready","starts":true}"#, deliveries)
 }
 
 fn hand(number: u64) -> Hand {
@@ -53,29 +54,29 @@ fn done(number: u64) -> Settlement {
 
 impl Scene {
     fn hand(&mut self, numbers: &[u64]) {
-        self.desk.hand(numbers.iter().copied().map(hand).collect(), self.now);
+        self.state.deliver(numbers.iter().copied().map(hand).collect(), self.now);
     }
 
-    fn hear(&mut self, line: Line<'_>) -> Told {
-        let mut told = Told::default();
-        self.desk.hear(line, self.now, &mut told);
-        told
+    fn hear(&mut self, line: Line<'_>) -> Outputs {
+        let mut outputs = Outputs::default();
+        self.state.hear(line, self.now, &mut outputs);
+        outputs
     }
 
-    fn say(&mut self, line: &str) -> Told {
+    fn say(&mut self, line: &str) -> Outputs {
         self.hear(Line::Whole(line.as_bytes()))
     }
 
     /// Says `word` of one message.
-    fn of(&mut self, word: &str, number: u64) -> Told {
+    fn of(&mut self, word: &str, number: u64) -> Outputs {
         self.say(&format!(r#"{{"type":"{word}","id":"m{number}"}}"#))
     }
 
     /// All lines that are to be written, by kind and id; the worker gets them.
     fn lines(&mut self) -> Vec<String> {
         let mut bytes = Vec::new();
-        self.desk.write(&mut bytes);
-        self.desk.written(self.now);
+        self.state.write(&mut bytes);
+        self.state.written(self.now);
         let lines = bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
         lines
             .map(|line| match ToWorker::parse(line).unwrap() {
@@ -87,11 +88,11 @@ impl Scene {
     }
 
     /// The verdict after this time, if there is one.
-    fn after(&mut self, time: Duration) -> Option<Verdict> {
+    fn after(&mut self, time: Duration) -> Option<KillReason> {
         self.now += time;
-        let mut told = Told::default();
-        self.desk.judge(self.now, &mut told);
-        told.verdict
+        let mut outputs = Outputs::default();
+        self.state.judge(self.now, &mut outputs);
+        outputs.verdict
     }
 }
 
@@ -102,7 +103,7 @@ fn a_worker_that_says_what_it_starts_gets_all_and_is_accused_of_what_it_started(
     scene.of("started", 2);
     scene.of("started", 3);
     assert_eq!(scene.of("done", 2).settlements, [done(2)]);
-    assert_eq!(scene.desk.remains(), Remains { started: vec![3], blamed: vec![], refused: None });
+    assert_eq!(scene.state.remains(), Remains { started: vec![3], blamed: vec![], refused: None });
 }
 
 #[test]
@@ -122,11 +123,11 @@ fn what_was_handed_ahead_goes_back_once_the_worker_has_become_slow() {
     scene.now += Duration::from_millis(100);
     scene.hand(&[4, 5]);
     let back = |scene: &mut Scene| {
-        scene.now = scene.desk.deadline().unwrap();
-        let mut told = Told::default();
-        scene.desk.judge(scene.now, &mut told);
-        assert_eq!(told.verdict, None);
-        told.settlements
+        scene.now = scene.state.deadline().unwrap();
+        let mut outputs = Outputs::default();
+        scene.state.judge(scene.now, &mut outputs);
+        assert_eq!(outputs.verdict, None);
+        outputs.settlements
     };
     let untouched = |number| Settlement { hand: number, word: Word::Untouched };
     assert_eq!(back(&mut scene), [untouched(3)]);
@@ -134,29 +135,29 @@ fn what_was_handed_ahead_goes_back_once_the_worker_has_become_slow() {
     scene.of("done", 1);
     assert_eq!(back(&mut scene), [untouched(5)]);
     assert_eq!(scene.lines(), ["m4"]);
-    assert!(scene.desk.deadline().unwrap() > scene.now + LIMIT / 2, "only the worker itself is waited for");
+    assert!(scene.state.deadline().unwrap() > scene.now + LIMIT / 2, "only the worker itself is waited for");
 }
 
 #[test]
 fn any_other_worker_gets_one_at_a_time_and_getting_it_is_starting_it() {
     let mut scene = ready(r#"{"type":"ready","prefetch":50}"#, &[1, 2]);
-    assert_eq!(scene.desk.remains().started, [0; 0], "nothing is written yet");
+    assert_eq!(scene.state.remains().started, [0; 0], "nothing is written yet");
     assert_eq!(scene.lines(), ["m1"]);
-    assert_eq!(scene.desk.remains().started, [1]);
+    assert_eq!(scene.state.remains().started, [1]);
     assert_eq!(scene.lines(), [""; 0]);
     assert_eq!(scene.of("done", 1).settlements, [done(1)]);
     assert_eq!(scene.lines(), ["m2"]);
     scene.of("returned", 2);
-    assert_eq!(scene.desk.remains(), Remains::default());
+    assert_eq!(scene.state.remains(), Remains::default());
 }
 
 #[test]
 fn what_was_not_wholly_written_when_the_worker_closed_is_not_started() {
     let mut scene = ready(r#"{"type":"ready"}"#, &[1]);
-    scene.desk.write(&mut Vec::new());
-    scene.desk.closed(scene.now);
-    scene.desk.written(scene.now);
-    assert_eq!(scene.desk.remains(), Remains::default());
+    scene.state.write(&mut Vec::new());
+    scene.state.closed(scene.now);
+    scene.state.written(scene.now);
+    assert_eq!(scene.state.remains(), Remains::default());
 }
 
 #[test]
@@ -173,7 +174,7 @@ fn readiness_is_what_the_worker_asks_for_and_is_said_once_and_first() {
     scene.of("started", 1);
     assert_eq!(scene.lines(), [r#"error: the first line must be "ready""#]);
     scene.say(r#"{"type":"ready"}"#);
-    assert_eq!(scene.say(r#"{"type":"ready"}"#), Told::default());
+    assert_eq!(scene.say(r#"{"type":"ready"}"#), Outputs::default());
     assert_eq!(scene.lines(), [r#"error: "ready" was said already"#]);
 }
 
@@ -181,7 +182,7 @@ fn readiness_is_what_the_worker_asks_for_and_is_said_once_and_first() {
 fn settlements_come_out_in_order_with_what_was_said() {
     let mut scene = starting(&[1, 2, 3, 4, 5, 6]);
     scene.lines();
-    let mut told = Told::default();
+    let mut outputs = Outputs::default();
     let long = "é".repeat(MAX_FAILURE);
     for line in [
         r#"{"type":"done","id":"m4","reply":"yes"}"#.to_owned(),
@@ -190,11 +191,11 @@ fn settlements_come_out_in_order_with_what_was_said() {
         r#"{"type":"failed","id":"m5","error":"never","retry":false}"#.to_owned(),
         r#"{"type":"returned","id":"m6"}"#.to_owned(),
     ] {
-        scene.desk.hear(Line::Whole(line.as_bytes()), scene.now, &mut told);
+        scene.state.hear(Line::Whole(line.as_bytes()), scene.now, &mut outputs);
     }
     let word = |hand, word| Settlement { hand, word };
     assert_eq!(
-        told.settlements,
+        outputs.settlements,
         [
             word(4, Word::Done { reply: Some("yes".into()) }),
             done(1),
@@ -204,14 +205,14 @@ fn settlements_come_out_in_order_with_what_was_said() {
             word(6, Word::Returned),
         ]
     );
-    assert_eq!((scene.lines(), scene.desk.remains()), (vec![], Remains::default()));
+    assert_eq!((scene.lines(), scene.state.remains()), (vec![], Remains::default()));
 }
 
 #[test]
 fn a_reply_that_nobody_waits_for_goes_no_further() {
     let mut scene = starting(&[1]);
     let unasked = [2, 3].map(|number| Hand { asks: false, ..hand(number) }).to_vec();
-    scene.desk.hand(unasked, scene.now);
+    scene.state.deliver(unasked, scene.now);
     scene.lines();
     let of = |number: u64| format!(r#"{{"type":"done","id":"m{number}","reply":"yes"}}"#);
     let yes = Settlement { hand: 1, word: Word::Done { reply: Some("yes".into()) } };
@@ -237,12 +238,12 @@ fn a_started_message_without_progress_is_hung_and_no_other_is_blamed() {
     scene.of("started", 2);
     assert_eq!(scene.after(LIMIT - Duration::from_secs(1)), None);
     scene.of("progress", 2);
-    let hung = Verdict::Hung { limit: LIMIT, hands: [1].into() };
+    let hung = KillReason::Hung { limit: LIMIT, deliveries: [1].into() };
     assert_eq!(scene.after(Duration::from_secs(1)), Some(hung));
     assert_eq!(scene.after(LIMIT), None, "said once");
-    assert_eq!(scene.desk.remains(), Remains { started: vec![1, 2], blamed: vec![1], refused: None });
+    assert_eq!(scene.state.remains(), Remains { started: vec![1, 2], blamed: vec![1], refused: None });
     assert_eq!(scene.of("done", 1).settlements, [done(1)], "what it settles before its end counts");
-    assert_eq!(scene.desk.remains(), Remains { started: vec![2], blamed: vec![], refused: None });
+    assert_eq!(scene.state.remains(), Remains { started: vec![2], blamed: vec![], refused: None });
 }
 
 #[test]
@@ -250,22 +251,22 @@ fn another_handling_timeout_counts_for_what_is_worked_on_too() {
     let mut scene = starting(&[1]);
     scene.lines();
     scene.of("started", 1);
-    scene.desk.change(Terms { handling_timeout: LIMIT * 3, ..TERMS });
+    scene.state.change(WorkerLimits { handling_timeout: LIMIT * 3, ..LIMITS });
     assert_eq!(scene.after(LIMIT * 2), None);
-    scene.desk.change(TERMS);
-    assert_eq!(scene.after(Duration::ZERO), Some(Verdict::Hung { limit: LIMIT, hands: [1].into() }));
+    scene.state.change(LIMITS);
+    assert_eq!(scene.after(Duration::ZERO), Some(KillReason::Hung { limit: LIMIT, deliveries: [1].into() }));
 }
 
 #[test]
 fn another_prefetch_counts_from_the_next_message_on() {
     let mut scene = starting(&(1..=40).collect::<Vec<_>>());
     assert_eq!(scene.lines().len(), 16, "as many as the mailbox allows");
-    scene.desk.change(Terms { prefetch: 2, ..TERMS });
+    scene.state.change(WorkerLimits { prefetch: 2, ..LIMITS });
     for number in 1..=15 {
         scene.of("done", number);
         assert_eq!(scene.lines().len(), usize::from(number == 15), "it keeps what it has");
     }
-    scene.desk.change(Terms { prefetch: 20, ..TERMS });
+    scene.state.change(WorkerLimits { prefetch: 20, ..LIMITS });
     assert_eq!(scene.lines().len(), 18);
 }
 
@@ -275,7 +276,7 @@ fn one_that_gets_one_at_a_time_hangs_from_when_it_got_it() {
     scene.lines();
     scene.now += LIMIT / 2;
     scene.lines();
-    assert!(matches!(scene.after(LIMIT / 2), Some(Verdict::Hung { .. })));
+    assert!(matches!(scene.after(LIMIT / 2), Some(KillReason::Hung { .. })));
 }
 
 #[test]
@@ -286,8 +287,8 @@ fn one_that_holds_messages_and_starts_none_is_idle_and_none_is_blamed() {
             scene.lines();
         }
         assert_eq!(scene.after(LIMIT - Duration::from_secs(1)), None);
-        assert_eq!(scene.after(Duration::from_secs(1)), Some(Verdict::Idle(LIMIT)));
-        assert_eq!(scene.desk.remains(), Remains::default());
+        assert_eq!(scene.after(Duration::from_secs(1)), Some(KillReason::Idle(LIMIT)));
+        assert_eq!(scene.state.remains(), Remains::default());
     }
 }
 
@@ -302,18 +303,18 @@ fn it_is_idle_from_when_it_had_nothing_more_to_do_and_not_while_it_holds_nothing
     scene.of("done", 2); // Without a word before; it lives.
     assert_eq!(scene.after(LIMIT - Duration::from_secs(1)), None);
     scene.of("done", 3);
-    assert_eq!((scene.after(LIMIT * 9), scene.desk.deadline()), (None, None));
+    assert_eq!((scene.after(LIMIT * 9), scene.state.deadline()), (None, None));
 }
 
 #[test]
 fn one_that_is_not_ready_in_time_is_told_of_where_that_makes_its_run_ready() {
     let mut scene = silent();
-    assert_eq!(scene.desk.deadline(), Some(scene.now + READY_WITHIN));
-    assert_eq!(scene.after(READY_WITHIN), Some(Verdict::Unready(READY_WITHIN)));
-    let mut otherwise = Desk::new(Terms { makes_ready: false, ..TERMS });
+    assert_eq!(scene.state.deadline(), Some(scene.now + READY_WITHIN));
+    assert_eq!(scene.after(READY_WITHIN), Some(KillReason::Unready(READY_WITHIN)));
+    let mut otherwise = WorkerState::new(WorkerLimits { makes_ready: false, ..LIMITS });
     otherwise.begun(scene.now);
     assert_eq!(otherwise.deadline(), None);
-    assert_eq!(Desk::new(TERMS).deadline(), None, "not before its process begins");
+    assert_eq!(WorkerState::new(LIMITS).deadline(), None, "not before its process begins");
 }
 
 #[test]
@@ -321,29 +322,29 @@ fn one_that_closed_its_socket_and_lives_on_is_told_of_and_what_it_started_is_bla
     let mut scene = starting(&[1, 2]);
     scene.lines();
     scene.of("started", 1);
-    scene.desk.closed(scene.now);
+    scene.state.closed(scene.now);
     scene.hand(&[3]);
     assert_eq!(scene.lines(), [""; 0]);
     assert_eq!(scene.after(CLOSED_PATIENCE / 2), None, "its death may be on its way");
-    assert_eq!(scene.after(CLOSED_PATIENCE / 2), Some(Verdict::Closed));
-    assert_eq!(scene.desk.remains(), Remains { started: vec![1], blamed: vec![1], refused: None });
+    assert_eq!(scene.after(CLOSED_PATIENCE / 2), Some(KillReason::Closed));
+    assert_eq!(scene.state.remains(), Remains { started: vec![1], blamed: vec![1], refused: None });
 }
 
 #[test]
 fn nonsense_is_answered_and_changes_nothing() {
     let mut scene = starting(&[1]);
     scene.lines();
-    let (nonsense, not_held) = ("error: this is no JSON object", r#"error: "m9" is not held by this worker"#);
-    assert_eq!((scene.say("hello"), scene.lines()), (Told::default(), vec![nonsense.to_owned()]));
-    assert_eq!((scene.of("done", 9), scene.lines()), (Told::default(), vec![not_held.to_owned()]));
-    assert_eq!(scene.of("progress", 1), Told::default());
+    let (invalid, not_held) = ("error: this is no JSON object", r#"error: "m9" is not held by this worker"#);
+    assert_eq!((scene.say("hello"), scene.lines()), (Outputs::default(), vec![invalid.to_owned()]));
+    assert_eq!((scene.of("done", 9), scene.lines()), (Outputs::default(), vec![not_held.to_owned()]));
+    assert_eq!(scene.of("progress", 1), Outputs::default());
     assert_eq!(scene.lines(), [r#"error: "m1" was not started"#]);
     scene.hear(Line::TooLong);
     assert!(scene.lines()[0].contains("a line of more than"));
-    let told = scene.say(r#"{"type":"done","ids":["m9","m1","m8"]}"#);
-    assert_eq!(told.settlements, [done(1)], "those that it holds are settled");
+    let outputs = scene.say(r#"{"type":"done","ids":["m9","m1","m8"]}"#);
+    assert_eq!(outputs.settlements, [done(1)], "those that it holds are settled");
     assert_eq!(scene.lines(), [not_held]);
-    assert_eq!(scene.of("done", 1), Told::default(), "settled already");
+    assert_eq!(scene.of("done", 1), Outputs::default(), "settled already");
 }
 
 #[test]
@@ -355,12 +356,12 @@ fn progress_that_crosses_with_the_end_of_its_message_does_no_harm() {
     let again = Hand { id: "m1".into(), ..hand(2) };
     for _ in 0..2 {
         for _ in 0..=NONSENSE_IN_A_RUN {
-            assert_eq!(scene.of("progress", 1), Told::default());
+            assert_eq!(scene.of("progress", 1), Outputs::default());
         }
         assert!(!scene.lines().iter().any(|line| line.starts_with("error")));
-        scene.desk.hand(vec![again.clone()], scene.now);
+        scene.state.deliver(vec![again.clone()], scene.now);
     }
-    assert_eq!(scene.desk.remains(), Remains::default(), "nor does it start the next attempt");
+    assert_eq!(scene.state.remains(), Remains::default(), "nor does it start the next attempt");
 }
 
 #[test]
@@ -368,7 +369,7 @@ fn a_reply_that_is_too_large_leaves_the_message_held() {
     let mut scene = starting(&[1]);
     scene.lines();
     let line = format!(r#"{{"type":"done","id":"m1","reply":"{}"}}"#, "x".repeat(MAX_PAYLOAD + 1));
-    assert_eq!(scene.say(&line), Told::default());
+    assert_eq!(scene.say(&line), Outputs::default());
     assert!(scene.lines()[0].contains("expected at most"));
     assert_eq!(scene.of("done", 1).settlements, [done(1)]);
 }
@@ -379,13 +380,13 @@ fn nonsense_in_a_row_is_too_much_and_blames_no_message() {
     scene.lines();
     scene.of("started", 1);
     for _ in 1..NONSENSE_IN_A_ROW {
-        assert_eq!(scene.say("hello"), Told::default());
+        assert_eq!(scene.say("hello"), Outputs::default());
     }
     let verdict = scene.say("hello").verdict;
-    assert_eq!(verdict, Some(Verdict::Nonsense("this is no JSON object".into())));
-    assert_eq!(scene.desk.remains(), Remains { started: vec![1], blamed: vec![], refused: None });
+    assert_eq!(verdict, Some(KillReason::InvalidLines("this is no JSON object".into())));
+    assert_eq!(scene.state.remains(), Remains { started: vec![1], blamed: vec![], refused: None });
     for _ in 0..100_000 {
-        assert_eq!(scene.say("hello"), Told::default(), "said once");
+        assert_eq!(scene.say("hello"), Outputs::default(), "said once");
     }
     assert_eq!(scene.lines().len(), NONSENSE_IN_A_ROW as usize, "who does not read is not answered for ever");
 }
@@ -406,14 +407,14 @@ fn one_that_is_stopped_is_told_once_gets_nothing_more_and_is_not_judged() {
     let mut scene = starting(&[1, 2]);
     scene.lines();
     scene.of("started", 1);
-    scene.desk.stop();
-    scene.desk.stop();
+    scene.state.stop();
+    scene.state.stop();
     scene.hand(&[3]);
     assert_eq!(scene.lines(), ["stop"]);
     for _ in 0..=NONSENSE_IN_A_RUN {
         scene.say("hello");
     }
-    scene.desk.closed(scene.now);
+    scene.state.closed(scene.now);
     assert_eq!(scene.after(LIMIT * 9), None);
     assert_eq!(scene.of("done", 1).settlements, [done(1)]);
     assert_eq!(scene.of("returned", 2).settlements, [Settlement { hand: 2, word: Word::Returned }]);
@@ -423,12 +424,12 @@ fn one_that_is_stopped_is_told_once_gets_nothing_more_and_is_not_judged() {
 fn a_worker_that_does_not_read_gets_a_few_lines_at_a_time_and_the_rest_stays_as_it_came() {
     let mut scene = starting(&[]);
     let payload: Payload = vec![b'x'; 10_000].into();
-    let hands = (1..=100).map(|number| Hand { payload: payload.clone(), ..hand(number) }).collect();
-    scene.desk.hand(hands, scene.now);
+    let deliveries = (1..=100).map(|number| Hand { payload: payload.clone(), ..hand(number) }).collect();
+    scene.state.deliver(deliveries, scene.now);
     let mut bytes = Vec::new();
-    scene.desk.write(&mut bytes);
+    scene.state.write(&mut bytes);
     assert!((WRITE_BYTES..WRITE_BYTES + 20_000).contains(&bytes.len()), "{}", bytes.len());
-    scene.desk.write(&mut bytes);
+    scene.state.write(&mut bytes);
     assert!(bytes.len() < WRITE_BYTES + 20_000, "nothing more before that is written");
 }
 
@@ -438,13 +439,13 @@ fn the_time_for_which_a_worker_is_held_up_does_not_count_and_what_had_passed_bef
     scene.lines();
     scene.of("started", 1);
     assert_eq!(scene.after(LIMIT / 2), None);
-    scene.desk.hold_up(true, scene.now);
-    assert_eq!(scene.desk.deadline(), None);
+    scene.state.hold_up(true, scene.now);
+    assert_eq!(scene.state.deadline(), None);
     assert_eq!(scene.after(LIMIT * 3), None);
-    scene.desk.hold_up(false, scene.now);
-    assert_eq!(scene.desk.deadline(), Some(scene.now + LIMIT / 2));
+    scene.state.hold_up(false, scene.now);
+    assert_eq!(scene.state.deadline(), Some(scene.now + LIMIT / 2));
     assert_eq!(scene.after(LIMIT / 4), None);
-    assert_eq!(scene.after(LIMIT / 4), Some(Verdict::Hung { limit: LIMIT, hands: [1].into() }));
+    assert_eq!(scene.after(LIMIT / 4), Some(KillReason::Hung { limit: LIMIT, deliveries: [1].into() }));
 }
 
 #[test]
@@ -455,9 +456,9 @@ fn a_hold_that_comes_and_goes_saves_neither_one_that_hangs_nor_one_that_is_idle_
     for (mut scene, limit) in [(hung, LIMIT), (starting(&[1]), LIMIT), (silent(), READY_WITHIN)] {
         let mut counted = Duration::ZERO;
         let verdict = loop {
-            scene.desk.hold_up(true, scene.now);
+            scene.state.hold_up(true, scene.now);
             scene.now += LIMIT;
-            scene.desk.hold_up(false, scene.now);
+            scene.state.hold_up(false, scene.now);
             counted += Duration::from_secs(1);
             if let Some(verdict) = scene.after(Duration::from_secs(1)) {
                 break verdict;
@@ -471,12 +472,12 @@ fn a_hold_that_comes_and_goes_saves_neither_one_that_hangs_nor_one_that_is_idle_
 #[test]
 fn what_begins_while_a_worker_is_held_up_counts_from_the_end_of_that() {
     let mut scene = starting(&[]);
-    scene.desk.hold_up(true, scene.now);
+    scene.state.hold_up(true, scene.now);
     scene.now += LIMIT;
     scene.hand(&[1]);
     scene.now += LIMIT;
-    scene.desk.hold_up(false, scene.now);
-    assert_eq!(scene.desk.deadline(), Some(scene.now + LIMIT));
+    scene.state.hold_up(false, scene.now);
+    assert_eq!(scene.state.deadline(), Some(scene.now + LIMIT));
 }
 
 #[test]
@@ -486,10 +487,10 @@ fn further_lines_about_a_settled_message_are_ignored() {
     assert_eq!(scene.of("done", 1).settlements, [done(1)]);
     for _ in 0..=NONSENSE_IN_A_RUN {
         for kind in ["done", "failed", "returned", "started", "progress"] {
-            assert_eq!(scene.of(kind, 1), Told::default(), "{kind}");
+            assert_eq!(scene.of(kind, 1), Outputs::default(), "{kind}");
         }
     }
-    assert_eq!((scene.lines(), scene.desk.remains()), (vec![], Remains::default()));
+    assert_eq!((scene.lines(), scene.state.remains()), (vec![], Remains::default()));
 }
 
 #[test]
@@ -497,15 +498,15 @@ fn the_last_refused_line_is_evidence() {
     let mut scene = silent();
     scene.say("first");
     scene.say("I am\x1b ready");
-    assert_eq!(scene.after(READY_WITHIN), Some(Verdict::Unready(READY_WITHIN)));
-    let refused = scene.desk.remains().refused.unwrap();
+    assert_eq!(scene.after(READY_WITHIN), Some(KillReason::Unready(READY_WITHIN)));
+    let refused = scene.state.remains().refused.unwrap();
     assert!(refused.starts_with("the node refused the line `I am\u{fffd} ready`: "), "{refused}");
 }
 
 /// A worker in a pool with ten deliveries. `more` holds further fields of its first line.
 fn in_pool(more: &str) -> Scene {
     let mut scene = silent();
-    scene.desk.change(Terms { is_in_pool: true, ..TERMS });
+    scene.state.change(WorkerLimits { is_in_pool: true, ..LIMITS });
     scene.say(&format!(r#"{{"type":"ready","starts":true{more}}}"#));
     scene.hand(&(1..=10).collect::<Vec<_>>());
     scene
@@ -513,11 +514,11 @@ fn in_pool(more: &str) -> Scene {
 
 /// Waits for the next deadline. Returns the prefetch that is reported then, and how many messages go back.
 fn at_deadline(scene: &mut Scene) -> (Option<u32>, usize) {
-    scene.now = scene.desk.deadline().unwrap();
-    let mut told = Told::default();
-    scene.desk.judge(scene.now, &mut told);
-    assert_eq!(told.verdict, None);
-    (told.ready.map(|ready| ready.prefetch), told.settlements.len())
+    scene.now = scene.state.deadline().unwrap();
+    let mut outputs = Outputs::default();
+    scene.state.judge(scene.now, &mut outputs);
+    assert_eq!(outputs.verdict, None);
+    (outputs.ready.map(|ready| ready.prefetch), outputs.settlements.len())
 }
 
 #[test]

@@ -1,12 +1,12 @@
-//! The desk of one run: what its worker holds, what it says of it, and when it has been silent for too long. No IO and no clock.
+//! The node's side of the worker protocol: the messages of one run, and its timeouts. It has no IO and no clock.
 //!
 //! ```text
-//!   hands ──► waiting ── a line ──► given ── started ──► started ── done, failed, returned ──► settled
+//!   new   ──► waiting ── a line ──► given ── started ──► started ── done, failed, returned ──► settled
 //!                                     │                     │  no progress: hung
 //!                                     └─ none started: idle ┘
 //! ```
 //!
-//! It decides that a run is to be killed, and says it once; it does not kill. Messages of a run that has ended go with the desk.
+//! It decides when a run must be killed. The run table does the killing.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ use super::window::{Load, Window};
 const WRITE_BYTES: usize = 64 << 10;
 /// Messages that were settled last and are still known by their ids: as many as one line may settle, and more than are worked on.
 const SETTLED_KNOWN: usize = 1_000;
-/// What was handed ahead to a quick worker goes back where it still waits after so long, so that others get it: 20 times what the worker
+/// What was delivered ahead to a quick worker goes back where it still waits after so long, so that others get it: 20 times what the worker
 /// should have taken.
 const AHEAD_PATIENCE: Duration = Duration::from_millis(500);
 /// If a worker in a pool settles nothing for this long, all messages that wait for it go back to the mailbox.
@@ -32,9 +32,9 @@ const QUOTED_BYTES: usize = 120;
 /// A process that dies closes its socket a moment before its death is heard of. One that lives on after this has closed it.
 const CLOSED_PATIENCE: Duration = Duration::from_secs(1);
 
-/// What a run's spec says about its desk. The spec may change while the run goes on.
+/// The limits from a run's spec. The spec may change while the run goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Terms {
+pub struct WorkerLimits {
     /// A message that was started is hung after this long without progress.
     pub handling_timeout: Duration,
     /// Most messages that the worker holds, whatever it asked for.
@@ -47,27 +47,27 @@ pub struct Terms {
 
 /// Why a run is to be killed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum KillReason {
     /// It was not ready in this time.
     Unready(Duration),
-    /// It worked on these hands without progress for this long.
+    /// It worked on these deliveries without progress for this long.
     Hung {
         /// For how long.
         limit: Duration,
-        /// The hands.
-        hands: BTreeSet<u64>,
+        /// The deliveries.
+        deliveries: BTreeSet<u64>,
     },
     /// It held messages and started none for this long.
     Idle(Duration),
     /// It said too much that cannot be taken; the last of it.
-    Nonsense(String),
+    InvalidLines(String),
     /// It closed its socket and went on running.
     Closed,
 }
 
 /// What the cluster is to be told, and whether the run is to be killed.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Told {
+pub struct Outputs {
     /// What the worker is ready for. It is reported again if the worker stalls or recovers.
     pub ready: Option<Readiness>,
     /// What it says that it has begun to work on.
@@ -75,13 +75,13 @@ pub struct Told {
     /// What it settled, in order.
     pub settlements: Vec<Settlement>,
     /// The run is to be killed. Once in a run.
-    pub verdict: Option<Verdict>,
+    pub verdict: Option<KillReason>,
 }
 
 /// What a run leaves behind.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Remains {
-    /// The hands that it had started and not settled.
+    /// The deliveries that it had started and not settled.
     pub started: Vec<u64>,
     /// Those of them that the verdict blames, where it was killed for one.
     pub blamed: Vec<u64>,
@@ -89,10 +89,10 @@ pub struct Remains {
     pub refused: Option<String>,
 }
 
-/// The desk.
+/// What the node knows about one run of a worker.
 #[derive(Debug)]
-pub struct Desk {
-    terms: Terms,
+pub struct WorkerState {
+    limits: WorkerLimits,
     /// When its process began; the time to be ready counts from there.
     began: Option<Instant>,
     readiness: Option<Readiness>,
@@ -103,16 +103,16 @@ pub struct Desk {
     /// The lower prefetch that the cluster was asked to use because the worker stalled.
     lowered: Option<usize>,
     refused: Option<String>,
-    /// The number of the newest hand; older ones are late.
+    /// The number of the newest delivery; older ones are late.
     newest: u64,
-    held: BTreeMap<u64, Stage>,
+    held: BTreeMap<u64, DeliveryStage>,
     /// Those of them to which somebody waits for a reply.
     asked: BTreeSet<u64>,
     /// Messages that the worker was given, by their ids.
     numbers: HashMap<String, u64>,
     /// Ids of the messages that were settled last, the newest at the end: a word that crossed with that does no harm.
     settled: VecDeque<String>,
-    /// Hands whose messages the worker was not given yet, and since when they wait.
+    /// Deliveries whose messages the worker was not given yet, and since when they wait.
     waiting: VecDeque<(u64, Instant, Message)>,
     /// Other lines for it.
     lines: VecDeque<ToWorker>,
@@ -121,17 +121,17 @@ pub struct Desk {
     /// Since when it holds messages and works on none.
     idle_since: Option<Instant>,
     closed_since: Option<Instant>,
-    nonsense_in_a_row: u32,
-    nonsense: u32,
+    invalid_in_a_row: u32,
+    invalid: u32,
     stopping: bool,
     /// Since when nobody reads what it says: that time does not count against it.
     held_up: Option<Instant>,
-    verdict: Option<Verdict>,
+    verdict: Option<KillReason>,
 }
 
 /// How far a message is that is held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum DeliveryStage {
     /// The worker does not know of it.
     Waiting,
     /// It was told, or is just being told.
@@ -140,11 +140,11 @@ enum Stage {
     Started { since: Instant, heard: Instant },
 }
 
-impl Desk {
+impl WorkerState {
     /// An empty one.
-    pub fn new(terms: Terms) -> Self {
+    pub fn new(limits: WorkerLimits) -> Self {
         Self {
-            terms,
+            limits,
             began: None,
             readiness: None,
             window: None,
@@ -161,17 +161,17 @@ impl Desk {
             heard_of: BTreeSet::new(),
             idle_since: None,
             closed_since: None,
-            nonsense_in_a_row: 0,
-            nonsense: 0,
+            invalid_in_a_row: 0,
+            invalid: 0,
             stopping: false,
             held_up: None,
             verdict: None,
         }
     }
 
-    /// Its spec says something else from now on, also of what the worker has in its hands already.
-    pub fn change(&mut self, terms: Terms) {
-        self.terms = terms;
+    /// Its spec says something else from now on, also of what the worker holds already.
+    pub fn change(&mut self, limits: WorkerLimits) {
+        self.limits = limits;
     }
 
     /// The process has begun.
@@ -179,14 +179,14 @@ impl Desk {
         self.began.get_or_insert(now);
     }
 
-    /// Takes hands; late ones are left out.
-    pub fn hand(&mut self, hands: Vec<Hand>, now: Instant) {
-        for Hand { number, worker: _, incarnation: _, id, attempt, life, asks, headers, payload } in hands {
+    /// Takes deliveries; late ones are left out.
+    pub fn deliver(&mut self, deliveries: Vec<Hand>, now: Instant) {
+        for Hand { number, worker: _, incarnation: _, id, attempt, life, asks, headers, payload } in deliveries {
             if number <= self.newest {
                 continue;
             }
             self.newest = number;
-            self.held.insert(number, Stage::Waiting);
+            self.held.insert(number, DeliveryStage::Waiting);
             if asks {
                 self.asked.insert(number);
             }
@@ -218,7 +218,7 @@ impl Desk {
         self.heard_of =
             std::mem::take(&mut self.heard_of).into_iter().map(|(at, number)| (later(at), number)).collect();
         for (at, number) in &self.heard_of {
-            if let Some(Stage::Started { heard, .. }) = self.held.get_mut(number) {
+            if let Some(DeliveryStage::Started { heard, .. }) = self.held.get_mut(number) {
                 *heard = *at;
             }
         }
@@ -230,20 +230,20 @@ impl Desk {
     }
 
     /// The worker said this.
-    pub fn hear(&mut self, line: Line<'_>, now: Instant, told: &mut Told) {
+    pub fn hear(&mut self, line: Line<'_>, now: Instant, outputs: &mut Outputs) {
         let heard = match line {
-            Line::Whole(line) => FromWorker::parse(line).and_then(|word| self.take(word, now, told)),
+            Line::Whole(line) => FromWorker::parse(line).and_then(|word| self.take(word, now, outputs)),
             Line::TooLong => Err(format!("a line of more than {MAX_LINE} bytes")),
         };
         match heard {
-            Ok(()) => self.nonsense_in_a_row = 0,
+            Ok(()) => self.invalid_in_a_row = 0,
             Err(why) => {
                 self.refused = Some(refusal(&line, &why));
-                self.complain(why, told);
+                self.complain(why, outputs);
             }
         }
         self.update_window(now);
-        self.restore_prefetch(told);
+        self.restore_prefetch(outputs);
     }
 
     /// The worker says and hears nothing any more.
@@ -267,38 +267,38 @@ impl Desk {
         if let Some(since) = self.closed_since {
             return Some(since + CLOSED_PATIENCE);
         }
-        let unready = self.began.filter(|_| self.terms.makes_ready && self.readiness.is_none());
-        let hung = self.heard_of.first().map(|(at, _)| *at + self.terms.handling_timeout);
-        let idle = self.idle_since.map(|since| since + self.terms.handling_timeout);
+        let unready = self.began.filter(|_| self.limits.makes_ready && self.readiness.is_none());
+        let hung = self.heard_of.first().map(|(at, _)| *at + self.limits.handling_timeout);
+        let idle = self.idle_since.map(|since| since + self.limits.handling_timeout);
         [unready.map(|began| began + READY_WITHIN), hung, idle].into_iter().flatten().min()
     }
 
     /// Whether it has been silent for too long, and whether what waits for it waits for too long. What it said before `now` must have been
     /// heard.
-    pub fn judge(&mut self, now: Instant, told: &mut Told) {
+    pub fn judge(&mut self, now: Instant, outputs: &mut Outputs) {
         if self.deadline().is_none_or(|deadline| deadline > now) {
             return;
         }
         self.update_window(now);
-        self.restore_prefetch(told);
-        self.give_back(now, told);
+        self.restore_prefetch(outputs);
+        self.give_back(now, outputs);
         if self.verdict_at().is_none_or(|at| at > now) {
             return;
         }
-        let limit = self.terms.handling_timeout;
+        let limit = self.limits.handling_timeout;
         let is_over = |since: Option<Instant>, limit| since.is_some_and(|since| now >= since + limit);
         let hung = self.heard_of.iter().take_while(|(at, _)| *at + limit <= now);
-        let hands: BTreeSet<u64> = hung.map(|(_, number)| *number).collect();
+        let deliveries: BTreeSet<u64> = hung.map(|(_, number)| *number).collect();
         let verdict = if is_over(self.closed_since, CLOSED_PATIENCE) {
-            Verdict::Closed
-        } else if !hands.is_empty() {
-            Verdict::Hung { limit, hands }
+            KillReason::Closed
+        } else if !deliveries.is_empty() {
+            KillReason::Hung { limit, deliveries }
         } else if is_over(self.idle_since, limit) {
-            Verdict::Idle(limit)
+            KillReason::Idle(limit)
         } else {
-            Verdict::Unready(READY_WITHIN)
+            KillReason::Unready(READY_WITHIN)
         };
-        self.decide(verdict, told);
+        self.decide(verdict, outputs);
     }
 
     /// Appends lines for the worker, some at a time: what it does not read stays here, as it came.
@@ -311,7 +311,7 @@ impl Desk {
             let Some((number, _, message)) = self.may_give().then(|| self.waiting.pop_front()).flatten() else {
                 return;
             };
-            self.held.insert(number, Stage::Given);
+            self.held.insert(number, DeliveryStage::Given);
             self.numbers.insert(message.id.clone(), number);
             ToWorker::Message(message).write(to);
         }
@@ -330,18 +330,18 @@ impl Desk {
 
     /// What its end leaves.
     pub fn remains(&self) -> Remains {
-        let is_started = |stage: &Stage| matches!(stage, Stage::Started { .. });
+        let is_started = |stage: &DeliveryStage| matches!(stage, DeliveryStage::Started { .. });
         let started: Vec<u64> =
             self.held.iter().filter(|(_, stage)| is_started(stage)).map(|(number, _)| *number).collect();
         let blamed = match &self.verdict {
-            Some(Verdict::Hung { hands, .. }) => {
-                started.iter().copied().filter(|number| hands.contains(number)).collect()
+            Some(KillReason::Hung { deliveries, .. }) => {
+                started.iter().copied().filter(|number| deliveries.contains(number)).collect()
             }
-            Some(Verdict::Closed) => started.clone(),
-            Some(Verdict::Unready(_) | Verdict::Idle(_) | Verdict::Nonsense(_)) | None => Vec::new(),
+            Some(KillReason::Closed) => started.clone(),
+            Some(KillReason::Unready(_) | KillReason::Idle(_) | KillReason::InvalidLines(_)) | None => Vec::new(),
         };
         // The verdict on too many invalid lines names the last one already.
-        let refused = self.refused.clone().filter(|_| !matches!(self.verdict, Some(Verdict::Nonsense(_))));
+        let refused = self.refused.clone().filter(|_| !matches!(self.verdict, Some(KillReason::InvalidLines(_))));
         Remains { started, blamed, refused }
     }
 
@@ -350,13 +350,13 @@ impl Desk {
     }
 
     fn may_give(&self) -> bool {
-        // What the cluster handed ahead waits here.
+        // What the cluster delivered ahead waits here.
         !self.waiting.is_empty() && !self.stopping && self.readiness.is_some() && self.room() > 0
     }
 
     /// The most messages that both the worker and its mailbox allow. There is no limit before the worker is ready.
     fn prefetch(&self) -> usize {
-        self.readiness.map_or(usize::MAX, |readiness| readiness.prefetch.min(self.terms.prefetch).max(1) as usize)
+        self.readiness.map_or(usize::MAX, |readiness| readiness.prefetch.min(self.limits.prefetch).max(1) as usize)
     }
 
     fn prefetch_left(&self) -> usize {
@@ -384,27 +384,27 @@ impl Desk {
     }
 
     /// Returns messages that wait for a slow worker to the mailbox. Those that the worker has room for stay.
-    fn give_back(&mut self, now: Instant, told: &mut Told) {
+    fn give_back(&mut self, now: Instant, outputs: &mut Outputs) {
         let is_stalled = self.stalls_at().is_some_and(|at| at <= now);
         let staying = if is_stalled { self.room() } else { self.prefetch_left() };
         while self.waiting.get(staying).is_some_and(|(_, since, _)| is_stalled || *since + AHEAD_PATIENCE <= now) {
             let Some((number, ..)) = self.waiting.remove(staying) else { return };
             self.held.remove(&number);
             self.asked.remove(&number);
-            told.settlements.push(Settlement { hand: number, word: Word::Untouched });
+            outputs.settlements.push(Settlement { hand: number, word: Word::Untouched });
         }
         if is_stalled {
             // Otherwise the cluster would deliver the same messages here again.
             self.lowered = self.window.as_ref().map(Window::size);
-            told.ready = self.lowered.map(|size| Readiness { starts: true, prefetch: size as u32 });
+            outputs.ready = self.lowered.map(|size| Readiness { starts: true, prefetch: size as u32 });
         }
     }
 
     /// Asks the cluster for the full prefetch again once the window has grown.
-    fn restore_prefetch(&mut self, told: &mut Told) {
+    fn restore_prefetch(&mut self, outputs: &mut Outputs) {
         let size = self.window.as_ref().map_or(0, Window::size);
         if self.lowered.take_if(|lowered| size > *lowered).is_some() {
-            told.ready = self.readiness;
+            outputs.ready = self.readiness;
         }
     }
 
@@ -413,7 +413,7 @@ impl Desk {
         self.settled.iter().rev().any(|settled| settled == id)
     }
 
-    fn take(&mut self, word: FromWorker, now: Instant, told: &mut Told) -> Result<(), String> {
+    fn take(&mut self, word: FromWorker, now: Instant, outputs: &mut Outputs) -> Result<(), String> {
         if self.readiness.is_none() && !matches!(word, FromWorker::Ready { .. }) {
             return Err("the first line must be \"ready\"".into());
         }
@@ -426,19 +426,19 @@ impl Desk {
                 let prefetch = if starts { prefetch.unwrap_or(u32::MAX) } else { 1 };
                 let readiness = Readiness { starts, prefetch };
                 self.readiness = Some(readiness);
-                self.window = (starts && self.terms.is_in_pool).then(|| Window::new(concurrency, now));
-                told.ready = Some(readiness);
+                self.window = (starts && self.limits.is_in_pool).then(|| Window::new(concurrency, now));
+                outputs.ready = Some(readiness);
             }
             FromWorker::Started { id } if !self.numbers.contains_key(&id) && self.was_settled(&id) => {}
             FromWorker::Started { id } => {
                 let number = self.number_of(&id)?;
                 if self.start(number, now, true) {
-                    told.begun.push(number);
+                    outputs.begun.push(number);
                 }
             }
             FromWorker::Progress { id } => {
                 let number = self.number_of(&id);
-                let is_started = |number: &u64| matches!(self.held.get(number), Some(Stage::Started { .. }));
+                let is_started = |number: &u64| matches!(self.held.get(number), Some(DeliveryStage::Started { .. }));
                 match number {
                     Ok(number) if is_started(&number) => _ = self.start(number, now, true),
                     // It may be with the worker again, for another attempt.
@@ -447,13 +447,13 @@ impl Desk {
                     Err(why) => return Err(why),
                 }
             }
-            FromWorker::Done { ids, reply } => return self.settle(ids, &Word::Done { reply }, now, told),
+            FromWorker::Done { ids, reply } => return self.settle(ids, &Word::Done { reply }, now, outputs),
             FromWorker::Failed { id, mut error, retry } => {
                 error.truncate(error.floor_char_boundary(MAX_FAILURE));
                 let word = if retry { Word::Failed { error } } else { Word::Rejected { error } };
-                return self.settle(vec![id], &word, now, told);
+                return self.settle(vec![id], &word, now, outputs);
             }
-            FromWorker::Returned { ids } => return self.settle(ids, &Word::Returned, now, told),
+            FromWorker::Returned { ids } => return self.settle(ids, &Word::Returned, now, outputs),
         }
         Ok(())
     }
@@ -465,11 +465,11 @@ impl Desk {
     /// It works on this one; heard of now, where that is news. Says whether it has just begun.
     fn start(&mut self, number: u64, now: Instant, again: bool) -> bool {
         let Some(stage) = self.held.get_mut(&number) else { return false };
-        let begins = !matches!(stage, Stage::Started { .. });
+        let begins = !matches!(stage, DeliveryStage::Started { .. });
         match stage {
-            Stage::Started { .. } if !again => return false,
-            Stage::Started { heard, .. } => _ = self.heard_of.remove(&(std::mem::replace(heard, now), number)),
-            Stage::Waiting | Stage::Given => *stage = Stage::Started { since: now, heard: now },
+            DeliveryStage::Started { .. } if !again => return false,
+            DeliveryStage::Started { heard, .. } => _ = self.heard_of.remove(&(std::mem::replace(heard, now), number)),
+            DeliveryStage::Waiting | DeliveryStage::Given => *stage = DeliveryStage::Started { since: now, heard: now },
         }
         self.heard_of.insert((now, number));
         self.idle_since = None;
@@ -477,7 +477,7 @@ impl Desk {
     }
 
     /// Settles those that it holds; the first other one is complained of.
-    fn settle(&mut self, ids: Vec<String>, word: &Word, now: Instant, told: &mut Told) -> Result<(), String> {
+    fn settle(&mut self, ids: Vec<String>, word: &Word, now: Instant, outputs: &mut Outputs) -> Result<(), String> {
         let mut wrong = None;
         for id in ids {
             let Some(number) = self.numbers.remove(&id) else {
@@ -487,7 +487,7 @@ impl Desk {
                 continue;
             };
             let (mut took, prefetch) = (Duration::ZERO, self.prefetch());
-            if let Some(Stage::Started { since, heard }) = self.held.remove(&number) {
+            if let Some(DeliveryStage::Started { since, heard }) = self.held.remove(&number) {
                 self.heard_of.remove(&(heard, number));
                 took = now.saturating_duration_since(since);
             }
@@ -495,7 +495,7 @@ impl Desk {
                 window.settled(took, prefetch);
             }
             if took < STALLED_AFTER && self.lowered.take().is_some() {
-                told.ready = self.readiness;
+                outputs.ready = self.readiness;
             }
             self.last_result = Some(now);
             self.idle_since = None;
@@ -505,7 +505,7 @@ impl Desk {
                 word => word.clone(),
             };
             self.asked.remove(&number);
-            told.settlements.push(Settlement { hand: number, word });
+            outputs.settlements.push(Settlement { hand: number, word });
             if self.settled.len() >= SETTLED_KNOWN.max(prefetch) {
                 self.settled.pop_front();
             }
@@ -524,23 +524,23 @@ impl Desk {
         }
     }
 
-    fn complain(&mut self, why: String, told: &mut Told) {
-        self.nonsense_in_a_row += 1;
-        self.nonsense += 1;
+    fn complain(&mut self, why: String, outputs: &mut Outputs) {
+        self.invalid_in_a_row += 1;
+        self.invalid += 1;
         // Who goes or is killed is not answered any more: it may say much, and read nothing.
-        if self.nonsense > NONSENSE_IN_A_RUN || self.verdict.is_some() {
+        if self.invalid > NONSENSE_IN_A_RUN || self.verdict.is_some() {
             return;
         }
-        let is_too_much = self.nonsense_in_a_row >= NONSENSE_IN_A_ROW || self.nonsense == NONSENSE_IN_A_RUN;
+        let is_too_much = self.invalid_in_a_row >= NONSENSE_IN_A_ROW || self.invalid == NONSENSE_IN_A_RUN;
         if is_too_much && !self.stopping {
-            self.decide(Verdict::Nonsense(why.clone()), told);
+            self.decide(KillReason::InvalidLines(why.clone()), outputs);
         }
         self.lines.push_back(ToWorker::Error { error: why });
     }
 
-    fn decide(&mut self, verdict: Verdict, told: &mut Told) {
+    fn decide(&mut self, verdict: KillReason, outputs: &mut Outputs) {
         self.verdict = Some(verdict.clone());
-        told.verdict = Some(verdict);
+        outputs.verdict = Some(verdict);
     }
 }
 
