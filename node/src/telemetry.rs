@@ -124,7 +124,7 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
     );
     registry.register(
         "children_looping",
-        "Children of a tree that ended three times in a row at the longest delay of their backoff",
+        "Children of a tree that ended three times in a row at their longest delay, or fail on every message",
         looping.clone(),
     );
     for row in report::tree(cluster, None) {

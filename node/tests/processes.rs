@@ -550,7 +550,7 @@ fn works_on_messages() {
         word.write(&mut line);
         (&stream).write_all(&line).unwrap();
     };
-    say(FromWorker::Ready { starts: true, prefetch: None });
+    say(FromWorker::Ready { starts: true, prefetch: None, concurrency: None });
     while let Some(Ok(ToWorker::Message(message))) = lines.next() {
         let id = message.id;
         say(FromWorker::Started { id: id.clone() });

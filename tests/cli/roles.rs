@@ -6,7 +6,7 @@ use pando_tests::cluster::{Cluster, Options};
 use super::{Ran, TREE, apply_with_mailboxes, pando, spec_file};
 
 /// Every verb that reads.
-const READING: [&str; 17] = [
+const READING: [&str; 18] = [
     "tree",
     "status",
     "explain /t/stay",
@@ -22,11 +22,12 @@ const READING: [&str; 17] = [
     "mailbox",
     "mailbox ls",
     "mailbox show /t/fed",
+    "mailbox ls /t/fed --messages",
     "dead-letters ls /t/fed",
     "dead-letters redrive /t/fed --dry-run",
 ];
 /// Every verb that changes something.
-const CHANGING: [&str; 23] = [
+const CHANGING: [&str; 24] = [
     "apply t.toml",
     "delete t",
     "delete t --purge",
@@ -39,6 +40,7 @@ const CHANGING: [&str; 23] = [
     "mailbox pause /t/fed",
     "mailbox resume /t/fed",
     "mailbox purge /t/fed --yes",
+    "mailbox purge /t/fed --id x --yes",
     "dead-letters redrive /t/fed --id x",
     "dead-letters purge /t/fed --id x --yes",
     "node drain n1 --no-wait",

@@ -143,8 +143,8 @@ async fn an_ask_whose_worker_dies_is_answered_by_the_next_attempt_or_ends_at_onc
         assert_eq!(ended, Some(code), "{said}");
         let expected = if code == 0 { "attempt 2 of who?" } else { "1 attempt ended" };
         assert!(said.contains(expected), "{said}");
-        // Who did not wait for it gets nothing less: it is tried again all the same. And what is done in the end pays for no crash.
-        assert_eq!(settled(&cluster, "/t/a").await, Ledger { enqueued: done, done, dead: 0, charged: 0 });
+        // The message is retried even if its sender does not wait. It pays for the crash.
+        assert_eq!(settled(&cluster, "/t/a").await, Ledger { enqueued: done, done, dead: 0, charged: done });
     }
 }
 
@@ -166,8 +166,8 @@ async fn another_handling_timeout_counts_for_the_message_that_a_worker_works_on(
     let look = async || row(&cluster, "/t/a").await;
     wait_until("the message with its worker", SOON, look, |row| row.in_flight == 1).await;
     cluster.apply(&spec("handling_timeout = '100ms'")).await;
-    // The worker is killed for it, and the next one answers: then the message pays for nothing.
-    assert_eq!(settled(&cluster, "/t/a").await, Ledger { enqueued: 1, done: 1, dead: 0, charged: 0 });
+    // The worker is killed for it, and the next one answers.
+    assert_eq!(settled(&cluster, "/t/a").await, Ledger { enqueued: 1, done: 1, dead: 0, charged: 1 });
     assert_ne!(cluster.row("/t/a").await.incarnation, first);
 }
 

@@ -46,6 +46,9 @@ mailbox = { max_attempts = 3 }
         cluster.node(&name).start();
         cluster.all_up().await;
         cluster.whole("/t").await;
+        // A further loss during a trial could not be told from a message that kills nodes.
+        let are_over = |row: &MailboxRow| row.suspects == 0 && row.in_flight == 0;
+        wait_until("the trials to end", SOON, async || row(&cluster).await, are_over).await;
     }
     let is_settled = |row: &MailboxRow| row.waiting == 0 && row.in_flight == 0;
     let row = wait_until("all to be settled", SOON, async || row(&cluster).await, is_settled).await;

@@ -381,7 +381,7 @@ impl RunTable {
                 self.tell_worker_ready(incarnation);
             }
             WorkerEvent::Settled(settlements) => {
-                self.events.push_back(ChildEvent::Settled { incarnation, settlements })
+                self.events.push_back(ChildEvent::Settled { incarnation, settlements });
             }
             WorkerEvent::Kill(verdict) => {
                 if run.end.is_none() && !run.stopping {

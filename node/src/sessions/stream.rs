@@ -218,7 +218,7 @@ enum Asked {
         /// The series that it was submitted in.
         series: u64,
         /// What takes its place where the rules choke on it.
-        instead: Option<Observation>,
+        instead: Option<Box<Observation>>,
     },
 }
 
@@ -359,7 +359,7 @@ impl<R: AsyncRuntime> Attendant<R> {
     }
 
     async fn take(&mut self, session: SessionId, number: u64, observation: Observation) {
-        let instead = Some(in_place_of(&observation));
+        let instead = Some(Box::new(in_place_of(&observation)));
         let weight = |settlements: &Vec<Settlement>| settlements.iter().map(Settlement::weight).sum::<usize>();
         let bytes = if let Observation::Settled(settlements) = &observation { Some(weight(settlements)) } else { None };
         let asked = Asked::Observation { session, number, series: self.series, instead };
@@ -416,7 +416,7 @@ impl<R: AsyncRuntime> Attendant<R> {
             // One that our own rules choke on would block all that follow: something harmless takes its number.
             (Asked::Observation { session, number, series: _, instead: Some(instead) }, Err(why)) => {
                 tracing::error!(node = %self.node, %session, number, %why, ?instead, "an observation is left out");
-                let command = Command::Observe { node: self.node.clone(), session, number, observation: instead };
+                let command = Command::Observe { node: self.node.clone(), session, number, observation: *instead };
                 let asked = Asked::Observation { session, number, series: self.series, instead: None };
                 self.submit(asked, command, None).await;
                 [None, None]

@@ -58,7 +58,6 @@ impl Redrive {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { which, rate, dry_run } = self;
         with(target, async |connection| {
-            check_ids(connection, &which).await?;
             if dry_run {
                 return show(connection, &which, "redriven").await;
             }
@@ -85,7 +84,6 @@ impl Purge {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { which, dry_run, yes } = self;
         with(target, async |connection| {
-            check_ids(connection, &which).await?;
             if dry_run {
                 return show(connection, &which, "purged").await;
             }
@@ -121,7 +119,7 @@ async fn check_ids(connection: &Connection, which: &Which) -> Result<(), Failure
         };
         match failure.rejection() {
             Some(Rejection::WrongState { path, why }) if !why.starts_with(UNKNOWN_MESSAGE) => {
-                say(format_args!("pando: {path} {why}"))
+                say(format_args!("pando: {path} {why}"));
             }
             _ => return Err(failure.context("nothing was changed")),
         }
@@ -130,6 +128,7 @@ async fn check_ids(connection: &Connection, which: &Which) -> Result<(), Failure
 }
 
 async fn show(connection: &Connection, which: &Which, word: &str) -> Result<(), Failure> {
+    check_ids(connection, which).await?;
     let letters = all(connection, which, false, Freshness::Linearizable).await?.value;
     let count = human::count(letters.len() as u64, "dead letter");
     let table = rows::list(&which.path, &letters, human::now(), output::wants_colour());
@@ -153,6 +152,14 @@ impl Moving<'_> {
     async fn all(self, change: impl Fn(Letters) -> Change) -> Result<u64, Failure> {
         let (path, asked) = (&self.which.path, self.which.letters());
         let (mut moved, mut after, mut turn) = (0, 0, Duration::ZERO);
+        // A change for an id that no message has. It shows whether the caller may do this at all.
+        let none = Letters { ids: vec!["#0".into()], ..asked.clone() };
+        if let Err(failure) = check_ids(self.connection, self.which).await {
+            if matches!(failure.rejection(), Some(Rejection::WrongState { .. })) {
+                self.connection.move_messages(change(none)).await?;
+            }
+            return Err(failure);
+        }
         let mut progress = Progress::new();
         loop {
             let read = self.connection.dead_letters(path, &asked, after, false, Freshness::Linearizable).await?;
@@ -161,9 +168,6 @@ impl Moving<'_> {
             }
             let SomeLetters { letters, .. } = read.value;
             let Some(last) = letters.last() else {
-                // Whoever may not do it is refused also where nothing is to be done.
-                // No message has this id. A bare filter would make every voter search all dead letters again.
-                let none = Letters { ids: vec!["#0".into()], ..asked };
                 return if after == 0 { self.connection.move_messages(change(none)).await } else { Ok(moved) };
             };
             after = last.number;

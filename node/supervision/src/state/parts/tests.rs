@@ -173,6 +173,7 @@ fn full_mailbox(deliveries: u32) -> Mailbox {
         done: u64::MAX,
         streak: vec![strike; if *at == path(0) { MAX_ATTEMPTS as usize } else { 1 }],
         sick: true,
+        failures: None,
     };
     let accusation = Accusation {
         worker: path(0),
