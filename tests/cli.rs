@@ -25,6 +25,8 @@ mod reading;
 mod roles;
 #[path = "cli/top.rs"]
 mod top;
+#[path = "cli/updates.rs"]
+mod updates;
 #[path = "cli/work.rs"]
 mod work;
 

@@ -53,6 +53,8 @@ mod specs;
 mod supervisors;
 #[path = "supervision/unreachable.rs"]
 mod unreachable;
+#[path = "supervision/updates.rs"]
+mod updates;
 #[path = "supervision/ways_back.rs"]
 mod ways_back;
 #[path = "supervision/words.rs"]

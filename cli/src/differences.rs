@@ -26,7 +26,7 @@ pub fn render(differences: &[Difference], same: &str, colour: bool) -> String {
 }
 
 fn line(difference: &Difference, width: usize, colour: bool) -> String {
-    let Difference { path, what, keys } = difference;
+    let Difference { path, what, keys, waits_for } = difference;
     let (sign, style, word) = match what {
         DifferenceKind::Added => ("+", Style::Green, "added"),
         DifferenceKind::Removed => ("-", Style::Red, "removed"),
@@ -37,8 +37,14 @@ fn line(difference: &Difference, width: usize, colour: bool) -> String {
         DifferenceKind::Moved => (">", Style::Yellow, "moves"),
     };
     let keys = if keys.is_empty() { String::new() } else { format!(" ({})", keys.join(", ")) };
+    let waits = match (what, waits_for) {
+        (_, None) => String::new(),
+        (DifferenceKind::Changed, Some(above)) => format!("; it stays down until `pando start {above}`"),
+        (_, Some(old)) if old == path => "; starts after the old process has ended".into(),
+        (_, Some(old)) => format!("; starts after {old} and any other removed children have ended"),
+    };
     let path = format!("{path:width$}");
-    format!("{} {path}  {word}{keys}\n", style.paint(sign, colour))
+    format!("{} {path}  {word}{keys}{waits}\n", style.paint(sign, colour))
 }
 
 #[cfg(test)]
@@ -51,6 +57,7 @@ mod tests {
             path: path.parse().unwrap(),
             what,
             keys: keys.iter().map(ToString::to_string).collect(),
+            waits_for: None,
         };
         let differences = [
             difference("/shop/web", DifferenceKind::Restarted, &["command", "env"]),

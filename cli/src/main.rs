@@ -9,6 +9,7 @@
 //!
 //! It decides nothing about trees: rules live in the cluster, and what is shown here was computed there.
 
+mod advice;
 mod arguments;
 mod commands;
 mod connection;

@@ -42,6 +42,11 @@ impl Progress {
         Self { shown: false, is_terminal: io::stderr().is_terminal() }
     }
 
+    /// Whether the line is shown at all.
+    pub fn is_visible(&self) -> bool {
+        self.is_terminal
+    }
+
     /// Shows this line in place of the one before.
     pub fn show(&mut self, line: &str) {
         if !self.is_terminal {

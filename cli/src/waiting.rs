@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::connection::{Connection, unconfirmed};
 use crate::exit::{Code, Failure};
 use crate::human;
+use crate::stderr::say;
 use crate::terminal::Progress;
 
 /// Pause between two questions: short beside what a person notices, long beside what an answer costs.
@@ -20,6 +21,9 @@ const FIRST_LOOK: Duration = Duration::from_secs(1);
 
 /// What is waited for must hold for so long: some looks, and a few crashes of a child that crashes at once.
 const HOLD: Duration = Duration::from_millis(500);
+
+/// Without a terminal, the first line of progress is printed after this time. The pauses then double.
+const FIRST_REPORT: Duration = Duration::from_secs(3);
 
 /// What one look at the cluster showed.
 pub enum Look<T> {
@@ -44,6 +48,7 @@ pub async fn until<T>(
     let deadline = started + limit;
     let first_deadline = Instant::now() + FIRST_LOOK;
     let mut progress = Progress::new();
+    let mut next_report = FIRST_REPORT;
     let mut code = Code::Unreached;
     let mut last_seen = "no answer yet".to_owned();
     loop {
@@ -61,7 +66,12 @@ pub async fn until<T>(
             let error = anyhow!("gave up waiting for {what} after {}; last seen: {last_seen}", human::duration(limit));
             return Err(Failure { code: Some(code), error: Some(error) });
         }
-        progress.show(&format!("waiting for {what} ({}): {last_seen}", human::duration(started.elapsed())));
+        let line = format!("waiting for {what} ({}): {last_seen}", human::duration(started.elapsed()));
+        progress.show(&line);
+        if !progress.is_visible() && started.elapsed() >= next_report {
+            next_report = started.elapsed() * 2;
+            say(format_args!("pando: {line}"));
+        }
         sleep_until(Instant::now() + PAUSE).await;
     }
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use openraft::AsyncRuntime;
-use pando_protocol::cause::CauseClass;
+use pando_protocol::cause::{CauseClass, ExitKind};
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::view::{Kind, State, Verdict};
 use pando_supervision::cluster::SupervisorPhase;
@@ -109,6 +109,8 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
         "Runs that ended (restarted or not) and escalations of supervisors, by member and class of cause",
         endings.clone(),
     );
+    let exits = Family::<OfCause, Counter>::default();
+    registry.register("exits", "Runs that ended, by child and detailed cause", exits.clone());
     registry.register("children_alive", "Ready children at and below a supervisor", alive.clone());
     registry.register("children_configured", "Children at and below a supervisor that should run", configured.clone());
     registry.register(
@@ -145,13 +147,18 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
         }
         let Some(member) = cluster.member(&row.path) else { continue };
         let of = |class: CauseClass| OfCause { path: path.clone(), cause: class.as_str().to_owned() };
+        let of_exit = |kind: ExitKind| OfCause { path: path.clone(), cause: kind.as_str().to_owned() };
         // Those that alerts look for, from the beginning: whoever looks for a rise does not see the one from nothing to 1.
         match row.kind {
             Kind::Process => {
                 FAULTS.into_iter().for_each(|class| _ = restarts.get_or_create(&of(class)));
                 _ = endings.get_or_create(&of(CauseClass::Crash));
+                _ = exits.get_or_create(&of_exit(ExitKind::OutOfMemory));
             }
             Kind::Supervisor => _ = endings.get_or_create(&of(CauseClass::Escalated)),
+        }
+        for (kind, count) in &member.exits {
+            exits.get_or_create(&of_exit(*kind)).inc_by(*count);
         }
         for (family, counts) in [(&restarts, &member.restarts), (&endings, &member.endings)] {
             for (class, count) in counts {

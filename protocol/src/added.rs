@@ -27,6 +27,14 @@ fields! {
     4 NodesTooOld: Detail since 4, "the nodes that are too old for a request";
 
     // Supervision: 20 to 39.
+    20 Handover: Detail since 4, "the order of removed and added children";
+    21 WaitsFor: Detail since 4, "what a changed child waits for";
+    22 RunStop: Detail since 4, "the changed stop signal and grace period of a run";
+    23 EndingStop: Detail since 4, "the signal and grace period of a stop";
+    24 Exits: Detail since 4, "the counts of exits by kind";
+    25 FailingFor: Detail since 4, "since when a node cannot start a child";
+    26 AvoidedNodes: Detail since 4, "the nodes that a child avoids";
+    27 NodeStartFailures: Detail since 4, "the programs that a node cannot start";
 
     // Processes: 40 to 59.
     40 LeftBehind: Detail since 4, "the number of processes left behind";

@@ -134,6 +134,72 @@ impl fmt::Display for CauseClass {
     }
 }
 
+/// Why a process ended, in more detail than [`CauseClass`]. Variants are only ever appended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ExitKind {
+    /// An exit that the spec calls normal.
+    Normal,
+    /// Any other exit code.
+    ExitCode,
+    /// A signal that Pando did not send.
+    Signal,
+    /// The kernel killed the process for lack of memory.
+    OutOfMemory,
+    /// A worker ended while it handled messages, and these were blamed.
+    Message,
+    /// The process was not ready in time.
+    NotReady,
+    /// A worker made no progress with its messages.
+    Hung,
+    /// A worker broke the worker protocol.
+    Protocol,
+    /// The program could not be started.
+    StartFailed,
+    /// The reaper of the process was killed.
+    ReaperLost,
+    /// Pando stopped the process.
+    Stopped,
+    /// The node was lost.
+    NodeLost,
+}
+
+impl ExitKind {
+    /// The kind of a reported exit whose cause has this class.
+    pub fn of(exit: &Exit, class: CauseClass, blames_message: bool) -> Self {
+        match exit.how {
+            _ if class == CauseClass::Stopped => Self::Stopped,
+            _ if exit.out_of_memory == OutOfMemory::Yes => Self::OutOfMemory,
+            ExitHow::Hung(_) | ExitHow::Idle(_) => Self::Hung,
+            ExitHow::Misbehaved(_) => Self::Protocol,
+            _ if blames_message => Self::Message,
+            _ if class == CauseClass::Normal => Self::Normal,
+            ExitHow::Code(_) => Self::ExitCode,
+            ExitHow::Signal(_) => Self::Signal,
+            ExitHow::StartFailed(_) => Self::StartFailed,
+            ExitHow::Unready(_) => Self::NotReady,
+            ExitHow::ReaperLost => Self::ReaperLost,
+        }
+    }
+
+    /// The value of the label in the metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Normal => "normal",
+            Self::ExitCode => "exit_code",
+            Self::Signal => "signal",
+            Self::OutOfMemory => "out_of_memory",
+            Self::Message => "message",
+            Self::NotReady => "not_ready",
+            Self::Hung => "hung",
+            Self::Protocol => "protocol",
+            Self::StartFailed => "start_failed",
+            Self::ReaperLost => "reaper_lost",
+            Self::Stopped => "stopped",
+            Self::NodeLost => "node_lost",
+        }
+    }
+}
+
 /// One level of why something ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cause {

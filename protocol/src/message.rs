@@ -300,6 +300,17 @@ pub struct Difference {
     pub what: DifferenceKind,
     /// The keys that differ, for a change; empty otherwise.
     pub keys: Vec<String>,
+    /// Why the member does not start yet. If it is `Changed`, this is a supervisor above it that is down. Otherwise it
+    /// is one of the removed children that must end first.
+    #[serde(default, with = "crate::added::WaitsFor")]
+    pub waits_for: Option<Path>,
+}
+
+impl Difference {
+    /// A difference without keys.
+    pub fn new(path: Path, what: DifferenceKind) -> Self {
+        Self { path, what, keys: Vec::new(), waits_for: None }
+    }
 }
 
 /// What a spec does to a member.

@@ -206,5 +206,9 @@ fn permission(role: &str) -> String {
 }
 
 fn list(mistakes: &[SpecMistake]) -> String {
-    mistakes.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+    let line = |SpecMistake { at, key, what }: &SpecMistake| match key.as_str() {
+        "" => format!("{at}: {what}"),
+        key => format!("{at}: {key}: {what}"),
+    };
+    mistakes.iter().map(line).collect::<Vec<_>>().join("; ")
 }

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::cause::Exit;
 use crate::ids::{Incarnation, NodeName, Path, SessionId};
 use crate::mail::{Hand, Readiness, Settlement};
-use crate::spec::{Label, ProcessSpec};
+use crate::spec::{Label, ProcessSpec, Shutdown, Signal};
 
 /// From a runner to each voter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -330,6 +330,9 @@ pub struct Ending {
     pub path: Path,
     /// The run.
     pub incarnation: Incarnation,
+    /// How to stop the run, if a new spec has changed that since its start.
+    #[serde(default, with = "crate::added::EndingStop")]
+    pub stop: Option<(Signal, Shutdown)>,
 }
 
 /// From a dead node's guard, over TLS on TCP, to any voter: everything that ran under the session is gone.

@@ -344,6 +344,24 @@ impl Default for Backoff {
     }
 }
 
+/// The setting that gives a process more time is the greater one.
+impl Ord for Shutdown {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        let time = |shutdown: &Self| match *shutdown {
+            Self::BrutalKill => (0, Duration::ZERO),
+            Self::Grace(grace) => (1, grace),
+            Self::Infinity => (2, Duration::ZERO),
+        };
+        time(self).cmp(&time(other))
+    }
+}
+
+impl PartialOrd for Shutdown {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 impl Default for Shutdown {
     fn default() -> Self {
         Self::Grace(Duration::from_secs(5))

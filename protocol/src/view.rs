@@ -189,6 +189,26 @@ pub struct Explanation {
     pub node_losses: Vec<(NodeName, u64)>,
     /// Nodes on which its start failed, with why.
     pub start_failures: Vec<(NodeName, String)>,
+    /// Recent failed starts at or below it, with their times.
+    #[serde(default, with = "crate::added::AvoidedNodes")]
+    pub avoided_nodes: Vec<StartFailure>,
+}
+
+/// A node's failure to start a program. Children that failed there for the same reason share one row.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartFailure {
+    /// The node.
+    pub node: NodeName,
+    /// The first of the children.
+    pub path: Path,
+    /// The number of children.
+    pub children: u32,
+    /// What failed.
+    pub why: String,
+    /// Milliseconds since the first failure.
+    pub since_ms: u64,
+    /// For how many more milliseconds these children prefer other nodes.
+    pub avoided_for_ms: u64,
 }
 
 /// One node in `pando node ls`.
@@ -219,6 +239,9 @@ pub struct NodeRow {
     pub losses: u64,
     /// Where it answers.
     pub address: String,
+    /// The programs that it recently failed to start; at most ten.
+    #[serde(default, with = "crate::added::NodeStartFailures")]
+    pub start_failures: Vec<StartFailure>,
 }
 
 /// Whether a node has a session.

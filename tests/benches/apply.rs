@@ -134,7 +134,7 @@ fn of_nodes(bed: &Bed) -> Vec<(&'static str, Bed, Command)> {
     let drained = bed.after(bed.write(Change::Drain(first.clone())));
     let lost = bed.after(bed.end("idle"));
     let silent = bed.after(bed.end("keeper"));
-    let kept = Ending { path: path("/k/kept"), incarnation: bed.run("/k/kept").incarnation };
+    let kept = Ending { path: path("/k/kept"), incarnation: bed.run("/k/kept").incarnation, stop: None };
     let back = silent.after(silent.request("keeper"));
     let kept = Observation::Kept { sessions: vec![bed.session(&name("keeper"))], runs: vec![kept] };
     let leaving = bed.after(bed.observe("idle", Observation::Leaving));

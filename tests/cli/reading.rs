@@ -118,7 +118,7 @@ async fn people_read_tables_and_sentences_on_standard_output() {
         ("history /t/once", "exit code 3 after"),
         ("history /t/once", "│ last words"),
         ("history /t/stay", "no run of /t/stay has ended yet"),
-        ("explain /t/once", "the budget of /t has 1 of 5 in 10 s spent; 5 crashes more, and /t escalates"),
+        ("explain /t/once", "the budget of /t has 1 of 5 in 10 s spent; after 5 more crashes, /t escalates"),
         ("node ls", "n1    voter  up     2"),
         ("cluster status", "n1     leader"),
         ("events", "node_up"),

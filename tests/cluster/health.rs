@@ -37,9 +37,10 @@ mailbox = {}
 "#;
 
 /// Metrics of a voter beside those of mailboxes: their types, and their units where they have one.
-const FAMILIES: [(&str, &str, &str); 25] = [
+const FAMILIES: [(&str, &str, &str); 26] = [
     ("pando_restarts", "counter", ""),
     ("pando_endings", "counter", ""),
+    ("pando_exits", "counter", ""),
     ("pando_children_alive", "gauge", ""),
     ("pando_children_configured", "gauge", ""),
     ("pando_tree_failed", "gauge", ""),
@@ -167,6 +168,7 @@ async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_t
     for voter in voters {
         sample(&cluster, voter, r#"pando_restarts_total{path="/shop/web",cause="crash"}"#, |n| n == Some(1.0)).await;
         sample(&cluster, voter, r#"pando_endings_total{path="/shop/web",cause="crash"}"#, |n| n == Some(1.0)).await;
+        sample(&cluster, voter, r#"pando_exits_total{path="/shop/web",cause="signal"}"#, |n| n == Some(1.0)).await;
         let stopped = r#"pando_endings_total{path="/shop/pool/worker",cause="stopped"}"#;
         sample(&cluster, voter, stopped, |n| n == Some(1.0)).await;
         let charged = r#"pando_restarts_total{path="/shop/pool/worker",cause="stopped"}"#;

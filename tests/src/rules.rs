@@ -14,6 +14,7 @@ pub mod dice;
 pub mod drains;
 pub mod generator;
 pub mod groups;
+pub mod handover;
 pub mod healing;
 pub mod ledger;
 pub mod load;

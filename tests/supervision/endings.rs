@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pando_protocol::cause::{CauseClass, ExitHow};
 use pando_protocol::message::Change;
+use pando_protocol::session::Observation;
 use pando_protocol::spec::{ExitAction, ExitMatch, ExitRule, Restart, Signal, Strategy, SupervisorSpec};
 use pando_protocol::view::State;
 use pando_supervision::{EventKind, report};
@@ -386,4 +387,34 @@ fn endings_of_different_kinds_do_not_fold() {
             "stopped for a restart by operator (SIGTERM)",
         ]
     );
+}
+
+#[test]
+fn children_that_get_the_stop_signal_of_their_node_count_as_stopped() {
+    let mut world = World::new(&["n1"]);
+    let children = vec![with_restart("a", Restart::Transient), permanent("b"), permanent("c"), permanent("last")];
+    world.apply(&tree("t", |root| root.intensity = budget(0, 10), children));
+    world.say("n1", Observation::Leaving);
+    for (at, how) in [("/t/a", ExitHow::Signal(Signal::TERM)), ("/t/b", ExitHow::Code(0)), ("/t/c", ExitHow::Code(143))]
+    {
+        world.exit(at, how, None);
+        assert_eq!((world.last(at).cause.class, world.last(at).charged), (CauseClass::Stopped, false));
+    }
+    world.join("n2", 100, &[]);
+    world.advance(ms(2_000));
+    assert_eq!(world.row("/t").alive, 4);
+}
+
+#[test]
+fn exits_are_counted_by_their_detailed_cause() {
+    let mut world = World::new(&["n1"]);
+    world.apply(&tree("t", |_| {}, vec![permanent("a")]));
+    for how in [ExitHow::Code(0), ExitHow::Code(1), ExitHow::Signal(Signal::KILL), ExitHow::Unready(ms(10))] {
+        world.exit("/t/a", how, None);
+        world.advance_to_run("/t/a");
+    }
+    world.restart("/t/a");
+    world.lose("n1");
+    let counts: Vec<_> = world.member("/t/a").exits.iter().map(|(kind, count)| (kind.as_str(), *count)).collect();
+    assert_eq!(counts, ["normal", "exit_code", "signal", "not_ready", "stopped", "node_lost"].map(|kind| (kind, 1)));
 }

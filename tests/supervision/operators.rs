@@ -239,3 +239,15 @@ fn what_is_being_deleted_takes_no_orders() {
     assert!(world.sim.cluster.members.is_empty() && world.sim.cluster.trees.is_empty());
     world.advance(ms(10));
 }
+
+#[test]
+fn start_does_not_claim_to_start_a_child_below_a_supervisor_that_is_down() {
+    let mut world = world();
+    world.stop("/t/pool/x");
+    world.stop("/t/pool");
+    let answer = world.change(Change::Start(path("/t/pool/x"))).unwrap().differences;
+    assert_eq!(answer[0].waits_for, Some(path("/t/pool")));
+    world.stop("/t/b");
+    world.crash_times("/t/a", 6);
+    assert!(refused(&mut world, Change::Start(path("/t/b"))).contains("the tree has failed"));
+}

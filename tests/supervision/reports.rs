@@ -102,7 +102,10 @@ fn an_explanation_tells_what_is_what_follows_and_when_it_gives_up() {
     world.crash_times("/t/pool/x", 2);
     let told = explain(&world, "/t/pool/x");
     assert!(told.next.starts_with("waits: n1 starts it"), "{}", told.next);
-    assert_eq!(told.gives_up, "the budget of /t/pool has 2 of 5 in 10 s spent; 4 crashes more, and /t/pool escalates");
+    assert_eq!(
+        told.gives_up,
+        "the budget of /t/pool has 2 of 5 in 10 s spent; after 4 more crashes, /t/pool escalates"
+    );
     assert_eq!(told.window.len(), 2);
     world.stop("/t/pool");
     assert_eq!(explain(&world, "/t/pool/y").now, "is down because its supervisor /t/pool is down");
@@ -186,14 +189,14 @@ fn a_group_that_restarted_is_explained_by_the_member_that_ended_and_not_by_those
 fn a_supervisor_does_not_claim_to_keep_children_running_that_do_not_run() {
     let mut world = World::default();
     world.apply(&tree("t", |_| {}, vec![permanent("a"), permanent("b")]));
-    let waits = "waits until its children are ready, 0 of 2 are; /t/a waits: no node has joined yet";
+    let waits = "waits until its children are ready: 0 of 2 are ready so far; /t/a waits: no node has joined yet";
     assert_eq!(explain(&world, "/t").next, waits);
     world.join("n1", 2, &[]);
     world.settle();
     assert_eq!(explain(&world, "/t").next, "it keeps its children running");
     world.stop("/t/a");
     world.stop("/t/b");
-    assert_eq!(explain(&world, "/t").next, "nothing by itself: none of its children is to run");
+    assert_eq!(explain(&world, "/t").next, "nothing by itself: none of its children is meant to run");
 }
 
 #[test]
@@ -267,4 +270,29 @@ fn the_state_comes_back_equal_from_its_parts() {
     assert_eq!(back, world.sim.cluster);
     assert!(from_parts(std::iter::empty()).is_err());
     assert!(from_parts(parts(&world.sim.cluster).skip(1)).is_err());
+}
+
+#[test]
+fn a_failed_tree_shows_its_crashes_after_their_window_is_over() {
+    for (crashes, message) in [(1, "1 crash in 3 s"), (3, "3 crashes in 3 s")] {
+        let mut world = World::new(&["n1"]);
+        world.apply(&tree("t", |root| root.intensity = budget(crashes - 1, 3), vec![permanent("a")]));
+        world.crash_times("/t/a", crashes as usize);
+        world.advance(Duration::from_secs(60));
+        assert_eq!(explain(&world, "/t").window.len(), crashes as usize);
+        assert_eq!(world.last("/t").cause.message, message);
+    }
+}
+
+#[test]
+fn a_node_shows_what_it_cannot_start_for_as_long_as_it_is_avoided() {
+    let mut world = World::new(&["n1", "n2"]);
+    world.change(Change::Apply(tree("t", |_| {}, vec![permanent("a")]))).unwrap();
+    world.exit("/t/a", ExitHow::StartFailed("no such program".into()), Some(""));
+    world.advance(Duration::from_secs(10));
+    let shown = report::nodes(&world.sim.cluster).remove(0).start_failures;
+    assert_eq!((shown[0].path.as_str(), shown[0].since_ms, shown[0].avoided_for_ms), ("/t/a", 10_000, 50_000));
+    assert_eq!(explain(&world, "/t").avoided_nodes, shown);
+    world.advance(Duration::from_secs(50));
+    assert_eq!(report::nodes(&world.sim.cluster)[0].start_failures, []);
 }

@@ -8,7 +8,7 @@ use pando_protocol::codec::{FRAME_LIMIT, encode};
 use pando_protocol::ids::{ClientId, MAX_DEPTH, MAX_NAME};
 use pando_protocol::message::{Change, DifferenceKind, Write};
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::{AutoShutdown, ChildSpec, MAX_MEMBERS, Restart, Shutdown, TreeSpec, Work};
+use pando_protocol::spec::{AutoShutdown, ChildSpec, MAX_MEMBERS, Restart, TreeSpec, Work};
 use pando_protocol::view::State;
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::tree::specs::differences;
@@ -21,7 +21,7 @@ fn plain(children: Vec<ChildSpec>) -> TreeSpec {
 }
 
 fn changed(id: &str) -> ChildSpec {
-    process(id, |_, spec| spec.shutdown = Shutdown::BrutalKill)
+    process(id, |_, spec| spec.command.args.push("new".into()))
 }
 
 fn kinds(world: &mut World, spec: &TreeSpec) -> Vec<(String, DifferenceKind)> {
@@ -59,7 +59,7 @@ fn only_children_whose_own_spec_changed_are_restarted() {
         keys,
         [
             ("/t", DifferenceKind::Changed, "intensity".into()),
-            ("/t/b", DifferenceKind::Restarted, "shutdown".into()),
+            ("/t/b", DifferenceKind::Restarted, "command".into()),
             ("/t/s", DifferenceKind::Changed, "restart".into()),
         ]
     );
@@ -281,6 +281,8 @@ fn a_bad_spec_is_refused_with_every_mistake_and_changes_nothing() {
     let bad = plain(vec![permanent("a"), permanent("a")]);
     let Err(Rejection::BadSpec { mistakes, .. }) = world.change(Change::Apply(bad)) else { panic!("it is refused") };
     assert_eq!(mistakes.len(), 1);
+    let refusal = world.change(Change::Apply(plain(vec![process("a", |_, spec| spec.slots = 0)]))).unwrap_err();
+    assert!(refusal.to_string().contains("/t/a: slots: "), "{refusal}");
     assert!(world.sim.cluster.members.is_empty());
 }
 

@@ -55,14 +55,14 @@ fn what_is_kept_is_unreachable_while_its_node_is_silent_and_the_rest_is_lost() {
     assert_eq!((row.state, row.verdict, row.alive), (State::Unreachable, Verdict::Unreachable, 0));
     assert_eq!((root.verdict, root.alive, root.configured), (Verdict::Unreachable, 1, 2));
     let waiting = row.waiting.expect("it waits");
-    assert_eq!(
-        waiting,
-        "n1 is back, which is silent; or an operator who knows that its machine is gone says `pando node remove n1 --dead`"
-    );
+    assert_eq!(waiting, "n1 is silent and must come back; if its machine is gone, run `pando node remove n1 --dead`");
     assert_eq!(state_of(&world, "n1"), NodeState::Unreachable);
     assert_eq!(world.sim.cluster.nodes[&node("n1")].losses, 1);
     let explained = report::explain(&world.sim.cluster, &path("/t/a")).expect("a known member");
-    assert_eq!(explained.now, "may run on on n1 as incarnation 1: n1 is silent, and nothing is started in its place");
+    assert_eq!(
+        explained.now,
+        "may still be running on n1 as incarnation 1: n1 is silent, and nothing is started in its place"
+    );
     assert_eq!(world.count(EventKind::ChildUnreachable, "/t/a"), 1);
     world.advance(Duration::from_secs(86_400));
     assert_eq!(world.run("/t/a"), Some(&before), "for ever");
@@ -106,7 +106,7 @@ fn what_a_node_kept_that_lost_its_data_waits_for_an_operator_and_holds_no_lease(
     let expected = "n1 is back and knows nothing of it, and nothing is started in its place";
     assert!(explained.now.ends_with(expected), "{}", explained.now);
     let waiting = world.row("/t/a").waiting.expect("it waits");
-    assert!(waiting.contains("stops n1, says `pando node remove n1 --dead`, and starts n1 again"), "{waiting}");
+    assert!(waiting.contains("stop n1, run `pando node remove n1 --dead`, and start n1 again"), "{waiting}");
 }
 
 #[test]
@@ -161,8 +161,11 @@ fn what_its_node_does_not_name_is_over() {
 fn a_runner_takes_over_only_older_sessions_of_its_own_node_and_only_what_is_kept() {
     let mut world = world();
     let (a, b) = (world.run("/t/a").expect("it runs").clone(), world.run("/t/b").expect("it runs").clone());
-    let named =
-        |run: &pando_supervision::cluster::Run, at: &str| Ending { path: path(at), incarnation: run.incarnation };
+    let named = |run: &pando_supervision::cluster::Run, at: &str| Ending {
+        path: path(at),
+        incarnation: run.incarnation,
+        stop: None,
+    };
     let runs = vec![named(&a, "/t/a"), named(&b, "/t/b")];
     world.say("n2", Observation::Kept { sessions: vec![a.session], runs: runs.clone() });
     assert_eq!((world.run("/t/a"), world.run("/t/b")), (Some(&a), Some(&b)), "another node's");
@@ -183,7 +186,7 @@ fn a_stop_is_written_down_while_unreachable_and_done_when_the_node_is_back() {
     world.stop("/t/a");
     let row = world.row("/t/a");
     assert_eq!(row.state, State::Unreachable);
-    assert!(row.waiting.expect("it waits").starts_with("n1 is back, which is silent, and then stops; or an operator"));
+    assert!(row.waiting.expect("it waits").starts_with("n1 is silent and must come back and stop it; if"));
     world.rejoin("n1");
     world.settle();
     assert_eq!(world.row("/t/a").state, State::Stopped);

@@ -69,7 +69,12 @@ impl Session {
 
     fn output(&self, command: &str) -> (bool, String) {
         let output = self.shell(&format!("exec 2>&1; {command}")).output().expect("a shell");
-        (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
+        let text = String::from_utf8_lossy(&output.stdout);
+        // Lines of progress appear only on a slow machine.
+        (
+            output.status.success(),
+            text.split_inclusive('\n').filter(|line| !line.starts_with("pando: waiting for")).collect(),
+        )
     }
 
     fn shell(&self, command: &str) -> Command {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::mail::Leftover;
-use pando_protocol::message::{Change, Freshness};
+use pando_protocol::message::{Change, DifferenceKind, Freshness};
 use pando_protocol::spec::{SpecMistake, TreeSpec};
 use pando_protocol::spec_file::{self, SpecFileError};
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::values::Leaving;
-use crate::{differences, human, output, waiting};
+use crate::{advice, differences, human, output, waiting};
 
 /// Creates or updates a tree from a spec file: starts, stops, adds and removes children to match it
 #[derive(Debug, Args)]
@@ -50,6 +50,7 @@ impl Apply {
 
     async fn apply(&self, connection: &Connection, spec: TreeSpec) -> Result<(), Failure> {
         let root = Path::root(&spec.name);
+        let advice = advice::on_default_budgets(&spec);
         let begun = Instant::now();
         let change = match self.leaving.leftover() {
             Leftover::Refuse => Change::Apply(spec),
@@ -61,6 +62,11 @@ impl Apply {
         };
         let same = format!("{root} already matches the spec: nothing was changed");
         output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
+        let is_new =
+            |path: &Path| changed.differences.iter().any(|one| one.path == *path && one.what == DifferenceKind::Added);
+        for (_, text) in advice.iter().filter(|(path, _)| is_new(path)).take(2) {
+            output::say(format_args!("pando: warning: {text}"));
+        }
         if !self.wait {
             return Ok(());
         }

@@ -6,8 +6,9 @@ use clap::Args;
 use pando_protocol::cause::{Cause, CauseChain};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::safe_text::one_line;
-use pando_protocol::view::{Explanation, Kind, TreeRow};
+use pando_protocol::view::{Explanation, Kind, StartFailure, State, TreeRow};
 
+use crate::commands::node::start_failure;
 use crate::commands::tree::{mailbox_depth, state_name, verdict_name};
 use crate::connection::{Reading, with};
 use crate::context::Target;
@@ -43,7 +44,8 @@ impl Explain {
 
 /// The explanation in words.
 pub fn render(explanation: &Explanation, colour: bool) -> String {
-    let Explanation { row, now, next, gives_up, last, window, node_losses, start_failures } = explanation;
+    let Explanation { row, now, next, gives_up, last, window, node_losses, start_failures, avoided_nodes } =
+        explanation;
     let mut text = headline(row, colour);
     for (label, sentence) in [("now", now), ("next", next), ("gives up", gives_up)] {
         if !sentence.is_empty() {
@@ -55,9 +57,9 @@ pub fn render(explanation: &Explanation, colour: bool) -> String {
         text.push_str(&format!("  {:<10}{stands}; `pando mailbox {}` tells more\n", "mailbox", row.path));
     }
     text.push_str(&last_ending(last.as_ref(), colour));
-    text.push_str(&budget_window(window, colour));
+    text.push_str(&budget_window(window, row.state == State::Failed, colour));
     text.push_str(&lost_nodes(node_losses, colour));
-    text.push_str(&refused_starts(start_failures, colour));
+    text.push_str(&refused_starts(start_failures, avoided_nodes, colour));
     text
 }
 
@@ -99,13 +101,17 @@ fn last_ending(last: Option<&CauseChain>, colour: bool) -> String {
     text
 }
 
-fn budget_window(window: &[Cause], colour: bool) -> String {
+fn budget_window(window: &[Cause], has_failed: bool, colour: bool) -> String {
     if window.is_empty() {
         return String::new();
     }
-    let count = window.len() as u64;
-    let crashes = if count == 1 { "1 crash counts".into() } else { format!("{count} crashes count") };
-    let mut text = heading(&format!("{crashes} against the restart budget now, the oldest first"), colour);
+    let title = match (window.len(), has_failed) {
+        (1, true) => "1 crash spent the restart budget".into(),
+        (count, true) => format!("{count} crashes spent the restart budget, the oldest first"),
+        (1, false) => "1 crash counts against the restart budget now, the oldest first".into(),
+        (count, false) => format!("{count} crashes count against the restart budget now, the oldest first"),
+    };
+    let mut text = heading(&title, colour);
     for cause in window {
         text.push_str(&format!("  {}\n", sentence(cause)));
     }
@@ -123,12 +129,16 @@ fn lost_nodes(losses: &[(NodeName, u64)], colour: bool) -> String {
     text
 }
 
-fn refused_starts(failures: &[(NodeName, String)], colour: bool) -> String {
-    if failures.is_empty() {
+fn refused_starts(failures: &[(NodeName, String)], avoided: &[StartFailure], colour: bool) -> String {
+    if failures.is_empty() && avoided.is_empty() {
         return String::new();
     }
     let mut text = heading("nodes on which it could not be started", colour);
-    for (node, why) in failures {
+    for failure in avoided {
+        text.push_str(&format!("  {}: {}\n", failure.node, one_line(&start_failure(failure))));
+    }
+    // An older node sends only the reasons.
+    for (node, why) in failures.iter().filter(|_| avoided.is_empty()) {
         text.push_str(&format!("  {node}: {}\n", one_line(why)));
     }
     text
@@ -162,7 +172,7 @@ fn heading(words: &str, colour: bool) -> String {
 mod tests {
     use pando_protocol::cause::CauseClass;
     use pando_protocol::ids::Incarnation;
-    use pando_protocol::view::{State, Verdict};
+    use pando_protocol::view::Verdict;
 
     use super::*;
     use crate::commands::tree::tests::{process, row};
@@ -209,6 +219,7 @@ mod tests {
             window: Vec::new(),
             node_losses: Vec::new(),
             start_failures: Vec::new(),
+            avoided_nodes: Vec::new(),
         };
         let expected = "\
 /shop: supervisor, failed, 0 of 3 ready; failed
@@ -236,6 +247,7 @@ what ended last
             window: vec![crash("/shop/web", 6, "not shown")],
             node_losses: vec![("n2".parse().unwrap(), 2), ("n3".parse().unwrap(), 1)],
             start_failures: vec![("n4".parse().unwrap(), "no such program: shop-web".into())],
+            avoided_nodes: Vec::new(),
         };
         let expected = "\
 /shop/web: process, running on n1, incarnation 7, pid 4711, up 2 m; healthy

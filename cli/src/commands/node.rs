@@ -2,11 +2,12 @@
 
 use clap::{Args, Subcommand};
 use pando_protocol::session::NodeRole;
-use pando_protocol::view::{NodeRow, NodeState};
+use pando_protocol::view::{NodeRow, NodeState, StartFailure};
 
 use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
+use crate::human;
 use crate::output::{self, Cell, Format, Style, Table};
 
 mod drain;
@@ -65,14 +66,38 @@ pub fn render(rows: &[NodeRow], colour: bool) -> String {
     let mut table = Table::new(HEADINGS);
     for row in rows {
         table.row(cells(row));
+        for failure in &row.start_failures {
+            table.note(format!("  {}", start_failure(failure)));
+        }
     }
     table.render(colour)
 }
 
+/// What a node could not start, since when, and for how long it is avoided.
+pub fn start_failure(failure: &StartFailure) -> String {
+    let StartFailure { node, path, children, why, since_ms, avoided_for_ms } = failure;
+    let others = if *children > 1 { format!(" and {} more", children - 1) } else { String::new() };
+    let (since, avoided) = (human::millis(*since_ms), human::millis(*avoided_for_ms));
+    format!("{path}{others} {why} (failing since {since} ago; {node} is avoided for another {avoided})")
+}
+
 /// A node as cells under [`HEADINGS`].
 pub fn cells(row: &NodeRow) -> [Cell; 10] {
-    let NodeRow { name, role, state, session, lease_age_ms: _, pid, children, used, slots, labels, losses, address } =
-        row;
+    let NodeRow {
+        name,
+        role,
+        state,
+        session,
+        lease_age_ms: _,
+        pid,
+        children,
+        used,
+        slots,
+        labels,
+        losses,
+        address,
+        start_failures: _,
+    } = row;
     let (state, style) = match state {
         NodeState::Up => ("up", Style::Green),
         NodeState::Leaving => ("leaving", Style::Yellow),
@@ -123,6 +148,7 @@ mod tests {
             labels: vec!["zone=a".into()],
             losses: 0,
             address: "127.0.0.1:7601".into(),
+            start_failures: Vec::new(),
         };
         let mut down =
             NodeRow { name: "n2".parse().unwrap(), role: NodeRole::Agent, state: NodeState::Down, ..up.clone() };

@@ -247,7 +247,7 @@ impl Children {
         self.order(runs::Order::Start(start));
     }
 
-    /// Lets a run go on by another spec, which differs from its own in nothing but the mailbox.
+    /// Lets a run go on by another spec, which differs from its own only in keys that the process does not see.
     pub fn adapt(&self, incarnation: Incarnation, spec: Arc<ProcessSpec>) {
         self.order(runs::Order::Adapt(incarnation, spec));
     }

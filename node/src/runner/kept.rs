@@ -109,8 +109,11 @@ impl Adoption {
         if self.said.is_some() || !self.sessions.is_disjoint(lingering) {
             return Vec::new();
         }
-        let ending =
-            |(incarnation, path): (&Incarnation, &Path)| Ending { path: path.clone(), incarnation: *incarnation };
+        let ending = |(incarnation, path): (&Incarnation, &Path)| Ending {
+            path: path.clone(),
+            incarnation: *incarnation,
+            stop: None,
+        };
         let (sessions, runs) = (self.sessions.iter().copied().collect(), self.runs.iter().map(ending).collect());
         let mut words = vec![Observation::Kept { sessions, runs }];
         words.append(&mut self.untold);

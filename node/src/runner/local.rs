@@ -1,13 +1,14 @@
 //! What runs on this node under one session.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::AsyncRuntime;
 use pando_protocol::cause::Exit;
 use pando_protocol::ids::{Incarnation, Path};
-use pando_protocol::session::{Desired, DesiredChanges, Wanted};
-use pando_protocol::spec::{MailboxSpec, OnDisconnect};
+use pando_protocol::session::{Desired, DesiredChanges, Ending, Wanted};
+use pando_protocol::spec::{OnDisconnect, ProcessSpec};
 use pando_supervision::desired::Local;
 
 /// The runs of a session.
@@ -40,8 +41,8 @@ struct Held<R: AsyncRuntime> {
     /// What it waited for before its start.
     delay: Duration,
     state: Local,
-    /// What its spec says of its mailbox: it may change while the run goes on.
-    mailbox: Option<MailboxSpec>,
+    /// Its newest spec; `None` if the run never starts.
+    spec: Option<Arc<ProcessSpec>>,
     /// Whether it outlives its session.
     keep: bool,
     /// While it waits out its delay: when that ends, and what to start.
@@ -118,22 +119,28 @@ impl<R: AsyncRuntime> Runs<R> {
         };
         let (number, path, after, delay) = (wanted.incarnation, wanted.path.clone(), wanted.after, wanted.delay);
         let keep = wanted.spec.on_disconnect == OnDisconnect::Keep;
-        let mailbox = wanted.spec.mailbox.clone();
+        let spec = Some(wanted.spec.clone());
         let start = Some((due, wanted));
         self.delayed.insert(number);
-        self.runs.insert(number, Held { path, after, delay, state: Local::Waiting, mailbox, keep, start });
+        self.runs.insert(number, Held { path, after, delay, state: Local::Waiting, spec, keep, start });
     }
 
-    /// Takes the specs of `desired` for the runs that go on, and gives those whose processes have to know: they differ in their
-    /// mailboxes. One that waits starts by its new spec.
+    /// The spec by which a run is to be stopped, if the order to stop it names a signal and a grace period.
+    pub fn spec_for_stop(&self, ending: &Ending) -> Option<Arc<ProcessSpec>> {
+        let (stop_signal, shutdown) = ending.stop?;
+        let spec = self.runs.get(&ending.incarnation)?.spec.as_deref()?.clone();
+        Some(Arc::new(ProcessSpec { stop_signal, shutdown, ..spec }))
+    }
+
+    /// Takes over the specs of `desired`, and returns the running processes whose spec has changed.
     pub fn adapt<'d>(&mut self, desired: &'d Desired) -> Vec<&'d Wanted> {
         let mut changed = Vec::new();
         for wanted in &desired.run {
             let Some(held) = self.runs.get_mut(&wanted.incarnation) else { continue };
-            if held.mailbox == wanted.spec.mailbox {
+            if held.spec.as_ref() == Some(&wanted.spec) {
                 continue;
             }
-            held.mailbox.clone_from(&wanted.spec.mailbox);
+            held.spec = Some(wanted.spec.clone());
             match (held.state, &mut held.start) {
                 (Local::Waiting, Some((_, waiting))) => waiting.spec = wanted.spec.clone(),
                 (Local::Running, _) => changed.push(wanted),
@@ -169,7 +176,7 @@ impl<R: AsyncRuntime> Runs<R> {
     /// A run that has not started never will.
     pub fn promise(&mut self, path: &Path, number: Incarnation) {
         let (path, state, delay) = (path.clone(), Local::Over, Duration::ZERO);
-        self.runs.insert(number, Held { path, after: None, delay, state, mailbox: None, keep: false, start: None });
+        self.runs.insert(number, Held { path, after: None, delay, state, spec: None, keep: false, start: None });
     }
 
     /// A run was asked to end.
@@ -260,13 +267,13 @@ impl<R: AsyncRuntime> Runs<R> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+
     use std::time::Duration;
 
     use openraft::Instant;
     use openraft::impls::TokioRuntime;
     use pando_protocol::ids::SessionId;
-    use pando_protocol::spec::{Command, ProcessSpec};
+    use pando_protocol::spec::{Command, MailboxSpec};
 
     use super::*;
 

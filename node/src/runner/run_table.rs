@@ -196,13 +196,19 @@ impl RunTable {
         output
     }
 
-    /// A run goes on by another spec, which differs from its own in nothing but the mailbox.
+    /// A run goes on by another spec, which differs from its own only in keys that the process does not see.
     pub fn adapt(&mut self, incarnation: Incarnation, spec: Arc<ProcessSpec>) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         if let (Some(worker), Some(mailbox)) = (&run.worker, &spec.mailbox) {
             worker.change(limits(&run.path, mailbox, &spec));
         }
+        let has_new_probe = run.spec.ready != spec.ready && matches!(spec.ready, Ready::Exec { .. });
         run.spec = spec;
+        if has_new_probe && run.ready_at.is_none() && run.readiness.take().is_some() {
+            // The old probe may hang.
+            _ = self.report.send(Report::KillProbe(incarnation));
+            run.readiness = run.watch_readiness(incarnation, self.report.clone());
+        }
     }
 
     fn note_end(&mut self, path: &Path, incarnation: Incarnation) {

@@ -77,6 +77,7 @@ impl Change<'_> {
     pub(crate) fn settle(&mut self) {
         self.begin_step();
         loop {
+            self.start_postponed();
             self.place_waiting();
             let Some(path) = self.unsettled.pop_last() else { break };
             self.advance_groups(&path);
@@ -242,7 +243,8 @@ pub(crate) fn weight(outcome: &Outcome) -> u64 {
 /// Leaves differences out that are too many for one reply: the longest paths of a large tree alone are.
 fn within_bounds(mut changed: Changed) -> Changed {
     let mut bytes = 0;
-    let fit = changed.differences.iter().take_while(|Difference { path, what: _, keys }| {
+    let fit = changed.differences.iter().take_while(|Difference { path, what: _, keys, waits_for }| {
+        bytes += waits_for.as_ref().map_or(0, |path| path.as_str().len() + 8);
         bytes += path.as_str().len() + keys.iter().map(|key| key.len() + 1).sum::<usize>() + 3;
         bytes <= DIFFERENCE_BYTES
     });

@@ -1,6 +1,7 @@
 //! What people see of the state. Nothing here changes it.
 
 pub(crate) mod explain;
+mod start_failures;
 pub mod views;
 
 pub use views::*;

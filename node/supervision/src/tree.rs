@@ -1,8 +1,10 @@
 //! Supervision trees: specs, supervisors, restart strategies and the commands of operators.
 
 pub(crate) mod diff;
+mod handover;
 pub(crate) mod operators;
 pub mod specs;
 pub(crate) mod stopping;
 pub(crate) mod strategies;
 pub(crate) mod supervisors;
+mod updates;

@@ -222,6 +222,7 @@ impl Generator {
             5 => ExitHow::Signal(Signal::KILL),
             6 => ExitHow::Unready(Duration::from_secs(10)),
             7 | 8 => ExitHow::ReaperLost,
+            9 => ExitHow::Signal(Signal::TERM),
             _ => ExitHow::Code(1),
         };
         self.exit(&node, incarnation, how)

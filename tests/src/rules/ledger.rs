@@ -97,6 +97,11 @@ impl Ledger {
             self.delays.remove(path);
             self.payers.forget(path);
         }
+        for path in before.members.keys().filter(|path| after.member(path).is_some()) {
+            if before.process(path).is_some() != after.process(path).is_some() {
+                self.forgive(after, path);
+            }
+        }
         let (Command::Write(write), Ok(Done::Changed(changed))) = (step.command, &applied.outcome) else { return };
         let known = before.clients.get(&write.client);
         if known.is_some_and(|client| client.replies.get(write.sequence).is_some()) {
@@ -106,7 +111,14 @@ impl Ledger {
             let path = &difference.path;
             let own = difference.keys.iter().any(|key| ["restart", "backoff", "significant"].contains(&key.as_str()));
             let is_forgiven = match difference.what {
-                DifferenceKind::Restarted => true,
+                DifferenceKind::Restarted => difference.keys != ["count"], // A conversion is forgiven when it ends.
+                DifferenceKind::Changed if difference.waits_for.is_some() => {
+                    matches!(write.change, Change::Restart(_))
+                        || (before.member(path).is_some_and(Member::is_down) && parent_is_up(before, path))
+                }
+                DifferenceKind::Changed | DifferenceKind::Moved if after.process(path).is_some() => {
+                    difference.keys.iter().any(|key| key != "mailbox" && key != "paused")
+                }
                 DifferenceKind::Changed => own,
                 DifferenceKind::Added => before.member(path).is_some(),
                 DifferenceKind::Started => {

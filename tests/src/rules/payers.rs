@@ -6,8 +6,8 @@ use std::time::Duration;
 use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::session::Observation;
-use pando_protocol::spec::{ExitAction, ExitMatch, ProcessSpec, Restart, Strategy};
-use pando_supervision::cluster::{DownReason, Group, ProcessPhase, Run, Supervisor};
+use pando_protocol::spec::{ExitAction, ExitMatch, ProcessSpec, Restart, Signal, Strategy};
+use pando_supervision::cluster::{DownReason, Group, ProcessPhase, Run, StopReason, Supervisor};
 use pando_supervision::{Applied, Cluster, Command, Event, EventKind};
 
 /// A command between two states.
@@ -93,6 +93,10 @@ impl Payers {
                 None
             }
             Observation::NeverStarted { .. } => run.stopping.is_some().then_some(free),
+            Observation::Exited { exit, .. } if is_stopped_with_its_node(step, exit) => {
+                self.charged(step, path, &Run { stopping: Some(StopReason::Shutdown), ..run.clone() }, exit);
+                Some(free)
+            }
             Observation::Exited { exit, started, .. }
                 if message_pays(step, path, run, started) && !is_ruled(exit, &step.before.process(path)?.spec) =>
             {
@@ -225,6 +229,18 @@ impl Payers {
         });
         refused.len() >= 2 || !another || self.fourth_unpaid(path)
     }
+}
+
+/// Whether the reported exit looks like the answer to SIGTERM, on a node that shuts down.
+pub fn is_stopped_with_its_node(step: Step<'_>, exit: &Exit) -> bool {
+    let Some((path, run)) = step.meant().filter(|_| step.before.head.rules >= 4) else { return false };
+    let (Some(member), Some(process)) = (step.before.member(path), step.before.process(path)) else { return false };
+    step.before.session(&run.node, run.session).is_some_and(|session| session.leaving)
+        && match exit.how {
+            ExitHow::Signal(Signal::TERM) | ExitHow::Code(143) => true,
+            ExitHow::Code(code) => member.restart == Restart::Permanent && process.spec.normal_exit.contains(&code),
+            _ => false,
+        }
 }
 
 /// Whether messages that a worker had started pay for its ending, or are tried alone first.

@@ -363,7 +363,8 @@ fn only_what_differs_is_updated(step: Step<'_>, applied: &Applied) -> Result<(),
     for path in step.before.members.keys() {
         let (Some(old), Some(new)) = (step.before.run(path), step.after.run(path)) else { continue };
         let restarts = changed.differences.iter().any(|difference| {
-            difference.path == *path && matches!(difference.what, DifferenceKind::Restarted | DifferenceKind::Added)
+            difference.path == *path
+                && matches!(difference.what, DifferenceKind::Restarted | DifferenceKind::Added | DifferenceKind::Moved)
         });
         if old.stopping.is_none() && new.stopping == Some(StopReason::Update) && !restarts {
             return Err(format!("only changed children restart: {path} is stopped for an update"));

@@ -111,6 +111,7 @@ impl Runner {
         let run = |(incarnation, run): (&Incarnation, &LocalRun)| Ending {
             path: run.path.clone(),
             incarnation: *incarnation,
+            stop: None,
         };
         let (sessions, runs) = (self.former.iter().copied().collect(), self.runs.iter().map(run).collect());
         self.taken_over = self.runs.keys().copied().collect();

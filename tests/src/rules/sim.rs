@@ -18,6 +18,7 @@ use super::copies::Copies;
 use super::coverage::Coverage;
 use super::drains;
 use super::groups;
+use super::handover::Handovers;
 use super::ledger::Ledger;
 use super::payers::Step;
 use super::picture::picture;
@@ -53,6 +54,7 @@ pub struct Sim {
     pub silent: BTreeSet<NodeName>,
     /// What was reached.
     pub coverage: Coverage,
+    handovers: Handovers,
     next_nonce: u64,
 }
 
@@ -96,6 +98,7 @@ impl Sim {
         held(check::check_step(before, &self.cluster))?;
         let step = Step { before, command: &command, after: &self.cluster };
         self.ledger.check(step, &applied)?;
+        self.handovers.check(step)?;
         places::check(step, &applied)?;
         groups::check(step, &applied)?;
         drains::check(step, &applied)?;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::spec::{
-    AutoShutdown, ChildSpec, ExitAction, ExitMatch, ExitRule, Intensity, Label, OnDisconnect, ProcessSpec, Restart,
-    Shutdown, Signal, Strategy, SupervisorSpec, TreeSpec, Work,
+    AutoShutdown, ChildSpec, ExitAction, ExitMatch, ExitRule, Intensity, Label, OnDisconnect, Pool, ProcessSpec,
+    Restart, Shutdown, Signal, Strategy, SupervisorSpec, TreeSpec, Work,
 };
 
 use super::dice::Dice;
@@ -192,7 +192,7 @@ fn draw_label(dice: &mut Dice) -> Label {
 
 fn vary_supervisor(dice: &mut Dice, spec: &mut SupervisorSpec, depth: usize) {
     let at = dice.below(spec.children.len());
-    match dice.below(8) {
+    match dice.below(11) {
         0 => spec.intensity = draw_intensity(dice),
         1 if spec.children.len() > 1 => _ = spec.children.remove(at),
         2 => {
@@ -204,14 +204,27 @@ fn vary_supervisor(dice: &mut Dice, spec: &mut SupervisorSpec, depth: usize) {
         3 => edit_child(dice, &mut spec.children[at]),
         4 => spec.children.rotate_left(1),
         5 => edit_supervisor(dice, spec),
+        6 => spec.children[at].id = format!("e{}", dice.below(3)).parse().expect("a name"),
+        7 => {
+            spec.children[at].work = match spec.children[at].work.clone() {
+                Work::Process(process) => {
+                    let process = Arc::new(ProcessSpec { intensity: None, ..process.as_ref().clone() });
+                    Work::Pool(Pool { count: 2, intensity: draw_intensity(dice), process })
+                }
+                Work::Pool(pool) => Work::Process(pool.process),
+                supervisor @ Work::Supervisor(_) => supervisor,
+            }
+        }
         _ => match &mut spec.children[at].work {
             Work::Supervisor(below) => vary_supervisor(dice, below, depth.saturating_sub(1)),
-            Work::Process(process) => {
+            Work::Process(process) | Work::Pool(Pool { process, .. }) => {
                 let process = Arc::make_mut(process);
+                if dice.once_in(2) {
+                    process.command.args.push("new".into());
+                }
                 edit_process(dice, process);
                 process.shutdown = Shutdown::Grace(Duration::from_secs(1 + dice.below(5) as u64));
             }
-            Work::Pool(_) => {}
         },
     }
 }

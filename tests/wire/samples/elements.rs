@@ -75,7 +75,7 @@ impl Elements {
     }
 
     pub fn endings(self) -> LeaderWord {
-        let end = vec![Ending { path: shortest_path(), incarnation: Incarnation(0) }; self.0];
+        let end = vec![Ending { path: shortest_path(), incarnation: Incarnation(0), stop: None }; self.0];
         LeaderWord::Desired(Desired { session: SessionId(0), index: 0, run: vec![], end })
     }
 
@@ -172,7 +172,7 @@ impl Elements {
     }
 
     pub fn differences(self) -> Answer {
-        let difference = Difference { path: shortest_path(), what: DifferenceKind::Added, keys: vec![] };
+        let difference = Difference::new(shortest_path(), DifferenceKind::Added);
         self.found(Found::Differences(vec![difference; self.0]))
     }
 

@@ -171,7 +171,7 @@ pub fn changed() -> Changed {
 }
 
 fn difference() -> Difference {
-    Difference { path: path(), what: DifferenceKind::Restarted, keys: vec!["command".into()] }
+    Difference { path: path(), what: DifferenceKind::Restarted, keys: vec!["command".into()], waits_for: None }
 }
 
 fn differences() -> Vec<Difference> {

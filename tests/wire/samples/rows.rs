@@ -109,6 +109,7 @@ pub fn explanation() -> Explanation {
         window: vec![cause()],
         node_losses: vec![(node(), 1)],
         start_failures: vec![(node(), "no such program".into())],
+        avoided_nodes: Vec::new(),
     }
 }
 
@@ -126,6 +127,7 @@ fn node_row() -> NodeRow {
         labels: vec!["zone=a".into()],
         losses: 1,
         address: "n1:7000".into(),
+        start_failures: Vec::new(),
     }
 }
 

@@ -46,7 +46,7 @@ pub fn leader_words() -> Vec<LeaderWord> {
         spec: Arc::new(spec),
     };
     let run = processes().into_iter().map(wanted).collect();
-    let end = vec![Ending { path: path(), incarnation: Incarnation(2) }];
+    let end = vec![Ending { path: path(), incarnation: Incarnation(2), stop: None }];
     vec![
         LeaderWord::Granted { nonce: u64::MAX, session: SessionId(3) },
         LeaderWord::Refused { nonce: 1, why: "another cluster".into() },
@@ -117,7 +117,7 @@ pub fn observations() -> Vec<Observation> {
         Observation::Left,
         Observation::Kept {
             sessions: vec![SessionId(3), SessionId(4)],
-            runs: vec![Ending { path: path(), incarnation: Incarnation(5) }],
+            runs: vec![Ending { path: path(), incarnation: Incarnation(5), stop: None }],
         },
         Observation::WorkerReady {
             path: path(),

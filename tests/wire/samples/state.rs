@@ -134,6 +134,8 @@ fn member(body: Body) -> Member {
     let mut rate = Rate::default();
     rate.count(Duration::from_secs(61));
     Member {
+        handover: None,
+        exits: Default::default(),
         restart: Restart::Permanent,
         backoff: Backoff::default(),
         significant: true,
@@ -184,7 +186,8 @@ fn chain() -> Arc<CauseChain> {
 }
 
 fn process(phase: ProcessPhase) -> Process {
-    let refusal = Refusal { count: 2, at: Duration::from_secs(3), why: "no such program".into() };
+    let refusal =
+        Refusal { count: 2, at: Duration::from_secs(3), why: "no such program".into(), failing_for: Duration::ZERO };
     Process {
         spec: Arc::new(super::specs::processes().remove(1)),
         window: Window::default(),
@@ -205,6 +208,7 @@ fn downs() -> [DownReason; 4] {
 
 fn process_phases() -> Vec<ProcessPhase> {
     let run = |stage, stopping| Run {
+        stop: None,
         incarnation: Incarnation(5),
         node: super::node(),
         session: SessionId(3),

@@ -179,6 +179,7 @@ mod tests {
             labels: Vec::new(),
             losses: 0,
             address: String::new(),
+            start_failures: Vec::new(),
         }
     }
 

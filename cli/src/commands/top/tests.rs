@@ -127,6 +127,7 @@ fn node(text: &str) -> NodeRow {
         labels: Vec::new(),
         losses: 0,
         address: "127.0.0.1:7601".into(),
+        start_failures: Vec::new(),
     }
 }
 
@@ -248,6 +249,7 @@ fn no_size_of_a_terminal_and_nothing_that_is_open_breaks_the_drawing() {
         window: Vec::new(),
         node_losses: Vec::new(),
         start_failures: Vec::new(),
+        avoided_nodes: Vec::new(),
     };
     let mut stories = vec![Story::new(), Story::of_shop()];
     for keys in ["?", "e", "l", "r", "/web"] {

@@ -63,6 +63,9 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
                     session.runs.take_up(wanted, R::Instant::now());
                 }
                 Action::Stop(ending) => {
+                    if let Some(spec) = session.runs.spec_for_stop(&ending) {
+                        self.processes.adapt(ending.incarnation, spec);
+                    }
                     session.runs.stopping(ending.incarnation);
                     self.processes.stop(ending.incarnation);
                 }

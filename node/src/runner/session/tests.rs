@@ -201,7 +201,7 @@ fn kept(number: u64) -> Wanted {
 }
 
 fn ending(number: u64) -> Ending {
-    Ending { path: path(), incarnation: Incarnation(number) }
+    Ending { path: path(), incarnation: Incarnation(number), stop: None }
 }
 
 fn started(number: u64) -> ChildEvent {

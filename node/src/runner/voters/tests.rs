@@ -124,7 +124,7 @@ async fn what_should_run_arrives_whole_where_no_frame_takes_all_of_it() {
         let (path, incarnation, spec) = (path(number), Incarnation(number), spec.clone());
         Wanted { path, incarnation, after: None, delay: Duration::ZERO, spec }
     });
-    let end = (25..30).map(|number| Ending { path: path(number), incarnation: Incarnation(number) });
+    let end = (25..30).map(|number| Ending { path: path(number), incarnation: Incarnation(number), stop: None });
     let word = LeaderWord::Desired(Desired { session: SESSION, index: 7, run: run.collect(), end: end.collect() });
     let (say, said) = mpsc::channel(1);
     tokio::spawn(stream::write::<TokioRuntime>(session.writer, said));

@@ -34,7 +34,7 @@ pub(super) fn places_are_kept_only_for_who_is_about_to_start(cluster: &Cluster) 
         let moves = match &process.phase {
             ProcessPhase::Assigned(run) => run.stopping.is_some(),
             ProcessPhase::Pending(_) => true,
-            ProcessPhase::Down(_) => false,
+            ProcessPhase::Down(_) => cluster.awaited_removal(path).is_some(),
         };
         if !(moves || in_a_group || starts_again) || member.held || member.removed {
             return Err(format!("{path} has a place that it does not wait for: {:?}", process.phase));
@@ -46,7 +46,7 @@ pub(super) fn places_are_kept_only_for_who_is_about_to_start(cluster: &Cluster) 
 pub(super) fn nothing_waits_for_its_turn_where_no_group_starts(cluster: &Cluster) -> Result<(), Broken> {
     for path in cluster.members.keys().filter(|path| waits_for_its_turn(cluster, path)) {
         let above = path.parent().and_then(|parent| cluster.supervisor(&parent));
-        if above.and_then(Supervisor::group) == Some(&Group::Settled) {
+        if above.and_then(Supervisor::group) == Some(&Group::Settled) && cluster.awaited_removal(path).is_none() {
             return Err(format!("{path} waits for its turn, and its supervisor starts nothing"));
         }
     }
@@ -66,7 +66,7 @@ pub(super) fn a_group_that_is_not_settled_waits_for_a_member(cluster: &Cluster) 
             Some(Group::Starting) => {
                 let mut children = supervisor.children.iter().map(|id| path.child(id));
                 match children.find(|child| !is_settled(cluster, child)) {
-                    Some(first) if is_startable(cluster, &first) => {
+                    Some(first) if is_startable(cluster, &first) && cluster.awaited_removal(&first).is_none() => {
                         return Err(format!("{path} starts its group, and {first} was not started in its turn"));
                     }
                     Some(_) => {}

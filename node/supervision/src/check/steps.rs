@@ -118,7 +118,9 @@ fn a_run_keeps_its_place(before: &Cluster, after: &Cluster) -> Result<(), Broken
     for (path, _, process) in processes(after) {
         let ProcessPhase::Assigned(run) = &process.phase else { continue };
         let Some(old) = before.run(path).filter(|old| old.incarnation == run.incarnation) else { continue };
-        if (&run.node, run.delay, run.slots, run.keep) != (&old.node, old.delay, old.slots, old.keep) {
+        if (&run.node, run.delay, run.keep) != (&old.node, old.delay, old.keep)
+            || ![old.slots, process.spec.slots].contains(&run.slots)
+        {
             return Err(format!("{path} incarnation {} moved from {} to {}", run.incarnation, old.node, run.node));
         }
         // What is kept goes on under a newer session of its node, by a word said under that one.
@@ -240,7 +242,8 @@ fn only_what_came_to_its_own_end_ends_its_supervisor(before: &Cluster, after: &C
 fn came_to_its_own_end(before: &Cluster, after: &Cluster, path: &Path) -> Option<bool> {
     if let Some(run) = before.run(path) {
         let is_lost = after.session(&run.node, run.session).is_none_or(|session| session.silent);
-        return Some(run.stopping.is_none() && !is_lost);
+        let class = after.member(path)?.last_cause().and_then(|chain| chain.innermost()).map(|cause| cause.class);
+        return Some(run.stopping.is_none() && !is_lost && class != Some(CauseClass::Stopped));
     }
     let Some((parent, supervisor)) = path.parent().zip(before.supervisor(path)) else { return Some(true) };
     if before.supervisor(&parent).is_some_and(|above| above.taken_down().contains(path.name())) {

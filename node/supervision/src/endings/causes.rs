@@ -2,11 +2,12 @@
 
 use pando_protocol::cause::{Cause, CauseClass, Exit, ExitHow, MAX_STDERR, MAX_STDERR_LINES, OutOfMemory};
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::spec::{ExitAction, ExitMatch, ProcessSpec};
+use pando_protocol::spec::{ExitAction, ExitMatch, ProcessSpec, Restart, Signal};
 
 use crate::endings::exits::Over;
 use crate::state::change::{clipped, human};
 use crate::state::cluster::{Cluster, Run, StopReason};
+use crate::versions::RULES_4;
 
 /// Most bytes that are kept of why something could not be started or how a node was lost.
 pub(crate) const MAX_WHY: usize = 512;
@@ -56,6 +57,19 @@ fn remark(exit: &Exit, class: CauseClass) -> Option<String> {
         ExitHow::Code(_) => Some(killed() + " that it left behind"),
         _ => None,
     }
+}
+
+/// Whether an exit on a node that shuts down is the answer to a stop signal. A service manager such as systemd may
+/// signal all processes of a node at once. If a runner knows that this has happened, it reports any exit as a stop.
+pub(crate) fn is_service_stop(cluster: &Cluster, path: &Path, run: &Run, exit: &Exit) -> bool {
+    let leaves = cluster.follows(RULES_4) && cluster.session(&run.node, run.session).is_some_and(|node| node.leaving);
+    let Some(process) = leaves.then(|| cluster.process(path)).flatten() else { return false };
+    // Shells exit with 128 plus the number of the signal.
+    let is_by = |signal: Signal| [ExitHow::Signal(signal), ExitHow::Code(128 | signal.0)].contains(&exit.how);
+    // A child that is not permanent may have finished its work, which must not be done twice.
+    let is_clean = matches!(exit.how, ExitHow::Code(code) if process.spec.normal_exit.contains(&code))
+        && cluster.member(path).is_some_and(|member| member.restart == Restart::Permanent);
+    is_clean || is_by(Signal::TERM) || is_by(process.spec.stop_signal)
 }
 
 /// The standard error of the last process of this child that ended on `node`, which its runner does not send twice.

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::cause::{CauseChain, CauseClass, Exit};
+use pando_protocol::cause::{CauseChain, CauseClass, Exit, ExitKind};
 use pando_protocol::ids::Path;
 use pando_protocol::spec::{ExitAction, ProcessSpec, Restart};
 
 use crate::command::EventKind;
-use crate::endings::causes::{action_for, cause_of};
+use crate::endings::causes::{action_for, cause_of, is_service_stop};
 use crate::endings::intensity::{Budget, Crash, delay, dice};
 use crate::placement::choice::fits_elsewhere_alone;
 use crate::state::change::{Change, chain, escalated, human};
@@ -42,7 +42,10 @@ pub(crate) enum Over {
 
 impl Change<'_> {
     /// A run is over: takes it off its node, records why, and decides what follows.
-    pub fn run_over(&mut self, path: &Path, run: Run, over: Over) {
+    pub fn run_over(&mut self, path: &Path, mut run: Run, over: Over) {
+        if matches!(&over, Over::Exited { exit, .. } if is_service_stop(self.cluster, path, &run, exit)) {
+            run.stopping.get_or_insert(StopReason::Shutdown);
+        }
         self.take_off(path, &run);
         let spec = self.process(path).spec.clone();
         self.process(path).phase = ProcessPhase::Down(DownReason::Supervisor);
@@ -67,10 +70,15 @@ impl Change<'_> {
             self.member(path).delays = 0; // A worker that was of use begins with the base delay again.
         }
         let message = self.mail().worker_over(path, &run, started, &cause, is_ruled);
-        let brake = match over {
-            Over::Lost { brake, .. } | Over::Stopped { brake } => brake,
-            Over::Exited { .. } | Over::NeverStarted => Duration::ZERO,
+        let (kind, brake) = match over {
+            Over::Exited { exit, .. } => (ExitKind::of(&exit, class, message.is_some()), Duration::ZERO),
+            Over::NeverStarted => (ExitKind::Stopped, Duration::ZERO),
+            Over::Stopped { brake } => (ExitKind::Stopped, brake),
+            Over::Lost { brake, .. } => (ExitKind::NodeLost, brake),
         };
+        if self.cluster.follows(RULES_4) {
+            *self.member(path).exits.entry(kind).or_default() += 1;
+        }
         if let Some(why) = self.unwanted(path, &run) {
             let why = message.as_deref().filter(|_| self.cluster.follows(RULES_4)).unwrap_or(why);
             return self.stay_down(path, &run, &cause, why, brake);
@@ -122,7 +130,9 @@ impl Change<'_> {
         let own_end = self.member(path).restart == Restart::Temporary && run.stopping.is_none();
         let parent = path.parent().map(|parent| self.supervisor(&parent).is_up());
         let member = self.member(path);
-        if member.removed {
+        if member.handover.is_some() {
+            Some("nobody: a new spec replaces it")
+        } else if member.removed {
             Some("nobody: it was removed")
         } else if parent != Some(true) {
             Some("nobody: its supervisor stops")
@@ -139,6 +149,7 @@ impl Change<'_> {
         let unbegun = !self.has_begun(run);
         let is_temporary = self.member(path).restart == Restart::Temporary;
         let decision = match self.is_taken_down(path) {
+            _ if self.member(path).handover.is_some() => "starts again with the new spec",
             true if is_temporary && !unbegun => "not restarted",
             true => "starts again with its group",
             false => "stays down",
@@ -216,6 +227,9 @@ impl Change<'_> {
             Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move) => {
                 let owed = self.owed(run).max(brake);
                 self.start_again_as_member(path, run, cause, "nobody: we asked for it", owed);
+            }
+            Some(StopReason::Update) if self.cluster.follows(RULES_4) && self.has_place(path) => {
+                self.start_again(path, cause, "nobody: we asked for it", brake);
             }
             _ => self.start_again_in_place(path, run, cause, "nobody: we asked for it", brake),
         }
@@ -327,12 +341,14 @@ impl Change<'_> {
     }
 
     fn note_refusal(&mut self, path: &Path, run: &Run, cause: &CauseChain) {
-        let now = self.now();
+        let (now, keeps_time) = (self.now(), self.cluster.follows(RULES_4));
         let why = cause.outermost().map(|cause| cause.message.clone()).unwrap_or_default();
         let process = self.process(path);
         process.refusals.retain(|_, refusal| refusal.count_at(now) > 0);
         let count = process.refusals.get(&run.node).map_or(0, |refusal| refusal.count_at(now)).saturating_add(1);
-        process.refusals.insert(run.node.clone(), Refusal { count, at: now, why });
+        let earlier = process.refusals.get(&run.node).filter(|_| keeps_time);
+        let failing_for = earlier.map_or(Duration::ZERO, |earlier| earlier.failing_for + (now - earlier.at));
+        process.refusals.insert(run.node.clone(), Refusal { count, at: now, why, failing_for });
         process.refused_by.insert(run.node.clone());
     }
 
@@ -433,7 +449,7 @@ impl Change<'_> {
             Budget::Unlimited => Own::Paid("its own budget: unlimited".into()),
             Budget::Spent { crashes, within } => {
                 process.window.crashes.clear();
-                let message = format!("{crashes} crashes in {}", human(within));
+                let message = self.crashes_in(crashes, within);
                 let outer = cause.as_ref().clone().below(escalated(path, message));
                 Own::Passed(Arc::new(outer), Some("its own budget, which is spent".into()))
             }

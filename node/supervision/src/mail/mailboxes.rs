@@ -126,7 +126,12 @@ impl Mail<'_> {
         }
         self.event(kind, path, format!("the mailbox {path} {text}"));
         self.mail_changed(path);
-        Ok(vec![Difference { path: path.clone(), what: DifferenceKind::Changed, keys: vec!["paused".into()] }])
+        Ok(vec![Difference {
+            path: path.clone(),
+            what: DifferenceKind::Changed,
+            keys: vec!["paused".into()],
+            waits_for: None,
+        }])
     }
 }
 

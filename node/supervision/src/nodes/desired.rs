@@ -40,7 +40,7 @@ pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
     let (process, run) = (cluster.process(path)?, cluster.run(path)?);
     let (path, incarnation) = (path.clone(), run.incarnation);
     Some(match run.stopping {
-        Some(_) => Assignment::End(Ending { path, incarnation }),
+        Some(_) => Assignment::End(Ending { path, incarnation, stop: run.stop }),
         None => Assignment::Run(Wanted {
             path,
             incarnation,
@@ -109,7 +109,7 @@ pub fn plan(desired: &Desired, local: &BTreeMap<Incarnation, (Path, Local)>) -> 
         if named.contains(incarnation) {
             continue;
         }
-        let ending = Ending { path: path.clone(), incarnation: *incarnation };
+        let ending = Ending { path: path.clone(), incarnation: *incarnation, stop: None };
         match state {
             Local::Running => actions.push(Action::Stop(ending)),
             Local::Waiting => actions.push(Action::Promise(ending)),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     fn ending(number: u64) -> Ending {
-        Ending { path: path("/t/a"), incarnation: Incarnation(number) }
+        Ending { path: path("/t/a"), incarnation: Incarnation(number), stop: None }
     }
 
     fn wanted(number: u64) -> Wanted {
@@ -171,7 +171,7 @@ mod tests {
             (Incarnation(1), (path("/t/a"), Local::Running)),
             (Incarnation(2), (path("/t/b"), Local::Waiting)),
         ]);
-        let waiting = Ending { path: path("/t/b"), incarnation: Incarnation(2) };
+        let waiting = Ending { path: path("/t/b"), incarnation: Incarnation(2), stop: None };
         let expected = vec![Action::Stop(ending(1)), Action::Promise(waiting)];
         assert_eq!(plan(&told(vec![], vec![]), &local), expected);
     }

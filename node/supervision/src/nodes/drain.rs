@@ -56,7 +56,7 @@ impl Change<'_> {
         let ran = self.cluster.members.iter().filter(|(_, member)| !member.history.is_empty()).map(|(path, _)| path);
         let paths = ran.filter(|path| is_missed_since_it_left(self.cluster, path, name));
         moves.extend(paths.cloned());
-        let difference = |path| Difference { path, what: DifferenceKind::Moved, keys: Vec::new() };
+        let difference = |path| Difference::new(path, DifferenceKind::Moved);
         Ok(moves.into_iter().map(difference).collect())
     }
 

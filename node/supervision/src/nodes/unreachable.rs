@@ -33,7 +33,9 @@ impl Change<'_> {
             let was_silent = session.silent;
             let is_left = |path: &Path| {
                 let run = self.cluster.run(path).filter(|run| run.keep);
-                run.is_some_and(|run| left.contains(&Ending { path: path.clone(), incarnation: run.incarnation }))
+                run.is_some_and(|run| {
+                    left.contains(&Ending { path: path.clone(), incarnation: run.incarnation, stop: None })
+                })
             };
             let going_on: Vec<Path> = session.assigned.iter().filter(|path| is_left(path)).cloned().collect();
             for path in going_on {

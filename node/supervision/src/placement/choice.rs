@@ -55,6 +55,11 @@ const PENALTY_HALVES: Duration = Duration::from_secs(60);
 const WAITING_TOLD_ONE_BY_ONE: usize = 8;
 
 impl Refusal {
+    /// The time from `now` until no failed start counts any more.
+    pub fn penalty_left(&self, now: Duration) -> Duration {
+        (self.at + PENALTY_HALVES * (u32::BITS - self.count.leading_zeros())).saturating_sub(now)
+    }
+
     /// How many failed starts still count at `now`.
     pub fn count_at(&self, now: Duration) -> u32 {
         let halvings = now.saturating_sub(self.at).as_secs() / PENALTY_HALVES.as_secs();
@@ -265,6 +270,7 @@ impl Change<'_> {
             stage: Stage::Assigned,
             stopping: None,
             keep,
+            stop: None,
         };
         self.process(path).phase = ProcessPhase::Assigned(run);
         self.cluster.update_spread(path);
@@ -308,6 +314,15 @@ pub fn choose(view: View<'_>, path: &Path) -> Result<(NodeName, SessionId), Stri
         fits.into_iter().zip(crowds).min_by_key(|((name, node), crowd)| rank(cluster, name, node, all, *crowd));
     let chosen = ranked.and_then(|((name, node), _)| Some((name.clone(), node.current?)));
     chosen.ok_or_else(|| "no node is up".into())
+}
+
+/// The best node for a running child, if the child is spread better there than on `here` and loses no preferred label.
+pub(crate) fn better_spread(view: View<'_>, path: &Path, here: &NodeName) -> Option<(NodeName, SessionId)> {
+    let (spec, best) = (&view.cluster.process(path)?.spec, choose(view, path).ok()?);
+    let nodes = [here, &best.0].map(|name| (name, view.cluster.nodes[name].as_ref()));
+    let preferred = nodes.map(|(_, node)| spec.place.prefer.intersection(&node.labels).count());
+    let crowds = view.cluster.siblings_near(path, spec.place.spread.as_ref()?, &nodes);
+    (crowds[1] < crowds[0] && preferred[1] >= preferred[0]).then_some(best)
 }
 
 /// Whether a node that did not refuse a child in this round can take it now, and nobody has to go along.

@@ -9,11 +9,13 @@ use pando_protocol::view::{Explanation, State, TreeRow};
 
 use crate::endings::intensity::Window;
 use crate::nodes::drain::Missing;
-use crate::report::views::{is_back, rows, state, waiting};
+use crate::report::start_failures;
+use crate::report::views::{awaited, is_back, rows, state, waiting};
 use crate::state::change::{budget, human};
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Member, ProcessPhase, Run, Stage, StopReason, Supervisor, SupervisorPhase, Then,
 };
+use crate::state::subtree::entries_within;
 
 /// Why a member is as it is, and what happens next.
 pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
@@ -27,6 +29,7 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
         }
         Body::Supervisor(_) => Vec::new(),
     };
+    let avoided = start_failures::start_failures(entries_within(&cluster.members, path), cluster.head.now);
     let window = covering_window(cluster, path, member);
     Some(Explanation {
         now: now_sentence(cluster, path, member),
@@ -36,13 +39,14 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
         window,
         node_losses: member.node_losses.iter().map(|(node, count)| (node.clone(), *count)).collect(),
         start_failures,
+        avoided_nodes: avoided.into_values().flatten().collect(),
         row,
     })
 }
 
 /// The newest ending at or below a member: what a supervisor is judged by are mostly endings of its children. Where it fails, or its
 /// group restarts, that is the ending which led to it: those that it stopped for it ended later, and tell nothing.
-fn last_ending<'c>(cluster: &'c Cluster, path: &Path) -> Option<&'c CauseChain> {
+fn last_ending<'c>(cluster: &'c Cluster, path: &'c Path) -> Option<&'c CauseChain> {
     if let Some(Supervisor {
         phase:
             SupervisorPhase::Failed(cause) | SupervisorPhase::Stopping { then: Then::Fail(cause) | Then::End(cause), .. },
@@ -51,7 +55,7 @@ fn last_ending<'c>(cluster: &'c Cluster, path: &Path) -> Option<&'c CauseChain> 
     {
         return Some(cause);
     }
-    let own_and_below = cluster.members.range(path.clone()..).take_while(|(at, _)| at.is_within(path));
+    let own_and_below = entries_within(&cluster.members, path);
     let endings = own_and_below.flat_map(|(at, member)| member.history.iter().map(move |entry| (at, entry)));
     // Of one moment the outermost tells most: an escalation holds the crash that caused it.
     let newest = endings.max_by_key(|(at, entry)| {
@@ -85,7 +89,10 @@ fn covering_window(cluster: &Cluster, path: &Path, member: &Member) -> Vec<Cause
     if member.is_down() && !has_failed(member) {
         return Vec::new(); // Nothing that is down can crash, and what lets it run again empties the window.
     }
-    let now = cluster.head.now;
+    // Until a failed supervisor starts again, its window is shown as it was at the crash that spent the budget.
+    let fatal = cluster.supervisor(path).filter(|own| !own.is_up()).and_then(|own| own.window.crashes.back());
+    let fatal = fatal.filter(|crash| member.last_cause().and_then(CauseChain::innermost) == crash.cause.innermost());
+    let now = fatal.map_or(cluster.head.now, |crash| crash.at);
     let causes = |window: &Window, intensity: Intensity| {
         window.counting(now, intensity).filter_map(|crash| crash.cause.innermost().cloned()).collect()
     };
@@ -133,7 +140,7 @@ fn now_sentence(cluster: &Cluster, path: &Path, member: &Member) -> String {
 fn unreachable_sentence(cluster: &Cluster, run: &Run) -> String {
     let what = match run.stage {
         Stage::Assigned => "may have been started",
-        Stage::Started { .. } | Stage::Ready { .. } => "may run on",
+        Stage::Started { .. } | Stage::Ready { .. } => "may still be running",
     };
     let (node, number) = (&run.node, run.incarnation);
     let why = if is_back(cluster, run) { "is back and knows nothing of it" } else { "is silent" };
@@ -164,6 +171,9 @@ fn down_sentence(cluster: &Cluster, path: &Path, reason: DownReason) -> String {
         DownReason::Held => "is stopped by an operator".into(),
         DownReason::Finished => "has ended and is not restarted".into(),
         DownReason::Rule => "was stopped by one of its on_exit rules".into(),
+        DownReason::Supervisor if awaited(cluster, path).is_some() => {
+            "was added, and starts after the removed children of its tree have ended".into()
+        }
         DownReason::Supervisor => match path.parent() {
             Some(parent) if cluster.supervisor(&parent).is_some_and(Supervisor::is_up) => {
                 format!("is down until its turn: {parent} starts its children in order")
@@ -218,7 +228,7 @@ fn next_sentence(cluster: &Cluster, path: &Path, member: &Member, row: &TreeRow,
 fn next_of_children(row: &TreeRow, below: &[TreeRow]) -> String {
     let TreeRow { alive, configured, .. } = row;
     if *configured == 0 {
-        return "nothing by itself: none of its children is to run".into();
+        return "nothing by itself: none of its children is meant to run".into();
     }
     if alive == configured {
         return "it keeps its children running".into();
@@ -226,7 +236,7 @@ fn next_of_children(row: &TreeRow, below: &[TreeRow]) -> String {
     let is_missing = |row: &&TreeRow| row.state != State::Running;
     let first = below.iter().filter(is_missing).find_map(|row| Some((&row.path, row.waiting.as_ref()?)));
     let why = first.map(|(path, waiting)| format!("; {path} waits: {waiting}")).unwrap_or_default();
-    format!("waits until its children are ready, {alive} of {configured} are{why}")
+    format!("waits until its children are ready: {alive} of {configured} are ready so far{why}")
 }
 
 fn next_of_down(cluster: &Cluster, path: &Path, member: &Member) -> String {
@@ -260,7 +270,7 @@ fn next_delay(member: &Member) -> String {
         return between(0);
     }
     let reset = human(member.backoff.reset_after);
-    format!("{}, or {} once it was healthy for {reset}", between(member.delays), between(0))
+    format!("{}, or {} if it has been ready for {reset}", between(member.delays), between(0))
 }
 
 fn gives_up(cluster: &Cluster, path: &Path, member: &Member) -> String {
@@ -286,7 +296,7 @@ fn gives_up(cluster: &Cluster, path: &Path, member: &Member) -> String {
         }
         Body::Process(process) => match process.spec.intensity {
             Some(own) => {
-                let then = format!("that counts as one crash against the budget of {parent}");
+                let then = format!("one crash is charged to the budget of {parent}");
                 spent(cluster, &process.window, own, "its own budget", then)
             }
             None => {
@@ -302,6 +312,6 @@ fn spent(cluster: &Cluster, window: &Window, intensity: Intensity, owner: &str, 
     let count = window.counting(cluster.head.now, intensity).count();
     // The budget pays for `max_restarts`; the crash after those is the one too many.
     let more = (max_restarts as usize + 1).saturating_sub(count).max(1);
-    let crashes = if more == 1 { "one crash more".to_owned() } else { format!("{more} crashes more") };
-    format!("{owner} has {count} of {} spent; {crashes}, and {then}", budget(intensity))
+    let crashes = if more == 1 { "crash" } else { "crashes" };
+    format!("{owner} has {count} of {} spent; after {more} more {crashes}, {then}", budget(intensity))
 }

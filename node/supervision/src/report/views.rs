@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::{ChildId, NodeName, Path};
 use pando_protocol::message::Settled;
 use pando_protocol::spec::Place;
@@ -14,6 +15,7 @@ use crate::mail::Mailbox;
 use crate::nodes::drain::{Missing, what_a_move_waits_for};
 use crate::placement::gathering::what_gathering_waits_for;
 pub use crate::report::explain::explain;
+use crate::report::start_failures::start_failures;
 use crate::state::change::human;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, HistoryEntry, Member, Pending, Process, ProcessPhase, Run, Stage, Supervisor,
@@ -292,8 +294,21 @@ fn pending_for<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a Pending> {
     cluster.pending_at(path).or_else(with_group)
 }
 
-/// What a member of a group waits for whose turn has not come.
+/// The removed process that an added member waits for, if nothing else keeps that member down.
+pub(super) fn awaited(cluster: &Cluster, path: &Path) -> Option<Path> {
+    cluster.awaited_removal(path).filter(|_| is_startable(cluster, path)).filter(|_| {
+        is_meant_to_run(cluster, path)
+            || path.parent().and_then(|at| cluster.supervisor(&at)).is_some_and(Supervisor::is_up)
+    })
+}
+
+/// What a member waits for if its turn to start has not come.
 fn turn(cluster: &Cluster, path: &Path) -> Option<String> {
+    if let Some(removed) = awaited(cluster, path) {
+        let run = cluster.run(&removed).filter(|run| cluster.is_unreachable(run));
+        let stuck = run.map(|run| format!(", and that waits: {}", return_of(cluster, run))).unwrap_or_default();
+        return Some(format!("the removed child {removed} must end first{stuck}"));
+    }
     let parent = path.parent().filter(|_| is_startable(cluster, path))?;
     let supervisor = cluster.supervisor(&parent)?;
     match supervisor.group()? {
@@ -336,7 +351,7 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
             ProcessPhase::Assigned(run) => match run.stage {
                 Stage::Assigned if run.delay.is_zero() => Some(format!("{} reports its start", run.node)),
                 Stage::Assigned => Some(format!("{} starts it {} after the last exit", run.node, human(run.delay))),
-                Stage::Started { .. } => Some("its own word or its probe says that it is ready".into()),
+                Stage::Started { .. } => Some("it has not passed its readiness check yet".into()),
                 Stage::Ready { .. } => what_a_move_waits_for(cluster, path, missing),
             },
         },
@@ -364,15 +379,12 @@ fn return_of(cluster: &Cluster, run: &Run) -> String {
     let Run { node, stopping, .. } = run;
     if is_back(cluster, run) {
         return format!(
-            "an operator who knows that it does not run on {node} any more, which came back without its data: stops {node}, says \
-             `pando node remove {node} --dead`, and starts {node} again"
+            "{node} came back without its data; if you know that the process is gone, stop {node}, run \
+             `pando node remove {node} --dead`, and start {node} again"
         );
     }
-    let then = if stopping.is_some() { ", and then stops" } else { "" };
-    format!(
-        "{node} is back, which is silent{then}; or an operator who knows that its machine is gone says `pando node remove {node} \
-         --dead`"
-    )
+    let then = if stopping.is_some() { " and stop it" } else { "" };
+    format!("{node} is silent and must come back{then}; if its machine is gone, run `pando node remove {node} --dead`")
 }
 
 /// Whether the node of a run that is unreachable has a newer session, under which it did not name it: its record of what it ran is
@@ -428,9 +440,14 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
     let is_apart = |row: &&TreeRow| cluster.apart.contains(&row.path);
     let missing: Vec<&TreeRow> = rows.iter().filter(|row| is_missing(row) || is_apart(row)).collect();
     const SHOWN: usize = 5;
-    let why = |row: &&TreeRow| match &row.waiting {
-        Some(waiting) => format!("{} waits: {waiting}", row.path),
-        None => format!("{} is {:?}", row.path, row.state).to_lowercase(),
+    let why = |row: &&TreeRow| {
+        let ending = cluster.member(&row.path).and_then(Member::last_cause).and_then(|chain| chain.innermost());
+        let ending = ending.filter(|cause| cause.class != CauseClass::Stopped);
+        let last = ending.map(|cause| format!(" (last run: {})", cause.message)).unwrap_or_default();
+        match &row.waiting {
+            Some(waiting) => format!("{} waits: {waiting}{last}", row.path),
+            None => format!("{} is {:?}", row.path, row.state).to_lowercase() + &last,
+        }
     };
     Some(Settled {
         whole: failed.is_none() && missing.is_empty(),
@@ -444,6 +461,7 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
 
 /// The nodes, in order of name.
 pub fn nodes(cluster: &Cluster) -> Vec<NodeRow> {
+    let mut failures = start_failures(cluster.members.iter(), cluster.head.now);
     let row = |(name, node): (&NodeName, &std::sync::Arc<crate::state::cluster::Node>)| {
         let sessions = node.sessions.values();
         let leaving = sessions.clone().any(|session| session.leaving);
@@ -469,6 +487,7 @@ pub fn nodes(cluster: &Cluster) -> Vec<NodeRow> {
             labels: node.labels.iter().map(ToString::to_string).collect(),
             losses: node.losses,
             address: node.address.clone(),
+            start_failures: failures.remove(name).unwrap_or_default(),
         }
     };
     cluster.nodes.iter().map(row).collect()
@@ -488,6 +507,6 @@ pub fn event_row(event: &Event) -> EventRow {
     }
 }
 
-fn millis(duration: Duration) -> u64 {
+pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

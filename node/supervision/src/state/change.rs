@@ -53,6 +53,10 @@ pub(crate) struct Change<'a> {
     pub unsearched: BTreeSet<Path>,
     /// The last comparison of two process specs.
     pub compared: Compared,
+    /// The members that the spec being applied adds, and that must wait for removed ones.
+    pub to_postpone: BTreeSet<Path>,
+    /// The roots of trees whose last removed member may have ended.
+    pub to_hand_over: BTreeSet<Path>,
     /// The work done so far, in the units of `steps.rs`.
     pub work: usize,
 }
@@ -79,6 +83,8 @@ impl<'a> Change<'a> {
             unindexed: BTreeSet::new(),
             unsearched: BTreeSet::new(),
             compared: Compared::default(),
+            to_postpone: BTreeSet::new(),
+            to_hand_over: BTreeSet::new(),
             work: 0,
         }
     }
@@ -196,6 +202,11 @@ impl Change<'_> {
             return first_few(names);
         }
         names.into_iter().map(|name| name.to_string()).collect::<Vec<_>>().join(", ")
+    }
+
+    /// A number with its noun, for a stored text. The older rules always use the plural.
+    pub fn quantity(&self, count: usize, one: &str, many: &str) -> String {
+        format!("{count} {}", if count == 1 && self.cluster.follows(RULES_4) { one } else { many })
     }
 
     /// Records what was decided about an ending.

@@ -27,8 +27,8 @@ mod member;
 
 pub use children::{Children, Tail};
 pub use member::{
-    Body, DownReason, Group, HistoryEntry, Member, Pending, Place, Process, ProcessPhase, Refusal, Run, Stage,
-    StopReason, Supervisor, SupervisorPhase, Then,
+    Body, DownReason, Group, Handover, HistoryEntry, Member, Pending, Place, Process, ProcessPhase, Refusal, Run,
+    Stage, StopReason, Supervisor, SupervisorPhase, Then,
 };
 
 /// The replicated state.

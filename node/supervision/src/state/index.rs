@@ -50,6 +50,8 @@ pub(crate) struct Index {
     pub apart: Queue,
     /// The mailboxes that try a message alone on a node, or wait to do so.
     pub trials: OrdSet<Path>,
+    /// The members that are being removed.
+    pub removed: OrdSet<Path>,
     pub siblings: siblings::Candidates,
     pub spread: spread::Spread,
 }
@@ -60,6 +62,8 @@ impl Index {
         let mut index = Self::default();
         index.update(cluster, cluster.members.keys());
         cluster.members.iter().for_each(|(path, member)| index.spread.update(path, member));
+        index.removed =
+            cluster.members.iter().filter(|(_, member)| member.removed).map(|(path, _)| path.clone()).collect();
         cluster.mail.keys().for_each(|path| index.update_trials(cluster, path));
         index
     }
@@ -219,9 +223,9 @@ impl Cluster {
 
 /// The invariant that the indexes match the state.
 pub(crate) fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
-    let (Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings, spread }, built) =
+    let (Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings, spread, removed }, built) =
         (&cluster.index, Index::of(cluster));
-    let kept = (due, waiting, colocated, to_leave, leaving, apart, trials, spread);
+    let kept = (due, waiting, colocated, to_leave, leaving, apart, trials, spread, removed);
     let built = (
         &built.due,
         &built.waiting,
@@ -231,6 +235,7 @@ pub(crate) fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), Strin
         &built.apart,
         &built.trials,
         &built.spread,
+        &built.removed,
     );
     if kept != built {
         return Err(format!("the indexes hold {kept:?}, and the state gives {built:?}"));

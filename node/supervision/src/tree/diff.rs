@@ -6,23 +6,45 @@ use std::sync::Arc;
 use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::{ChildSpec, ProcessSpec, SupervisorSpec, TreeSpec, Work};
+use pando_protocol::spec::{ChildSpec, ProcessSpec, Ready, SupervisorSpec, TreeSpec, Work};
 
 use crate::placement::choice::has_labels;
-use crate::state::cluster::{Body, Cluster, Member, Node, Supervisor};
+use crate::state::cluster::{Body, Cluster, DownReason, Member, Node, Process, ProcessPhase, Stage, Supervisor};
+use crate::state::subtree::within;
+use crate::versions::RULES_4;
 
-/// What applying a spec would do, in tree order. Empty: everything is so already.
-///
-/// # Errors
-/// A tree that is being deleted, and a process that would become a supervisor or the other way round.
-pub fn differences(cluster: &Cluster, spec: &TreeSpec) -> Result<Vec<Difference>, Rejection> {
+/// The key that turns a process into a pool.
+const CONVERSION: &str = "count";
+
+/// Compares a spec with its tree, in tree order. It does not know yet which of the changed children have to move.
+pub(crate) fn compare(cluster: &Cluster, spec: &TreeSpec) -> Result<Vec<Difference>, Rejection> {
     let root = Path::root(&spec.name);
     if cluster.member(&root).is_some_and(|member| member.removed) {
         return Err(Rejection::BeingDeleted(spec.name.clone()));
     }
     let mut found = Vec::new();
     compare_supervisor(cluster, &root, &spec.root, None, &mut found)?;
+    if cluster.follows(RULES_4) {
+        postpone_additions(cluster, &root, &mut found);
+    }
     Ok(found)
+}
+
+/// Makes the added members wait if a removed process still runs, whether this spec removes it or an earlier one did.
+fn postpone_additions(cluster: &Cluster, root: &Path, found: &mut [Difference]) {
+    let converts = |one: &Difference| one.keys == [CONVERSION];
+    let removed = found.iter().filter(|one| one.what == DifferenceKind::Removed || converts(one));
+    let now = removed.flat_map(|one| cluster.walk(&one.path)).find(|path| cluster.run(path).is_some());
+    let added: BTreeSet<_> =
+        found.iter().filter(|one| one.what == DifferenceKind::Added).map(|one| &one.path).collect();
+    let earlier =
+        within(&cluster.index.removed, root).find(|path| cluster.run(path).is_some() && !added.contains(path));
+    for one in found.iter_mut().filter(|one| one.what == DifferenceKind::Added || converts(one)) {
+        // More workers for a running pool cannot be an earlier child under a new name.
+        let parent = one.path.parent().and_then(|parent| cluster.supervisor(&parent));
+        let scales_up = parent.is_some_and(|parent| parent.is_pool && parent.is_up());
+        one.waits_for = now.as_ref().or(earlier.filter(|_| !scales_up)).cloned();
+    }
 }
 
 fn compare_supervisor(
@@ -33,7 +55,7 @@ fn compare_supervisor(
     found: &mut Vec<Difference>,
 ) -> Result<(), Rejection> {
     match cluster.member(path) {
-        None => found.push(difference(path, DifferenceKind::Added)),
+        None => found.push(Difference::new(path.clone(), DifferenceKind::Added)),
         Some(member) => {
             let Body::Supervisor(known) = &member.body else {
                 return Err(kind_changed(path, member, "process", "supervisor"));
@@ -41,14 +63,14 @@ fn compare_supervisor(
             let mut keys = own_keys(member, child);
             supervisor_keys(known, spec, &mut keys);
             if member.removed {
-                found.push(difference(path, DifferenceKind::Added));
+                found.push(Difference::new(path.clone(), DifferenceKind::Added));
             } else if !keys.is_empty() {
-                found.push(Difference { path: path.clone(), what: DifferenceKind::Changed, keys });
+                found.push(Difference { path: path.clone(), what: DifferenceKind::Changed, keys, waits_for: None });
             }
             let named = names(spec);
             for gone in known.children.iter().filter(|id| !named.contains(id)).map(|id| path.child(id)) {
-                if cluster.member(&gone).is_some_and(|member| !member.removed) {
-                    found.push(difference(&gone, DifferenceKind::Removed));
+                if cluster.member(&gone).is_some_and(|member| !member.removed || member.is_converting()) {
+                    found.push(Difference::new(gone, DifferenceKind::Removed));
                 }
             }
         }
@@ -56,7 +78,16 @@ fn compare_supervisor(
     let mut compared = Compared::default();
     for child in &spec.children {
         let below = path.child(&child.id);
+        let converting = cluster.member(&below).filter(|known| changes_kind(known, child) && cluster.follows(RULES_4));
         match &child.work {
+            Work::Pool(pool) if converting.is_some() => {
+                compare_conversion(cluster, &below, child, &pool.process, found)?;
+            }
+            Work::Process(spec)
+                if converting.is_some() && cluster.supervisor(&below).is_some_and(|known| known.is_pool) =>
+            {
+                compare_conversion(cluster, &below, child, spec, found)?;
+            }
             Work::Supervisor(spec) => compare_supervisor(cluster, &below, spec, Some(child), found)?,
             Work::Process(spec) => compare_process(cluster, &below, child, spec, &mut compared, found)?,
             Work::Pool(_) => {
@@ -68,6 +99,31 @@ fn compare_supervisor(
     Ok(())
 }
 
+/// A process becomes a pool, or a pool becomes a process.
+fn compare_conversion(
+    cluster: &Cluster,
+    path: &Path,
+    child: &ChildSpec,
+    spec: &ProcessSpec,
+    found: &mut Vec<Difference>,
+) -> Result<(), Rejection> {
+    if cluster.child_spec(path) == Some(child) {
+        return Ok(()); // It is under way.
+    }
+    let old = cluster.walk(path);
+    old.iter().try_for_each(|old| refuse_to_strand(cluster, old, spec))?;
+    found
+        .push(Difference { keys: vec![CONVERSION.into()], ..Difference::new(path.clone(), DifferenceKind::Restarted) });
+    found.extend(old.into_iter().skip(1).map(|worker| Difference::new(worker, DifferenceKind::Removed)));
+    let new = child.as_supervisor().into_iter().flat_map(|pool| pool.children);
+    found.extend(new.map(|worker| Difference::new(path.child(&worker.id), DifferenceKind::Added)));
+    Ok(())
+}
+
+pub(crate) fn changes_kind(known: &Member, child: &ChildSpec) -> bool {
+    matches!(known.body, Body::Process(_)) != matches!(child.work, Work::Process(_))
+}
+
 fn compare_process(
     cluster: &Cluster,
     path: &Path,
@@ -77,7 +133,7 @@ fn compare_process(
     found: &mut Vec<Difference>,
 ) -> Result<(), Rejection> {
     let Some(member) = cluster.member(path) else {
-        found.push(difference(path, DifferenceKind::Added));
+        found.push(Difference::new(path.clone(), DifferenceKind::Added));
         return Ok(());
     };
     let Body::Process(process) = &member.body else {
@@ -86,14 +142,17 @@ fn compare_process(
     let mut keys = own_keys(member, Some(child));
     keys.extend(compared.keys(&process.spec, spec));
     if member.removed {
-        found.push(difference(path, DifferenceKind::Added));
+        found.push(Difference::new(path.clone(), DifferenceKind::Added));
     } else if !keys.is_empty() {
-        let what =
-            if restarts_not(&process.spec, spec, &keys) { DifferenceKind::Changed } else { DifferenceKind::Restarted };
-        if keys.iter().any(|key| matches!(key.as_str(), "place" | "slots")) {
+        let what = if needs_restart(cluster, process, spec, &keys) {
+            DifferenceKind::Restarted
+        } else {
+            DifferenceKind::Changed
+        };
+        if affects_placement(&keys) {
             refuse_to_strand(cluster, path, spec)?;
         }
-        found.push(Difference { path: path.clone(), what, keys });
+        found.push(Difference { path: path.clone(), what, keys, waits_for: None });
     }
     Ok(())
 }
@@ -119,7 +178,7 @@ fn names(spec: &SupervisorSpec) -> BTreeSet<&ChildId> {
     spec.children.iter().map(|child| &child.id).collect()
 }
 
-fn own_keys(member: &Member, child: Option<&ChildSpec>) -> Vec<String> {
+pub(crate) fn own_keys(member: &Member, child: Option<&ChildSpec>) -> Vec<String> {
     let mut keys = Vec::new();
     if let Some(ChildSpec { id: _, restart, backoff, significant, work: _ }) = child {
         push_if(&mut keys, member.restart != *restart, "restart");
@@ -173,10 +232,29 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     push_if(keys, known.mailbox != *mailbox, "mailbox");
 }
 
-/// Whether a process need not be restarted for another spec: they differ at most in a mailbox that both have.
-/// `keys` are the keys that differ.
-pub(crate) fn restarts_not(known: &ProcessSpec, spec: &ProcessSpec, keys: &[String]) -> bool {
-    known.mailbox.is_some() == spec.mailbox.is_some() && keys.iter().all(|key| key == "mailbox")
+/// Whether a process must start afresh for a new spec. `keys` are the keys that differ.
+pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSpec, keys: &[String]) -> bool {
+    keys.iter().any(|key| match (key.as_str(), &known.phase) {
+        ("mailbox", _) => known.spec.mailbox.is_some() != spec.mailbox.is_some(),
+        // The guard learns of `on_disconnect` only when it starts the process.
+        ("command" | "env" | "cwd" | "on_disconnect", _) => true,
+        _ if !cluster.follows(RULES_4) => true,
+        // A child that waits to start has no process to spare, and it should not wait out its backoff.
+        (_, ProcessPhase::Pending(_) | ProcessPhase::Down(DownReason::Supervisor)) => true,
+        (_, ProcessPhase::Assigned(run)) if run.stage == Stage::Assigned && !run.delay.is_zero() => true,
+        // These keys decided that the child stays down.
+        ("restart" | "normal_exit" | "on_exit", ProcessPhase::Down(DownReason::Finished | DownReason::Rule)) => true,
+        ("place" | "slots", _) => known.place.is_some(),
+        // Before a process is ready, its runner can only exchange one probe for another.
+        ("ready", ProcessPhase::Assigned(run)) if !matches!(run.stage, Stage::Ready { .. }) => {
+            !matches!((&known.spec.ready, &spec.ready), (Ready::Exec { .. }, Ready::Exec { .. }))
+        }
+        _ => false,
+    })
+}
+
+pub(crate) fn affects_placement(keys: &[String]) -> bool {
+    keys.iter().any(|key| matches!(key.as_str(), "place" | "slots"))
 }
 
 /// The last comparison of two process specs. The workers of a pool share a spec of up to 64 KiB, which is compared only once.
@@ -202,10 +280,6 @@ fn push_if(keys: &mut Vec<String>, differs: bool, key: &str) {
     if differs {
         keys.push(key.to_owned());
     }
-}
-
-fn difference(path: &Path, what: DifferenceKind) -> Difference {
-    Difference { path: path.clone(), what, keys: Vec::new() }
 }
 
 fn kind_changed(path: &Path, member: &Member, from: &str, to: &str) -> Rejection {

@@ -9,7 +9,10 @@ use pando_protocol::rejection::Rejection;
 use crate::command::EventKind;
 use crate::state::change::Change;
 use crate::state::cluster::{Body, DownReason, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then};
+use crate::state::subtree::upwards;
 use crate::tree::diff::nearest;
+use crate::tree::supervisors::is_finished;
+use crate::versions::RULES_4;
 
 impl Change<'_> {
     /// Lets a member run again: one that was stopped, one that ended, one that a rule stopped.
@@ -27,8 +30,20 @@ impl Change<'_> {
             return Ok(Vec::new());
         }
         let parent_up = path.parent().is_none_or(|parent| self.supervisor(&parent).is_up());
+        let root = Path::root(&path.tree());
+        let fails = matches!(
+            self.supervisor(&root).phase,
+            SupervisorPhase::Failed(_) | SupervisorPhase::Stopping { then: Then::Fail(_), .. }
+        );
         if !parent_up && !was_held {
             return Err(self.parent_down(path));
+        }
+        if fails && *path != root && self.cluster.follows(RULES_4) {
+            let why = format!(
+                "cannot run now: its supervisor {root} is not up, because the tree has failed; \
+                 `pando restart {root} && pando start {path}` starts both"
+            );
+            return Err(Rejection::WrongState { path: path.clone(), why });
         }
         self.let_go(path);
         if parent_up && self.member(path).is_down() {
@@ -37,7 +52,7 @@ impl Change<'_> {
             self.end_delay_of_group(path);
         }
         self.event(EventKind::MemberStarted, Some(path), None, format!("{path} was started by an operator"));
-        Ok(vec![difference(path, DifferenceKind::Started)])
+        Ok(vec![self.start_difference(path, DifferenceKind::Started)])
     }
 
     /// Ends the operator's hold on a member. One that is still stopping for it starts again once it is down.
@@ -96,7 +111,7 @@ impl Change<'_> {
             },
         }
         self.event(EventKind::MemberStopped, Some(path), None, format!("{path} was stopped by an operator"));
-        Ok(vec![difference(path, DifferenceKind::Stopped)])
+        Ok(vec![Difference::new(path.clone(), DifferenceKind::Stopped)])
     }
 
     /// Stops a member as [`Self::operator_stop`] does, and marks it as dangerous to start.
@@ -148,7 +163,18 @@ impl Change<'_> {
             },
         }
         self.end_delay_of_group(path); // Last: what is stopped here gives its own delay to the group that takes it down.
-        Ok(vec![difference(path, DifferenceKind::Restarted)])
+        Ok(vec![self.start_difference(path, DifferenceKind::Restarted)])
+    }
+
+    /// The answer to `start` or `restart`. If the member cannot start yet, the answer says what it waits for.
+    fn start_difference(&self, path: &Path, what: DifferenceKind) -> Difference {
+        let stays_down =
+            |above: &Path| self.cluster.member(above).is_some_and(|above| above.held || is_finished(above));
+        let (what, waits_for) = match upwards(path).skip(1).filter(stays_down).last() {
+            Some(above) if self.cluster.follows(RULES_4) => (DifferenceKind::Changed, Some(above)),
+            Some(_) | None => (what, self.cluster.awaited_removal(path)),
+        };
+        Difference { waits_for, ..Difference::new(path.clone(), what) }
     }
 
     fn has_failed(&self, path: &Path) -> bool {
@@ -164,6 +190,11 @@ impl Change<'_> {
 
     fn known(&self, path: &Path) -> Result<(), Rejection> {
         match self.cluster.member(path) {
+            Some(member) if member.is_converting() => {
+                let why =
+                    "is stopping because its key count was added or removed: try again once it has stopped".to_owned();
+                Err(Rejection::WrongState { path: path.clone(), why })
+            }
             Some(member) if member.removed => {
                 let why = "is being removed, and its last processes are stopping: wait until it is gone".to_owned();
                 Err(Rejection::WrongState { path: path.clone(), why })
@@ -172,8 +203,4 @@ impl Change<'_> {
             None => Err(Rejection::NoSuchPath { path: path.clone(), nearest: nearest(self.cluster, path) }),
         }
     }
-}
-
-fn difference(path: &Path, what: DifferenceKind) -> Difference {
-    Difference { path: path.clone(), what, keys: Vec::new() }
 }

@@ -16,14 +16,28 @@ use crate::mail::MAIL_RULES;
 use crate::placement::choice::can_return_alone;
 use crate::state::change::Change;
 use crate::state::cluster::{
-    Body, DownReason, Member, Process, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then,
+    Body, Cluster, DownReason, Handover, Member, Process, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then,
 };
 use crate::state::sharing::share;
-use crate::tree::diff::restarts_not;
-pub use crate::tree::diff::{differences, nearest};
+pub use crate::tree::diff::nearest;
+use crate::tree::diff::{affects_placement, changes_kind, compare, needs_restart, own_keys};
+use crate::versions::RULES_4;
 
 /// Paths that a cluster can hold.
 pub const MAX_PATHS: usize = 100_000;
+
+/// What applying a spec would do, in tree order. It is empty if the tree matches the spec.
+///
+/// # Errors
+/// The reason for which the tree cannot be changed in this way.
+pub fn differences(cluster: &Cluster, spec: &TreeSpec) -> Result<Vec<Difference>, Rejection> {
+    let found = compare(cluster, spec)?;
+    if !found.iter().any(|difference| affects_placement(&difference.keys)) {
+        return Ok(found);
+    }
+    // Which children move depends on all the others, so a copy of the state tries it out.
+    Change::new(&mut cluster.clone(), 0).apply_spec(spec.clone(), Leftover::DeadLetter)
+}
 
 impl Change<'_> {
     /// Does what an operator asks.
@@ -73,7 +87,7 @@ impl Change<'_> {
     fn apply_spec(&mut self, mut spec: TreeSpec, leftover: Leftover) -> Result<Vec<Difference>, Rejection> {
         spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
         self.refuse_before_its_rules(&spec)?;
-        let differences = differences(self.cluster, &spec)?;
+        let mut differences = compare(self.cluster, &spec)?;
         let root = Path::root(&spec.name);
         if leftover == Leftover::Refuse {
             self.mail().refuse_to_lose_mail(&root, Some(&spec.root))?;
@@ -90,9 +104,18 @@ impl Change<'_> {
         share(&mut spec, self.cluster);
         let spec = Arc::new(spec);
         self.cluster.trees.insert(spec.name.clone(), spec.clone());
-        let text = format!("tree {} applied: {} differences", spec.name, differences.len());
+        let text =
+            format!("tree {} applied: {}", spec.name, self.quantity(differences.len(), "difference", "differences"));
         self.event(EventKind::TreeApplied, Some(&root), None, text);
+        let before = self.cluster.follows(RULES_4).then(|| self.cluster.clone());
+        self.to_postpone =
+            differences.iter().filter_map(|one| one.waits_for.as_ref().map(|_| one.path.clone())).collect();
         self.put_supervisor(&root, &spec.root, None);
+        if let Some(before) = before {
+            differences.iter_mut().filter(|one| affects_placement(&one.keys)).for_each(|one| self.refit(one, &before));
+            self.update_stops(&root, &spec.root, &before);
+            self.to_hand_over.insert(root.clone());
+        }
         self.mail().put_mailboxes(&root, Some(&spec.root), leftover);
         self.rouse_root(&root);
         self.end_delays(&differences);
@@ -116,9 +139,13 @@ impl Change<'_> {
             return Err(Rejection::NoSuchPath { path: pool.clone(), nearest: nearest(self.cluster, pool) });
         }
         let is_pool = |path: &Path| self.cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool);
-        if !is_pool(pool) {
+        // A converting member is about to be of the other kind.
+        if is_pool(pool) == self.cluster.member(pool).is_some_and(Member::is_converting) {
             let why = match pool.parent().filter(is_pool) {
                 Some(of) => format!("is a worker of the pool {of}: scale that"),
+                None if self.cluster.follows(RULES_4) && self.cluster.process(pool).is_some() => {
+                    "is no pool: add the key count to its spec and apply that; a worker keeps its mailbox".into()
+                }
                 None => "is no pool: only a child with the key count is".into(),
             };
             return Err(Rejection::WrongState { path: pool.clone(), why });
@@ -154,7 +181,7 @@ impl Change<'_> {
     /// A new spec gives a supervisor that waits out its delay another try, and a group that does, where it changed or took out something
     /// at or below them: they may have failed for that.
     fn end_delays(&mut self, differences: &[Difference]) {
-        for Difference { path, what, keys } in differences {
+        for Difference { path, what, keys, .. } in differences {
             if *what == DifferenceKind::Added || keys == &["mailbox"] {
                 continue;
             }
@@ -177,20 +204,18 @@ impl Change<'_> {
             false => self.add(path, child, Body::Supervisor(new_supervisor(spec, is_pool(child)))),
             true => self.update_supervisor(path, spec, child),
         }
-        for child in &spec.children {
-            let below = path.child(&child.id);
-            match &child.work {
-                Work::Supervisor(spec) => self.put_supervisor(&below, spec, Some(child)),
-                Work::Process(spec) => self.put_process(&below, child, spec),
-                Work::Pool(_) => {
-                    let pool = child.as_supervisor().unwrap_or_else(|| unreachable!("a pool"));
-                    self.put_supervisor(&below, &pool, Some(child));
-                }
-            }
-        }
-        // The list names only members that exist by now: stopping walks it.
+        let converts = |child: &&ChildSpec| {
+            self.cluster.member(&path.child(&child.id)).is_some_and(|known| changes_kind(known, child))
+        };
+        let (converting, others): (Vec<_>, Vec<_>) = spec.children.iter().partition(converts);
+        others.into_iter().for_each(|child| self.put_child(&path.child(&child.id), child));
+        // Stopping walks the list of children, so all of them must exist by now.
         for id in self.put_children(path, spec).iter().rev() {
-            self.remove(&path.child(id));
+            self.remove(&path.child(id), None);
+        }
+        for child in converting {
+            self.take_back(&path.child(&child.id));
+            self.remove(&path.child(&child.id), Some(Handover::Converting));
         }
         for child in &spec.children {
             let below = path.child(&child.id);
@@ -199,6 +224,15 @@ impl Change<'_> {
             }
         }
         self.unsettled.insert(path.clone());
+    }
+
+    /// Adds or updates a child and everything below it.
+    pub fn put_child(&mut self, path: &Path, child: &ChildSpec) {
+        match &child.work {
+            Work::Supervisor(spec) => self.put_supervisor(path, spec, Some(child)),
+            Work::Process(spec) => self.put_process(path, child, spec),
+            Work::Pool(_) => child.as_supervisor().iter().for_each(|pool| self.put_supervisor(path, pool, Some(child))),
+        }
     }
 
     /// Puts the children of a supervisor into the order of the spec; returns those that are not in it, which stand last. What its
@@ -253,20 +287,29 @@ impl Change<'_> {
             return self.add(path, Some(child), Body::Process(new_process(spec)));
         }
         let returns = self.take_back(path);
-        let known = self.process(path).spec.clone();
-        let keys = self.compared.keys(&known, spec);
-        let changed = self.update_own(path, child) | !restarts_not(&known, spec, &keys);
-        if !changed && !keys.is_empty() {
+        let mut keys = own_keys(self.member(path), Some(child));
+        let Some(known) = self.cluster.process(path) else { return };
+        keys.extend(self.compared.keys(&known.spec, spec));
+        let restarts = !keys.is_empty() && needs_restart(self.cluster, known, spec, &keys);
+        self.update_own(path, child);
+        if !restarts && !keys.is_empty() {
             self.process(path).spec = spec.clone();
-            // Only its mailbox is another: the run goes on, and its runner has to know.
+            self.cluster.update_spread(path);
+            // The run goes on, so its runner needs the new spec.
             if let Some((node, session)) = self.cluster.run(path).map(|run| (run.node.clone(), run.session)) {
                 self.touch(&node, session);
             }
         }
-        if !returns && !changed {
-            return;
+        if returns || restarts || keys.iter().any(|key| key != "mailbox") {
+            self.forgive(path);
         }
-        self.forgive(path);
+        if returns || restarts {
+            self.restart_for_update(path, spec);
+        }
+    }
+
+    /// Runs a process afresh with a new spec, unless an operator has stopped it.
+    pub fn restart_for_update(&mut self, path: &Path, spec: &Arc<ProcessSpec>) {
         self.mail().worker_replaced(path);
         let way_back = self.keeps_way_back(path).then(|| self.take_place(path)).flatten();
         self.release_place(path); // The new spec may need more room, or another node.
@@ -296,11 +339,15 @@ impl Change<'_> {
     /// A member that comes back while it is being removed is as good as new: it runs once what still stops is down. Whether it
     /// was being removed.
     fn take_back(&mut self, path: &Path) -> bool {
-        let member = self.member(path);
-        if !std::mem::replace(&mut member.removed, false) {
+        if !std::mem::replace(&mut self.member(path).removed, false) {
             return false;
         }
-        (member.held, member.quarantined) = (false, false);
+        self.cluster.index.removed.remove(path);
+        let handover = self.to_postpone.contains(path).then_some(Handover::Postponed);
+        let member = self.member(path);
+        if std::mem::replace(&mut member.handover, handover) != Some(Handover::Converting) {
+            (member.held, member.quarantined) = (false, false);
+        }
         match &mut member.body {
             Body::Process(process) => {
                 if let ProcessPhase::Down(reason) = &mut process.phase {
@@ -346,6 +393,8 @@ impl Change<'_> {
             node_losses: Default::default(),
             endings: Default::default(),
             body,
+            handover: self.to_postpone.contains(path).then_some(Handover::Postponed),
+            exits: Default::default(),
         };
         self.counted.void();
         self.reindex(path);
@@ -353,9 +402,11 @@ impl Change<'_> {
     }
 
     /// Takes a member out: forgotten at once where it is down, else when it is. What waits below it waits no longer.
-    fn remove(&mut self, path: &Path) {
+    fn remove(&mut self, path: &Path, handover: Option<Handover>) {
         for below in self.cluster.walk(path) {
-            self.member(&below).removed = true;
+            let member = self.member(&below);
+            (member.removed, member.handover) = (true, handover.filter(|_| below == *path));
+            self.cluster.index.removed.insert(below.clone());
             self.stand_down(&below);
             self.release_place(&below);
             self.unsettled.insert(below);
@@ -365,7 +416,7 @@ impl Change<'_> {
             return self.forget(path);
         }
         match &member.body {
-            Body::Process(_) => self.stop_run(path, StopReason::Removed),
+            Body::Process(_) => self.stop_run(path, handover.map_or(StopReason::Removed, |_| StopReason::Update)),
             Body::Supervisor(_) => self.stop_supervisor(path, Then::Down(DownReason::Supervisor)),
         }
     }
@@ -381,18 +432,21 @@ impl Change<'_> {
             self.mail().refuse_to_lose_mail(&root, None)?;
         }
         self.mail().put_mailboxes(&root, None, leftover);
-        self.remove(&root);
-        Ok(vec![Difference { path: root, what: DifferenceKind::Removed, keys: Vec::new() }])
+        self.remove(&root, None);
+        Ok(vec![Difference::new(root, DifferenceKind::Removed)])
     }
 
     /// Forgets a removed member that is down, and all below it; goes on with what waited for that.
     pub fn forget(&mut self, path: &Path) {
         self.release_places_below(path);
         self.unsettled.insert(path.clone());
+        self.to_hand_over.insert(Path::root(&path.tree()));
+        let converting = self.cluster.member(path).filter(|member| member.is_converting()).cloned();
         for gone in self.cluster.walk(path) {
             self.mail().worker_gone(&gone);
             self.counted.void();
             self.cluster.members.remove(&gone);
+            self.cluster.index.removed.remove(&gone);
             self.cluster.index.siblings.forget(&gone);
             self.reindex(&gone);
         }
@@ -401,17 +455,20 @@ impl Change<'_> {
             self.cluster.trees.remove(&tree);
             return self.event(EventKind::TreeDeleted, Some(path), None, format!("tree {tree} is gone"));
         };
-        let name = path.name().to_owned();
-        let supervisor = self.supervisor(&parent);
-        let taken_down: Vec<ChildId> = supervisor.taken_down().iter().take(2).cloned().collect();
-        if let [first, next] = taken_down.as_slice()
-            && first.as_str() == name
-        {
-            let next = next.clone();
-            supervisor.take_down_from(next);
+        if let Some(former) = converting {
+            self.finish_conversion(path, former);
+        } else {
+            let supervisor = self.supervisor(&parent);
+            let taken_down: Vec<ChildId> = supervisor.taken_down().iter().take(2).cloned().collect();
+            if let [first, next] = taken_down.as_slice()
+                && first.as_str() == path.name()
+            {
+                let next = next.clone();
+                supervisor.take_down_from(next);
+            }
+            supervisor.children.remove(path.name());
         }
-        supervisor.children.remove(&name);
-        if supervisor.is_stopping() {
+        if self.supervisor(&parent).is_stopping() {
             self.advance_stop(&parent);
         }
     }
@@ -446,6 +503,17 @@ fn uses_mail(supervisor: &SupervisorSpec) -> bool {
 
 fn is_pool(child: Option<&ChildSpec>) -> bool {
     child.is_some_and(|child| matches!(child.work, Work::Pool(_)))
+}
+
+/// The body of a child that has not run yet. A supervisor gets its children later.
+pub(super) fn new_body(child: &ChildSpec) -> Body {
+    match (&child.work, &child.as_supervisor()) {
+        (Work::Process(spec), _) => Body::Process(new_process(spec)),
+        (Work::Supervisor(spec), pool) | (_, pool @ Some(spec)) => {
+            Body::Supervisor(new_supervisor(spec, pool.is_some()))
+        }
+        (Work::Pool(_), None) => unreachable!("a pool is a supervisor"),
+    }
 }
 
 fn new_supervisor(spec: &SupervisorSpec, is_pool: bool) -> Supervisor {

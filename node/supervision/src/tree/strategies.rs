@@ -235,7 +235,8 @@ impl Change<'_> {
     fn start_all(&mut self, path: &Path, after: Duration) {
         for id in self.supervisor(path).children.clone().iter() {
             let child = path.child(id);
-            if !is_down_for(self.member(&child), DownReason::Supervisor) || self.member(&child).removed {
+            let member = self.member(&child);
+            if !is_down_for(member, DownReason::Supervisor) || member.removed || member.is_postponed() {
                 continue;
             }
             match (&self.member(&child).body, after) {
@@ -355,7 +356,7 @@ fn is_down_for(member: &Member, reason: DownReason) -> bool {
 pub(crate) fn is_settled(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return true };
     match &member.body {
-        _ if member.removed => true,
+        _ if member.removed => !member.is_converting(),
         Body::Process(Process { phase, .. }) => match phase {
             ProcessPhase::Down(DownReason::Supervisor) | ProcessPhase::Pending(Pending { .. }) => false,
             ProcessPhase::Down(DownReason::Held | DownReason::Finished | DownReason::Rule) => true,

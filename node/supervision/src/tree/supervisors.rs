@@ -40,7 +40,7 @@ impl Change<'_> {
     /// The same, where a process is not placed before `brake` from now; what is below a supervisor is held back on its own.
     fn start_after(&mut self, path: &Path, brake: Duration) {
         let member = self.member(path);
-        if member.removed {
+        if member.removed || (member.is_postponed() && member.is_down()) {
             return;
         }
         let held = member.held;
@@ -216,12 +216,16 @@ impl Change<'_> {
             Budget::Pays { spent } => Ok(format!("budget of {supervisor}: {spent} of {} spent", budget(intensity))),
             Budget::Unlimited => Ok(format!("budget of {supervisor}: unlimited")),
             Budget::Spent { crashes, within } => {
-                let message = format!("{crashes} crashes in {}", human(within));
                 let mut earlier: Vec<_> = owner.window.crashes.iter().map(|crash| crash.cause.clone()).collect();
                 earlier.pop(); // The last is the cause itself.
-                Err(Escalation { message, cause, earlier })
+                Err(Escalation { message: self.crashes_in(crashes, within), cause, earlier })
             }
         }
+    }
+
+    /// The message of an escalation, such as `6 crashes in 10 s`.
+    pub fn crashes_in(&self, crashes: u32, within: Duration) -> String {
+        format!("{} in {}", self.quantity(crashes as usize, "crash", "crashes"), human(within))
     }
 
     /// A supervisor's budget is spent (or a rule says so): it stops its children and then fails.

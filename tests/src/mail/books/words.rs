@@ -40,7 +40,7 @@ impl Books {
                     if is_ruled && run.stopping.is_none() {
                         self.reach("ended by a rule");
                     }
-                    let asked = run.stopping.is_some() || is_ruled;
+                    let asked = run.stopping.is_some() || is_ruled || payers::is_stopped_with_its_node(step, exit);
                     let free = self.over(path, run, started, asked, step);
                     Ok((!free && !asked).then(|| path.clone()))
                 }

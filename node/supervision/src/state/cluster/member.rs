@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::cause::{CauseChain, CauseClass};
+use pando_protocol::added;
+use pando_protocol::cause::{CauseChain, CauseClass, ExitKind};
 use pando_protocol::ids::{ChildId, Incarnation, NodeName, SessionId};
-use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, ProcessSpec, Restart, Strategy};
+use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, ProcessSpec, Restart, Shutdown, Signal, Strategy};
 use serde::{Deserialize, Serialize};
 
 use super::{Children, Tail};
@@ -45,6 +46,21 @@ pub struct Member {
     pub endings: BTreeMap<CauseClass, u64>,
     /// What it is.
     pub body: Body,
+    /// Its part in the change from an old spec to a new one.
+    #[serde(default, with = "added::Handover")]
+    pub handover: Option<Handover>,
+    /// How often its runs ended, in more detail than `endings`.
+    #[serde(default, with = "added::Exits")]
+    pub exits: BTreeMap<ExitKind, u64>,
+}
+
+/// The part of a member in the change from an old spec to a new one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Handover {
+    /// It was added, and stays down until all removed members of its tree have ended.
+    Postponed,
+    /// It turns from a process into a pool, or back. It counts as removed until it is down.
+    Converting,
 }
 
 /// What a member is.
@@ -93,6 +109,9 @@ pub struct Refusal {
     pub at: Duration,
     /// What the node said.
     pub why: String,
+    /// The time from the first failure to `at`.
+    #[serde(default, with = "added::FailingFor")]
+    pub failing_for: Duration,
 }
 
 /// What a leaf does.
@@ -140,6 +159,9 @@ pub struct Run {
     pub stopping: Option<StopReason>,
     /// Whether it outlives the lease of its node (`on_disconnect = keep`), whatever its spec says by now.
     pub keep: bool,
+    /// How to stop it, if a new spec has changed that since its start.
+    #[serde(default, with = "added::RunStop")]
+    pub stop: Option<(Signal, Shutdown)>,
 }
 
 /// How far a run is, as reported.
@@ -369,6 +391,16 @@ impl Supervisor {
 }
 
 impl Member {
+    /// Whether it waits for removed members to end.
+    pub fn is_postponed(&self) -> bool {
+        self.handover == Some(Handover::Postponed)
+    }
+
+    /// Whether it stops in order to turn from a process into a pool, or back.
+    pub fn is_converting(&self) -> bool {
+        self.handover == Some(Handover::Converting)
+    }
+
     /// Whether nothing at or below it runs or will by itself.
     pub fn is_down(&self) -> bool {
         match &self.body {

@@ -78,6 +78,8 @@ fn pool() -> Member {
         phase: SupervisorPhase::Up { since: Duration::ZERO, group: Group::Settled },
     };
     Member {
+        handover: None,
+        exits: Default::default(),
         restart: Restart::Permanent,
         backoff: Backoff::default(),
         significant: false,

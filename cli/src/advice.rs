@@ -1,0 +1,37 @@
+//! Tells the author of a new tree what the default restart budgets do, because systemd and Compose behave differently.
+
+use pando_protocol::ids::Path;
+use pando_protocol::spec::{Intensity, SupervisorSpec, TreeSpec, Work};
+
+/// Each warning comes with the path that it is about, and is meant to be shown when that path is added. A spec that
+/// changes any budget gets none, because its author knows about budgets.
+pub fn on_default_budgets(spec: &TreeSpec) -> Vec<(Path, String)> {
+    let (root, mut pools) = (Path::root(&spec.name), Vec::new());
+    if !has_only_defaults(&root, &spec.root, &mut pools) {
+        return Vec::new();
+    }
+    let has_independent_children = spec.root.children.len() > 1 && !spec.root.strategy.is_group();
+    let of_root = has_independent_children.then_some((root, "all children stop until you restart the tree"));
+    let of_pools = pools.into_iter().map(|pool| (pool, "its healthy children are restarted too"));
+    let warning = |(path, effect)| {
+        let text = format!(
+            "the children of {path} share the default restart budget: if one of them keeps crashing, {effect}. \
+             To restart each child on its own, set intensity = \"unlimited\" for {path}"
+        );
+        (path, text)
+    };
+    of_root.into_iter().chain(of_pools).map(warning).collect()
+}
+
+/// Also collects the pools without a mailbox. Workers are left out, because their messages wait during a restart.
+fn has_only_defaults(path: &Path, spec: &SupervisorSpec, pools: &mut Vec<Path>) -> bool {
+    spec.intensity == Intensity::default()
+        && spec.children.iter().all(|child| match &child.work {
+            Work::Process(process) => process.intensity.is_none(),
+            Work::Supervisor(below) => has_only_defaults(&path.child(&child.id), below, pools),
+            Work::Pool(pool) => {
+                pools.extend((pool.count > 1 && pool.process.mailbox.is_none()).then(|| path.child(&child.id)));
+                pool.intensity == Intensity::default()
+            }
+        })
+}

@@ -1,0 +1,64 @@
+//! Children that a spec adds start only after the removed children of their tree have ended.
+//!
+//! The rules cannot tell a renamed child from a new one. Without this order, a rename would run two copies.
+
+use pando_protocol::ids::Path;
+use pando_protocol::spec::{ChildSpec, Work};
+
+use crate::state::change::Change;
+use crate::state::cluster::{Cluster, DownReason, Handover, Member, Supervisor};
+use crate::state::index::Sought;
+use crate::state::subtree::{upwards, within};
+use crate::tree::specs::new_body;
+use crate::tree::strategies::is_startable;
+
+impl Change<'_> {
+    /// Starts the postponed members of each tree whose last removed member has ended.
+    pub fn start_postponed(&mut self) {
+        while let Some(root) = self.to_hand_over.pop_first() {
+            if within(&self.cluster.index.removed, &root).next().is_some() {
+                continue;
+            }
+            let mut postponed = self.cluster.walk(&root);
+            postponed.retain(|path| self.cluster.member(path).is_some_and(Member::is_postponed));
+            postponed.iter().for_each(|path| self.member(path).handover = None);
+            for path in postponed {
+                let parent = path.parent().and_then(|parent| self.cluster.supervisor(&parent));
+                if parent.is_some_and(Supervisor::is_up) && is_startable(self.cluster, &path) {
+                    self.start_in_turn(&path);
+                }
+            }
+        }
+    }
+
+    /// Puts a pool in the place of a process that has ended, or the other way round. History, mailbox and hold stay.
+    pub fn finish_conversion(&mut self, path: &Path, former: Member) {
+        let Some(child) = self.cluster.child_spec(path).cloned() else { return };
+        let member = Member { removed: false, handover: Some(Handover::Postponed), body: new_body(&child), ..former };
+        self.cluster.members.insert(path.clone(), member.into());
+        self.put_child(path, &child);
+        self.forgive(path);
+        self.set_down(path, DownReason::Supervisor);
+    }
+}
+
+impl Cluster {
+    /// A removed member that must end before the member at `path` can start.
+    pub(crate) fn awaited_removal(&self, path: &Path) -> Option<Path> {
+        let is_postponed = |at: Path| self.member(&at).is_some_and(Member::is_postponed);
+        let root =
+            (!self.index.removed.is_empty() && upwards(path).any(is_postponed)).then(|| Path::root(&path.tree()))?;
+        let outermost = within(&self.index.removed, &root).next().cloned();
+        std::iter::successors(outermost, |removed| self.peek_child(removed, Sought::LastUp)).last()
+    }
+
+    /// The entry of a child in the spec that was applied last. The workers of a pool have none.
+    pub(crate) fn child_spec(&self, path: &Path) -> Option<&ChildSpec> {
+        let siblings = match self.child_spec(&path.parent()?).map(|parent| &parent.work) {
+            Some(Work::Supervisor(parent)) => &parent.children,
+            None if path.depth() == 2 => &self.trees.get(&path.tree())?.root.children,
+            Some(Work::Process(_) | Work::Pool(_)) | None => return None,
+        };
+        siblings.iter().find(|child| child.id.as_str() == path.name())
+    }
+}

@@ -1,0 +1,71 @@
+//! What a new spec means for processes that already run: their node, their slots and the way they are stopped.
+
+use pando_protocol::ids::Path;
+use pando_protocol::message::{Difference, DifferenceKind};
+use pando_protocol::spec::{Pool, ProcessSpec, Restart, SupervisorSpec, Work};
+
+use crate::nodes::drain::goes_on;
+use crate::placement::choice::{better_spread, free, has_labels};
+use crate::state::change::Change;
+use crate::state::cluster::{Cluster, ProcessPhase, StopReason};
+
+impl Change<'_> {
+    /// Moves a run if its node violates its new `place` or `slots`, and notes that in the difference.
+    pub fn refit(&mut self, Difference { path, what, .. }: &mut Difference, before: &Cluster) {
+        let Some((old, new)) = before.process(path).zip(self.cluster.process(path)) else { return };
+        let (spec, Some(run)) = (new.spec.clone(), self.cluster.run(path).cloned()) else { return };
+        let node = &self.cluster.nodes[&run.node];
+        let fits = has_labels(node, &spec) && u64::from(spec.slots) <= free(node) + u64::from(run.slots);
+        if run.stopping.is_none() && !fits {
+            *what = DifferenceKind::Moved;
+            return self.restart_for_update(path, &spec);
+        }
+        if let ProcessPhase::Assigned(resized) = &mut self.process(path).phase
+            && run.stopping.is_none()
+        {
+            resized.slots = spec.slots;
+            if let Some(session) = self.session(&run.node, run.session) {
+                session.used = session.used - run.slots + spec.slots;
+            }
+        }
+        let may_move = matches!(run.stopping, None | Some(StopReason::Update))
+            && self.member(path).restart != Restart::Temporary
+            && goes_on(self.cluster, path)
+            && !self.is_taken_down_with(path)
+            && !self.cluster.is_unreachable(&run);
+        if may_move
+            && old.spec.place.spread != spec.place.spread
+            && let Some((node, session)) = better_spread(self.view(), path, &run.node)
+        {
+            *what = if *what == DifferenceKind::Changed { DifferenceKind::Moved } else { *what };
+            self.keep_place(path, node, session);
+            self.stop_run(path, StopReason::Update);
+        }
+    }
+
+    /// Gives the runs below a supervisor their new stop signal and grace period. That includes the surplus workers of
+    /// a pool that shrinks.
+    pub fn update_stops(&mut self, path: &Path, spec: &SupervisorSpec, before: &Cluster) {
+        for child in &spec.children {
+            let below = path.child(&child.id);
+            match &child.work {
+                Work::Supervisor(spec) => self.update_stops(&below, spec, before),
+                Work::Process(process) | Work::Pool(Pool { process, .. }) => {
+                    self.cluster.walk(&below).iter().for_each(|run| self.update_stop(run, process, before));
+                }
+            }
+        }
+    }
+
+    fn update_stop(&mut self, path: &Path, new: &ProcessSpec, before: &Cluster) {
+        let was_running = before.run(path).is_some_and(|run| run.stopping.is_none());
+        let Some(old) = before.process(path).map(|process| &process.spec).filter(|_| was_running) else { return };
+        if (old.stop_signal, old.shutdown) != (new.stop_signal, new.shutdown)
+            && let ProcessPhase::Assigned(run) = &mut self.process(path).phase
+        {
+            // The new signal may mean something else to the old command.
+            let signal = if old.command == new.command { new.stop_signal } else { old.stop_signal };
+            run.stop = Some((signal, run.stopping.map_or(new.shutdown, |_| new.shutdown.max(old.shutdown))));
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! A child that a spec adds gets no run while a removed child of its tree still has the run that it had then.
+
+use std::collections::BTreeMap;
+
+use pando_protocol::ids::{Incarnation, Path};
+
+use super::payers::Step;
+
+/// The removed runs that each added process has to wait for.
+#[derive(Debug, Clone, Default)]
+pub struct Handovers(BTreeMap<Path, Vec<(Path, Incarnation)>>);
+
+impl Handovers {
+    /// Notes what a step added, and checks what it started.
+    ///
+    /// # Errors
+    /// An added process has started too early.
+    pub fn check(&mut self, Step { before, after, .. }: Step<'_>) -> Result<(), String> {
+        let removed = after.members.iter().filter(|(_, member)| member.removed && after.head.rules >= 4);
+        let removed: Vec<_> =
+            removed.filter_map(|(path, _)| Some((path.clone(), after.run(path)?.incarnation))).collect();
+        if removed.is_empty() {
+            self.0.clear();
+            return Ok(());
+        }
+        let scales_up = |path: &Path| path.parent().and_then(|at| before.supervisor(&at)).is_some_and(|at| at.is_pool);
+        for path in after.members.keys().filter(|path| after.process(path).is_some() && before.process(path).is_none())
+        {
+            let awaited = removed.iter().filter(|(old, _)| old.tree() == path.tree() && !scales_up(path));
+            self.0.insert(path.clone(), awaited.cloned().collect());
+        }
+        for (path, awaited) in &mut self.0 {
+            awaited.retain(|old| removed.contains(old));
+            if let (Some(_), Some((old, _))) = (after.run(path), awaited.first()) {
+                return Err(format!("added children wait for removed ones: {path} starts beside {old}"));
+            }
+        }
+        Ok(())
+    }
+}
