@@ -141,7 +141,8 @@ pub fn read_from(file_name: &str, format: Option<Format>, source: impl Read) -> 
     }
     let bytes = without_bom(&bytes);
     let text = str::from_utf8(bytes).map_err(|error| not_utf8(file_name.into(), &bytes[..error.valid_up_to()]))?;
-    let guess = if text.trim_start().starts_with('{') { Format::Json } else { Format::Toml };
+    let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with(['/', '*', '#']));
+    let guess = if first.is_some_and(|line| line.starts_with('{')) { Format::Json } else { Format::Toml };
     parse(file_name, format.unwrap_or(guess), text)
 }
 

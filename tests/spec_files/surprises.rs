@@ -105,6 +105,8 @@ fn a_stream_is_read_like_a_file() {
     let read = |bytes: &[u8]| spec_file::read_from("-", None, bytes).map_err(|error| error.to_string());
     let json = "\u{feff}{\"name\": \"shop\", \"children\": [{\"id\": \"web\", \"command\": [\"web\"]}]}";
     assert_eq!(read(json.as_bytes()), Ok(toml(CHILD).unwrap()));
+    assert!(read(b"// shop\n{}").unwrap_err().contains("comments are not allowed in JSON"));
+    assert!(read(b"```toml\nname = 'a'\n```").unwrap_err().contains("code fence"));
     assert!(read(b"\n# caf\xe9").unwrap_err().starts_with("-:2:6: not UTF-8"));
     assert!(read(b"n\0a\0m\0e\0").unwrap_err().contains("save the file as UTF-8"));
     assert!(read("é".repeat(MAX_FILE as usize).as_bytes()).unwrap_err().contains("larger than"));

@@ -1,5 +1,5 @@
-//! Finds the cause of syntax errors that come from pasting or saving: invisible characters and typographic quotes.
-//! A parser reports only what follows from them.
+//! Finds the cause of syntax errors that come from pasting or saving: invisible characters, typographic quotes and
+//! code fences. A parser reports only what follows from them.
 
 use super::invisible::{describe, is_invisible};
 use super::mistake::Finding;
@@ -12,6 +12,9 @@ pub(super) fn explain(text: &str, mut findings: Vec<Finding>) -> Vec<Finding> {
     if let Some(at) = text.find('\r').filter(|_| !text.trim_end().contains('\n')) {
         let what = "the lines end with a carriage return (CR) alone: save the file with LF or CRLF line ends";
         return vec![Finding::new(at..at + 1, what)];
+    }
+    if text.starts_with("```") {
+        return vec![Finding::new(0..3, "this is a Markdown code fence: remove the lines that begin with ```")];
     }
     for finding in findings.iter_mut().take(EXAMINED) {
         let start = text[..text.floor_char_boundary(finding.span.start)].rfind('\n').map_or(0, |end| end + 1);
