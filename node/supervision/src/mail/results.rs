@@ -9,6 +9,7 @@ use super::context::Mail;
 use super::crashes::Finding;
 use super::{Delivery, Pace, Payer};
 use crate::state::change::clipped;
+use crate::versions::RULES_4;
 
 /// What was given back waits so long at first.
 const FIRST_REST: Duration = Duration::from_millis(10);
@@ -78,9 +79,13 @@ impl Mail<'_> {
     fn done(&mut self, held: &Delivery, reply: Option<Payload>) {
         let Delivery { mailbox: at, message: number, worker, at: delivered, .. } = held;
         let (number, now) = (*number, self.now());
-        let reply = reply.filter(|reply| reply.len() <= MAX_PAYLOAD);
+        let is_dropped = reply.as_ref().is_some_and(|reply| reply.len() > MAX_PAYLOAD);
+        let reply = match is_dropped && self.cluster.follows(RULES_4) {
+            true => Err(format!("it is done, but its reply was dropped: it had more than {MAX_PAYLOAD} bytes")),
+            false => Ok(reply.filter(|_| !is_dropped)),
+        };
         self.close_strikes(at, number, Some(worker));
-        self.end_message(at, number, Ok(reply));
+        self.end_message(at, number, reply);
         let mailbox = self.mailbox(at);
         mailbox.ledger.done += 1;
         mailbox.ledger.worked += now.saturating_sub(*delivered);
