@@ -14,7 +14,9 @@ mod keys;
 mod layout;
 mod list;
 mod model;
+mod news;
 mod overlay;
+mod overlay_text;
 mod screen;
 #[cfg(test)]
 mod tests;

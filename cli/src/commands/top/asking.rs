@@ -9,7 +9,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::deed::Deed;
-use super::model::{Answer, EVENTS_KEPT, News, Watched};
+use super::model::EVENTS_KEPT;
+use super::news::{Answer, News, Watched};
 use crate::commands::logs::{self, LogLayout};
 use crate::connection::{Connection, Read};
 use crate::exit::{Code, Failure};

@@ -6,11 +6,12 @@ use std::time::Duration;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::MailboxRow;
 use pando_protocol::message::ViewAge;
-use pando_protocol::view::{EventRow, Explanation, NodeRow, TreeRow};
+use pando_protocol::view::{EventRow, NodeRow, TreeRow};
 use tokio::time::Instant;
 
 use super::deed::Deed;
 use super::list::{List, Row};
+use super::news::{Answer, News, Watched};
 use super::overlay::{Overlay, Sheet};
 use crate::commands::tree::stems;
 use crate::connection::{Read, unconfirmed};
@@ -43,49 +44,6 @@ impl Pane {
         let by = if forward { 1 } else { Self::ALL.len() - 1 };
         Self::ALL[(self as usize + by) % Self::ALL.len()]
     }
-}
-
-/// An answer of the cluster, or why there is none.
-#[derive(Debug)]
-pub struct Answer<T> {
-    /// When it was asked: what is seen is so old.
-    pub asked: Instant,
-    /// The endpoint that was asked.
-    pub endpoint: String,
-    /// The rows.
-    pub told: Result<Read<Vec<T>>, String>,
-}
-
-/// What is told from outside.
-#[derive(Debug)]
-pub enum News {
-    /// The rows of the trees.
-    Tree(Answer<TreeRow>),
-    /// The mailboxes.
-    Mailboxes(Answer<MailboxRow>),
-    /// The nodes.
-    Nodes(Answer<NodeRow>),
-    /// Something happened.
-    Event(EventRow),
-    /// Why a member is as it is, or why that is not known.
-    Explained(Path, Result<Box<Explanation>, String>),
-    /// A line of the log of a member.
-    Log(Path, String),
-    /// Something about the log of a member that is no line of it.
-    LogRemark(Path, String),
-    /// A deed was done, with so many differences, or refused.
-    Done(Deed, Result<usize, String>),
-}
-
-/// What is to be asked again and again beside the panes, for what is open.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Watched {
-    /// Nothing.
-    Nothing,
-    /// Why a member is as it is.
-    Explain(Path),
-    /// What a member writes.
-    Logs(Path),
 }
 
 /// What the screen shows.
@@ -123,7 +81,7 @@ pub struct Model {
     pub notice: Option<String>,
     /// The endpoint that is asked now.
     pub trying: String,
-    /// The age of the newest picture of the trees: when it was asked for, and by whom it was told.
+    /// The age of the newest picture of the trees: when it was asked for, and which node answered.
     seen: Option<(Instant, ViewAge)>,
     /// Whether it is fine that no leader confirmed it.
     is_stale_fine: bool,
@@ -163,7 +121,7 @@ impl Model {
         }
     }
 
-    /// Takes in what was told.
+    /// Takes in an update.
     pub fn hear(&mut self, news: News, now: Instant) {
         self.is_changed = true;
         match news {

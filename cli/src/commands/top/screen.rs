@@ -16,7 +16,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use super::asking::{self, Scope};
 use super::deed::Deed;
 use super::keys::Wish;
-use super::model::{Model, News, Watched};
+use super::model::Model;
+use super::news::{News, Watched};
 use super::view::{self, Look};
 use crate::connection::Connection;
 use crate::exit::Failure;
@@ -35,7 +36,7 @@ const NEWS_WAITING: usize = 64;
 /// The terminal cannot be used, or what was asked for cannot be shown.
 pub async fn run(connection: &Connection, root: Option<Path>, freshness: Freshness) -> Result<(), Failure> {
     let signals = Signals::new()?;
-    // It has a panic hook restore the terminal before the panic is told.
+    // It has a panic hook restore the terminal before the panic is printed.
     let mut terminal = ratatui::try_init().map_err(|error| {
         // What was changed before the error is taken back, as far as it goes.
         let _ = ratatui::try_restore();
@@ -56,7 +57,7 @@ async fn show(
     let model = Model::new(root.clone(), freshness == Freshness::Stale, Instant::now());
     let (news, heard) = mpsc::channel(NEWS_WAITING);
     let (watched, watches) = watch::channel(Watched::Nothing);
-    // The model asks for one deed at a time.
+    // The model asks for one operation at a time.
     let (deeds, asked) = mpsc::channel(1);
     tokio::select! {
         biased;

@@ -14,7 +14,8 @@ use tokio::time::Instant;
 
 use super::deed::Deed;
 use super::keys::Wish;
-use super::model::{Answer, Model, News, Pane, Watched};
+use super::model::{Model, Pane};
+use super::news::{Answer, News, Watched};
 use super::view::{self, Look};
 use crate::commands::tree::tests::{process, row};
 use crate::connection::Read;

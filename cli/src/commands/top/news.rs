@@ -1,0 +1,52 @@
+//! The updates that the model gets from the cluster.
+
+use pando_protocol::ids::Path;
+use pando_protocol::mail::MailboxRow;
+use pando_protocol::view::{EventRow, Explanation, NodeRow, TreeRow};
+use tokio::time::Instant;
+
+use super::deed::Deed;
+use crate::connection::Read;
+
+/// An answer of the cluster, or why there is none.
+#[derive(Debug)]
+pub struct Answer<T> {
+    /// When it was asked: what is seen is so old.
+    pub asked: Instant,
+    /// The endpoint that was asked.
+    pub endpoint: String,
+    /// The rows.
+    pub told: Result<Read<Vec<T>>, String>,
+}
+
+/// An update from the cluster.
+#[derive(Debug)]
+pub enum News {
+    /// The rows of the trees.
+    Tree(Answer<TreeRow>),
+    /// The mailboxes.
+    Mailboxes(Answer<MailboxRow>),
+    /// The nodes.
+    Nodes(Answer<NodeRow>),
+    /// Something happened.
+    Event(EventRow),
+    /// Why a member is as it is, or why that is not known.
+    Explained(Path, Result<Box<Explanation>, String>),
+    /// A line of the log of a member.
+    Log(Path, String),
+    /// Something about the log of a member that is no line of it.
+    LogRemark(Path, String),
+    /// An operation made this many changes, or was refused.
+    Done(Deed, Result<usize, String>),
+}
+
+/// What is to be asked again and again beside the panes, for what is open.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Watched {
+    /// Nothing.
+    Nothing,
+    /// Why a member is as it is.
+    Explain(Path),
+    /// What a member writes.
+    Logs(Path),
+}
