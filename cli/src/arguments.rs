@@ -12,7 +12,7 @@ use crate::exit::Failure;
 /// reached; 4 the cluster refused the request. `pando ask` has more exit codes: see `pando ask --help`.
 #[derive(Debug, Parser)]
 #[command(name = "pando", version, max_term_width = 110)]
-pub struct Arguments {
+pub struct CommandLine {
     #[command(flatten)]
     target: Target,
     #[command(subcommand)]
@@ -21,37 +21,37 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    Dev(commands::dev::Dev),
-    Certs(commands::certs::Certs),
-    Apply(commands::apply::Apply),
-    Diff(commands::diff::Diff),
-    Delete(commands::delete::Delete),
-    Top(commands::top::Top),
-    Tree(commands::tree::Tree),
-    Status(commands::status::Status),
-    Explain(commands::explain::Explain),
-    History(commands::history::History),
-    Events(commands::events::Events),
-    Logs(commands::logs::Logs),
-    Wait(commands::wait::Wait),
-    Start(commands::start::Start),
-    Stop(commands::stop::Stop),
-    Restart(commands::restart::Restart),
-    Kill(commands::kill::Kill),
-    Quarantine(commands::quarantine::Quarantine),
-    Scale(commands::scale::Scale),
-    Send(commands::send::Send),
-    Ask(commands::ask::Ask),
-    Mailbox(commands::mailbox::Mailbox),
-    DeadLetters(commands::dead_letters::DeadLetters),
-    Work(commands::work::Work),
-    Node(commands::node::Node),
-    Cluster(commands::cluster::Cluster),
-    Completions(commands::completions::Completions),
-    Man(commands::man::Manual),
+    Dev(commands::dev::DevCommand),
+    Certs(commands::certs::CertsCommand),
+    Apply(commands::apply::ApplyCommand),
+    Diff(commands::diff::DiffCommand),
+    Delete(commands::delete::DeleteCommand),
+    Top(commands::top::TopCommand),
+    Tree(commands::tree::TreeCommand),
+    Status(commands::status::StatusCommand),
+    Explain(commands::explain::ExplainCommand),
+    History(commands::history::HistoryCommand),
+    Events(commands::events::EventsCommand),
+    Logs(commands::logs::LogsCommand),
+    Wait(commands::wait::WaitCommand),
+    Start(commands::start::StartCommand),
+    Stop(commands::stop::StopCommand),
+    Restart(commands::restart::RestartCommand),
+    Kill(commands::kill::KillCommand),
+    Quarantine(commands::quarantine::QuarantineCommand),
+    Scale(commands::scale::ScaleCommand),
+    Send(commands::send::SendCommand),
+    Ask(commands::ask::AskCommand),
+    Mailbox(commands::mailbox::MailboxCommand),
+    DeadLetters(commands::dead_letters::DeadLettersCommand),
+    Work(commands::work::WorkCommand),
+    Node(commands::node::NodeCommand),
+    Cluster(commands::cluster::ClusterCommand),
+    Completions(commands::completions::CompletionsCommand),
+    Man(commands::man::ManualCommand),
 }
 
-impl Arguments {
+impl CommandLine {
     /// Does what was asked.
     ///
     /// # Errors
@@ -95,13 +95,13 @@ impl Arguments {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Arguments, clap::Error> {
-        Arguments::try_parse_from(line.split(' '))
+    fn parse(line: &str) -> Result<CommandLine, clap::Error> {
+        CommandLine::try_parse_from(line.split(' '))
     }
 
     #[test]
     fn the_command_line_is_consistent() {
-        Arguments::command().debug_assert();
+        CommandLine::command().debug_assert();
     }
 
     #[test]

@@ -21,7 +21,7 @@ use crate::context::{self, Environment, Target};
 use crate::exit::{Code, Failure};
 use crate::human;
 use crate::output::{self, Format};
-use crate::terminal::Progress;
+use crate::terminal::ProgressLine;
 
 pub use self::mail::SomeLetters;
 
@@ -249,7 +249,7 @@ impl Connection {
         let limit = limit.clamp(SHORTEST_CALL, CALL_LIMIT);
         let begun = Instant::now();
         let mut changed = std::pin::pin!(self.client.change(change, limit));
-        let mut progress = Progress::new();
+        let mut progress = ProgressLine::new();
         let reply = loop {
             if let Ok(reply) = timeout(PROGRESS_EVERY, &mut changed).await {
                 break reply?;
@@ -354,7 +354,7 @@ const VERSIONS: &str = "node and `pando` may be of different versions";
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scripted_node::{Cluster, Turn};
+    use crate::scripted_node::{ScriptedAnswer, ScriptedCluster};
 
     fn view(confirmed: bool) -> ViewAge {
         ViewAge { answered_by: "n2".parse().unwrap(), leader: None, confirmed, age_ms: 4_200 }
@@ -362,8 +362,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_view_that_no_leader_confirmed_ends_the_command_with_3_unless_it_was_asked_for() {
-        let cluster = Cluster::start(1, |_, _| {
-            Turn::Answer(Box::new(Ok(Reply::Found { found: Found::Nodes(Vec::new()), view: view(false) })))
+        let cluster = ScriptedCluster::start(1, |_, _| {
+            ScriptedAnswer::Answer(Box::new(Ok(Reply::Found { found: Found::Nodes(Vec::new()), view: view(false) })))
         });
         let connection = Connection::to(&cluster.context()).unwrap();
         let read = connection.nodes(Freshness::Linearizable).await.unwrap();
@@ -375,8 +375,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_answer_to_another_question_is_an_error_and_no_panic() {
-        let cluster = Cluster::start(1, |_, _| {
-            Turn::Answer(Box::new(Ok(Reply::Found { found: Found::Nodes(Vec::new()), view: view(true) })))
+        let cluster = ScriptedCluster::start(1, |_, _| {
+            ScriptedAnswer::Answer(Box::new(Ok(Reply::Found { found: Found::Nodes(Vec::new()), view: view(true) })))
         });
         let connection = Connection::to(&cluster.context()).unwrap();
         let failure = connection.tree(None, Freshness::Stale).await.unwrap_err();

@@ -139,15 +139,15 @@ mod tests {
     use pando_protocol::view::EventRow;
 
     use super::*;
-    use crate::scripted_node::{Cluster, Turn};
+    use crate::scripted_node::{ScriptedAnswer, ScriptedCluster};
 
     /// Sends two events, then goes away; the third time it is asked it refuses.
-    fn two_events(call: Call, asked: usize) -> Turn {
-        let Call::Events { after, .. } = call else { return Turn::GoAway(Vec::new()) };
+    fn two_events(call: Call, asked: usize) -> ScriptedAnswer {
+        let Call::Events { after, .. } = call else { return ScriptedAnswer::GoAway(Vec::new()) };
         if asked > 2 {
-            return Turn::GoAway(vec![Item::Failed(Rejection::BadRequest("enough".into()))]);
+            return ScriptedAnswer::GoAway(vec![Item::Failed(Rejection::BadRequest("enough".into()))]);
         }
-        Turn::GoAway((1..=2).map(|offset| Item::Event(event(after + offset))).collect())
+        ScriptedAnswer::GoAway((1..=2).map(|offset| Item::Event(event(after + offset))).collect())
     }
 
     fn event(number: u64) -> EventRow {
@@ -157,7 +157,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_that_breaks_goes_on_elsewhere_without_a_gap_or_a_repetition() {
-        let cluster = Cluster::start(2, two_events);
+        let cluster = ScriptedCluster::start(2, two_events);
         let connection = Connection::to(&cluster.context()).unwrap();
         let last = Cell::new(0);
         let mut numbers = Vec::new();

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::context::Context;
 
 /// What a node does when it is asked.
-pub enum Turn {
+pub enum ScriptedAnswer {
     /// It answers.
     Answer(Box<Answer>),
     /// It sends these items and closes the connection.
@@ -22,18 +22,18 @@ pub enum Turn {
 }
 
 /// What the nodes of a test do: given the call, and how many came before and with it, from 1.
-type Script = dyn Fn(Call, usize) -> Turn + Send + Sync;
+type Script = dyn Fn(Call, usize) -> ScriptedAnswer + Send + Sync;
 
 /// Nodes that follow one script. They end when it is dropped.
-pub struct Cluster {
+pub struct ScriptedCluster {
     folder: TempDir,
     endpoints: Vec<String>,
     _nodes: JoinSet<()>,
 }
 
-impl Cluster {
+impl ScriptedCluster {
     /// Starts so many nodes.
-    pub fn start(nodes: usize, script: impl Fn(Call, usize) -> Turn + Send + Sync + 'static) -> Self {
+    pub fn start(nodes: usize, script: impl Fn(Call, usize) -> ScriptedAnswer + Send + Sync + 'static) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::create_or_load(&folder.path().join("ca"), "grove").unwrap();
         let issue = |name: &str, role| {
@@ -75,12 +75,12 @@ async fn serve(mut writer: FrameWriter, mut reader: FrameReader, script: &Script
     reader.channel().await.unwrap();
     let call = reader.expect::<Call>().await.unwrap();
     match script(call, asked.fetch_add(1, Ordering::SeqCst) + 1) {
-        Turn::Answer(answer) => {
+        ScriptedAnswer::Answer(answer) => {
             writer.send(&*answer).await.unwrap();
             writer.finish();
             false
         }
-        Turn::GoAway(items) => {
+        ScriptedAnswer::GoAway(items) => {
             for item in &items {
                 writer.send(item).await.unwrap();
             }

@@ -31,12 +31,12 @@ const UNKNOWN_SIZE: (usize, usize) = (24, 80);
 /// One line on standard error that is written over again and again, and gone when it is dropped. Nothing where standard
 /// error is no terminal.
 #[derive(Debug)]
-pub struct Progress {
+pub struct ProgressLine {
     shown: bool,
     is_terminal: bool,
 }
 
-impl Progress {
+impl ProgressLine {
     /// Nothing is shown yet.
     pub fn new() -> Self {
         Self { shown: false, is_terminal: io::stderr().is_terminal() }
@@ -69,7 +69,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressLine {
     fn drop(&mut self) {
         self.clear();
     }

@@ -10,7 +10,7 @@ use pando_protocol::mail::Leftover;
 /// What happens to the messages of a mailbox that a change removes. Without a flag, the change is refused if there are
 /// any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Args)]
-pub struct Leaving {
+pub struct LeftoverFlags {
     /// If this removes a mailbox, keep its messages as dead letters
     #[arg(long, conflicts_with = "purge")]
     dead_letter: bool,
@@ -19,7 +19,7 @@ pub struct Leaving {
     purge: bool,
 }
 
-impl Leaving {
+impl LeftoverFlags {
     /// What becomes of them.
     pub fn leftover(self) -> Leftover {
         match self {

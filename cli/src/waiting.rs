@@ -11,7 +11,7 @@ use crate::connection::{Connection, unconfirmed};
 use crate::exit::{Code, Failure};
 use crate::human;
 use crate::stderr::say;
-use crate::terminal::Progress;
+use crate::terminal::ProgressLine;
 
 /// Pause between two questions: short beside what a person notices, long beside what an answer costs.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -26,7 +26,7 @@ const HOLD: Duration = Duration::from_millis(500);
 const FIRST_REPORT: Duration = Duration::from_secs(3);
 
 /// What one look at the cluster showed.
-pub enum Look<T> {
+pub enum WaitProgress<T> {
     /// It is so.
     There(T),
     /// It is not so yet; what is missing.
@@ -43,19 +43,19 @@ pub async fn until<T>(
     what: &str,
     started: Instant,
     limit: Duration,
-    mut look: impl AsyncFnMut() -> Result<Look<T>, Failure>,
+    mut look: impl AsyncFnMut() -> Result<WaitProgress<T>, Failure>,
 ) -> Result<T, Failure> {
     let deadline = started + limit;
     let first_deadline = Instant::now() + FIRST_LOOK;
-    let mut progress = Progress::new();
+    let mut progress = ProgressLine::new();
     let mut next_report = FIRST_REPORT;
     let mut code = Code::Unreached;
     let mut last_seen = "no answer yet".to_owned();
     loop {
         match timeout_at(deadline.max(first_deadline), look()).await {
-            Ok(Ok(Look::There(value))) => return Ok(value),
-            Ok(Ok(Look::NotYet(seen))) => (code, last_seen) = (Code::Failed, seen),
-            Ok(Ok(Look::Unsure(seen))) => last_seen = seen,
+            Ok(Ok(WaitProgress::There(value))) => return Ok(value),
+            Ok(Ok(WaitProgress::NotYet(seen))) => (code, last_seen) = (Code::Failed, seen),
+            Ok(Ok(WaitProgress::Unsure(seen))) => last_seen = seen,
             Ok(Err(Failure { code: Some(Code::Unreached), error })) => {
                 last_seen = error.map_or_else(|| "the cluster was not reached".into(), |error| format!("{error:#}"));
             }
@@ -91,7 +91,7 @@ pub async fn until_whole(
     until(&what, started, limit, async || {
         let read = connection.settled(path.clone()).await?;
         if !read.view.confirmed {
-            return Ok(Look::Unsure(unconfirmed(&read.view)));
+            return Ok(WaitProgress::Unsure(unconfirmed(&read.view)));
         }
         Ok(steady.judge(Instant::now(), judge(path, read.value)?))
     })
@@ -117,12 +117,12 @@ struct Steady {
 }
 
 impl Steady {
-    fn judge(&mut self, now: Instant, look: Look<Settled>) -> Look<Settled> {
+    fn judge(&mut self, now: Instant, look: WaitProgress<Settled>) -> WaitProgress<Settled> {
         match look {
-            Look::There(settled) if now - *self.since.get_or_insert(now) < self.hold => {
-                Look::NotYet(format!("{} of {} ready, but only for a moment so far", settled.ready, settled.configured))
-            }
-            Look::There(settled) => Look::There(settled),
+            WaitProgress::There(settled) if now - *self.since.get_or_insert(now) < self.hold => WaitProgress::NotYet(
+                format!("{} of {} ready, but only for a moment so far", settled.ready, settled.configured),
+            ),
+            WaitProgress::There(settled) => WaitProgress::There(settled),
             other => {
                 self.since = None;
                 other
@@ -131,7 +131,7 @@ impl Steady {
     }
 }
 
-fn judge(path: &Path, settled: Settled) -> Result<Look<Settled>, Failure> {
+fn judge(path: &Path, settled: Settled) -> Result<WaitProgress<Settled>, Failure> {
     if let Some(causes) = &settled.failed {
         return Err(Failure::failed(anyhow!(
             "tree /{tree} has failed and stays down: {causes}; `pando explain {path}` tells more, `pando restart {tree}` or a \
@@ -140,11 +140,11 @@ fn judge(path: &Path, settled: Settled) -> Result<Look<Settled>, Failure> {
         )));
     }
     if settled.whole {
-        return Ok(Look::There(settled));
+        return Ok(WaitProgress::There(settled));
     }
     let missing = settled.missing.join("; ");
     let missing = if missing.is_empty() { String::new() } else { format!("; missing: {missing}") };
-    Ok(Look::NotYet(format!("{} of {} ready{missing}", settled.ready, settled.configured)))
+    Ok(WaitProgress::NotYet(format!("{} of {} ready{missing}", settled.ready, settled.configured)))
 }
 
 #[cfg(test)]
@@ -174,11 +174,11 @@ mod tests {
         let (start, ms) = (Instant::now(), Duration::from_millis);
         let mut steady = Steady { hold: HOLD, since: None };
         let mut look = |at, ready| steady.judge(start + ms(at), judge(&shop, settled(ready, None)).unwrap());
-        assert!(matches!(look(0, 2), Look::NotYet(_)));
-        assert!(matches!(look(400, 1), Look::NotYet(_)), "it crashed");
-        assert!(matches!(look(500, 2), Look::NotYet(_)));
-        assert!(matches!(look(999, 2), Look::NotYet(_)));
-        assert!(matches!(look(1_000, 2), Look::There(_)));
+        assert!(matches!(look(0, 2), WaitProgress::NotYet(_)));
+        assert!(matches!(look(400, 1), WaitProgress::NotYet(_)), "it crashed");
+        assert!(matches!(look(500, 2), WaitProgress::NotYet(_)));
+        assert!(matches!(look(999, 2), WaitProgress::NotYet(_)));
+        assert!(matches!(look(1_000, 2), WaitProgress::There(_)));
     }
 
     #[tokio::test(start_paused = true)]

@@ -14,19 +14,19 @@ use tokio::time::Instant;
 use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
-use crate::values::Leaving;
+use crate::values::LeftoverFlags;
 use crate::{advice, differences, human, output, waiting};
 
 /// Creates or updates a tree from a spec file: starts, stops, adds and removes children to match it
 #[derive(Debug, Args)]
-pub struct Apply {
+pub struct ApplyCommand {
     /// Spec file, TOML or JSON; `-` reads standard input
     file: PathBuf,
     /// Print what would change, and change nothing
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
-    leaving: Leaving,
+    leaving: LeftoverFlags,
     /// Wait until every child that should run is ready; fail if the tree fails
     #[arg(long)]
     wait: bool,
@@ -35,7 +35,7 @@ pub struct Apply {
     timeout: Duration,
 }
 
-impl Apply {
+impl ApplyCommand {
     /// Applies the file.
     ///
     /// # Errors

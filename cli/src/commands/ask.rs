@@ -15,7 +15,7 @@ use crate::commands::send::what::{self, Labels};
 use crate::connection::{Connection, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
-use crate::terminal::Progress;
+use crate::terminal::ProgressLine;
 use crate::{human, output, values};
 
 /// Sends a message to a worker or pool, waits for the reply, and prints it
@@ -28,7 +28,7 @@ use crate::{human, output, values};
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("what").required(true))]
 #[command(override_usage = "pando ask [OPTIONS] <PATH> <TEXT|--file <FILE>>")]
-pub struct Ask {
+pub struct AskCommand {
     /// The worker or pool that has the mailbox
     #[arg(value_parser = values::path)]
     path: Path,
@@ -49,7 +49,7 @@ pub struct Ask {
     fail_fast: bool,
 }
 
-impl Ask {
+impl AskCommand {
     /// Asks.
     ///
     /// # Errors
@@ -63,7 +63,7 @@ impl Ask {
             let Sent { first, accepted, known, .. } = connection.send_one(&path, message, true, timeout).await?;
             let number = known.first().map_or(first, |known| known.number);
             let id = given.map_or_else(|| format!("#{number}"), |id| id.to_string());
-            let question = Question { path, id, number, is_new: accepted > 0, begun, timeout, fail_fast };
+            let question = AwaitedReply { path, id, number, is_new: accepted > 0, begun, timeout, fail_fast };
             question.reply(connection).await
         })
         .await?;
@@ -73,7 +73,7 @@ impl Ask {
 
 /// A message that is in the mailbox, and how long its reply is waited for.
 #[derive(Debug)]
-struct Question {
+struct AwaitedReply {
     path: Path,
     id: String,
     number: u64,
@@ -84,24 +84,24 @@ struct Question {
     fail_fast: bool,
 }
 
-impl Question {
+impl AwaitedReply {
     /// Looks until there is a reply, or will be none: at least once, with pauses that grow.
     async fn reply(&self, connection: &Connection) -> Result<Option<Payload>, Failure> {
         let deadline = self.begun + self.timeout;
         let first_deadline = Instant::now() + FIRST_LOOK;
-        let mut progress = Progress::new();
+        let mut progress = ProgressLine::new();
         let mut pause = SHORTEST_PAUSE;
         let mut tolerated = if self.is_new { Some(0) } else { None };
-        let mut seen = Seen::default();
+        let mut seen = AttemptsSeen::default();
         loop {
             match timeout_at(deadline.max(first_deadline), connection.asked(self.path.clone(), self.number)).await {
                 Ok(Ok(Asked::Done { reply })) => return Ok(reply),
                 Ok(Ok(Asked::Dead { why })) => return Err(self.ends(Code::Dead, &why)),
                 Ok(Ok(Asked::Unknown)) => return Err(self.ends(Code::Failed, FORGOTTEN)),
                 Ok(Ok(Asked::Open { attempts, last })) => {
-                    seen = Seen { is_there: true, attempts, last };
+                    seen = AttemptsSeen { is_there: true, attempts, last };
                     if self.fail_fast && attempts > *tolerated.get_or_insert(attempts) {
-                        return Err(self.ends(Code::AttemptEnded, &seen.in_words()));
+                        return Err(self.ends(Code::AttemptEnded, &seen.describe()));
                     }
                 }
                 Ok(Err(Failure { code: Some(Code::Unreached), .. })) | Err(_) => {}
@@ -115,7 +115,7 @@ impl Question {
                 self.id,
                 self.path,
                 human::duration(self.begun.elapsed()),
-                seen.in_words()
+                seen.describe()
             ));
             sleep_until(Instant::now() + pause).await;
             pause = (pause * 3 / 2).min(LONGEST_PAUSE);
@@ -126,7 +126,7 @@ impl Question {
         Failure::coded(code, anyhow!("no reply to message {} of {}: {why}", self.id, self.path))
     }
 
-    fn gives_up(&self, seen: &Seen) -> Failure {
+    fn gives_up(&self, seen: &AttemptsSeen) -> Failure {
         let waited = human::duration(self.timeout);
         if !seen.is_there {
             let why = format!("no node of the cluster reported its state within {waited}");
@@ -134,22 +134,22 @@ impl Question {
         }
         self.ends(
             Code::NoReply,
-            &format!("none came within {waited}, and the message stays in the mailbox; {}", seen.in_words()),
+            &format!("none came within {waited}, and the message stays in the mailbox; {}", seen.describe()),
         )
     }
 }
 
 /// What was last seen of a message that waits or is worked on.
 #[derive(Debug, Default)]
-struct Seen {
+struct AttemptsSeen {
     /// Whether anything was.
     is_there: bool,
     attempts: u32,
     last: Option<String>,
 }
 
-impl Seen {
-    fn in_words(&self) -> String {
+impl AttemptsSeen {
+    fn describe(&self) -> String {
         match (&self.last, self.attempts) {
             _ if !self.is_there => "no answer yet".into(),
             (Some(last), attempts) => {
@@ -184,7 +184,7 @@ mod tests {
     use pando_protocol::message::{Call, Change, Changed, Found, MailChanged, Query, Reply, ViewAge};
 
     use super::*;
-    use crate::scripted_node::{Cluster, Turn};
+    use crate::scripted_node::{ScriptedAnswer, ScriptedCluster};
 
     fn open(attempts: u32) -> Asked {
         let last = (attempts > 0).then(|| "/shop/orders/0: exit code 1".to_owned());
@@ -192,9 +192,9 @@ mod tests {
     }
 
     /// A cluster that takes one message in, and tells each of these of it in turn, the last one again and again.
-    fn cluster(story: Vec<Asked>) -> Cluster {
-        let told = AtomicU32::new(0);
-        Cluster::start(1, move |call, _| {
+    fn cluster(story: Vec<Asked>) -> ScriptedCluster {
+        let answered = AtomicU32::new(0);
+        ScriptedCluster::start(1, move |call, _| {
             let reply = match call {
                 Call::Write(write) => {
                     assert!(matches!(write.change, Change::Send { asks: Some(_), .. }));
@@ -207,13 +207,13 @@ mod tests {
                     Reply::Changed(Changed { differences: Vec::new(), event: 1, mail: Some(mail) })
                 }
                 Call::Read { query: Query::Asked { number: 17, .. }, .. } => {
-                    let at = told.fetch_add(1, Ordering::SeqCst) as usize;
+                    let at = answered.fetch_add(1, Ordering::SeqCst) as usize;
                     let view = ViewAge { answered_by: "n1".parse().unwrap(), leader: None, confirmed: true, age_ms: 0 };
                     Reply::Found { found: Found::Asked(story[at.min(story.len() - 1)].clone()), view }
                 }
                 other => panic!("{other:?}"),
             };
-            Turn::Answer(Box::new(Ok(reply)))
+            ScriptedAnswer::Answer(Box::new(Ok(reply)))
         })
     }
 
@@ -228,7 +228,7 @@ mod tests {
         let message = pando_protocol::mail::NewMessage::of("hello");
         let sent = connection.send_one(&path, message, true, timeout).await.unwrap();
         let (number, begun) = (sent.first, Instant::now());
-        let question = Question { path, id: "#17".into(), number, is_new: true, begun, timeout, fail_fast };
+        let question = AwaitedReply { path, id: "#17".into(), number, is_new: true, begun, timeout, fail_fast };
         let reply = question.reply(&connection).await;
         reply.map_err(|failure| (failure.code, failure.error.unwrap().to_string()))
     }

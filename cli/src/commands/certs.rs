@@ -19,7 +19,7 @@ use crate::{output, values};
 /// after the cluster, unless --context gives another name.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-pub struct Certs {
+pub struct CertsCommand {
     #[command(subcommand)]
     verb: Option<CertsVerb>,
     /// Folder of the CA. Anyone who has its key controls the whole cluster
@@ -75,7 +75,7 @@ struct Holder {
     folder: Option<PathBuf>,
 }
 
-impl Certs {
+impl CertsCommand {
     /// Makes what is missing, or renews what is there.
     ///
     /// # Errors
@@ -98,20 +98,20 @@ impl Certs {
         let authority = Authority::create_or_load(ca, &self.cluster).map_err(failure)?;
         let authority = authority.with_validity(self.validity.duration());
         let done = if had_authority { Issued::AlreadyThere } else { Issued::Made };
-        tell(&format!("CA of cluster {}", self.cluster), ca, done)?;
+        report(&format!("CA of cluster {}", self.cluster), ca, done)?;
         let beside = ca.parent().map(Path::to_owned).unwrap_or_default();
         let named = [(Role::Node, &self.nodes), (Role::Viewer, &self.viewers), (Role::Producer, &self.producers)];
         for (role, holders) in named {
             for Holder { name, folder } in holders {
                 let folder = folder.clone().unwrap_or_else(|| beside.join(name.as_str()));
                 let done = authority.issue(name, role, &folder).map_err(failure)?;
-                tell(&format!("{role} {name}"), &folder, done)?;
+                report(&format!("{role} {name}"), &folder, done)?;
             }
         }
         let Some(folder) = self.admin else { return Ok(()) };
         let folder = folder.unwrap_or_else(|| beside.join(ADMIN));
         let done = authority.issue(&admin_name()?, Role::Admin, &folder).map_err(failure)?;
-        tell("admin", &folder, done)?;
+        report("admin", &folder, done)?;
         if target.endpoints.is_empty() { Ok(()) } else { remember(target, &self.cluster, &folder) }
     }
 }
@@ -188,7 +188,7 @@ pub fn failure(error: CertsError) -> Failure {
     }
 }
 
-fn tell(what: &str, folder: &Path, done: Issued) -> Result<(), Failure> {
+fn report(what: &str, folder: &Path, done: Issued) -> Result<(), Failure> {
     let did = match done {
         Issued::Made => "made",
         Issued::AlreadyThere => "was there",
@@ -229,11 +229,11 @@ mod tests {
 
     use super::*;
 
-    fn certs(folder: &Path) -> Certs {
+    fn certs(folder: &Path) -> CertsCommand {
         let nodes = vec![holder("n1").unwrap(), holder(&format!("n2={}", folder.join("elsewhere").display())).unwrap()];
         let (viewers, producers) = (vec![holder("eve").unwrap()], vec![holder("till").unwrap()]);
         let (ca, validity) = (Some(folder.join("ca")), Validity { days: 365 });
-        Certs { verb: None, ca, cluster: "grove".into(), nodes, admin: Some(None), viewers, producers, validity }
+        CertsCommand { verb: None, ca, cluster: "grove".into(), nodes, admin: Some(None), viewers, producers, validity }
     }
 
     #[test]
@@ -253,7 +253,7 @@ mod tests {
     fn a_context_without_an_identity_is_refused_before_anything_is_made() {
         let folder = tempfile::tempdir().unwrap();
         let target = Target { endpoints: vec!["127.0.0.1:7600".into()], ..Target::default() };
-        let failure = Certs { admin: None, ..certs(folder.path()) }.run(&target).unwrap_err();
+        let failure = CertsCommand { admin: None, ..certs(folder.path()) }.run(&target).unwrap_err();
         assert_eq!(failure.code, Some(crate::exit::Code::Usage));
         assert!(!folder.path().join("ca").exists());
     }
@@ -263,7 +263,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (all, foreign) = (certs(folder.path()), tempfile::tempdir().unwrap());
         all.run(&Target::default()).unwrap();
-        Certs { nodes: vec![holder("n9").unwrap()], ..certs(foreign.path()) }.run(&Target::default()).unwrap();
+        CertsCommand { nodes: vec![holder("n9").unwrap()], ..certs(foreign.path()) }.run(&Target::default()).unwrap();
         std::fs::rename(foreign.path().join("n9"), folder.path().join("n9")).unwrap();
         let ca = folder.path().join("ca");
         let names = ["n1", "elsewhere", "admin", "eve", "till", "n9"];

@@ -16,7 +16,7 @@ use crate::output::{self, Cell, Format, Style, Table};
 
 /// Shows and changes the cluster's voters and its leader
 #[derive(Debug, Args)]
-pub struct Cluster {
+pub struct ClusterCommand {
     #[command(subcommand)]
     verb: ClusterVerb,
 }
@@ -35,7 +35,7 @@ enum ClusterVerb {
         to: Option<NodeName>,
     },
     /// Shows and changes the members of the Raft group
-    Members(members::Members),
+    Members(members::MembersCommand),
 }
 
 /// The cluster and the age of the view, for programs.
@@ -52,30 +52,30 @@ struct ClusterStatus<'a> {
 /// Those of the serializer.
 pub fn for_programs<S: Serializer>(cluster: &ClusterRow, serializer: S) -> Result<S::Ok, S::Error> {
     #[derive(Serialize)]
-    struct Row<'a> {
+    struct ClusterJson<'a> {
         cluster: &'a str,
         leader: Option<&'a NodeName>,
         term: u64,
         applied: u64,
         cluster_time_ms: u64,
-        voters: Vec<Voter<'a>>,
+        voters: Vec<VoterJson<'a>>,
         rules: Option<u32>,
         builds: &'a [BuildRow],
     }
     #[derive(Serialize)]
-    struct Voter<'a> {
+    struct VoterJson<'a> {
         name: &'a NodeName,
         /// A text: random ids of 64 bits lie beyond what many readers of JSON keep exactly (2^53).
         raft_id: String,
         address: &'a str,
         lag: Option<u64>,
     }
-    fn voter(row: &VoterRow) -> Voter<'_> {
+    fn voter(row: &VoterRow) -> VoterJson<'_> {
         let VoterRow { name, raft_id, address, lag } = row;
-        Voter { name, raft_id: raft_id.to_string(), address, lag: *lag }
+        VoterJson { name, raft_id: raft_id.to_string(), address, lag: *lag }
     }
     let ClusterRow { cluster, leader, term, applied, cluster_time_ms, voters, rules, builds } = cluster;
-    Row {
+    ClusterJson {
         cluster,
         leader: leader.as_ref(),
         term: *term,
@@ -88,7 +88,7 @@ pub fn for_programs<S: Serializer>(cluster: &ClusterRow, serializer: S) -> Resul
     .serialize(serializer)
 }
 
-impl Cluster {
+impl ClusterCommand {
     /// Does what was asked of the voters.
     ///
     /// # Errors

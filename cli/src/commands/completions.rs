@@ -14,7 +14,7 @@ use crate::output;
 ///
 /// fish: pando completions fish > ~/.config/fish/completions/pando.fish
 #[derive(Debug, Args)]
-pub struct Completions {
+pub struct CompletionsCommand {
     /// The shell
     #[arg(value_enum)]
     shell: KnownShell,
@@ -28,7 +28,7 @@ enum KnownShell {
     Fish,
 }
 
-impl Completions {
+impl CompletionsCommand {
     /// Prints what completes `command`.
     ///
     /// # Errors
@@ -57,7 +57,7 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-    use crate::arguments::Arguments;
+    use crate::arguments::CommandLine;
 
     /// Every verb, and every verb below one.
     fn verbs(command: &Command) -> Vec<String> {
@@ -67,10 +67,10 @@ mod tests {
 
     #[test]
     fn every_verb_is_completed_in_every_shell() {
-        let verbs = verbs(&Arguments::command());
+        let verbs = verbs(&CommandLine::command());
         assert!(verbs.len() > 20 && verbs.contains(&"renew".to_owned()), "{verbs:?}");
         for shell in KnownShell::value_variants() {
-            let script = script(*shell, Arguments::command()).unwrap();
+            let script = script(*shell, CommandLine::command()).unwrap();
             let words: Vec<&str> =
                 script.split(|c: char| !(c.is_ascii_alphanumeric() || c == '-' || c == '_')).collect();
             for verb in &verbs {
@@ -83,7 +83,7 @@ mod tests {
     fn bash_accepts_the_script() {
         let _alone = crate::commands::dev::orphans::OWN_CHILDREN.blocking_lock();
         let mut bash = std::process::Command::new("bash").arg("-n").stdin(Stdio::piped()).spawn().unwrap();
-        let script = script(KnownShell::Bash, Arguments::command()).unwrap();
+        let script = script(KnownShell::Bash, CommandLine::command()).unwrap();
         bash.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
         assert!(bash.wait().unwrap().success());
     }

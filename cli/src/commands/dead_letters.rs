@@ -18,17 +18,17 @@ use crate::{human, values};
 
 /// Lists, shows, redrives or purges dead letters: messages that were set aside
 #[derive(Debug, Args)]
-pub struct DeadLetters {
+pub struct DeadLettersCommand {
     #[command(subcommand)]
-    verb: Verb,
+    verb: DeadLettersVerb,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum DeadLettersVerb {
     /// Lists dead letters; JSON holds their payloads and attempts too
     Ls {
         #[command(flatten)]
-        which: Which,
+        which: DeadLetterFilter,
         #[command(flatten)]
         reading: Reading,
     },
@@ -48,7 +48,7 @@ enum Verb {
 
 /// Selects the dead letters of a mailbox that match all given filters.
 #[derive(Debug, Clone, Args)]
-struct Which {
+struct DeadLetterFilter {
     /// The worker or pool
     #[arg(value_parser = values::path)]
     path: Path,
@@ -69,31 +69,31 @@ struct Which {
     text: Option<String>,
 }
 
-impl Which {
+impl DeadLetterFilter {
     fn letters(&self) -> Letters {
         let Self { path: _, ids, cause, worker, older_than, text } = self.clone();
         Letters { ids, cause, worker, older_than, text }
     }
 }
 
-impl DeadLetters {
+impl DeadLettersCommand {
     /// Looks at dead letters, or does something with them.
     ///
     /// # Errors
     /// There is no such mailbox or letter, the cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         match self.verb {
-            Verb::Ls { which, reading } => {
+            DeadLettersVerb::Ls { which, reading } => {
                 with(target, async |connection| list(connection, &which, reading).await).await
             }
-            Verb::Show { path, id, reading } => show(target, path, id, reading).await,
-            Verb::Redrive(redrive) => redrive.run(target).await,
-            Verb::Purge(purge) => purge.run(target).await,
+            DeadLettersVerb::Show { path, id, reading } => show(target, path, id, reading).await,
+            DeadLettersVerb::Redrive(redrive) => redrive.run(target).await,
+            DeadLettersVerb::Purge(purge) => purge.run(target).await,
         }
     }
 }
 
-async fn list(connection: &Connection, which: &Which, reading: Reading) -> Result<(), Failure> {
+async fn list(connection: &Connection, which: &DeadLetterFilter, reading: Reading) -> Result<(), Failure> {
     let is_json = reading.output == Format::Json;
     let Read { value: letters, view } = all(connection, which, is_json, reading.freshness()).await?;
     match reading.output {
@@ -115,7 +115,7 @@ async fn show(target: &Target, path: Path, id: String, reading: Reading) -> Resu
 /// All that are meant, in the order in which they were sent.
 async fn all(
     connection: &Connection,
-    which: &Which,
+    which: &DeadLetterFilter,
     whole: bool,
     freshness: Freshness,
 ) -> Result<Read<Vec<DeadLetterRow>>, Failure> {

@@ -12,18 +12,18 @@ use tokio::time::Instant;
 use crate::connection::{Connection, unconfirmed, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::values::{Leaving, tree_name};
-use crate::waiting::{self, Look};
+use crate::values::{LeftoverFlags, tree_name};
+use crate::waiting::{self, WaitProgress};
 use crate::{human, output};
 
 /// Stops everything in a tree, then deletes the tree
 #[derive(Debug, Args)]
-pub struct Delete {
+pub struct DeleteCommand {
     /// Name of the tree
     #[arg(value_parser = tree_name)]
     tree: TreeName,
     #[command(flatten)]
-    leaving: Leaving,
+    leaving: LeftoverFlags,
     /// Return when its last process is gone
     #[arg(long)]
     wait: bool,
@@ -32,7 +32,7 @@ pub struct Delete {
     timeout: Duration,
 }
 
-impl Delete {
+impl DeleteCommand {
     /// Deletes the tree.
     ///
     /// # Errors
@@ -61,19 +61,19 @@ async fn until_gone(connection: &Connection, root: &Path, begun: Instant, limit:
     waiting::until(&format!("{root} to be gone"), begun, limit, async || {
         let read = match connection.tree(Some(root.clone()), Freshness::Linearizable).await {
             Ok(read) => read,
-            Err(failure) if says_gone(&failure) => return Ok(Look::There(())),
+            Err(failure) if says_gone(&failure) => return Ok(WaitProgress::There(())),
             Err(failure) => return Err(failure),
         };
         if !read.view.confirmed {
-            return Ok(Look::Unsure(unconfirmed(&read.view)));
+            return Ok(WaitProgress::Unsure(unconfirmed(&read.view)));
         }
         if read.value.is_empty() {
-            return Ok(Look::There(()));
+            return Ok(WaitProgress::There(()));
         }
         let running: Vec<&str> =
             read.value.iter().filter(|row| row.incarnation.is_some()).map(|row| row.path.as_str()).collect();
         let first = running.iter().take(3).copied().collect::<Vec<_>>().join(", ");
-        Ok(Look::NotYet(format!("{} still stopping: {first}", running.len())))
+        Ok(WaitProgress::NotYet(format!("{} still stopping: {first}", running.len())))
     })
     .await
 }

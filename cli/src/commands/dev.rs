@@ -9,8 +9,8 @@
 //!
 //! It supervises nothing on purpose: a node that dies stays dead until it is started by hand.
 
+mod cluster;
 mod control;
-mod grove;
 mod kill;
 mod layout;
 pub mod orphans;
@@ -33,7 +33,7 @@ use crate::exit::Failure;
 /// agents, which only run children. Ports, certificates and data are kept in one folder and used again by the next run.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct Dev {
+pub struct DevCommand {
     #[command(subcommand)]
     verb: Option<DevVerb>,
     /// How many nodes; default: 3, or as many as the folder has
@@ -72,7 +72,7 @@ enum DevVerb {
     },
 }
 
-impl Dev {
+impl DevCommand {
     /// Runs a cluster, or kills or starts a node of the one that runs.
     ///
     /// # Errors
@@ -81,7 +81,7 @@ impl Dev {
         match self.verb {
             None => {
                 let wanted =
-                    layout::Wanted { nodes: self.nodes.map(usize::from), voters: self.voters.map(usize::from) };
+                    layout::RequestedSize { nodes: self.nodes.map(usize::from), voters: self.voters.map(usize::from) };
                 let environment = Environment::of_process();
                 let folder = match self.folder.data {
                     Some(folder) => folder,

@@ -14,14 +14,14 @@ use crate::{differences, output};
 
 /// Shows what applying a spec file would change
 #[derive(Debug, Args)]
-pub struct Diff {
+pub struct DiffCommand {
     /// Spec file, TOML or JSON; `-` reads standard input
     file: PathBuf,
     #[command(flatten)]
     reading: Reading,
 }
 
-impl Diff {
+impl DiffCommand {
     /// Shows the differences; exits with 0 whether or not there are any.
     ///
     /// # Errors

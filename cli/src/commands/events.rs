@@ -15,7 +15,7 @@ use crate::{following, output, timestamp, values};
 
 /// Shows what happened in the cluster, the oldest first; times are UTC
 #[derive(Debug, Args)]
-pub struct Events {
+pub struct EventsCommand {
     /// Keep printing new events as they happen
     #[arg(long, short)]
     follow: bool,
@@ -27,7 +27,7 @@ pub struct Events {
     output: Format,
 }
 
-impl Events {
+impl EventsCommand {
     /// Shows them.
     ///
     /// # Errors

@@ -18,7 +18,7 @@ use crate::{human, values};
 
 /// Explains the state of a tree, supervisor or child, what happens next, and when it gives up
 #[derive(Debug, Args)]
-pub struct Explain {
+pub struct ExplainCommand {
     /// Tree, supervisor or child
     #[arg(value_parser = values::path)]
     path: Path,
@@ -26,7 +26,7 @@ pub struct Explain {
     reading: Reading,
 }
 
-impl Explain {
+impl ExplainCommand {
     /// Tells it.
     ///
     /// # Errors

@@ -12,7 +12,7 @@ use crate::{human, values};
 
 /// Shows how the runs of a supervisor or child ended, the oldest first; equal endings share one line with a count
 #[derive(Debug, Args)]
-pub struct History {
+pub struct HistoryCommand {
     /// Tree, supervisor or child
     #[arg(value_parser = values::path)]
     path: Path,
@@ -20,7 +20,7 @@ pub struct History {
     reading: Reading,
 }
 
-impl History {
+impl HistoryCommand {
     /// Shows it.
     ///
     /// # Errors

@@ -11,7 +11,7 @@ use crate::{output, values};
 
 /// Sends a signal to a child's process; if the process then exits, that counts as its own exit or crash
 #[derive(Debug, Args)]
-pub struct Kill {
+pub struct KillCommand {
     /// The child
     #[arg(value_parser = values::path)]
     path: Path,
@@ -20,7 +20,7 @@ pub struct Kill {
     signal: Signal,
 }
 
-impl Kill {
+impl KillCommand {
     /// Sends it.
     ///
     /// # Errors

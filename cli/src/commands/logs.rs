@@ -25,7 +25,7 @@ const DEFAULT_TAIL: u32 = 100;
 /// Each line shows node and incarnation, then `|` for standard output or `!` for standard error. The time in UTC comes
 /// first, unless the lines of a single child go to a pipe or a file.
 #[derive(Debug, Args)]
-pub struct Logs {
+pub struct LogsCommand {
     /// Tree, supervisor, pool or child
     #[arg(value_parser = values::path)]
     path: Path,
@@ -63,7 +63,7 @@ struct LogRow {
     continues: bool,
 }
 
-impl Logs {
+impl LogsCommand {
     /// Prints the lines.
     ///
     /// # Errors

@@ -21,15 +21,15 @@ use crate::{human, values};
 #[derive(Debug, Args)]
 // `pando mailbox help` shows the tree named "help".
 #[command(disable_help_subcommand = true, args_conflicts_with_subcommands = true)]
-pub struct Mailbox {
+pub struct MailboxCommand {
     #[command(subcommand)]
     verb: Option<MailboxVerb>,
     #[command(flatten)]
-    look: Look,
+    look: MailboxSelection,
 }
 
 #[derive(Debug, Args)]
-struct Look {
+struct MailboxSelection {
     /// A worker or pool, or a supervisor above it
     #[arg(value_parser = values::path)]
     path: Option<Path>,
@@ -49,7 +49,7 @@ enum MailboxVerb {
     /// Lists all mailboxes, those at and below a path, or the messages of one
     Ls {
         #[command(flatten)]
-        look: Look,
+        look: MailboxSelection,
         /// List the messages of the mailbox at PATH that wait or are in flight; JSON holds their whole payloads
         #[arg(long, requires = "path")]
         messages: bool,
@@ -90,7 +90,7 @@ enum MailboxVerb {
     },
 }
 
-impl Mailbox {
+impl MailboxCommand {
     /// Shows or changes mailboxes.
     ///
     /// # Errors
@@ -98,13 +98,13 @@ impl Mailbox {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         match self.verb {
             None => look(target, self.look).await,
-            Some(MailboxVerb::Ls { look: Look { path: Some(path), reading }, messages: true, limit }) => {
+            Some(MailboxVerb::Ls { look: MailboxSelection { path: Some(path), reading }, messages: true, limit }) => {
                 with(target, async |connection| messages::list(connection, &path, limit, reading).await).await
             }
             Some(MailboxVerb::ShowMessage { one, id, reading }) => {
                 with(target, async |connection| messages::show(connection, one.path, id, reading).await).await
             }
-            Some(MailboxVerb::Ls { look: Look { path, reading }, .. }) => list(target, path, reading).await,
+            Some(MailboxVerb::Ls { look: MailboxSelection { path, reading }, .. }) => list(target, path, reading).await,
             Some(MailboxVerb::Show { one, reading }) => show(target, one.path, reading).await,
             Some(MailboxVerb::Pause(One { path })) => {
                 let (done, same) = (format!("{path} is paused\n"), format!("{path} is paused already\n"));
@@ -122,8 +122,8 @@ impl Mailbox {
 }
 
 /// Shows the mailbox at the path, or lists those below it.
-async fn look(target: &Target, look: Look) -> Result<(), Failure> {
-    let Look { path, reading } = look;
+async fn look(target: &Target, look: MailboxSelection) -> Result<(), Failure> {
+    let MailboxSelection { path, reading } = look;
     let Some(path) = path else { return list(target, None, reading).await };
     let read =
         with(target, async |connection| connection.mailboxes(Some(path.clone()), reading.freshness()).await).await?;

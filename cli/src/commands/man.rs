@@ -12,13 +12,13 @@ use crate::{output, values};
 ///
 /// To read one: pando man ~/.local/share/man/man1, then man pando-apply.
 #[derive(Debug, Args)]
-pub struct Manual {
+pub struct ManualCommand {
     /// Folder for the pages of all commands, such as ~/.local/share/man/man1; made if missing
     #[arg(value_name = "DIR", value_parser = values::folder())]
     folder: Option<PathBuf>,
 }
 
-impl Manual {
+impl ManualCommand {
     /// Prints or writes the pages of `command`.
     ///
     /// # Errors
@@ -42,7 +42,7 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-    use crate::arguments::Arguments;
+    use crate::arguments::CommandLine;
 
     /// Checks that a command and all below it have a page that says what they are for.
     fn has_pages(folder: &Path, name: &str, command: &Command) {
@@ -59,7 +59,7 @@ mod tests {
     fn every_verb_has_a_page() {
         let folder = tempfile::tempdir().unwrap();
         let pages = folder.path().join("man1");
-        Manual { folder: Some(pages.clone()) }.run(Arguments::command()).unwrap();
-        has_pages(&pages, "pando", &Arguments::command());
+        ManualCommand { folder: Some(pages.clone()) }.run(CommandLine::command()).unwrap();
+        has_pages(&pages, "pando", &CommandLine::command());
     }
 }

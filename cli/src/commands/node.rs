@@ -16,7 +16,7 @@ mod undrain;
 
 /// Lists, drains and removes nodes
 #[derive(Debug, Args)]
-pub struct Node {
+pub struct NodeCommand {
     #[command(subcommand)]
     verb: NodeVerb,
 }
@@ -33,7 +33,7 @@ enum NodeVerb {
     Remove(remove::Remove),
 }
 
-impl Node {
+impl NodeCommand {
     /// Does what was asked of the nodes.
     ///
     /// # Errors

@@ -14,13 +14,13 @@ use crate::{differences, values};
 /// `pando tree` and `pando explain` show the mark. `pando explain` also shows how many nodes were lost while it ran on
 /// them. `pando start` ends the quarantine.
 #[derive(Debug, Args)]
-pub struct Quarantine {
+pub struct QuarantineCommand {
     /// Tree, supervisor or child
     #[arg(value_parser = values::path)]
     path: Path,
 }
 
-impl Quarantine {
+impl QuarantineCommand {
     /// Asks for it, and shows what that changes.
     ///
     /// # Errors

@@ -10,13 +10,13 @@ use crate::{differences, values};
 
 /// Restarts a tree, supervisor or child, and resets its restart budget and backoff; also clears a failed tree
 #[derive(Debug, Args)]
-pub struct Restart {
+pub struct RestartCommand {
     /// Tree, supervisor or child
     #[arg(value_parser = values::path)]
     path: Path,
 }
 
-impl Restart {
+impl RestartCommand {
     /// Asks for it, and shows what that changes.
     ///
     /// # Errors

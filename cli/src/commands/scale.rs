@@ -10,7 +10,7 @@ use crate::{differences, values};
 
 /// Changes the number of workers in a pool, until its spec is applied again
 #[derive(Debug, Args)]
-pub struct Scale {
+pub struct ScaleCommand {
     /// The pool: a child whose spec has the key `count`
     #[arg(value_parser = values::path)]
     pool: Path,
@@ -19,7 +19,7 @@ pub struct Scale {
     count: u32,
 }
 
-impl Scale {
+impl ScaleCommand {
     /// Asks for it, and shows what that changes.
     ///
     /// # Errors

@@ -17,7 +17,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::mail::{Duplicates, NewMessage, Sent};
 use serde::Serialize;
 
-use self::lines::Lines;
+use self::lines::LineReader;
 use self::what::Labels;
 use crate::connection::{CALL_LIMIT, with};
 use crate::context::Target;
@@ -33,7 +33,7 @@ use crate::{human, values};
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("what").required(true))]
 #[command(override_usage = "pando send [OPTIONS] <PATH> <TEXT|--file <FILE>|--lines <FILE>>")]
-pub struct Send {
+pub struct SendCommand {
     /// The worker or pool that has the mailbox
     #[arg(value_parser = values::path)]
     path: Path,
@@ -61,7 +61,7 @@ pub struct Send {
 
 /// What was sent, for programs.
 #[derive(Debug, Serialize)]
-struct Outcome<'a> {
+struct SentJson<'a> {
     path: &'a Path,
     /// The id of the message; `null` for lines.
     id: Option<String>,
@@ -74,7 +74,7 @@ struct Outcome<'a> {
     known_as: Duplicates,
 }
 
-impl Send {
+impl SendCommand {
     /// Sends.
     ///
     /// # Errors
@@ -84,13 +84,13 @@ impl Send {
         let Some(file_of_lines) = lines else {
             return send_one(target, &path, labels.message(what::payload(text, file.as_deref())?)?, output).await;
         };
-        let lines = Lines::open(&file_of_lines, skip, labels)?;
+        let lines = LineReader::open(&file_of_lines, skip, labels)?;
         let taken = with(target, async |connection| bulk::send(connection, &path, lines, in_order).await).await?;
         let (accepted, known) = (taken.accepted, taken.known);
         match output {
-            Format::Table => output::emit(&taken.in_words(&path)),
+            Format::Table => output::emit(&taken.describe(&path)),
             Format::Json => {
-                output::emit_json(&Outcome { path: &path, id: None, accepted, known, known_as: taken.duplicates })
+                output::emit_json(&SentJson { path: &path, id: None, accepted, known, known_as: taken.duplicates })
             }
         }
     }
@@ -107,7 +107,7 @@ async fn send_one(target: &Target, path: &Path, message: NewMessage, format: For
             state_of(duplicates)
         )),
         Format::Table => output::emit(&format!("message {id} is in the mailbox of {path}\n")),
-        Format::Json => output::emit_json(&Outcome {
+        Format::Json => output::emit_json(&SentJson {
             path,
             id: Some(id),
             accepted,

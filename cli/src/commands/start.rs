@@ -10,13 +10,13 @@ use crate::{differences, values};
 
 /// Starts a tree, supervisor or child that was stopped
 #[derive(Debug, Args)]
-pub struct Start {
+pub struct StartCommand {
     /// Tree, supervisor or child
     #[arg(value_parser = values::path)]
     path: Path,
 }
 
-impl Start {
+impl StartCommand {
     /// Asks for it, and shows what that changes.
     ///
     /// # Errors

@@ -14,7 +14,7 @@ use crate::{commands, human};
 
 /// Shows the cluster at a glance: the leader, the nodes, the trees with their verdicts
 #[derive(Debug, Args)]
-pub struct Status {
+pub struct StatusCommand {
     #[command(flatten)]
     reading: Reading,
 }
@@ -31,7 +31,7 @@ struct Glance {
     view: ViewAge,
 }
 
-impl Status {
+impl StatusCommand {
     /// Shows it.
     ///
     /// # Errors

@@ -10,13 +10,13 @@ use crate::{differences, values};
 
 /// Stops a tree, supervisor or child until `pando start`, even if its supervisor or node restarts
 #[derive(Debug, Args)]
-pub struct Stop {
+pub struct StopCommand {
     /// Tree, supervisor or child
     #[arg(value_parser = values::path)]
     path: Path,
 }
 
-impl Stop {
+impl StopCommand {
     /// Asks for it, and shows what that changes.
     ///
     /// # Errors

@@ -9,12 +9,12 @@
 //! in their words.
 
 mod asking;
-mod deed;
 mod keys;
 mod layout;
 mod list;
 mod model;
 mod news;
+mod operation;
 mod overlay;
 mod overlay_text;
 mod screen;
@@ -38,7 +38,7 @@ use crate::{terminal, values};
 /// `?` shows the keys. `q` quits and leaves the trees running. This command needs a terminal; without one, use `pando
 /// tree --watch`.
 #[derive(Debug, Args)]
-pub struct Top {
+pub struct TopCommand {
     /// Only the trees and mailboxes at and below this path
     #[arg(value_parser = values::path)]
     path: Option<Path>,
@@ -47,7 +47,7 @@ pub struct Top {
     stale: bool,
 }
 
-impl Top {
+impl TopCommand {
     /// Shows it until it is told to quit.
     ///
     /// # Errors

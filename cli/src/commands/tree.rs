@@ -18,7 +18,7 @@ pub use rows::{HEADINGS, cells, mailbox_depth, render, state_name, stems, verdic
 
 /// Shows the trees, with the state, node, uptime and health of each child
 #[derive(Debug, Args)]
-pub struct Tree {
+pub struct TreeCommand {
     /// Only the members at and below this path
     #[arg(value_parser = values::path)]
     path: Option<Path>,
@@ -29,7 +29,7 @@ pub struct Tree {
     reading: Reading,
 }
 
-impl Tree {
+impl TreeCommand {
     /// Shows it.
     ///
     /// # Errors

@@ -16,7 +16,7 @@ use crate::{human, output, values, waiting};
 ///
 /// Exits with 0 once they are ready. Exits with 1 if the tree fails (the causes are printed) or the timeout expires.
 #[derive(Debug, Args)]
-pub struct Wait {
+pub struct WaitCommand {
     /// Tree, supervisor or child
     #[arg(value_parser = values::path)]
     path: Path,
@@ -28,7 +28,7 @@ pub struct Wait {
     output: Format,
 }
 
-impl Wait {
+impl WaitCommand {
     /// Waits.
     ///
     /// # Errors

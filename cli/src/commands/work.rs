@@ -34,7 +34,7 @@ use crate::values;
 /// A command that runs longer than the mailbox's handling_timeout (30s by default) is killed. To report progress and
 /// restart that timeout, it touches or writes to the file in PANDO_PROGRESS: touch "$PANDO_PROGRESS"
 #[derive(Debug, Args)]
-pub struct Work {
+pub struct WorkCommand {
     /// How many messages are worked on at once
     #[arg(long, value_name = "N", default_value = "1", value_parser = concurrency)]
     concurrency: u32,
@@ -43,7 +43,7 @@ pub struct Work {
     command: Vec<String>,
 }
 
-impl Work {
+impl WorkCommand {
     /// Works until it is told to stop.
     ///
     /// # Errors

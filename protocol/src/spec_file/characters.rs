@@ -2,19 +2,19 @@
 //! code fences. A parser reports only what follows from them.
 
 use super::invisible::{describe, is_invisible};
-use super::mistake::Finding;
+use super::mistake::RawMistake;
 
 /// Only the first findings are examined, because a line may be as long as the file.
 const EXAMINED: usize = 10;
 
 /// Replaces each finding whose line has such a character with one that points to the character.
-pub(super) fn explain(text: &str, mut findings: Vec<Finding>) -> Vec<Finding> {
+pub(super) fn explain(text: &str, mut findings: Vec<RawMistake>) -> Vec<RawMistake> {
     if let Some(at) = text.find('\r').filter(|_| !text.trim_end().contains('\n')) {
         let what = "the lines end with a carriage return (CR) alone: save the file with LF or CRLF line ends";
-        return vec![Finding::new(at..at + 1, what)];
+        return vec![RawMistake::new(at..at + 1, what)];
     }
     if text.starts_with("```") {
-        return vec![Finding::new(0..3, "this is a Markdown code fence: remove the lines that begin with ```")];
+        return vec![RawMistake::new(0..3, "this is a Markdown code fence: remove the lines that begin with ```")];
     }
     for finding in findings.iter_mut().take(EXAMINED) {
         let start = text[..text.floor_char_boundary(finding.span.start)].rfind('\n').map_or(0, |end| end + 1);
@@ -24,7 +24,7 @@ pub(super) fn explain(text: &str, mut findings: Vec<Finding>) -> Vec<Finding> {
         } else {
             format!("found the typographic quote {c}: replace it with a straight quote (\")")
         };
-        *finding = Finding::new(start + at..start + at + c.len_utf8(), what);
+        *finding = RawMistake::new(start + at..start + at + c.len_utf8(), what);
     }
     findings
 }

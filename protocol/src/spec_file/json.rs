@@ -7,16 +7,16 @@ use jsonc_parser::common::Ranged;
 use jsonc_parser::{CollectOptions, ParseOptions, parse_to_ast};
 
 use super::document::{Element, ElementValue, KeyValue, MAX_NESTING, TextSpan};
-use super::mistake::Finding;
+use super::mistake::RawMistake;
 
 mod syntax;
 
 /// The document that `text` is, or the first mistake in its syntax, or all keys that occur twice.
-pub(super) fn parse(text: &str) -> Result<Element, Vec<Finding>> {
+pub(super) fn parse(text: &str) -> Result<Element, Vec<RawMistake>> {
     let parsed = parse_to_ast(text, &CollectOptions::default(), &strict())
         .map_err(|error| vec![syntax::finding(text, &error)])?;
     let Some(value) = parsed.value else {
-        return Err(vec![Finding::new(text.len()..text.len(), "there is nothing here: expected an object")]);
+        return Err(vec![RawMistake::new(text.len()..text.len(), "there is nothing here: expected an object")]);
     };
     let mut findings = Vec::new();
     let element = convert(value, 0, &mut findings);
@@ -39,11 +39,11 @@ fn strict() -> ParseOptions {
     }
 }
 
-fn convert(json: Json<'_>, depth: usize, findings: &mut Vec<Finding>) -> Element {
+fn convert(json: Json<'_>, depth: usize, findings: &mut Vec<RawMistake>) -> Element {
     let span = span(&json);
     let value = match json {
         Json::Array(_) | Json::Object(_) if depth >= MAX_NESTING => {
-            findings.push(Finding::new(span.clone(), format!("nested more than {MAX_NESTING} levels deep")));
+            findings.push(RawMistake::new(span.clone(), format!("nested more than {MAX_NESTING} levels deep")));
             ElementValue::Null
         }
         Json::StringLit(text) => ElementValue::Text(text.value.into_owned()),
@@ -58,7 +58,7 @@ fn convert(json: Json<'_>, depth: usize, findings: &mut Vec<Finding>) -> Element
     Element { span, value }
 }
 
-fn entries(object: Object<'_>, depth: usize, findings: &mut Vec<Finding>) -> Vec<KeyValue> {
+fn entries(object: Object<'_>, depth: usize, findings: &mut Vec<RawMistake>) -> Vec<KeyValue> {
     let mut keys = BTreeSet::new();
     let mut entries = Vec::new();
     for property in object.properties {
@@ -68,7 +68,7 @@ fn entries(object: Object<'_>, depth: usize, findings: &mut Vec<Finding>) -> Vec
             ObjectPropName::Word(word) => word.value.to_owned(),
         };
         if !keys.insert(key.clone()) {
-            findings.push(Finding::new(key_span.clone(), format!("duplicate key {key:?}: give it once")));
+            findings.push(RawMistake::new(key_span.clone(), format!("duplicate key {key:?}: give it once")));
         }
         entries.push(KeyValue { key, key_span, element: convert(property.value, depth + 1, findings) });
     }

@@ -36,14 +36,14 @@ struct Excerpt {
 
 /// A mistake as the reader finds it: its place is still counted in bytes.
 #[derive(Debug)]
-pub(super) struct Finding {
+pub(super) struct RawMistake {
     pub span: TextSpan,
     pub what: String,
     pub nearest: Option<String>,
     pub expected: Option<String>,
 }
 
-impl Finding {
+impl RawMistake {
     pub fn new(span: TextSpan, what: impl Into<String>) -> Self {
         Self { span, what: what.into(), nearest: None, expected: None }
     }
@@ -53,7 +53,7 @@ impl Finding {
 const MAX_MISTAKES: usize = 500;
 
 /// The findings as mistakes in the order of the text, each once.
-pub(super) fn located(text: &str, mut findings: Vec<Finding>) -> Vec<Mistake> {
+pub(super) fn located(text: &str, mut findings: Vec<RawMistake>) -> Vec<Mistake> {
     findings.sort_by(|a, b| (a.span.start, &a.what).cmp(&(b.span.start, &b.what)));
     findings.dedup_by(|a, b| a.span == b.span && a.what == b.what);
     findings.truncate(MAX_MISTAKES);
@@ -62,8 +62,8 @@ pub(super) fn located(text: &str, mut findings: Vec<Finding>) -> Vec<Mistake> {
     findings.into_iter().map(|finding| locate(text, &line_starts, finding)).collect()
 }
 
-fn locate(text: &str, line_starts: &[usize], finding: Finding) -> Mistake {
-    let Finding { span, what, nearest, expected } = finding;
+fn locate(text: &str, line_starts: &[usize], finding: RawMistake) -> Mistake {
+    let RawMistake { span, what, nearest, expected } = finding;
     let start = floor(text, span.start);
     let line = line_starts.partition_point(|at| *at <= start);
     let line_start = line_starts.get(line - 1).copied().unwrap_or_default();
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     fn only(text: &str, span: TextSpan) -> Mistake {
-        located(text, vec![Finding::new(span, "wrong")]).remove(0)
+        located(text, vec![RawMistake::new(span, "wrong")]).remove(0)
     }
 
     #[test]
@@ -149,10 +149,10 @@ mod tests {
 
     #[test]
     fn the_nearest_word_and_what_was_expected_follow() {
-        let finding = |nearest: Option<&str>| Finding {
+        let finding = |nearest: Option<&str>| RawMistake {
             nearest: nearest.map(Into::into),
             expected: Some("a or b".into()),
-            ..Finding::new(0..1, "unknown key \"c\"")
+            ..RawMistake::new(0..1, "unknown key \"c\"")
         };
         let first_line =
             |nearest| located("c", vec![finding(nearest)])[0].to_string().lines().next().unwrap().to_owned();

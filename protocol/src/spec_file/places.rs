@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::document::{KeyValue, TextSpan};
-use super::mistake::Finding;
+use super::mistake::RawMistake;
 use crate::ids::Path;
 use crate::spec::SpecMistake;
 
@@ -48,12 +48,12 @@ impl Places {
 
     /// What the checks of the whole found, with places, save what only follows from `findings`: a value that could not be
     /// read stands in the spec as its default, and what is said of that is not the writer's mistake.
-    pub fn locate(&self, mistakes: Vec<SpecMistake>, findings: &[Finding]) -> Vec<Finding> {
+    pub fn locate(&self, mistakes: Vec<SpecMistake>, findings: &[RawMistake]) -> Vec<RawMistake> {
         let unreadable = self.unreadable(findings);
         mistakes
             .into_iter()
             .filter(|mistake| !unreadable.explains(mistake))
-            .map(|mistake| Finding::new(self.of(&mistake), self.message_of(&mistake)))
+            .map(|mistake| RawMistake::new(self.of(&mistake), self.message_of(&mistake)))
             .collect()
     }
 
@@ -95,7 +95,7 @@ impl Places {
         }
     }
 
-    fn unreadable(&self, findings: &[Finding]) -> UnreadableKeys {
+    fn unreadable(&self, findings: &[RawMistake]) -> UnreadableKeys {
         let (below, top): (Vec<_>, Vec<_>) = self
             .keys
             .iter()
@@ -120,7 +120,7 @@ impl<'p> Layer<'p> {
         Self(layer)
     }
 
-    fn around(&self, finding: &Finding) -> Option<&'p (Path, String)> {
+    fn around(&self, finding: &RawMistake) -> Option<&'p (Path, String)> {
         let at = finding.span.start;
         let (span, key) = self.0[..self.0.partition_point(|(span, _)| span.start <= at)].last()?;
         (at < span.end).then_some(*key)

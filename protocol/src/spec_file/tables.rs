@@ -2,7 +2,7 @@
 
 use super::document::{Element, KeyValue, shortened};
 use super::keys::{MEMBER, MemberKeys, MemberKind, SpecKey, is_member_key};
-use super::mistake::Finding;
+use super::mistake::RawMistake;
 use super::spelling::nearest;
 use super::values::{SpecReader, TableEntries};
 
@@ -60,7 +60,7 @@ pub(super) fn is_misspelled(fields: TableEntries<'_>, missing: &str) -> bool {
     fields.entries().iter().any(|entry| nearest(&entry.key, names.clone()).as_deref() == Some(missing))
 }
 
-fn not_a_key_of(kind: MemberKind, entry: &KeyValue) -> Finding {
+fn not_a_key_of(kind: MemberKind, entry: &KeyValue) -> RawMistake {
     let finding = unknown(entry, kind.keys().map(|key| key.name));
     let Some((owners, key)) = MEMBER.iter().find(|(_, key)| key.name == entry.key) else { return finding };
     let owners: Vec<&str> = owners.iter().copied().map(describe).collect();
@@ -70,14 +70,14 @@ fn not_a_key_of(kind: MemberKind, entry: &KeyValue) -> Finding {
         "name" => Some("id".into()),
         _ => None,
     };
-    Finding { what, nearest, ..finding }
+    RawMistake { what, nearest, ..finding }
 }
 
-fn unknown(entry: &KeyValue, allowed: impl Iterator<Item = &'static str> + Clone) -> Finding {
-    Finding {
+fn unknown(entry: &KeyValue, allowed: impl Iterator<Item = &'static str> + Clone) -> RawMistake {
+    RawMistake {
         nearest: nearest(&entry.key, allowed.clone()),
         expected: Some(format!("one of {}", allowed.collect::<Vec<_>>().join(", "))),
-        ..Finding::new(entry.key_span.clone(), format!("unknown key {:?}", shortened(&entry.key)))
+        ..RawMistake::new(entry.key_span.clone(), format!("unknown key {:?}", shortened(&entry.key)))
     }
 }
 

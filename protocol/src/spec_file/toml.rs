@@ -4,12 +4,12 @@ use ::toml::Spanned;
 use ::toml::de::{DeInteger, DeTable, DeValue};
 
 use super::document::{Element, ElementValue, KeyValue, MAX_NESTING};
-use super::mistake::Finding;
+use super::mistake::RawMistake;
 
 mod syntax;
 
 /// The document that `text` is, or every mistake in its syntax.
-pub(super) fn parse(text: &str) -> Result<Element, Vec<Finding>> {
+pub(super) fn parse(text: &str) -> Result<Element, Vec<RawMistake>> {
     let (table, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
         return Err(syntax::findings(text, &errors));
@@ -21,11 +21,11 @@ pub(super) fn parse(text: &str) -> Result<Element, Vec<Finding>> {
     if findings.is_empty() { Ok(element) } else { Err(findings) }
 }
 
-fn convert(value: Spanned<DeValue<'_>>, depth: usize, findings: &mut Vec<Finding>) -> Element {
+fn convert(value: Spanned<DeValue<'_>>, depth: usize, findings: &mut Vec<RawMistake>) -> Element {
     let span = value.span();
     let value = match value.into_inner() {
         DeValue::Array(_) | DeValue::Table(_) if depth >= MAX_NESTING => {
-            findings.push(Finding::new(span.clone(), format!("nested more than {MAX_NESTING} levels deep")));
+            findings.push(RawMistake::new(span.clone(), format!("nested more than {MAX_NESTING} levels deep")));
             ElementValue::Null
         }
         DeValue::String(text) => ElementValue::Text(text.into_owned()),
@@ -41,7 +41,7 @@ fn convert(value: Spanned<DeValue<'_>>, depth: usize, findings: &mut Vec<Finding
     Element { span, value }
 }
 
-fn entries(table: DeTable<'_>, depth: usize, findings: &mut Vec<Finding>) -> Vec<KeyValue> {
+fn entries(table: DeTable<'_>, depth: usize, findings: &mut Vec<RawMistake>) -> Vec<KeyValue> {
     let mut entries: Vec<KeyValue> = table
         .into_iter()
         .map(|(key, value)| {

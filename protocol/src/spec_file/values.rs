@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::document::{Element, ElementValue, KeyValue, TextSpan, shortened};
-use super::mistake::Finding;
+use super::mistake::RawMistake;
 use super::places::Places;
 use super::{duration, spelling};
 use crate::ids::Path;
@@ -15,7 +15,7 @@ pub(super) struct SpecReader<'t> {
     pub text: &'t str,
     /// The member whose keys are being read.
     pub at: Path,
-    pub findings: Vec<Finding>,
+    pub findings: Vec<RawMistake>,
     pub places: Places,
 }
 
@@ -47,7 +47,7 @@ impl<'t> SpecReader<'t> {
 
     /// Notes a mistake.
     pub fn refuse(&mut self, span: &TextSpan, what: impl Into<String>) {
-        self.findings.push(Finding::new(span.clone(), what));
+        self.findings.push(RawMistake::new(span.clone(), what));
     }
 
     /// Notes a value of the wrong type, or out of range.
@@ -124,10 +124,10 @@ impl<'t> SpecReader<'t> {
         known: impl Iterator<Item = &'w str>,
         expected: &str,
     ) {
-        self.findings.push(Finding {
+        self.findings.push(RawMistake {
             nearest: spelling::nearest(word, known),
             expected: Some(expected.to_owned()),
-            ..Finding::new(element.span.clone(), format!("unknown value {:?}", shortened(word)))
+            ..RawMistake::new(element.span.clone(), format!("unknown value {:?}", shortened(word)))
         });
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::document::{Element, ElementValue, TextSpan};
 use super::keys::{self, MemberKeys, MemberKind};
-use super::mistake::Finding;
+use super::mistake::RawMistake;
 use super::tables::is_misspelled;
 use super::values::{SpecReader, TableEntries};
 use crate::ids::{ChildId, Path, TreeName};
@@ -14,7 +14,7 @@ use crate::spec::{Backoff, ChildSpec, Intensity, Pool, ProcessSpec, SupervisorSp
 mod process;
 
 /// The tree that the document describes, checked as a whole; or every mistake in it.
-pub(super) fn tree(text: &str, document: &Element) -> Result<TreeSpec, Vec<Finding>> {
+pub(super) fn tree(text: &str, document: &Element) -> Result<TreeSpec, Vec<RawMistake>> {
     let mut reader = SpecReader::new(text, Path::root(&placeholder(0)));
     let Some(fields) = reader.table(document, "a table with name and children") else {
         return Err(reader.findings);

@@ -15,15 +15,15 @@ use crate::output::{self, Cell, Format, Style, Table};
 /// Voters, which hold the log and count for majorities, and learners, which only hold it
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct Members {
+pub struct MembersCommand {
     #[command(subcommand)]
-    change: Option<Change>,
+    change: Option<MembersVerb>,
     #[command(flatten)]
     reading: Reading,
 }
 
 #[derive(Debug, Subcommand)]
-enum Change {
+enum MembersVerb {
     /// Adds a node as a learner; the node must have been started with --join
     Add {
         /// The node, as in its certificate
@@ -44,7 +44,7 @@ enum Change {
     },
 }
 
-impl Members {
+impl MembersCommand {
     /// Shows or changes the members.
     ///
     /// # Errors
@@ -53,9 +53,9 @@ impl Members {
         let Self { change, reading } = self;
         let change = match change {
             None => return show(target, reading).await,
-            Some(Change::Add { name, address }) => MemberChange::Add { name, address },
-            Some(Change::Promote { name }) => MemberChange::Promote(name),
-            Some(Change::Remove { name }) => MemberChange::Remove(name),
+            Some(MembersVerb::Add { name, address }) => MemberChange::Add { name, address },
+            Some(MembersVerb::Promote { name }) => MemberChange::Promote(name),
+            Some(MembersVerb::Remove { name }) => MemberChange::Remove(name),
         };
         with(target, async |connection| {
             let changed = connection.change_members(change.clone()).await?;

@@ -11,12 +11,12 @@ use pando_protocol::message::{Change, Freshness};
 use pando_protocol::rejection::Rejection;
 use tokio::time::sleep;
 
-use super::{Which, all, rows};
+use super::{DeadLetterFilter, all, rows};
 use crate::connection::{Connection, SomeLetters, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::stderr::say;
-use crate::terminal::Progress;
+use crate::terminal::ProgressLine;
 use crate::{human, output, values};
 
 /// Puts dead letters back into their mailbox
@@ -26,7 +26,7 @@ use crate::{human, output, values};
 #[derive(Debug, Args)]
 pub struct Redrive {
     #[command(flatten)]
-    which: Which,
+    which: DeadLetterFilter,
     /// Messages per second; default: all at once
     #[arg(long, value_name = "N", value_parser = rate)]
     rate: Option<u32>,
@@ -41,7 +41,7 @@ pub struct Redrive {
 #[derive(Debug, Args)]
 pub struct Purge {
     #[command(flatten)]
-    which: Which,
+    which: DeadLetterFilter,
     /// Show the matching dead letters, and change nothing
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
@@ -63,7 +63,7 @@ impl Redrive {
             }
             let path = &which.path;
             let redrive = |letters| Change::Redrive { from: path.clone(), letters, rate };
-            let moved = Moving { connection, which: &which, rate, word: "redriven" }.all(redrive).await?;
+            let moved = DeadLetterBatches { connection, which: &which, rate, word: "redriven" }.all(redrive).await?;
             let pace = rate.filter(|_| moved > 1).map_or_else(String::new, |rate| format!(", {rate} a second"));
             let what = human::count(moved, "dead letter");
             output::emit(&match moved {
@@ -97,7 +97,7 @@ impl Purge {
                 )));
             }
             let purge = |letters| Change::PurgeDead { from: path.clone(), letters };
-            let moved = Moving { connection, which: &which, rate: None, word: "purged" }.all(purge).await?;
+            let moved = DeadLetterBatches { connection, which: &which, rate: None, word: "purged" }.all(purge).await?;
             let what = human::count(moved, "dead letter");
             output::emit(&if moved == 0 { nothing(path) } else { format!("{what} of {path} purged\n") })
         })
@@ -107,7 +107,7 @@ impl Purge {
 
 /// Refuses an id that the mailbox does not know. A message that is not dead only gets a note, so that the same
 /// command can be repeated.
-async fn check_ids(connection: &Connection, which: &Which) -> Result<(), Failure> {
+async fn check_ids(connection: &Connection, which: &DeadLetterFilter) -> Result<(), Failure> {
     if which.ids.is_empty() {
         return Ok(());
     }
@@ -127,7 +127,7 @@ async fn check_ids(connection: &Connection, which: &Which) -> Result<(), Failure
     Ok(())
 }
 
-async fn show(connection: &Connection, which: &Which, word: &str) -> Result<(), Failure> {
+async fn show(connection: &Connection, which: &DeadLetterFilter, word: &str) -> Result<(), Failure> {
     check_ids(connection, which).await?;
     let letters = all(connection, which, false, Freshness::Linearizable).await?.value;
     let count = human::count(letters.len() as u64, "dead letter");
@@ -140,14 +140,14 @@ fn nothing(path: &Path) -> String {
 }
 
 /// Dead letters, as many at a time as one answer names: no entry of the log takes long, however many there are.
-struct Moving<'c> {
+struct DeadLetterBatches<'c> {
     connection: &'c Connection,
-    which: &'c Which,
+    which: &'c DeadLetterFilter,
     rate: Option<u32>,
     word: &'static str,
 }
 
-impl Moving<'_> {
+impl DeadLetterBatches<'_> {
     /// Moves all that are meant, and gives how many. A rate holds over all of them, so that more than one answer names takes its time.
     async fn all(self, change: impl Fn(Letters) -> Change) -> Result<u64, Failure> {
         let (path, asked) = (&self.which.path, self.which.letters());
@@ -160,7 +160,7 @@ impl Moving<'_> {
             }
             return Err(failure);
         }
-        let mut progress = Progress::new();
+        let mut progress = ProgressLine::new();
         loop {
             let read = self.connection.dead_letters(path, &asked, after, false, Freshness::Linearizable).await?;
             if !read.view.confirmed {

@@ -18,7 +18,7 @@ use crate::exit::Failure;
 /// What can be asked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Request {
+pub enum DevRequest {
     /// To start a dead node.
     Start(NodeName),
 }
@@ -26,7 +26,7 @@ pub enum Request {
 /// What is answered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Response {
+pub enum DevResponse {
     /// It was done; what.
     Done(String),
     /// It makes no sense now; why, and what to do.
@@ -79,12 +79,12 @@ impl Drop for Listener {
 }
 
 /// What is asked; `None` where it makes no sense or does not come in time.
-pub async fn request(stream: &mut UnixStream) -> Option<Request> {
+pub async fn request(stream: &mut UnixStream) -> Option<DevRequest> {
     timeout(LIMIT, receive(stream)).await.ok()?.ok()
 }
 
 /// Answers a request. Whoever asked may be gone, which changes nothing.
-pub async fn answer(stream: &mut UnixStream, response: &Response) {
+pub async fn answer(stream: &mut UnixStream, response: &DevResponse) {
     let _ = timeout(LIMIT, send(stream, response)).await;
 }
 
@@ -92,7 +92,7 @@ pub async fn answer(stream: &mut UnixStream, response: &Response) {
 ///
 /// # Errors
 /// None runs there (3), or it does not answer (1).
-pub async fn ask(folder: &Path, request: &Request) -> Result<Response, Failure> {
+pub async fn ask(folder: &Path, request: &DevRequest) -> Result<DevResponse, Failure> {
     let connected = match short_path(folder) {
         Ok((path, _folder)) => UnixStream::connect(path).await,
         Err(error) => Err(error),
@@ -148,14 +148,14 @@ mod tests {
         let folder = top.path().join("x".repeat(120));
         fs::create_dir(&folder).unwrap();
         let listener = Listener::bind(&folder).unwrap();
-        let request = Request::Start("n2".parse().unwrap());
+        let request = DevRequest::Start("n2".parse().unwrap());
         let serve = async {
             let mut stream = listener.accept().await;
             let request = super::request(&mut stream).await.unwrap();
-            answer(&mut stream, &Response::Done(format!("{request:?}"))).await;
+            answer(&mut stream, &DevResponse::Done(format!("{request:?}"))).await;
         };
         let (response, ()) = tokio::join!(ask(&folder, &request), serve);
-        assert_eq!(response.unwrap(), Response::Done(format!("{request:?}")));
+        assert_eq!(response.unwrap(), DevResponse::Done(format!("{request:?}")));
         drop(listener);
         assert_eq!(ask(&folder, &request).await.unwrap_err().code, Some(crate::exit::Code::Unreached));
     }

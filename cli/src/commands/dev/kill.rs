@@ -7,9 +7,9 @@ use pando_protocol::ids::NodeName;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Signal, pidfd_send_signal};
 
-use super::grove;
-use super::layout::Layout;
-use super::process::Known;
+use super::cluster;
+use super::layout::DevLayout;
+use super::process::RecordedProcess;
 use crate::exit::Failure;
 use crate::output;
 
@@ -18,8 +18,8 @@ use crate::output;
 /// # Errors
 /// There is no such node, or it does not run.
 pub fn run(folder: &Path, name: &NodeName) -> Result<(), Failure> {
-    Layout::read(folder)?.node(name)?;
-    let Some((known, handle)) = Known::running(folder, name) else {
+    DevLayout::read(folder)?.node(name)?;
+    let Some((known, handle)) = RecordedProcess::running(folder, name) else {
         return Err(Failure::refused(anyhow!("{name} does not run: {}", how_to_start(folder, name))));
     };
     pidfd_send_signal(&handle, Signal::KILL)
@@ -36,7 +36,7 @@ pub fn run(folder: &Path, name: &NodeName) -> Result<(), Failure> {
 
 /// Only a `pando dev` that runs can start a node alone.
 fn how_to_start(folder: &Path, name: &NodeName) -> String {
-    if grove::runs_in(folder) {
+    if cluster::runs_in(folder) {
         return format!("`pando dev start {name}` starts it again");
     }
     let data = output::shell_word(&folder.display().to_string());

@@ -15,7 +15,7 @@ use crate::exit::Failure;
 
 /// What the command line asks for; `None` where it does not say.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Wanted {
+pub struct RequestedSize {
     /// How many nodes.
     pub nodes: Option<usize>,
     /// How many of them vote.
@@ -25,7 +25,7 @@ pub struct Wanted {
 /// The nodes of a cluster. The voters never change: they stand in the cluster's log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Layout {
+pub struct DevLayout {
     /// In order of number.
     pub nodes: Vec<NodePlan>,
 }
@@ -58,7 +58,7 @@ impl NodePlan {
     }
 }
 
-impl Layout {
+impl DevLayout {
     /// The layout kept in a folder.
     ///
     /// # Errors
@@ -76,7 +76,7 @@ impl Layout {
     ///
     /// # Errors
     /// What is wanted does not fit what is there, or no ports are free.
-    pub fn open(folder: &Path, wanted: Wanted) -> Result<Self, Failure> {
+    pub fn open(folder: &Path, wanted: RequestedSize) -> Result<Self, Failure> {
         let known = Self::read_if_there(folder)?;
         let is_new = known.is_none();
         let mut layout = known.unwrap_or(Self { nodes: Vec::new() });
@@ -113,7 +113,7 @@ impl Layout {
     }
 
     /// The number of voters, where what is wanted fits what is there.
-    fn fitting_voters(&self, folder: &Path, wanted: Wanted) -> Result<usize, Failure> {
+    fn fitting_voters(&self, folder: &Path, wanted: RequestedSize) -> Result<usize, Failure> {
         let (nodes, voters) = (self.nodes.len(), self.voters().count());
         let folder = folder.display();
         if wanted.voters.is_some_and(|wanted| wanted != voters) {
@@ -153,7 +153,7 @@ impl Layout {
 }
 
 /// How many of so many nodes vote in a new cluster.
-fn voters_for(wanted: Wanted) -> Result<usize, Failure> {
+fn voters_for(wanted: RequestedSize) -> Result<usize, Failure> {
     let nodes = wanted.nodes.unwrap_or(DEFAULT_NODES);
     let voters = wanted.voters.unwrap_or(if nodes < 3 { 1 } else { 3 });
     if voters > nodes {
@@ -218,8 +218,8 @@ const PORTS: u16 = 12_000;
 mod tests {
     use super::*;
 
-    fn wanted(nodes: usize, voters: Option<usize>) -> Wanted {
-        Wanted { nodes: Some(nodes), voters }
+    fn wanted(nodes: usize, voters: Option<usize>) -> RequestedSize {
+        RequestedSize { nodes: Some(nodes), voters }
     }
 
     #[test]
@@ -232,9 +232,9 @@ mod tests {
     #[test]
     fn the_same_ports_are_used_again_and_more_nodes_join_as_agents() {
         let folder = tempfile::tempdir().unwrap();
-        let first = Layout::open(folder.path(), wanted(3, None)).unwrap();
-        assert_eq!(Layout::open(folder.path(), Wanted::default()).unwrap(), first);
-        let grown = Layout::open(folder.path(), wanted(5, None)).unwrap();
+        let first = DevLayout::open(folder.path(), wanted(3, None)).unwrap();
+        assert_eq!(DevLayout::open(folder.path(), RequestedSize::default()).unwrap(), first);
+        let grown = DevLayout::open(folder.path(), wanted(5, None)).unwrap();
         assert_eq!((&grown.nodes[..3], grown.voters().count()), (&first.nodes[..], 3));
         let mut ports: Vec<u16> = grown.nodes.iter().flat_map(|node| [node.port, node.http]).collect();
         ports.sort_unstable();
@@ -245,9 +245,9 @@ mod tests {
     #[test]
     fn a_cluster_never_loses_nodes_or_changes_its_voters() {
         let folder = tempfile::tempdir().unwrap();
-        Layout::open(folder.path(), wanted(3, None)).unwrap();
-        assert!(Layout::open(folder.path(), wanted(1, None)).is_err());
-        assert!(Layout::open(folder.path(), wanted(5, Some(5))).is_err());
-        assert_eq!(Layout::read(folder.path()).unwrap().nodes.len(), 3);
+        DevLayout::open(folder.path(), wanted(3, None)).unwrap();
+        assert!(DevLayout::open(folder.path(), wanted(1, None)).is_err());
+        assert!(DevLayout::open(folder.path(), wanted(5, Some(5))).is_err());
+        assert_eq!(DevLayout::read(folder.path()).unwrap().nodes.len(), 3);
     }
 }

@@ -15,12 +15,12 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, ChildStdin, Command};
 
-use super::layout::{self, Layout, NodePlan};
+use super::layout::{self, DevLayout, NodePlan};
 use crate::context::replace_file;
 
 /// A node process that runs.
 #[derive(Debug)]
-pub struct Process {
+pub struct DevNodeProcess {
     /// Its process id.
     pub pid: u32,
     /// Names the process and no later one with the same number.
@@ -31,12 +31,12 @@ pub struct Process {
     _stdin: Option<ChildStdin>,
 }
 
-impl Process {
+impl DevNodeProcess {
     /// Starts a node, and gives its [`Child`] to be waited for.
     ///
     /// # Errors
     /// Its folder or log cannot be written, or the program cannot be started.
-    pub fn start(program: &Path, folder: &Path, layout: &Layout, node: &NodePlan) -> anyhow::Result<(Self, Child)> {
+    pub fn start(program: &Path, folder: &Path, layout: &DevLayout, node: &NodePlan) -> anyhow::Result<(Self, Child)> {
         let data = layout::node_folder(folder, &node.name).join("data");
         fs::create_dir_all(&data).with_context(|| format!("cannot make the folder {}", data.display()))?;
         let log_file = layout::log_file(folder, &node.name);
@@ -51,7 +51,7 @@ impl Process {
         let pid = child.id().ok_or_else(|| anyhow!("{} exited right after it was started", node.name))?;
         let handle = open_handle(pid)?;
         let process = Self { pid, handle, log_start, _stdin: child.stdin.take() };
-        Known::note(folder, &node.name, pid)?;
+        RecordedProcess::note(folder, &node.name, pid)?;
         Ok((process, child))
     }
 
@@ -71,7 +71,7 @@ impl Process {
     }
 }
 
-fn arguments(folder: &Path, layout: &Layout, node: &NodePlan) -> Vec<String> {
+fn arguments(folder: &Path, layout: &DevLayout, node: &NodePlan) -> Vec<String> {
     let text = |path: PathBuf| path.to_string_lossy().into_owned();
     let voters: Vec<String> = layout.voters().map(|voter| format!("{}={}", voter.name, voter.address())).collect();
     let mut arguments = vec!["run".to_owned()];
@@ -95,14 +95,14 @@ fn arguments(folder: &Path, layout: &Layout, node: &NodePlan) -> Vec<String> {
 
 /// A node process as a file names it, so that `pando dev kill` finds the right one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
+pub struct RecordedProcess {
     /// Its process id.
     pub pid: u32,
     /// When it started, in clock ticks since the machine did: with it, the id names one process only.
     start_time: u64,
 }
 
-impl Known {
+impl RecordedProcess {
     /// Notes a process that was just started.
     fn note(folder: &Path, node: &NodeName, pid: u32) -> anyhow::Result<()> {
         let start_time = start_time(pid).with_context(|| format!("cannot read /proc/{pid}/stat"))?;
@@ -185,13 +185,13 @@ const TAIL_BYTES: u64 = 8 << 10;
 
 #[cfg(test)]
 mod tests {
-    use super::super::layout::Wanted;
+    use super::super::layout::RequestedSize;
     use super::*;
 
     #[test]
     fn a_node_is_told_all_it_has_to_know() {
         let folder = tempfile::tempdir().unwrap();
-        let layout = Layout::open(folder.path(), Wanted { nodes: Some(2), voters: None }).unwrap();
+        let layout = DevLayout::open(folder.path(), RequestedSize { nodes: Some(2), voters: None }).unwrap();
         let [voter, agent] = &layout.nodes[..] else { unreachable!("two were asked for") };
         let line =
             arguments(folder.path(), &layout, agent).join(" ").replace(&folder.path().display().to_string(), "DIR");
@@ -219,11 +219,11 @@ mod tests {
     fn a_process_is_known_by_its_start_time_and_not_by_its_number_alone() {
         let folder = tempfile::tempdir().unwrap();
         let node: NodeName = "n1".parse().unwrap();
-        Known::note(folder.path(), &node, std::process::id()).unwrap();
-        let (known, _) = Known::running(folder.path(), &node).unwrap();
+        RecordedProcess::note(folder.path(), &node, std::process::id()).unwrap();
+        let (known, _) = RecordedProcess::running(folder.path(), &node).unwrap();
         assert_eq!(known.pid, std::process::id());
-        let later = Known { start_time: known.start_time + 1, ..known };
+        let later = RecordedProcess { start_time: known.start_time + 1, ..known };
         fs::write(process_file(folder.path(), &node), serde_json::to_string(&later).unwrap()).unwrap();
-        assert!(Known::running(folder.path(), &node).is_none());
+        assert!(RecordedProcess::running(folder.path(), &node).is_none());
     }
 }

@@ -11,30 +11,35 @@ use tokio::net::UnixStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, interval, sleep};
 
-use super::control::{self, Listener, Request, Response};
-use super::grove::{Ended, Grove, node_program};
-use super::layout::{self, Layout, NodePlan, Wanted};
+use super::cluster::{DevCluster, Ended, node_program};
+use super::control::{self, DevRequest, DevResponse, Listener};
+use super::layout::{self, DevLayout, NodePlan, RequestedSize};
 use super::walk;
 use crate::commands::certs;
 use crate::connection::{Connection, unconfirmed};
 use crate::context::{Context, Contexts, Environment};
 use crate::exit::Failure;
 use crate::output;
-use crate::waiting::{self, Look};
+use crate::waiting::{self, WaitProgress};
 
 /// Runs the cluster in `folder` until it is told to stop.
 ///
 /// # Errors
 /// It cannot be started, elects no leader in a minute, or leaves a process behind.
-pub async fn run(folder: &Path, wanted: Wanted, context_name: &str, environment: &Environment) -> Result<(), Failure> {
+pub async fn run(
+    folder: &Path,
+    wanted: RequestedSize,
+    context_name: &str,
+    environment: &Environment,
+) -> Result<(), Failure> {
     let context_file = environment.context_file()?;
-    let mut grove = Grove::prepare(folder, wanted, node_program()?)?;
+    let mut cluster = DevCluster::prepare(folder, wanted, node_program()?)?;
     let mut stop = StopSignals::listen().map_err(Failure::failed)?;
     let listener = Listener::bind(folder).map_err(Failure::failed)?;
-    let context = context_of(&grove)?;
-    let served = match grove.start_all() {
+    let context = context_of(&cluster)?;
+    let served = match cluster.start_all() {
         Ok(()) => {
-            serve(&mut grove, &listener, &mut stop, &context, || {
+            serve(&mut cluster, &listener, &mut stop, &context, || {
                 Contexts::remember(&context_file, context_name, context.clone())
             })
             .await
@@ -46,7 +51,7 @@ pub async fn run(folder: &Path, wanted: Wanted, context_name: &str, environment:
     output::say(
         "pando: stopping every node; children get their grace period (at most 30 s); press Ctrl-C again to kill them",
     );
-    let stopped = grove.stop(stop.repeated()).await;
+    let stopped = cluster.stop(stop.repeated()).await;
     if served.is_ok() && stopped.is_ok() {
         output::say("pando: stopped; nothing runs any more, and the data is kept for the next `pando dev`");
     }
@@ -55,7 +60,7 @@ pub async fn run(folder: &Path, wanted: Wanted, context_name: &str, environment:
 
 /// From the start of the processes to the signal that ends them.
 async fn serve(
-    grove: &mut Grove,
+    cluster: &mut DevCluster,
     listener: &Listener,
     stop: &mut StopSignals,
     context: &Context,
@@ -64,28 +69,28 @@ async fn serve(
     let leader = tokio::select! {
         biased;
         () = stop.next() => return Ok(()),
-        ended = grove.next_exit() => return Err(died_at_start(&grove.folder, &ended)),
+        ended = cluster.next_exit() => return Err(died_at_start(&cluster.folder, &ended)),
         leader = leader(context) => leader?,
     };
     remember()?;
     let missing = tokio::select! {
         biased;
         () = stop.next() => return Ok(()),
-        missing = missing_within(context, &grove.layout, ALL_UP_LIMIT) => missing?,
+        missing = missing_within(context, &cluster.layout, ALL_UP_LIMIT) => missing?,
     };
     for (name, why) in missing {
-        let log = layout::log_file(&grove.folder, &name);
+        let log = layout::log_file(&cluster.folder, &name);
         output::say(format_args!("pando: {name} is missing: it {why}; its log is {}", log.display()));
     }
-    output::emit(&walk::text(&grove.folder, &grove.layout, &leader)?)?;
+    output::emit(&walk::text(&cluster.folder, &cluster.layout, &leader)?)?;
     let mut tick = interval(REAP_EVERY);
     loop {
         tokio::select! {
             biased;
             () = stop.next() => return Ok(()),
-            ended = grove.next_exit() => report_death(&ended),
-            stream = listener.accept() => hear(grove, stream).await,
-            _ = tick.tick() => grove.reap_orphans(),
+            ended = cluster.next_exit() => report_death(&ended),
+            stream = listener.accept() => hear(cluster, stream).await,
+            _ = tick.tick() => cluster.reap_orphans(),
         }
     }
 }
@@ -99,8 +104,8 @@ async fn leader(context: &Context) -> Result<NodeName, Failure> {
         connection.close().await;
         let read = read?;
         Ok(match read.value.leader {
-            Some(leader) if read.view.confirmed => Look::There(leader),
-            _ => Look::Unsure(unconfirmed(&read.view)),
+            Some(leader) if read.view.confirmed => WaitProgress::There(leader),
+            _ => WaitProgress::Unsure(unconfirmed(&read.view)),
         })
     })
     .await
@@ -112,7 +117,7 @@ async fn leader(context: &Context) -> Result<NodeName, Failure> {
 /// The nodes that still have no part in the cluster after `limit`, and why. The others go on without them.
 async fn missing_within(
     context: &Context,
-    layout: &Layout,
+    layout: &DevLayout,
     limit: Duration,
 ) -> Result<Vec<(NodeName, String)>, Failure> {
     let begun = Instant::now();
@@ -134,7 +139,7 @@ async fn missing_within(
     Ok(last)
 }
 
-fn missing(layout: &Layout, nodes: &[NodeRow], voters: &[VoterRow]) -> Vec<(NodeName, String)> {
+fn missing(layout: &DevLayout, nodes: &[NodeRow], voters: &[VoterRow]) -> Vec<(NodeName, String)> {
     let why = |node: &NodePlan| {
         let is_up = nodes.iter().any(|row| row.name == node.name && row.state == NodeState::Up);
         if !is_up {
@@ -150,29 +155,29 @@ fn missing(layout: &Layout, nodes: &[NodeRow], voters: &[VoterRow]) -> Vec<(Node
 }
 
 /// Reads a request, does what it asks, and answers. What is no request is dropped.
-async fn hear(grove: &mut Grove, mut stream: UnixStream) {
+async fn hear(cluster: &mut DevCluster, mut stream: UnixStream) {
     if let Some(request) = control::request(&mut stream).await {
-        let response = obey(grove, request).await;
+        let response = obey(cluster, request).await;
         control::answer(&mut stream, &response).await;
     }
 }
 
 /// Does what a request asks.
-async fn obey(grove: &mut Grove, request: Request) -> Response {
-    let Request::Start(name) = request;
+async fn obey(cluster: &mut DevCluster, request: DevRequest) -> DevResponse {
+    let DevRequest::Start(name) = request;
     // Killed a moment ago, it is dead, but its death may not have been told here yet.
-    grove.note_death_of(&name).await.iter().for_each(report_death);
-    if let Some(pid) = grove.pid(&name) {
-        return Response::Refused(format!("{name} runs already (pid {pid}): `pando dev kill {name}` kills it"));
+    cluster.note_death_of(&name).await.iter().for_each(report_death);
+    if let Some(pid) = cluster.pid(&name) {
+        return DevResponse::Refused(format!("{name} runs already (pid {pid}): `pando dev kill {name}` kills it"));
     }
-    let started = grove.layout.node(&name).cloned().and_then(|node| grove.start(&node));
+    let started = cluster.layout.node(&name).cloned().and_then(|node| cluster.start(&node));
     match started {
         Ok(()) => {
-            let done = format!("started {name} (pid {})", grove.pid(&name).unwrap_or_default());
+            let done = format!("started {name} (pid {})", cluster.pid(&name).unwrap_or_default());
             output::say(format_args!("pando: {done}"));
-            Response::Done(done)
+            DevResponse::Done(done)
         }
-        Err(failure) => Response::Failed(failure.error.map(|error| format!("{error:#}")).unwrap_or_default()),
+        Err(failure) => DevResponse::Failed(failure.error.map(|error| format!("{error:#}")).unwrap_or_default()),
     }
 }
 
@@ -188,10 +193,10 @@ fn died_at_start(folder: &Path, ended: &Ended) -> Failure {
 }
 
 /// How to speak to the cluster: any of its nodes, as its admin.
-fn context_of(grove: &Grove) -> Result<Context, Failure> {
-    let endpoints = grove.layout.nodes.iter().map(NodePlan::address).collect();
-    let identity = layout::identity_folder(&grove.folder, &certs::admin_name()?);
-    Ok(Context { endpoints, identity, data: Some(grove.folder.clone()) })
+fn context_of(cluster: &DevCluster) -> Result<Context, Failure> {
+    let endpoints = cluster.layout.nodes.iter().map(NodePlan::address).collect();
+    let identity = layout::identity_folder(&cluster.folder, &certs::admin_name()?);
+    Ok(Context { endpoints, identity, data: Some(cluster.folder.clone()) })
 }
 
 /// The signals that ask for an end.
@@ -262,7 +267,7 @@ mod tests {
             http: 2,
             zone: "a".into(),
         };
-        let layout = Layout { nodes: names.iter().map(plan).collect() };
+        let layout = DevLayout { nodes: names.iter().map(plan).collect() };
         let row = |name: &NodeName, state| NodeRow {
             name: name.clone(),
             role: NodeRole::Voter,

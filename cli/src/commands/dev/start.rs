@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::anyhow;
 use pando_protocol::ids::NodeName;
 
-use super::control::{self, Request, Response};
-use super::layout::Layout;
+use super::control::{self, DevRequest, DevResponse};
+use super::layout::DevLayout;
 use crate::exit::Failure;
 use crate::output;
 
@@ -15,10 +15,10 @@ use crate::output;
 /// # Errors
 /// There is no such node, it runs, or no `pando dev` does.
 pub async fn run(folder: &Path, name: &NodeName) -> Result<(), Failure> {
-    Layout::read(folder)?.node(name)?;
-    match control::ask(folder, &Request::Start(name.clone())).await? {
-        Response::Done(what) => output::emit(&format!("{what}\n")),
-        Response::Refused(why) => Err(Failure::refused(anyhow!(why))),
-        Response::Failed(why) => Err(Failure::failed(anyhow!(why))),
+    DevLayout::read(folder)?.node(name)?;
+    match control::ask(folder, &DevRequest::Start(name.clone())).await? {
+        DevResponse::Done(what) => output::emit(&format!("{what}\n")),
+        DevResponse::Refused(why) => Err(Failure::refused(anyhow!(why))),
+        DevResponse::Failed(why) => Err(Failure::failed(anyhow!(why))),
     }
 }

@@ -9,7 +9,7 @@ use pando_protocol::session::NodeRole;
 use pando_protocol::spec::{SupervisorSpec, TreeSpec, Work};
 use pando_protocol::spec_file;
 
-use super::layout::{self, Layout};
+use super::layout::{self, DevLayout};
 use crate::exit::Failure;
 use crate::output::shell_word;
 
@@ -17,13 +17,13 @@ use crate::output::shell_word;
 ///
 /// # Errors
 /// The tree to try cannot be written.
-pub fn text(folder: &Path, layout: &Layout, leader: &NodeName) -> Result<String, Failure> {
+pub fn text(folder: &Path, layout: &DevLayout, leader: &NodeName) -> Result<String, Failure> {
     let (file, spec) = tree_to_try(folder)?;
     let pando = std::env::args().next().unwrap_or_else(|| "pando".into());
     Ok(compose(folder, layout, leader, &file, &spec, &shell_word(&pando)))
 }
 
-fn compose(folder: &Path, layout: &Layout, leader: &NodeName, file: &Path, spec: &TreeSpec, pando: &str) -> String {
+fn compose(folder: &Path, layout: &DevLayout, leader: &NodeName, file: &Path, spec: &TreeSpec, pando: &str) -> String {
     let tree = ids::Path::root(&spec.name);
     let child = first_process(&tree, &spec.root).unwrap_or_else(|| tree.clone());
     // A lost follower first, then the leader: each shows something of its own.
@@ -55,7 +55,7 @@ fn compose(folder: &Path, layout: &Layout, leader: &NodeName, file: &Path, spec:
     text
 }
 
-fn headline(layout: &Layout, leader: &NodeName) -> String {
+fn headline(layout: &DevLayout, leader: &NodeName) -> String {
     let (nodes, voters) = (layout.nodes.len(), layout.voters().count());
     let agents = match nodes - voters {
         0 => String::new(),
@@ -66,7 +66,7 @@ fn headline(layout: &Layout, leader: &NodeName) -> String {
     format!("The cluster is up: {voters}{agents}, leader {leader}.")
 }
 
-fn nodes(folder: &Path, layout: &Layout) -> String {
+fn nodes(folder: &Path, layout: &DevLayout) -> String {
     let line = |node: &layout::NodePlan| {
         let role = if node.role == NodeRole::Voter { "voter" } else { "agent" };
         let log = layout::log_file(folder, &node.name);
@@ -128,7 +128,7 @@ mod tests {
         let nodes =
             vec![node("n1", voter, 7000), node("n2", voter, 7010), node("n3", voter, 7020), node("n4", agent, 7030)];
         let spec = spec_file::parse("hello.toml", spec_file::Format::Toml, HELLO).unwrap();
-        let layout = Layout { nodes };
+        let layout = DevLayout { nodes };
         let leader = "n1".parse().unwrap();
         let text = compose(Path::new("/grove"), &layout, &leader, Path::new("/grove/hello.toml"), &spec, "pando");
         let expected = "\

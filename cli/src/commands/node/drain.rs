@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::connection::{Connection, unconfirmed, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::waiting::Look;
+use crate::waiting::WaitProgress;
 use crate::{human, output, waiting};
 
 /// Moves a node's children to other nodes as soon as there is room, and gives the node no new work
@@ -82,14 +82,18 @@ impl fmt::Display for Moved {
     }
 }
 
-async fn look(connection: &Connection, node: &NodeName, moving: &BTreeSet<Path>) -> Result<Look<Moved>, Failure> {
+async fn look(
+    connection: &Connection,
+    node: &NodeName,
+    moving: &BTreeSet<Path>,
+) -> Result<WaitProgress<Moved>, Failure> {
     let nodes = connection.nodes(Freshness::Linearizable).await?;
     if !nodes.view.confirmed {
-        return Ok(Look::Unsure(unconfirmed(&nodes.view)));
+        return Ok(WaitProgress::Unsure(unconfirmed(&nodes.view)));
     }
     let rows = connection.tree(None, Freshness::Linearizable).await?;
     if !rows.view.confirmed {
-        return Ok(Look::Unsure(unconfirmed(&rows.view)));
+        return Ok(WaitProgress::Unsure(unconfirmed(&rows.view)));
     }
     judge(node, moving, &nodes.value, &rows.value)
 }
@@ -99,7 +103,7 @@ fn judge(
     moving: &BTreeSet<Path>,
     nodes: &[NodeRow],
     rows: &[TreeRow],
-) -> Result<Look<Moved>, Failure> {
+) -> Result<WaitProgress<Moved>, Failure> {
     let drained = nodes.iter().find(|row| row.name == *node);
     let there = drained.map_or(0, |row| row.children);
     if drained.is_some_and(|row| row.state == NodeState::Up) {
@@ -112,11 +116,11 @@ fn judge(
     let is_under_way = |row: &&TreeRow| moving.contains(&row.path) && is_awaited(row, &failed);
     let mut missing = rows.iter().filter(|row| row.node.as_ref() == Some(node) || is_under_way(row));
     Ok(match missing.next() {
-        None if there == 0 => Look::There(moved(moving, rows)),
-        None => Look::NotYet(format!("{there} children still run there")),
+        None if there == 0 => WaitProgress::There(moved(moving, rows)),
+        None => WaitProgress::NotYet(format!("{there} children still run there")),
         Some(first) => {
             let why = first.waiting.as_deref().unwrap_or("it moves");
-            Look::NotYet(format!("{there} children still run there; {}: {why}", first.path))
+            WaitProgress::NotYet(format!("{there} children still run there; {}: {why}", first.path))
         }
     })
 }
@@ -187,8 +191,8 @@ mod tests {
         let drained = node(NodeState::Draining, children);
         let moving: BTreeSet<Path> = moving.iter().map(|text| path(text)).collect();
         match judge(&drained.name, &moving, std::slice::from_ref(&drained), rows).unwrap() {
-            Look::There(moved) => Ok(moved.to_string()),
-            Look::NotYet(why) | Look::Unsure(why) => Err(why),
+            WaitProgress::There(moved) => Ok(moved.to_string()),
+            WaitProgress::NotYet(why) | WaitProgress::Unsure(why) => Err(why),
         }
     }
 

@@ -9,12 +9,12 @@ use pando_protocol::mail::Sent;
 use pando_protocol::rejection::Rejection;
 use tokio::time::Instant;
 
-use super::lines::{Batch, Lines};
+use super::lines::{LineBatch, LineReader};
 use super::messages;
 use super::taken::Taken;
 use crate::connection::{CALL_LIMIT, Connection};
 use crate::exit::Failure;
-use crate::terminal::Progress;
+use crate::terminal::ProgressLine;
 
 /// Batches under way at once: enough that the leader always has one to write while others travel.
 const UNDER_WAY: usize = 8;
@@ -25,42 +25,47 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// The input is wrong, or the cluster refuses some of it or cannot be reached; with what the mailbox has, and how to go on.
-pub async fn send(connection: &Connection, path: &Path, mut lines: Lines, in_order: bool) -> Result<Taken, Failure> {
+pub async fn send(
+    connection: &Connection,
+    path: &Path,
+    mut lines: LineReader,
+    in_order: bool,
+) -> Result<Taken, Failure> {
     let skipped = lines.skipped();
-    let mut sending = Sending::new(connection, path, if in_order { 1 } else { UNDER_WAY });
+    let mut sending = BulkSender::new(connection, path, if in_order { 1 } else { UNDER_WAY });
     let ended = sending.all(&mut lines).await;
     let mut taken = sending.taken;
     taken.took = sending.begun.elapsed();
     match ended {
         Ok(()) => Ok(taken),
-        Err(failure) => Err(taken.tell(failure, path, skipped)),
+        Err(failure) => Err(taken.explain(failure, path, skipped)),
     }
 }
 
 /// A batch, and what became of it.
-type Answered = (Batch, Result<Sent, Failure>);
+type Answered = (LineBatch, Result<Sent, Failure>);
 
-struct Sending<'c> {
+struct BulkSender<'c> {
     connection: &'c Connection,
     path: &'c Path,
     /// Most batches under way at once.
     under_way: usize,
     taken: Taken,
     /// Batches for which there was no room as a whole.
-    too_large: Vec<Batch>,
+    too_large: Vec<LineBatch>,
     begun: Instant,
-    progress: Progress,
+    progress: ProgressLine,
     shown: Instant,
 }
 
-impl<'c> Sending<'c> {
+impl<'c> BulkSender<'c> {
     fn new(connection: &'c Connection, path: &'c Path, under_way: usize) -> Self {
         let (taken, too_large, begun) = (Taken::default(), Vec::new(), Instant::now());
-        Self { connection, path, under_way, taken, too_large, begun, progress: Progress::new(), shown: begun }
+        Self { connection, path, under_way, taken, too_large, begun, progress: ProgressLine::new(), shown: begun }
     }
 
     /// Sends all lines.
-    async fn all(&mut self, lines: &mut Lines) -> Result<(), Failure> {
+    async fn all(&mut self, lines: &mut LineReader) -> Result<(), Failure> {
         loop {
             let is_over = self.until_full(lines).await?;
             self.fill_up().await?;
@@ -71,7 +76,7 @@ impl<'c> Sending<'c> {
     }
 
     /// Sends lines until they are over, and tells whether they are, or until a batch finds no room. Nothing is under way then.
-    async fn until_full(&mut self, lines: &mut Lines) -> Result<bool, Failure> {
+    async fn until_full(&mut self, lines: &mut LineReader) -> Result<bool, Failure> {
         let mut under_way = FuturesUnordered::new();
         let mut ended = None;
         loop {
@@ -113,7 +118,7 @@ impl<'c> Sending<'c> {
     }
 
     /// Tells of a line what the cluster tells of a message in its request.
-    fn name_line(&mut self, batch: &Batch, failure: Failure) -> Failure {
+    fn name_line(&mut self, batch: &LineBatch, failure: Failure) -> Failure {
         match failure.rejection() {
             Some(Rejection::BadMessage { index, why }) => {
                 let line = batch.first + index;
@@ -156,7 +161,7 @@ impl<'c> Sending<'c> {
     }
 }
 
-async fn ask(connection: &Connection, path: &Path, batch: Batch) -> Answered {
+async fn ask(connection: &Connection, path: &Path, batch: LineBatch) -> Answered {
     let answer = connection.send(path, batch.messages.clone(), false, CALL_LIMIT).await;
     (batch, answer)
 }

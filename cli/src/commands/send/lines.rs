@@ -21,14 +21,14 @@ const READ_AHEAD: usize = 8 * BATCH;
 
 /// Consecutive lines, each a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Batch {
+pub struct LineBatch {
     /// The number of its first line, from 1.
     pub first: u64,
     /// A message for each line.
     pub messages: Vec<NewMessage>,
 }
 
-impl Batch {
+impl LineBatch {
     /// The number of its last line.
     pub fn last(&self) -> u64 {
         self.first + self.messages.len() as u64 - 1
@@ -43,19 +43,19 @@ impl Batch {
 }
 
 /// A line with its number.
-type Line = (u64, NewMessage);
+type NumberedLine = (u64, NewMessage);
 
 /// The lines of a file, read by a thread of its own.
-pub struct Lines {
-    coming: Receiver<Result<Line, Failure>>,
+pub struct LineReader {
+    coming: Receiver<Result<NumberedLine, Failure>>,
     /// Read, and too much for the batch before.
-    held: Option<Line>,
+    held: Option<NumberedLine>,
     /// What went wrong behind the lines that came before it.
     failed: Option<Failure>,
     skipped: u64,
 }
 
-impl Lines {
+impl LineReader {
     /// Those of a file after the first `skip`; `-` is standard input.
     ///
     /// # Errors
@@ -78,7 +78,7 @@ impl Lines {
     ///
     /// # Errors
     /// The file cannot be read on, or has a line that is too long; after the lines before that.
-    pub async fn next_batch(&mut self) -> Result<Option<Batch>, Failure> {
+    pub async fn next_batch(&mut self) -> Result<Option<LineBatch>, Failure> {
         if let Some(failure) = self.failed.take() {
             return Err(failure);
         }
@@ -90,7 +90,7 @@ impl Lines {
             },
         };
         let mut bytes = message.weight();
-        let mut batch = Batch { first, messages: vec![message] };
+        let mut batch = LineBatch { first, messages: vec![message] };
         while batch.messages.len() < BATCH {
             match self.coming.try_recv() {
                 Ok(Ok((number, message))) if bytes + message.weight() > BATCH_BYTES => {
@@ -139,7 +139,13 @@ impl Maker {
 /// Stands in an id for the number of the line.
 const PLACE: &str = "{}";
 
-fn read(file: &FilePath, mut source: impl BufRead, skip: u64, maker: &Maker, out: &Sender<Result<Line, Failure>>) {
+fn read(
+    file: &FilePath,
+    mut source: impl BufRead,
+    skip: u64,
+    maker: &Maker,
+    out: &Sender<Result<NumberedLine, Failure>>,
+) {
     let (start, line_end) = match beginning(&mut source) {
         Ok(beginning) => beginning,
         Err(error) => {
@@ -203,12 +209,12 @@ const MAX_LINE: u64 = MAX_PAYLOAD as u64 + 5;
 mod tests {
     use super::*;
 
-    async fn batches(text: &[u8], skip: u64, id: Option<&str>) -> Result<Vec<Batch>, Failure> {
+    async fn batches(text: &[u8], skip: u64, id: Option<&str>) -> Result<Vec<LineBatch>, Failure> {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("lines");
         std::fs::write(&file, text).unwrap();
         let labels = Labels { id: id.map(str::to_owned), headers: Vec::new() };
-        let mut lines = Lines::open(&file, skip, labels)?;
+        let mut lines = LineReader::open(&file, skip, labels)?;
         let mut all = Vec::new();
         while let Some(batch) = lines.next_batch().await? {
             all.push(batch);
@@ -216,7 +222,7 @@ mod tests {
         Ok(all)
     }
 
-    fn texts(batches: &[Batch]) -> Vec<String> {
+    fn texts(batches: &[LineBatch]) -> Vec<String> {
         let messages = batches.iter().flat_map(|batch| &batch.messages);
         messages.map(|message| String::from_utf8_lossy(message.payload.bytes()).into_owned()).collect()
     }
@@ -277,7 +283,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("lines");
         std::fs::write(&file, text).unwrap();
-        let mut lines = Lines::open(&file, 0, Labels::default()).unwrap();
+        let mut lines = LineReader::open(&file, 0, Labels::default()).unwrap();
         let (mut seen, mut failure) = (0, None);
         while failure.is_none() {
             match lines.next_batch().await {
@@ -296,7 +302,7 @@ mod tests {
     #[test]
     fn halves_keep_the_numbers_of_their_lines() {
         let messages = ["a", "b", "c"].map(NewMessage::of).to_vec();
-        let (first, second) = Batch { first: 11, messages }.halves();
+        let (first, second) = LineBatch { first: 11, messages }.halves();
         assert_eq!((first.first, first.last(), second.first, second.last()), (11, 12, 13, 13));
     }
 }

@@ -46,7 +46,7 @@ impl Taken {
     }
 
     /// That all went well, for people.
-    pub fn in_words(&self, path: &Path) -> String {
+    pub fn describe(&self, path: &Path) -> String {
         let known = match self.known {
             0 => String::new(),
             known => format!("; {known} more were known already, and were not sent again"),
@@ -60,7 +60,7 @@ impl Taken {
     }
 
     /// The failure, with how far it got and how to go on. `skipped` lines were left out from the start.
-    pub fn tell(&self, failure: Failure, path: &Path, skipped: u64) -> Failure {
+    pub fn explain(&self, failure: Failure, path: &Path, skipped: u64) -> Failure {
         let far = match self.lines.as_slice() {
             [] => format!("nothing was sent to {path}"),
             lines => format!("the mailbox of {path} has {}", ranges(lines)),
@@ -127,8 +127,8 @@ mod tests {
 
     use super::*;
 
-    fn told(taken: &Taken, skipped: u64) -> String {
-        let failure = taken.tell(Failure::failed(anyhow!("it is full")), &"/shop/orders".parse().unwrap(), skipped);
+    fn explained(taken: &Taken, skipped: u64) -> String {
+        let failure = taken.explain(Failure::failed(anyhow!("it is full")), &"/shop/orders".parse().unwrap(), skipped);
         format!("{:#}", failure.error.unwrap())
     }
 
@@ -140,7 +140,7 @@ mod tests {
         }
         assert_eq!((taken.lines.as_slice(), taken.accepted), ([(1, 40)].as_slice(), 40));
         assert_eq!(
-            told(&taken, 0),
+            explained(&taken, 0),
             "the mailbox of /shop/orders has lines 1 to 40; continue with --skip 40: it is full"
         );
     }
@@ -148,21 +148,21 @@ mod tests {
     #[test]
     fn a_gap_and_an_unknown_outcome_are_said() {
         let mut taken = Taken::default();
-        assert_eq!(told(&taken, 0), "nothing was sent to /shop/orders; fix the error and send again: it is full");
-        assert_eq!(told(&taken, 7), "nothing was sent to /shop/orders; continue with --skip 7: it is full");
+        assert_eq!(explained(&taken, 0), "nothing was sent to /shop/orders; fix the error and send again: it is full");
+        assert_eq!(explained(&taken, 7), "nothing was sent to /shop/orders; continue with --skip 7: it is full");
         taken.add(8, 10, 3, 0);
-        assert!(told(&taken, 7).contains("continue with --skip 10"));
+        assert!(explained(&taken, 7).contains("continue with --skip 10"));
         taken.add_unsure(11, 12);
         assert!(
-            told(&taken, 7).contains("lines 11 to 12 may or may not be in it; send them again if"),
+            explained(&taken, 7).contains("lines 11 to 12 may or may not be in it; send them again if"),
             "{}",
-            told(&taken, 7)
+            explained(&taken, 7)
         );
         taken.add(20, 20, 1, 0);
         assert!(
-            told(&taken, 7).starts_with("the mailbox of /shop/orders has lines 8 to 10, 20;"),
+            explained(&taken, 7).starts_with("the mailbox of /shop/orders has lines 8 to 10, 20;"),
             "{}",
-            told(&taken, 7)
+            explained(&taken, 7)
         );
     }
 
@@ -171,7 +171,7 @@ mod tests {
         let mut taken = Taken { took: Duration::from_millis(500), ..Taken::default() };
         taken.add(1, 1_000, 990, 10);
         assert_eq!(
-            taken.in_words(&"/shop/orders".parse().unwrap()),
+            taken.describe(&"/shop/orders".parse().unwrap()),
             "990 messages sent to /shop/orders in 500 ms (2000/s); 10 more were known already, and were not sent again\n"
         );
     }

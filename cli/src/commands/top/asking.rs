@@ -8,9 +8,9 @@ use pando_protocol::message::{Call, Freshness, Item};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::deed::Deed;
 use super::model::EVENTS_KEPT;
-use super::news::{Answer, News, Watched};
+use super::news::{News, Polled, Watched};
+use super::operation::Operation;
 use crate::commands::logs::{self, LogLayout};
 use crate::connection::{Connection, Read};
 use crate::exit::{Code, Failure};
@@ -41,7 +41,7 @@ pub async fn run(
     connection: &Connection,
     scope: Scope,
     watched: watch::Receiver<Watched>,
-    deeds: mpsc::Receiver<Deed>,
+    operations: mpsc::Receiver<Operation>,
     news: mpsc::Sender<News>,
 ) -> Result<(), Failure> {
     let (happened, happens) = watch::channel(0);
@@ -52,7 +52,7 @@ pub async fn run(
     let endpoint = || connection.endpoint().to_owned();
     tokio::select! {
         biased;
-        () = act(connection, deeds, &news) => Ok(()),
+        () = act(connection, operations, &news) => Ok(()),
         () = watch_over(connection, scope.freshness, watched, &news) => Ok(()),
         () = listen(connection, root.as_ref(), &happened, &news) => Ok(()),
         over = poll(tree, &endpoint, News::Tree, happens.clone(), &news) => over,
@@ -65,7 +65,7 @@ pub async fn run(
 async fn poll<T>(
     ask: impl AsyncFn() -> Result<Read<Vec<T>>, Failure>,
     endpoint: &impl Fn() -> String,
-    kind: fn(Answer<T>) -> News,
+    kind: fn(Polled<T>) -> News,
     mut happens: watch::Receiver<u64>,
     news: &mpsc::Sender<News>,
 ) -> Result<(), Failure> {
@@ -73,13 +73,13 @@ async fn poll<T>(
     loop {
         let asked = Instant::now();
         happens.mark_unchanged();
-        let told = match ask().await {
+        let result = match ask().await {
             Ok(read) => Ok(read),
             Err(failure) if failure.code == Some(Code::Unreached) || was_answered => Err(words(failure)),
             Err(failure) => return Err(failure),
         };
-        was_answered |= told.is_ok();
-        let answer = Answer { asked, endpoint: endpoint(), told };
+        was_answered |= result.is_ok();
+        let answer = Polled { asked, endpoint: endpoint(), result };
         if news.send(kind(answer)).await.is_err() {
             return Ok(());
         }
@@ -142,9 +142,9 @@ async fn watch_over(
 async fn explain(connection: &Connection, path: Path, freshness: Freshness, news: &mpsc::Sender<News>) {
     loop {
         let asked = Instant::now();
-        let told = connection.explain(path.clone(), freshness).await;
-        let told = told.map(|read| Box::new(read.value)).map_err(words);
-        if news.send(News::Explained(path.clone(), told)).await.is_err() {
+        let result = connection.explain(path.clone(), freshness).await;
+        let result = result.map(|read| Box::new(read.value)).map_err(words);
+        if news.send(News::Explained(path.clone(), result)).await.is_err() {
             return;
         }
         sleep(asked.elapsed().max(LONGEST_PAUSE)).await;
@@ -185,11 +185,11 @@ async fn follow(connection: &Connection, path: Path, news: &mpsc::Sender<News>) 
 }
 
 /// Does what the operator asks for, one after the other.
-async fn act(connection: &Connection, mut deeds: mpsc::Receiver<Deed>, news: &mpsc::Sender<News>) {
-    while let Some(deed) = deeds.recv().await {
-        let told = connection.change_silently(deed.change()).await;
-        let told = told.map(|changed| changed.differences.len()).map_err(words);
-        if news.send(News::Done(deed, told)).await.is_err() {
+async fn act(connection: &Connection, mut operations: mpsc::Receiver<Operation>, news: &mpsc::Sender<News>) {
+    while let Some(operation) = operations.recv().await {
+        let result = connection.change_silently(operation.change()).await;
+        let result = result.map(|changed| changed.differences.len()).map_err(words);
+        if news.send(News::Done(operation, result)).await.is_err() {
             return;
         }
     }
@@ -269,11 +269,11 @@ mod tests {
         let (_happened, happens) = watch::channel(0);
         let (news, mut heard) = mpsc::channel(1);
         let endpoint = || "10.0.0.1:7400".to_owned();
-        let mut told = Vec::new();
+        let mut result = Vec::new();
         let hears = async {
-            while told.len() < 4 {
+            while result.len() < 4 {
                 let Some(News::Nodes(answer)) = heard.recv().await else { break };
-                told.push(answer.told.err());
+                result.push(answer.result.err());
             }
         };
         tokio::select! {
@@ -281,7 +281,7 @@ mod tests {
             () = hears => {}
         }
         let said = |text: &str| Some(text.to_owned());
-        assert_eq!(told, [said("silence"), None, said("no such path"), said("silence")]);
+        assert_eq!(result, [said("silence"), None, said("no such path"), said("silence")]);
 
         let refuses = async || Err::<Read<Vec<NodeRow>>, _>(Failure::refused(anyhow!("no such path")));
         let failure = poll(refuses, &endpoint, News::Nodes, happens, &news).await.unwrap_err();

@@ -3,23 +3,23 @@
 use crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use pando_protocol::ids::{NodeName, Path};
 
-use super::deed::Deed;
 use super::layout;
 use super::model::{Model, Pane};
+use super::operation::Operation;
 use super::overlay::{Overlay, Sheet};
 
 /// What a key asks of those outside the model.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wish {
+pub enum KeyAction {
     /// Quit.
     Quit,
     /// The cluster is to do something.
-    Do(Deed),
+    Do(Operation),
 }
 
 impl Model {
     /// Does what a key says.
-    pub fn press(&mut self, key: KeyEvent) -> Option<Wish> {
+    pub fn press(&mut self, key: KeyEvent) -> Option<KeyAction> {
         if key.kind == KeyEventKind::Release {
             return None;
         }
@@ -31,7 +31,7 @@ impl Model {
             return self.press(KeyEvent::new(KeyCode::Esc, KeyModifiers::NONE)).or_else(|| self.press(key));
         }
         if key.modifiers.contains(KeyModifiers::CONTROL) {
-            return matches!(key.code, KeyCode::Char('c')).then_some(Wish::Quit);
+            return matches!(key.code, KeyCode::Char('c')).then_some(KeyAction::Quit);
         }
         if let Some(sheet) = self.sheet.take() {
             return self.press_over(sheet, key.code);
@@ -43,13 +43,13 @@ impl Model {
         self.press_in_pane(key.code)
     }
 
-    fn press_over(&mut self, mut sheet: Sheet, code: KeyCode) -> Option<Wish> {
-        if let Overlay::Question(deed) = &sheet.overlay {
-            let deed = deed.clone();
+    fn press_over(&mut self, mut sheet: Sheet, code: KeyCode) -> Option<KeyAction> {
+        if let Overlay::Question(operation) = &sheet.overlay {
+            let operation = operation.clone();
             return match code {
                 KeyCode::Char('y' | 'Y') => {
                     self.close(sheet);
-                    self.ask_for(deed)
+                    self.ask_for(operation)
                 }
                 KeyCode::Char('n' | 'N' | 'q') | KeyCode::Esc => {
                     self.close(sheet);
@@ -98,10 +98,10 @@ impl Model {
         self.filter_all();
     }
 
-    fn press_in_pane(&mut self, code: KeyCode) -> Option<Wish> {
+    fn press_in_pane(&mut self, code: KeyCode) -> Option<KeyAction> {
         match code {
-            KeyCode::Char('q') => return Some(Wish::Quit),
-            KeyCode::Esc if self.filter.is_empty() => return Some(Wish::Quit),
+            KeyCode::Char('q') => return Some(KeyAction::Quit),
+            KeyCode::Esc if self.filter.is_empty() => return Some(KeyAction::Quit),
             KeyCode::Esc => {
                 self.filter.clear();
                 self.filter_all();
@@ -116,15 +116,15 @@ impl Model {
                 Err(why) => self.notice = Some(why),
             },
             KeyCode::Char('r') => match self.chosen_path("a node cannot be restarted from here") {
-                Ok(path) => self.open(Overlay::Question(Deed::Restart(path))),
+                Ok(path) => self.open(Overlay::Question(Operation::Restart(path))),
                 Err(why) => self.notice = Some(why),
             },
             KeyCode::Char('d') => match self.chosen_node() {
-                Ok(node) => self.open(Overlay::Question(Deed::Drain(node))),
+                Ok(node) => self.open(Overlay::Question(Operation::Drain(node))),
                 Err(why) => self.notice = Some(why),
             },
             KeyCode::Char('u') => match self.chosen_node() {
-                Ok(node) => return self.ask_for(Deed::Undrain(node)),
+                Ok(node) => return self.ask_for(Operation::Undrain(node)),
                 Err(why) => self.notice = Some(why),
             },
             KeyCode::Left | KeyCode::Char('h') => self.fold(Some(true)),
@@ -161,13 +161,13 @@ impl Model {
     }
 
     /// One thing is asked for at a time: over a slow link nobody is to ask twice without knowing.
-    fn ask_for(&mut self, deed: Deed) -> Option<Wish> {
+    fn ask_for(&mut self, operation: Operation) -> Option<KeyAction> {
         if let Some(doing) = &self.doing {
             self.notice = Some(format!("{} has no answer yet; try again when it has one", doing.command()));
             return None;
         }
-        self.doing = Some(deed.clone());
-        Some(Wish::Do(deed))
+        self.doing = Some(operation.clone());
+        Some(KeyAction::Do(operation))
     }
 
     /// The member that the chosen line is about.

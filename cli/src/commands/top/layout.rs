@@ -17,7 +17,7 @@ const WIDEST_SHEET: u16 = 120;
 
 /// The parts of the screen; they do not overlap.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Layout {
+pub struct ScreenLayout {
     /// What all of it is.
     pub header: Rect,
     /// The panes that are shown, from above.
@@ -27,7 +27,7 @@ pub struct Layout {
 }
 
 /// The parts of a screen of the model's size.
-pub fn of(model: &Model) -> Layout {
+pub fn of(model: &Model) -> ScreenLayout {
     let (columns, rows) = model.size;
     let header = Rect::new(0, 0, columns, rows.min(1));
     let footer = Rect::new(0, rows.saturating_sub(1), columns, u16::from(rows > 1));
@@ -39,7 +39,7 @@ pub fn of(model: &Model) -> Layout {
         panes.push((pane, Rect::new(0, y, columns, height)));
         y += height;
     }
-    Layout { header, panes, footer }
+    ScreenLayout { header, panes, footer }
 }
 
 /// How many lines of a pane are shown at once.

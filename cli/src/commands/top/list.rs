@@ -4,7 +4,7 @@ use pando_protocol::mail::MailboxRow;
 use pando_protocol::view::{EventRow, NodeRow, TreeRow};
 
 /// What a [`List`] holds.
-pub trait Row {
+pub trait ListRow {
     /// Whether both are about the same member, node or event, maybe at different times.
     fn is_same(&self, other: &Self) -> bool;
     /// Whether it is about `text`.
@@ -28,7 +28,7 @@ impl<T> Default for List<T> {
     }
 }
 
-impl<T: Row> List<T> {
+impl<T: ListRow> List<T> {
     /// All rows, shown or not.
     pub fn rows(&self) -> &[T] {
         &self.rows
@@ -134,11 +134,11 @@ impl<T: Row> List<T> {
     }
 }
 
-fn matching<T: Row>(rows: &[T], filter: &str) -> Vec<usize> {
+fn matching<T: ListRow>(rows: &[T], filter: &str) -> Vec<usize> {
     rows.iter().enumerate().filter(|(_, row)| row.mentions(filter)).map(|(index, _)| index).collect()
 }
 
-impl Row for TreeRow {
+impl ListRow for TreeRow {
     fn is_same(&self, other: &Self) -> bool {
         self.path == other.path
     }
@@ -148,7 +148,7 @@ impl Row for TreeRow {
     }
 }
 
-impl Row for MailboxRow {
+impl ListRow for MailboxRow {
     fn is_same(&self, other: &Self) -> bool {
         self.path == other.path
     }
@@ -158,7 +158,7 @@ impl Row for MailboxRow {
     }
 }
 
-impl Row for NodeRow {
+impl ListRow for NodeRow {
     fn is_same(&self, other: &Self) -> bool {
         self.name == other.name
     }
@@ -168,7 +168,7 @@ impl Row for NodeRow {
     }
 }
 
-impl Row for EventRow {
+impl ListRow for EventRow {
     fn is_same(&self, other: &Self) -> bool {
         self.number == other.number
     }

@@ -9,9 +9,9 @@ use pando_protocol::message::ViewAge;
 use pando_protocol::view::{EventRow, NodeRow, TreeRow};
 use tokio::time::Instant;
 
-use super::deed::Deed;
-use super::list::{List, Row};
-use super::news::{Answer, News, Watched};
+use super::list::{List, ListRow};
+use super::news::{News, Polled, Watched};
+use super::operation::Operation;
 use super::overlay::{Overlay, Sheet};
 use crate::commands::tree::stems;
 use crate::connection::{Read, unconfirmed};
@@ -76,7 +76,7 @@ pub struct Model {
     /// What lies over the panes.
     pub sheet: Option<Sheet>,
     /// What the cluster has been asked to do and has not answered yet.
-    pub doing: Option<Deed>,
+    pub doing: Option<Operation>,
     /// What is to be known once: gone with the next key.
     pub notice: Option<String>,
     /// The endpoint that is asked now.
@@ -147,12 +147,12 @@ impl Model {
                     self.events.last();
                 }
             }
-            News::Done(deed, told) => {
+            News::Done(operation, result) => {
                 self.doing = None;
-                match told {
-                    Ok(differences) => self.notice = Some(deed.done(differences)),
+                match result {
+                    Ok(differences) => self.notice = Some(operation.done(differences)),
                     Err(why) => {
-                        let title = format!("{} was not done", deed.command());
+                        let title = format!("{} was not done", operation.command());
                         self.sheet = Some(Sheet::over(self.sheet.take(), Overlay::Message { title, text: why }));
                     }
                 }
@@ -284,8 +284,8 @@ impl Model {
     }
 
     /// What an answer holds, noted as a sign of life or of trouble.
-    fn taken<T>(&mut self, answer: Answer<T>, now: Instant) -> Option<Read<Vec<T>>> {
-        match answer.told {
+    fn taken<T>(&mut self, answer: Polled<T>, now: Instant) -> Option<Read<Vec<T>>> {
+        match answer.result {
             Ok(read) => {
                 self.heard = (now, Some(answer.endpoint));
                 self.trouble = None;

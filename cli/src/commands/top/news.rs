@@ -5,29 +5,29 @@ use pando_protocol::mail::MailboxRow;
 use pando_protocol::view::{EventRow, Explanation, NodeRow, TreeRow};
 use tokio::time::Instant;
 
-use super::deed::Deed;
+use super::operation::Operation;
 use crate::connection::Read;
 
 /// An answer of the cluster, or why there is none.
 #[derive(Debug)]
-pub struct Answer<T> {
+pub struct Polled<T> {
     /// When it was asked: what is seen is so old.
     pub asked: Instant,
     /// The endpoint that was asked.
     pub endpoint: String,
     /// The rows.
-    pub told: Result<Read<Vec<T>>, String>,
+    pub result: Result<Read<Vec<T>>, String>,
 }
 
 /// An update from the cluster.
 #[derive(Debug)]
 pub enum News {
     /// The rows of the trees.
-    Tree(Answer<TreeRow>),
+    Tree(Polled<TreeRow>),
     /// The mailboxes.
-    Mailboxes(Answer<MailboxRow>),
+    Mailboxes(Polled<MailboxRow>),
     /// The nodes.
-    Nodes(Answer<NodeRow>),
+    Nodes(Polled<NodeRow>),
     /// Something happened.
     Event(EventRow),
     /// Why a member is as it is, or why that is not known.
@@ -37,7 +37,7 @@ pub enum News {
     /// Something about the log of a member that is no line of it.
     LogRemark(Path, String),
     /// An operation made this many changes, or was refused.
-    Done(Deed, Result<usize, String>),
+    Done(Operation, Result<usize, String>),
 }
 
 /// What is to be asked again and again beside the panes, for what is open.

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::view::Explanation;
 
-use super::deed::Deed;
 use super::news::{News, Watched};
+use super::operation::Operation;
 
 /// So many of the last lines of a log are kept.
 const LINES_KEPT: usize = 1_000;
@@ -39,7 +39,7 @@ pub enum Overlay {
         text: String,
     },
     /// Whether something is to be done.
-    Question(Deed),
+    Question(Operation),
 }
 
 /// An overlay, and how far down it is scrolled.
@@ -79,7 +79,7 @@ impl Sheet {
     /// Takes in an update. Updates for an overlay that has been closed are ignored.
     pub fn hear(&mut self, news: News) {
         match (&mut self.overlay, news) {
-            (Overlay::Explain(shown, told), News::Explained(path, new)) if *shown == path => *told = Some(new),
+            (Overlay::Explain(shown, result), News::Explained(path, new)) if *shown == path => *result = Some(new),
             (Overlay::Logs { path: shown, lines, .. }, News::Log(path, line)) if *shown == path => {
                 if lines.len() == LINES_KEPT {
                     lines.pop_front();

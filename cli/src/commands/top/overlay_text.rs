@@ -20,7 +20,7 @@ impl Sheet {
             Overlay::Mailbox(path) => format!("Mailbox {path}"),
             Overlay::Node(node) => format!("Node {node}"),
             Overlay::Message { title, .. } => title.clone(),
-            Overlay::Question(deed) => format!("{}?", deed.command()),
+            Overlay::Question(operation) => format!("{}?", operation.command()),
         }
     }
 
@@ -43,8 +43,8 @@ impl Sheet {
             },
             Overlay::Node(node) => what_runs_on(node, model),
             Overlay::Message { text, .. } => text.clone(),
-            Overlay::Question(deed) => {
-                let consequence = deed.consequence(model.tree.rows(), model.nodes.rows());
+            Overlay::Question(operation) => {
+                let consequence = operation.consequence(model.tree.rows(), model.nodes.rows());
                 format!("{consequence}\n\nDo it? y: yes, n: no")
             }
         }

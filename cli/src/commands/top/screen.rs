@@ -14,11 +14,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::asking::{self, Scope};
-use super::deed::Deed;
-use super::keys::Wish;
+use super::keys::KeyAction;
 use super::model::Model;
 use super::news::{News, Watched};
-use super::view::{self, Look};
+use super::operation::Operation;
+use super::view::{self, Appearance};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output;
@@ -58,10 +58,10 @@ async fn show(
     let (news, heard) = mpsc::channel(NEWS_WAITING);
     let (watched, watches) = watch::channel(Watched::Nothing);
     // The model asks for one operation at a time.
-    let (deeds, asked) = mpsc::channel(1);
+    let (operations, asked) = mpsc::channel(1);
     tokio::select! {
         biased;
-        shown = drive(terminal, signals, model, connection, heard, watched, deeds) => shown,
+        shown = drive(terminal, signals, model, connection, heard, watched, operations) => shown,
         over = asking::run(connection, Scope { root, freshness }, watches, asked, news) => over,
     }
 }
@@ -74,7 +74,7 @@ async fn drive(
     connection: &Connection,
     mut heard: mpsc::Receiver<News>,
     watched: watch::Sender<Watched>,
-    deeds: mpsc::Sender<Deed>,
+    operations: mpsc::Sender<Operation>,
 ) -> Result<(), Failure> {
     let mut keys = EventStream::new();
     let mut ticks = interval(TICK);
@@ -92,9 +92,9 @@ async fn drive(
             () = signals.come() => return Ok(()),
             event = keys.next() => match event {
                 Some(Ok(Event::Key(key))) => match model.press(key) {
-                    Some(Wish::Quit) => return Ok(()),
+                    Some(KeyAction::Quit) => return Ok(()),
                     // One is under way at most, so there is room.
-                    Some(Wish::Do(deed)) => _ = deeds.try_send(deed),
+                    Some(KeyAction::Do(operation)) => _ = operations.try_send(operation),
                     None => {}
                 },
                 Some(Ok(Event::Resize(..))) => model.touch(),
@@ -116,7 +116,7 @@ async fn drive(
 }
 
 fn draw(terminal: &mut DefaultTerminal, model: &mut Model, colour: bool) -> io::Result<()> {
-    let look = Look { colour, now: Instant::now() };
+    let look = Appearance { colour, now: Instant::now() };
     terminal.draw(|frame| {
         let area = frame.area();
         model.resize(area.width, area.height);

@@ -12,21 +12,21 @@ use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use tokio::time::Instant;
 
-use super::deed::Deed;
-use super::keys::Wish;
+use super::keys::KeyAction;
 use super::model::{Model, Pane};
-use super::news::{Answer, News, Watched};
-use super::view::{self, Look};
+use super::news::{News, Polled, Watched};
+use super::operation::Operation;
+use super::view::{self, Appearance};
 use crate::commands::tree::tests::{process, row};
 use crate::connection::Read;
 
 /// A model, and the time that passes for it.
-struct Story {
+struct Scenario {
     model: Model,
     now: Instant,
 }
 
-impl Story {
+impl Scenario {
     fn new() -> Self {
         let now = Instant::now();
         Self { model: Model::new(None, false, now), now }
@@ -34,25 +34,25 @@ impl Story {
 
     /// The shop on three nodes, with a mailbox and some events.
     fn of_shop() -> Self {
-        let mut story = Self::new();
-        story.tree(shop());
-        story.hear(News::Nodes(story.answer(["n1", "n2", "n3"].map(node).to_vec())));
-        story.hear(News::Mailboxes(story.answer(vec![orders()])));
-        (1..=3).for_each(|number| story.hear(News::Event(event(number))));
-        story
+        let mut scenario = Self::new();
+        scenario.tree(shop());
+        scenario.hear(News::Nodes(scenario.answer(["n1", "n2", "n3"].map(node).to_vec())));
+        scenario.hear(News::Mailboxes(scenario.answer(vec![orders()])));
+        (1..=3).for_each(|number| scenario.hear(News::Event(event(number))));
+        scenario
     }
 
     fn hear(&mut self, news: News) {
         self.model.hear(news, self.now);
     }
 
-    fn answer<T>(&self, rows: Vec<T>) -> Answer<T> {
+    fn answer<T>(&self, rows: Vec<T>) -> Polled<T> {
         let view = ViewAge { answered_by: name("n1"), leader: Some(name("n1")), confirmed: true, age_ms: 0 };
-        Answer { asked: self.now, endpoint: "10.0.0.1:7400".into(), told: Ok(Read { value: rows, view }) }
+        Polled { asked: self.now, endpoint: "10.0.0.1:7400".into(), result: Ok(Read { value: rows, view }) }
     }
 
-    fn silent<T>(&self) -> Answer<T> {
-        Answer { asked: self.now, endpoint: "10.0.0.2:7400".into(), told: Err("no node was reached".into()) }
+    fn silent<T>(&self) -> Polled<T> {
+        Polled { asked: self.now, endpoint: "10.0.0.2:7400".into(), result: Err("no node was reached".into()) }
     }
 
     fn tree(&mut self, rows: Vec<TreeRow>) {
@@ -64,12 +64,12 @@ impl Story {
         self.model.pass("10.0.0.1:7400");
     }
 
-    fn code(&mut self, code: KeyCode) -> Option<Wish> {
+    fn code(&mut self, code: KeyCode) -> Option<KeyAction> {
         self.model.press(KeyEvent::new(code, KeyModifiers::NONE))
     }
 
     /// Presses letters one after the other; what the last one asked for.
-    fn keys(&mut self, letters: &str) -> Option<Wish> {
+    fn keys(&mut self, letters: &str) -> Option<KeyAction> {
         letters.chars().map(|letter| self.code(KeyCode::Char(letter))).last().flatten()
     }
 
@@ -77,7 +77,7 @@ impl Story {
     fn screen(&mut self, columns: u16, rows: u16) -> String {
         self.model.resize(columns, rows);
         let mut buffer = Buffer::empty(Rect::new(0, 0, columns, rows));
-        view::draw(&self.model, Look { colour: true, now: self.now }, &mut buffer);
+        view::draw(&self.model, Appearance { colour: true, now: self.now }, &mut buffer);
         let line =
             |y: u16| (0..columns).map(|x| buffer[(x, y)].symbol()).collect::<String>().trim_end().to_owned() + "\n";
         (0..rows).map(line).collect()
@@ -206,13 +206,13 @@ pando top: leader n1, 3 of 3 nodes up, 1 tree, 4 of 4 ready                     
 
 Tab pane  ↑↓ choose  Enter explain  l logs  r restart  d drain  / filter  ? help  q quit
 ";
-    assert_eq!(Story::of_shop().screen(104, 30), expected);
+    assert_eq!(Scenario::of_shop().screen(104, 30), expected);
 }
 
 #[test]
 fn a_small_screen_shows_one_pane_and_the_last_events() {
-    let mut story = Story::of_shop();
-    let screen = story.screen(60, 16);
+    let mut scenario = Scenario::of_shop();
+    let screen = scenario.screen(60, 16);
     let expected = "\
 pando top: leader n1, 3 of 3 nodes up, 1 tre…  under 1 s old
 ━━ Tree ━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━━ 1 of 6 ━━
@@ -232,11 +232,11 @@ pando top: leader n1, 3 of 3 nodes up, 1 tre…  under 1 s old
 Tab pane  ↑↓ choose  Enter explain  l logs  r restart  d dr…
 ";
     assert_eq!(screen, expected);
-    story.code(KeyCode::Tab);
-    assert!(story.screen(60, 16).contains("> /shop/orders"), "the next pane takes its place");
-    story.code(KeyCode::BackTab);
-    story.code(KeyCode::BackTab);
-    assert!(story.screen(60, 16).contains("━━ Events"));
+    scenario.code(KeyCode::Tab);
+    assert!(scenario.screen(60, 16).contains("> /shop/orders"), "the next pane takes its place");
+    scenario.code(KeyCode::BackTab);
+    scenario.code(KeyCode::BackTab);
+    assert!(scenario.screen(60, 16).contains("━━ Events"));
 }
 
 #[test]
@@ -252,81 +252,81 @@ fn no_size_of_a_terminal_and_nothing_that_is_open_breaks_the_drawing() {
         start_failures: Vec::new(),
         avoided_nodes: Vec::new(),
     };
-    let mut stories = vec![Story::new(), Story::of_shop()];
+    let mut stories = vec![Scenario::new(), Scenario::of_shop()];
     for keys in ["?", "e", "l", "r", "/web"] {
         for turns in 0..4 {
-            let mut story = Story::of_shop();
-            (0..turns).for_each(|_| _ = story.code(KeyCode::Tab));
-            story.keys(keys);
-            story.hear(News::Explained(path("/shop"), Ok(Box::new(explanation.clone()))));
-            stories.push(story);
+            let mut scenario = Scenario::of_shop();
+            (0..turns).for_each(|_| _ = scenario.code(KeyCode::Tab));
+            scenario.keys(keys);
+            scenario.hear(News::Explained(path("/shop"), Ok(Box::new(explanation.clone()))));
+            stories.push(scenario);
         }
     }
-    for story in &mut stories {
+    for scenario in &mut stories {
         for (columns, rows) in
             (0..30).step_by(3).flat_map(|columns| (0..34).step_by(3).map(move |rows| (columns, rows)))
         {
-            story.screen(columns, rows);
-            story.code(KeyCode::PageDown);
+            scenario.screen(columns, rows);
+            scenario.code(KeyCode::PageDown);
         }
         for (columns, rows) in [(80, 24), (80, 1), (80, 2), (1, 24), (2, 2), (4, 5), (8, 30), (300, 100)] {
-            story.screen(columns, rows);
+            scenario.screen(columns, rows);
         }
     }
 }
 
 #[test]
 fn of_ten_thousand_children_only_those_on_the_screen_are_drawn_and_every_one_is_reached() {
-    let mut story = Story::new();
+    let mut scenario = Scenario::new();
     let mut rows = vec![row("/t", Kind::Supervisor)];
     rows.extend((0..10_000).map(|number| process(&format!("/t/c{number}"), "n1", 1, 0)));
-    story.tree(rows);
-    story.screen(80, 24);
-    story.code(KeyCode::PageDown);
-    assert!(story.screen(80, 24).contains("16 of 10001"), "{}", story.screen(80, 24));
-    story.keys("G");
-    let screen = story.screen(80, 24);
+    scenario.tree(rows);
+    scenario.screen(80, 24);
+    scenario.code(KeyCode::PageDown);
+    assert!(scenario.screen(80, 24).contains("16 of 10001"), "{}", scenario.screen(80, 24));
+    scenario.keys("G");
+    let screen = scenario.screen(80, 24);
     assert!(screen.contains("> └─ c9999") && !screen.contains("c9900"), "{screen}");
-    story.keys("kkg");
-    assert!(story.screen(80, 24).contains("> /t "));
+    scenario.keys("kkg");
+    assert!(scenario.screen(80, 24).contains("> /t "));
 }
 
 #[test]
 fn the_chosen_member_stays_chosen_while_others_come_and_go() {
-    let mut story = Story::of_shop();
-    story.keys("jjj");
-    assert_eq!(story.chosen(), "/shop/ingest/connection");
-    story.tree(shop().into_iter().filter(|row| row.path != path("/shop/web")).collect());
-    assert_eq!(story.chosen(), "/shop/ingest/connection");
-    story.tree(shop()[..2].to_vec());
-    assert_eq!(story.chosen(), "/shop/web", "the last one, where it is gone");
-    story.tree(Vec::new());
-    assert!(story.model.tree.chosen().is_none() && story.keys("e").is_none());
-    assert!(story.screen(80, 24).contains("there is nothing to choose here yet"));
+    let mut scenario = Scenario::of_shop();
+    scenario.keys("jjj");
+    assert_eq!(scenario.chosen(), "/shop/ingest/connection");
+    scenario.tree(shop().into_iter().filter(|row| row.path != path("/shop/web")).collect());
+    assert_eq!(scenario.chosen(), "/shop/ingest/connection");
+    scenario.tree(shop()[..2].to_vec());
+    assert_eq!(scenario.chosen(), "/shop/web", "the last one, where it is gone");
+    scenario.tree(Vec::new());
+    assert!(scenario.model.tree.chosen().is_none() && scenario.keys("e").is_none());
+    assert!(scenario.screen(80, 24).contains("there is nothing to choose here yet"));
 }
 
 #[test]
 fn what_lies_below_a_supervisor_is_folded_and_unfolded() {
-    let mut story = Story::of_shop();
-    story.keys("jj");
-    story.code(KeyCode::Left);
-    let screen = story.screen(80, 24);
+    let mut scenario = Scenario::of_shop();
+    scenario.keys("jj");
+    scenario.code(KeyCode::Left);
+    let screen = scenario.screen(80, 24);
     assert!(screen.contains("> ├─ ingest […]") && !screen.contains("connection "), "{screen}");
-    story.tree(shop());
-    assert!(!story.screen(80, 24).contains("connection "), "also of the next answer");
-    story.code(KeyCode::Left);
-    assert_eq!(story.chosen(), "/shop", "what is folded leads to the supervisor above");
-    story.keys("jj");
-    story.code(KeyCode::Right);
-    story.keys("j");
-    assert_eq!(story.chosen(), "/shop/ingest/connection");
+    scenario.tree(shop());
+    assert!(!scenario.screen(80, 24).contains("connection "), "also of the next answer");
+    scenario.code(KeyCode::Left);
+    assert_eq!(scenario.chosen(), "/shop", "what is folded leads to the supervisor above");
+    scenario.keys("jj");
+    scenario.code(KeyCode::Right);
+    scenario.keys("j");
+    assert_eq!(scenario.chosen(), "/shop/ingest/connection");
 }
 
 #[test]
 fn a_filter_shows_what_mentions_it_with_what_lies_above() {
-    let mut story = Story::of_shop();
-    story.keys("/feed");
-    let screen = story.screen(80, 24);
+    let mut scenario = Scenario::of_shop();
+    scenario.keys("/feed");
+    let screen = scenario.screen(80, 24);
     let only = "\
   TREE        STATE    NODE  INCARNATION  UPTIME  RESTARTS   VERDICT
 > /shop       running                             0          healthy 4/4
@@ -335,148 +335,148 @@ fn a_filter_shows_what_mentions_it_with_what_lies_above() {
 ";
     assert!(screen.contains(only), "{screen}");
     assert!(!screen.contains("web") && screen.contains("show only what mentions: feed_"), "{screen}");
-    story.code(KeyCode::Enter);
-    assert!(story.screen(80, 24).contains("Tree, only \"feed\""));
-    assert!(story.code(KeyCode::Esc).is_none(), "the first Esc takes the filter away");
-    assert!(story.screen(80, 24).contains("web"));
-    assert_eq!(story.code(KeyCode::Esc), Some(Wish::Quit));
+    scenario.code(KeyCode::Enter);
+    assert!(scenario.screen(80, 24).contains("Tree, only \"feed\""));
+    assert!(scenario.code(KeyCode::Esc).is_none(), "the first Esc takes the filter away");
+    assert!(scenario.screen(80, 24).contains("web"));
+    assert_eq!(scenario.code(KeyCode::Esc), Some(KeyAction::Quit));
 }
 
 #[test]
 fn a_restart_is_asked_for_only_after_a_yes_and_one_at_a_time() {
-    let mut story = Story::of_shop();
-    assert_eq!(story.keys("jr"), None);
-    let screen = story.screen(80, 24);
+    let mut scenario = Scenario::of_shop();
+    assert_eq!(scenario.keys("jr"), None);
+    let screen = scenario.screen(80, 24);
     assert!(
         screen.contains("pando restart /shop/web?") && screen.contains("The process of /shop/web on n1 is"),
         "{screen}"
     );
-    assert_eq!(story.keys("x"), None, "any other key answers nothing");
-    assert_eq!(story.keys("n"), None);
-    assert!(story.screen(80, 24).contains("nothing was changed"));
-    let restart = Deed::Restart(path("/shop/web"));
-    assert_eq!(story.keys("ry"), Some(Wish::Do(restart.clone())));
-    assert!(story.screen(80, 24).contains("pando restart /shop/web: no answer yet"));
-    assert_eq!(story.keys("ry"), None, "the first has no answer yet");
-    story.hear(News::Done(restart.clone(), Ok(1)));
-    assert!(story.screen(80, 24).contains("/shop/web is restarting"));
-    assert_eq!(story.keys("ry"), Some(Wish::Do(restart)));
+    assert_eq!(scenario.keys("x"), None, "any other key answers nothing");
+    assert_eq!(scenario.keys("n"), None);
+    assert!(scenario.screen(80, 24).contains("nothing was changed"));
+    let restart = Operation::Restart(path("/shop/web"));
+    assert_eq!(scenario.keys("ry"), Some(KeyAction::Do(restart.clone())));
+    assert!(scenario.screen(80, 24).contains("pando restart /shop/web: no answer yet"));
+    assert_eq!(scenario.keys("ry"), None, "the first has no answer yet");
+    scenario.hear(News::Done(restart.clone(), Ok(1)));
+    assert!(scenario.screen(80, 24).contains("/shop/web is restarting"));
+    assert_eq!(scenario.keys("ry"), Some(KeyAction::Do(restart)));
 }
 
 #[test]
 fn the_question_names_what_is_at_stake() {
-    let mut story = Story::of_shop();
-    story.keys("r");
-    assert!(story.screen(120, 24).contains("/shop and all below it (4 children that should run) are stopped"));
-    story.keys("n");
+    let mut scenario = Scenario::of_shop();
+    scenario.keys("r");
+    assert!(scenario.screen(120, 24).contains("/shop and all below it (4 children that should run) are stopped"));
+    scenario.keys("n");
     let mut failed = shop();
     (failed[0].state, failed[0].verdict) = (State::Failed, Verdict::Failed);
-    story.tree(failed);
-    story.keys("r");
-    assert!(story.screen(120, 24).contains("The tree /shop has failed: this clears it"));
-    story.keys("n");
-    story.keys("d");
-    assert!(story.screen(120, 24).contains("choose a node first"), "a drain is asked for where nodes are");
-    story.model.pane = Pane::Nodes;
-    story.keys("jd");
-    let screen = story.screen(120, 24);
+    scenario.tree(failed);
+    scenario.keys("r");
+    assert!(scenario.screen(120, 24).contains("The tree /shop has failed: this clears it"));
+    scenario.keys("n");
+    scenario.keys("d");
+    assert!(scenario.screen(120, 24).contains("choose a node first"), "a drain is asked for where nodes are");
+    scenario.model.pane = Pane::Nodes;
+    scenario.keys("jd");
+    let screen = scenario.screen(120, 24);
     assert!(
         screen.contains("pando node drain n2?") && screen.contains("2 children of n2 move to other nodes"),
         "{screen}"
     );
-    assert_eq!(story.keys("y"), Some(Wish::Do(Deed::Drain(name("n2")))));
-    story.hear(News::Done(Deed::Drain(name("n2")), Ok(1)));
-    assert!(story.screen(120, 24).contains("n2 is being drained: 1 child to leave it"));
-    assert_eq!(story.keys("u"), Some(Wish::Do(Deed::Undrain(name("n2")))));
+    assert_eq!(scenario.keys("y"), Some(KeyAction::Do(Operation::Drain(name("n2")))));
+    scenario.hear(News::Done(Operation::Drain(name("n2")), Ok(1)));
+    assert!(scenario.screen(120, 24).contains("n2 is being drained: 1 child to leave it"));
+    assert_eq!(scenario.keys("u"), Some(KeyAction::Do(Operation::Undrain(name("n2")))));
 }
 
 #[test]
 fn a_refusal_is_shown_whole_over_what_was_open() {
-    let mut story = Story::of_shop();
-    story.keys("jry");
-    story.keys("e");
+    let mut scenario = Scenario::of_shop();
+    scenario.keys("jry");
+    scenario.keys("e");
     let why = "a restart needs a certificate with the role admin, and yours has the role viewer: ask whoever holds the CA of \
                this cluster for one, then name its folder with --identity";
-    story.hear(News::Done(Deed::Restart(path("/shop/web")), Err(why.into())));
-    let screen = story.screen(60, 24);
+    scenario.hear(News::Done(Operation::Restart(path("/shop/web")), Err(why.into())));
+    let screen = scenario.screen(60, 24);
     let words = screen.replace(['│', '\n'], " ").split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(words.contains(why) && screen.contains("pando restart /shop/web was not done"), "{screen}");
-    assert_eq!(story.model.watched(), Watched::Explain(path("/shop/web")));
-    story.code(KeyCode::Esc);
-    assert!(story.screen(60, 24).contains("Explain /shop/web"));
+    assert_eq!(scenario.model.watched(), Watched::Explain(path("/shop/web")));
+    scenario.code(KeyCode::Esc);
+    assert!(scenario.screen(60, 24).contains("Explain /shop/web"));
 }
 
 #[test]
 fn what_is_open_is_asked_for_and_answers_that_come_too_late_are_not_shown() {
-    let mut story = Story::of_shop();
-    assert_eq!(story.model.watched(), Watched::Nothing);
-    story.keys("e");
-    assert_eq!(story.model.watched(), Watched::Explain(path("/shop")));
-    story.hear(News::Explained(path("/shop/web"), Err("of another".into())));
-    assert!(story.screen(80, 24).contains("asking …"));
-    story.code(KeyCode::Esc);
-    story.keys("jl");
-    assert_eq!(story.model.watched(), Watched::Logs(path("/shop/web")));
-    story.hear(News::Log(path("/shop"), "of another\n".into()));
-    (1..=50).for_each(|number| story.hear(News::Log(path("/shop/web"), format!("n1 1 | line {number}\n"))));
-    let screen = story.screen(80, 24);
+    let mut scenario = Scenario::of_shop();
+    assert_eq!(scenario.model.watched(), Watched::Nothing);
+    scenario.keys("e");
+    assert_eq!(scenario.model.watched(), Watched::Explain(path("/shop")));
+    scenario.hear(News::Explained(path("/shop/web"), Err("of another".into())));
+    assert!(scenario.screen(80, 24).contains("asking …"));
+    scenario.code(KeyCode::Esc);
+    scenario.keys("jl");
+    assert_eq!(scenario.model.watched(), Watched::Logs(path("/shop/web")));
+    scenario.hear(News::Log(path("/shop"), "of another\n".into()));
+    (1..=50).for_each(|number| scenario.hear(News::Log(path("/shop/web"), format!("n1 1 | line {number}\n"))));
+    let screen = scenario.screen(80, 24);
     assert!(screen.contains("line 50") && !screen.contains("line 9 ") && !screen.contains("another"), "{screen}");
-    story.keys("k");
-    story.hear(News::Log(path("/shop/web"), "n1 1 | line 51\n".into()));
-    assert!(!story.screen(80, 24).contains("line 51"), "it stays where it was scrolled to");
-    story.keys("G");
-    story.hear(News::Log(path("/shop/web"), "n1 1 | line 52\n".into()));
-    assert!(story.screen(80, 24).contains("line 52"), "at its end it goes on");
+    scenario.keys("k");
+    scenario.hear(News::Log(path("/shop/web"), "n1 1 | line 51\n".into()));
+    assert!(!scenario.screen(80, 24).contains("line 51"), "it stays where it was scrolled to");
+    scenario.keys("G");
+    scenario.hear(News::Log(path("/shop/web"), "n1 1 | line 52\n".into()));
+    assert!(scenario.screen(80, 24).contains("line 52"), "at its end it goes on");
 }
 
 #[test]
 fn text_that_came_from_programs_moves_no_cursor() {
-    let mut story = Story::of_shop();
-    story.keys("jl");
-    story.hear(News::Log(path("/shop/web"), "n1 1 | \x1b[2J\x07a\tb\r\n".into()));
-    let screen = story.screen(80, 24);
+    let mut scenario = Scenario::of_shop();
+    scenario.keys("jl");
+    scenario.hear(News::Log(path("/shop/web"), "n1 1 | \x1b[2J\x07a\tb\r\n".into()));
+    let screen = scenario.screen(80, 24);
     assert!(!screen.contains(['\x1b', '\x07', '\t', '\r']) && screen.contains("a    b"), "{screen:?}");
 }
 
 #[test]
 fn silence_is_said_over_the_last_picture_with_whom_is_asked_instead() {
-    let mut story = Story::of_shop();
-    story.passes(Duration::from_millis(2_900));
-    assert!(story.screen(80, 24).starts_with("pando top: leader n1"), "answers come every second or so");
-    story.hear(News::Nodes(story.silent()));
-    story.now += Duration::from_millis(1_200);
-    story.model.pass("10.0.0.2:7400");
-    let screen = story.screen(100, 24);
+    let mut scenario = Scenario::of_shop();
+    scenario.passes(Duration::from_millis(2_900));
+    assert!(scenario.screen(80, 24).starts_with("pando top: leader n1"), "answers come every second or so");
+    scenario.hear(News::Nodes(scenario.silent()));
+    scenario.now += Duration::from_millis(1_200);
+    scenario.model.pass("10.0.0.2:7400");
+    let screen = scenario.screen(100, 24);
     let said = "no answer for 4.1 s from 10.0.0.1:7400, trying 10.0.0.2:7400: no node was reached";
     assert!(screen.starts_with(said) && screen.contains("4.1 s old"), "{screen}");
     assert!(screen.contains("connection"), "what was seen last stays");
-    story.tree(shop());
-    assert!(story.screen(100, 24).starts_with("pando top: leader n1"));
+    scenario.tree(shop());
+    assert!(scenario.screen(100, 24).starts_with("pando top: leader n1"));
 }
 
 #[test]
 fn before_the_first_answer_the_screen_says_who_is_asked() {
-    let mut story = Story::new();
-    story.model.pass("10.0.0.1:7400");
-    let screen = story.screen(80, 24);
+    let mut scenario = Scenario::new();
+    scenario.model.pass("10.0.0.1:7400");
+    let screen = scenario.screen(80, 24);
     assert!(screen.contains("nothing seen yet") && screen.contains("no answer yet"), "{screen}");
-    story.hear(News::Tree(story.silent()));
-    story.passes(Duration::from_secs(5));
+    scenario.hear(News::Tree(scenario.silent()));
+    scenario.passes(Duration::from_secs(5));
     let said = "no answer for 5.0 s from 10.0.0.1:7400, still trying: no node was reached";
-    assert!(story.screen(120, 24).starts_with(said), "{}", story.screen(120, 24));
+    assert!(scenario.screen(120, 24).starts_with(said), "{}", scenario.screen(120, 24));
 }
 
 #[test]
 fn a_view_that_no_leader_confirmed_says_so_unless_it_was_asked_for() {
     for is_stale_fine in [false, true] {
-        let mut story = Story::new();
-        story.model = Model::new(None, is_stale_fine, story.now);
-        let mut answer = story.answer(shop());
-        if let Ok(read) = &mut answer.told {
+        let mut scenario = Scenario::new();
+        scenario.model = Model::new(None, is_stale_fine, scenario.now);
+        let mut answer = scenario.answer(shop());
+        if let Ok(read) = &mut answer.result {
             (read.view.confirmed, read.view.age_ms) = (false, 4_200);
         }
-        story.hear(News::Tree(answer));
-        let screen = story.screen(80, 24);
+        scenario.hear(News::Tree(answer));
+        let screen = scenario.screen(80, 24);
         assert_eq!(screen.starts_with("no leader; view of n1, 4.2 s old"), !is_stale_fine, "{screen}");
         assert!(screen.lines().next().unwrap().ends_with("4.2 s old"), "its age stands there either way");
     }
@@ -484,24 +484,24 @@ fn a_view_that_no_leader_confirmed_says_so_unless_it_was_asked_for() {
 
 #[test]
 fn only_the_last_events_are_kept_and_the_chosen_one_stays() {
-    let mut story = Story::of_shop();
-    story.model.pane = Pane::Events;
-    (4..=5_000).for_each(|number| story.hear(News::Event(event(number))));
-    assert!(story.model.events.rows().len() <= 1_000);
-    assert!(story.screen(80, 24).contains("exit code 5000"));
-    story.keys("kkk");
-    assert_eq!(story.model.events.chosen().map(|event| event.number), Some(4_997));
-    (5_001..=5_400).for_each(|number| story.hear(News::Event(event(number))));
-    assert_eq!(story.model.events.chosen().map(|event| event.number), Some(4_997));
-    story.keys("Gk");
-    story.keys("e");
-    assert!(story.screen(80, 24).contains("Event 5399: child_exited"));
+    let mut scenario = Scenario::of_shop();
+    scenario.model.pane = Pane::Events;
+    (4..=5_000).for_each(|number| scenario.hear(News::Event(event(number))));
+    assert!(scenario.model.events.rows().len() <= 1_000);
+    assert!(scenario.screen(80, 24).contains("exit code 5000"));
+    scenario.keys("kkk");
+    assert_eq!(scenario.model.events.chosen().map(|event| event.number), Some(4_997));
+    (5_001..=5_400).for_each(|number| scenario.hear(News::Event(event(number))));
+    assert_eq!(scenario.model.events.chosen().map(|event| event.number), Some(4_997));
+    scenario.keys("Gk");
+    scenario.keys("e");
+    assert!(scenario.screen(80, 24).contains("Event 5399: child_exited"));
 }
 
 #[test]
 fn it_is_drawn_only_when_something_changed() {
-    let mut story = Story::of_shop();
-    assert!(story.model.is_to_be_drawn() && !story.model.is_to_be_drawn());
-    story.keys("j");
-    assert!(story.model.is_to_be_drawn() && !story.model.is_to_be_drawn());
+    let mut scenario = Scenario::of_shop();
+    assert!(scenario.model.is_to_be_drawn() && !scenario.model.is_to_be_drawn());
+    scenario.keys("j");
+    assert!(scenario.model.is_to_be_drawn() && !scenario.model.is_to_be_drawn());
 }

@@ -22,7 +22,7 @@ use crate::output;
 
 /// How the screen looks beside what it shows.
 #[derive(Debug, Clone, Copy)]
-pub struct Look {
+pub struct Appearance {
     /// Whether there are colours.
     pub colour: bool,
     /// The time, for the age of what is shown.
@@ -30,7 +30,7 @@ pub struct Look {
 }
 
 /// Draws all of the screen.
-pub fn draw(model: &Model, look: Look, buffer: &mut Buffer) {
+pub fn draw(model: &Model, look: Appearance, buffer: &mut Buffer) {
     let parts = layout::of(model);
     header(model, look, parts.header, buffer);
     for (pane, area) in parts.panes {
@@ -42,7 +42,7 @@ pub fn draw(model: &Model, look: Look, buffer: &mut Buffer) {
     }
 }
 
-impl Look {
+impl Appearance {
     /// A style of tables, on a screen.
     fn style(self, style: output::Style) -> Style {
         let plain = Style::default();
@@ -60,7 +60,7 @@ impl Look {
 }
 
 /// What is wrong, else a summary; on the right the age of it.
-fn header(model: &Model, look: Look, area: Rect, buffer: &mut Buffer) {
+fn header(model: &Model, look: Appearance, area: Rect, buffer: &mut Buffer) {
     let age = match model.age(look.now) {
         // What changes many times a second is not readable, and costs a slow terminal.
         Some(age) if age < Duration::from_secs(1) => "under 1 s old".into(),
@@ -96,7 +96,7 @@ fn summary(model: &Model) -> String {
 }
 
 /// What was said last, else what is under way, else the keys.
-fn footer(model: &Model, look: Look, area: Rect, buffer: &mut Buffer) {
+fn footer(model: &Model, look: Appearance, area: Rect, buffer: &mut Buffer) {
     let (said, style) = if model.is_typing {
         (format!("show only what mentions: {}_   (Enter: done, Esc: everything)", model.filter), output::Style::Cyan)
     } else if let Some(notice) = &model.notice {
@@ -115,7 +115,7 @@ fn footer(model: &Model, look: Look, area: Rect, buffer: &mut Buffer) {
 }
 
 /// A sheet in a frame, over what lies there.
-fn over(model: &Model, sheet: &Sheet, look: Look, buffer: &mut Buffer) {
+fn over(model: &Model, sheet: &Sheet, look: Appearance, buffer: &mut Buffer) {
     let (area, lines) = layout::sheet(model, sheet);
     let inside = usize::from(area.height.saturating_sub(2));
     let last = lines.len().saturating_sub(inside);

@@ -9,7 +9,7 @@ use pando_protocol::worker::{Failure, Message};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{ChildStdin, Command};
 
-use super::pipes::Pipes;
+use super::pipes::HandlerPipes;
 use super::progress::ProgressFile;
 
 /// The exit code that rejects a message: EX_DATAERR of sysexits.
@@ -50,10 +50,14 @@ pub async fn run(command: &[String], message: &Message, report: impl Fn()) -> Ha
 }
 
 /// Does not wait for the pipes, which a background process of the handler may keep open.
-async fn until_exit(command: &[String], message: &Message, report: impl Fn()) -> io::Result<(ExitStatus, Pipes)> {
+async fn until_exit(
+    command: &[String],
+    message: &Message,
+    report: impl Fn(),
+) -> io::Result<(ExitStatus, HandlerPipes)> {
     let progress = ProgressFile::new()?;
     let mut child = prepared(command, message).env("PANDO_PROGRESS", progress.path()).spawn()?;
-    let (input, mut pipes) = (child.stdin.take(), Pipes::of(&mut child));
+    let (input, mut pipes) = (child.stdin.take(), HandlerPipes::of(&mut child));
     let serve = async { tokio::join!(progress.watch(report), write(input, message.payload.bytes()), pipes.read()).0 };
     let status = tokio::select! {
         status = child.wait() => status?,

@@ -21,7 +21,7 @@ const LATE_OUTPUT: Duration = Duration::from_millis(250);
 static LEFT_OPEN: Semaphore = Semaphore::const_new(128);
 
 /// Both pipes, and what has been read from them.
-pub struct Pipes {
+pub struct HandlerPipes {
     stdout: ChildStdout,
     /// At most one byte more than a reply may have.
     reply: Vec<u8>,
@@ -35,7 +35,7 @@ struct ErrorLines {
     last: VecDeque<String>,
 }
 
-impl Pipes {
+impl HandlerPipes {
     /// Takes the pipes of `child`. Panics if it has none.
     pub fn of(child: &mut Child) -> Self {
         let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("piped output");

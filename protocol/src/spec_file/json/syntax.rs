@@ -4,19 +4,19 @@ use jsonc_parser::ParseStringErrorKind;
 use jsonc_parser::errors::{ParseError, ParseErrorKind};
 
 use super::super::document::{MAX_NESTING, found};
-use super::super::mistake::Finding;
+use super::super::mistake::RawMistake;
 
 const VALUE: &str = "a value (a text in double quotes, a number, true, false, null, [ or {)";
 const KEY: &str = "a key in double quotes";
 const ESCAPE: &str = "one of \\\" \\\\ \\/ \\b \\f \\n \\r \\t, or \\u with four hexadecimal digits";
 
 /// The parser's error in words of ours, at its place.
-pub(super) fn finding(text: &str, error: &ParseError) -> Finding {
+pub(super) fn finding(text: &str, error: &ParseError) -> RawMistake {
     let range = error.range();
     if !text.trim_start().starts_with('{') && text.lines().any(|line| line.trim() == "[[children]]") {
-        return Finding::new(0..0, "this is TOML, but the file is read as JSON: give it a name that ends in .toml");
+        return RawMistake::new(0..0, "this is TOML, but the file is read as JSON: give it a name that ends in .toml");
     }
-    Finding::new(range.start..range.end, what(text, range.start, error.kind()))
+    RawMistake::new(range.start..range.end, what(text, range.start, error.kind()))
 }
 
 fn what(text: &str, at: usize, kind: &ParseErrorKind) -> String {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ::toml::de::Error;
 
 use super::super::document::{MAX_NESTING, TextSpan, found, shortened};
-use super::super::mistake::Finding;
+use super::super::mistake::RawMistake;
 use super::super::spelling::is_one_slip_from;
 
 /// Most syntax errors that are listed: where a bracket is missing, each line that follows is one.
@@ -16,9 +16,9 @@ const KEY: &str = "a key of letters, digits, _ and -";
 const ASSIGNMENT: &str = "`=` and a value after the key";
 
 /// The first error of each line: the rest of a line is mostly what the parser makes of the first.
-pub(super) fn findings(text: &str, errors: &[Error]) -> Vec<Finding> {
+pub(super) fn findings(text: &str, errors: &[Error]) -> Vec<RawMistake> {
     if text.trim_start().starts_with('{') {
-        return vec![Finding::new(
+        return vec![RawMistake::new(
             0..0,
             "this is JSON, but the file is read as TOML: give it a name that ends in .json",
         )];
@@ -32,7 +32,7 @@ pub(super) fn findings(text: &str, errors: &[Error]) -> Vec<Finding> {
             continue;
         }
         let what = what(text, &span, error.message());
-        findings.push(foreign_syntax(text, span.start).unwrap_or(Finding::new(span, what)));
+        findings.push(foreign_syntax(text, span.start).unwrap_or(RawMistake::new(span, what)));
         if findings.len() == MOST {
             break;
         }
@@ -41,12 +41,12 @@ pub(super) fn findings(text: &str, errors: &[Error]) -> Vec<Finding> {
 }
 
 /// Recognizes the comments and assignments of other formats in the line with the error at `at`.
-fn foreign_syntax(text: &str, at: usize) -> Option<Finding> {
+fn foreign_syntax(text: &str, at: usize) -> Option<RawMistake> {
     let line_start = text.get(..at)?.rfind('\n').map_or(0, |end| end + 1);
     let line = text[line_start..].trim_start_matches([' ', '\t']);
     let mark = |rest: &str, length: usize, what: String| {
         let start = text.len() - rest.len();
-        Some(Finding::new(start..start + length, what))
+        Some(RawMistake::new(start..start + length, what))
     };
     for rest in [line, &text[at..]] {
         if let Some(sign) = ["//", "/*", ";"].into_iter().find(|sign| rest.starts_with(sign)) {

@@ -7,16 +7,16 @@ use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::Modifier;
 
-use super::super::list::{List, Row};
+use super::super::list::{List, ListRow};
 use super::super::model::{Model, Pane};
 use super::super::{layout, text};
-use super::table::{self, Column};
-use super::{Look, line};
+use super::table::{self, ColumnHeading};
+use super::{Appearance, line};
 use crate::commands::{mailbox, node, tree};
 use crate::output::{Cell, Style};
 use crate::{human, timestamp};
 
-/// How soon the columns of a tree are left out: see [`Column`].
+/// How soon the columns of a tree are left out: see [`ColumnHeading`].
 const TREE: [u8; 9] = [0, 4, 1, 7, 6, 2, 0, 5, 3];
 /// How soon those of mailboxes are.
 const MAILBOXES: [u8; 10] = [0, 0, 1, 1, 2, 3, 6, 5, 4, 7];
@@ -30,7 +30,7 @@ const NO_MAILBOXES: &str = "no mailboxes: add the key `mailbox` to a child to gi
 const NO_NODES: &str = "no node has joined yet";
 
 /// Draws a pane.
-pub fn draw(model: &Model, pane: Pane, look: Look, area: Rect, buffer: &mut Buffer) {
+pub fn draw(model: &Model, pane: Pane, look: Appearance, area: Rect, buffer: &mut Buffer) {
     if area.is_empty() {
         return;
     }
@@ -89,17 +89,17 @@ fn of_node(row: &NodeRow, model: &Model) -> Vec<Cell> {
 }
 
 /// The rows that are drawn, as cells.
-fn cells<T: Row>(list: &List<T>, height: usize, cells: impl Fn(usize, &T) -> Vec<Cell>) -> Vec<Vec<Cell>> {
+fn cells<T: ListRow>(list: &List<T>, height: usize, cells: impl Fn(usize, &T) -> Vec<Cell>) -> Vec<Vec<Cell>> {
     list.window(height).filter_map(|at| list.shown(at).map(|row| cells(at, row))).collect()
 }
 
 /// The place of the chosen row among those that are drawn; `None` where keys are for another pane.
-fn at<T: Row>(list: &List<T>, height: usize, is_chosen: bool) -> Option<usize> {
+fn at<T: ListRow>(list: &List<T>, height: usize, is_chosen: bool) -> Option<usize> {
     is_chosen.then(|| list.at() - list.window(height).start)
 }
 
 /// What stands in place of rows.
-fn none<T: Row>(list: &List<T>, there_are_none: &'static str) -> &'static str {
+fn none<T: ListRow>(list: &List<T>, there_are_none: &'static str) -> &'static str {
     match (list.is_known(), list.rows().is_empty()) {
         (false, _) => "no answer yet",
         (true, true) => there_are_none,
@@ -107,16 +107,16 @@ fn none<T: Row>(list: &List<T>, there_are_none: &'static str) -> &'static str {
     }
 }
 
-fn columns<const N: usize>(headings: [&'static str; N], ranks: [u8; N]) -> Vec<Column> {
+fn columns<const N: usize>(headings: [&'static str; N], ranks: [u8; N]) -> Vec<ColumnHeading> {
     headings.into_iter().zip(ranks).collect()
 }
 
 fn show(
-    columns: &[Column],
+    columns: &[ColumnHeading],
     rows: &[Vec<Cell>],
     chosen: Option<usize>,
     empty: &str,
-    look: Look,
+    look: Appearance,
     area: Rect,
     buffer: &mut Buffer,
 ) {
@@ -128,7 +128,7 @@ fn show(
 }
 
 /// Where keys are for another pane, the newest events are shown.
-fn events(model: &Model, is_chosen: bool, look: Look, area: Rect, buffer: &mut Buffer) {
+fn events(model: &Model, is_chosen: bool, look: Appearance, area: Rect, buffer: &mut Buffer) {
     let height = usize::from(area.height);
     let list = &model.events;
     let window = match model.follows_events {
@@ -161,7 +161,7 @@ fn events(model: &Model, is_chosen: bool, look: Look, area: Rect, buffer: &mut B
 }
 
 /// `── Tree ────────── 3 of 12 ──`
-fn heading(model: &Model, pane: Pane, look: Look, area: Rect, buffer: &mut Buffer) {
+fn heading(model: &Model, pane: Pane, look: Appearance, area: Rect, buffer: &mut Buffer) {
     let (name, len, at) = match pane {
         Pane::Tree => ("Tree", model.tree.len(), model.tree.at()),
         Pane::Mailboxes => ("Mailboxes", model.mailboxes.len(), model.mailboxes.at()),

@@ -5,7 +5,7 @@ use ratatui::layout::Rect;
 use ratatui::style::Modifier;
 
 use super::super::text;
-use super::{Look, line};
+use super::{Appearance, line};
 use crate::output::{self, Cell};
 
 /// Blanks between two columns.
@@ -14,14 +14,14 @@ const GAP: usize = 2;
 const LAST_AT_LEAST: usize = 20;
 
 /// A heading, and how soon its column is left out where there is no room: the highest first, 0 never.
-pub type Column = (&'static str, u8);
+pub type ColumnHeading = (&'static str, u8);
 
 /// Draws headings and rows; the first column and the last one take less room where it is short. A mark stands before the chosen row.
 pub fn draw(
-    columns: &[Column],
+    columns: &[ColumnHeading],
     rows: &[Vec<Cell>],
     chosen: Option<usize>,
-    look: Look,
+    look: Appearance,
     area: Rect,
     buffer: &mut Buffer,
 ) {
@@ -54,7 +54,7 @@ pub fn draw(
 }
 
 /// How wide each column is; 0: it is left out.
-fn widths(columns: &[Column], rows: &[Vec<Cell>], room: usize) -> Vec<usize> {
+fn widths(columns: &[ColumnHeading], rows: &[Vec<Cell>], room: usize) -> Vec<usize> {
     let full: Vec<usize> = (0..columns.len())
         .map(|index| match rows.iter().map(|row| text::width(row[index].text())).max() {
             None | Some(0) => 0,
@@ -98,7 +98,7 @@ mod tests {
         texts.map(Cell::from).to_vec()
     }
 
-    const COLUMNS: [Column; 4] = [("TREE", 0), ("PID", 2), ("VERDICT", 0), ("WAITING", 1)];
+    const COLUMNS: [ColumnHeading; 4] = [("TREE", 0), ("PID", 2), ("VERDICT", 0), ("WAITING", 1)];
 
     #[test]
     fn where_room_is_short_the_last_column_is_cut_then_others_are_left_out_and_the_name_is_cut_last() {

@@ -16,21 +16,21 @@ use rustix::process::Signal;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::layout::{self, Layout, NodePlan, Wanted};
-use super::process::{Known, Process};
+use super::layout::{self, DevLayout, NodePlan, RequestedSize};
+use super::process::{DevNodeProcess, RecordedProcess};
 use super::{orphans, process};
 use crate::commands::certs;
 use crate::exit::Failure;
 use crate::output;
 
 /// All nodes of a cluster on this machine.
-pub struct Grove {
+pub struct DevCluster {
     /// Where it is kept.
     pub folder: PathBuf,
     /// What it consists of.
-    pub layout: Layout,
+    pub layout: DevLayout,
     program: PathBuf,
-    running: BTreeMap<NodeName, Process>,
+    running: BTreeMap<NodeName, DevNodeProcess>,
     exits: JoinSet<(NodeName, std::io::Result<ExitStatus>)>,
     /// Held for as long as this lives: one `pando dev` a folder.
     _lock: File,
@@ -46,14 +46,14 @@ pub struct Ended {
     pub last_words: String,
 }
 
-impl Grove {
+impl DevCluster {
     /// Prepares a folder for nodes of this program: its lock, its layout, its certificates. Nothing is started yet.
     ///
     /// # Errors
     /// Another `pando dev` runs there, what is wanted does not fit what is there, or something cannot be written.
-    pub fn prepare(folder: &Path, wanted: Wanted, program: PathBuf) -> Result<Self, Failure> {
+    pub fn prepare(folder: &Path, wanted: RequestedSize, program: PathBuf) -> Result<Self, Failure> {
         let lock = lock(folder)?;
-        let layout = Layout::open(folder, wanted)?;
+        let layout = DevLayout::open(folder, wanted)?;
         let authority = Authority::create_or_load(&folder.join("ca"), CLUSTER).map_err(certs::failure)?;
         for node in &layout.nodes {
             let identity = layout::identity_folder(folder, &node.name);
@@ -89,7 +89,7 @@ impl Grove {
                 )));
             }
         }
-        let started = Process::start(&self.program, &self.folder, &self.layout, node);
+        let started = DevNodeProcess::start(&self.program, &self.folder, &self.layout, node);
         let (process, mut child) =
             started.with_context(|| format!("{} was not started", node.name)).map_err(Failure::failed)?;
         self.running.insert(node.name.clone(), process);
@@ -102,7 +102,7 @@ impl Grove {
     /// runs.
     pub async fn note_death_of(&mut self, name: &NodeName) -> Vec<Ended> {
         let mut exits = Vec::new();
-        while self.running.get(name).is_some_and(Process::has_ended) {
+        while self.running.get(name).is_some_and(DevNodeProcess::has_ended) {
             exits.push(self.next_exit().await);
         }
         exits
@@ -122,7 +122,7 @@ impl Grove {
                 Some(Err(_)) => {}
                 Some(Ok((name, status))) => {
                     let process = self.running.remove(&name);
-                    Known::forget(&self.folder, &name);
+                    RecordedProcess::forget(&self.folder, &name);
                     let how = status
                         .as_ref()
                         .map_or_else(|error| format!("is lost: {error}"), |status| process::ending(*status));
@@ -255,24 +255,24 @@ mod tests {
         let _alone = orphans::OWN_CHILDREN.lock().await;
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("grove");
-        let wanted = Wanted { nodes: Some(2), voters: None };
-        let mut grove = Grove::prepare(&data, wanted, program(folder.path())).unwrap();
-        let second = Grove::prepare(&data, wanted, program(folder.path()));
+        let wanted = RequestedSize { nodes: Some(2), voters: None };
+        let mut cluster = DevCluster::prepare(&data, wanted, program(folder.path())).unwrap();
+        let second = DevCluster::prepare(&data, wanted, program(folder.path()));
         assert_eq!(second.err().unwrap().code, Some(crate::exit::Code::Refused));
-        grove.start_all().unwrap();
+        cluster.start_all().unwrap();
 
         let name: NodeName = "n2".parse().unwrap();
-        let first_pid = grove.pid(&name).unwrap();
+        let first_pid = cluster.pid(&name).unwrap();
         super::super::kill::run(&data, &name).unwrap();
-        let ended = grove.note_death_of(&name).await;
-        let told: Vec<(&str, &str)> = ended.iter().map(|ended| (ended.name.as_str(), ended.how.as_str())).collect();
-        assert_eq!(told, [("n2", "was ended by SIGKILL")]);
-        assert!(Known::running(&data, &name).is_none());
+        let ended = cluster.note_death_of(&name).await;
+        let reported: Vec<(&str, &str)> = ended.iter().map(|ended| (ended.name.as_str(), ended.how.as_str())).collect();
+        assert_eq!(reported, [("n2", "was ended by SIGKILL")]);
+        assert!(RecordedProcess::running(&data, &name).is_none());
 
-        let node = grove.layout.node(&name).unwrap().clone();
-        grove.start(&node).unwrap();
-        assert_ne!(grove.pid(&name).unwrap(), first_pid);
-        grove.stop(std::future::pending()).await.unwrap();
+        let node = cluster.layout.node(&name).unwrap().clone();
+        cluster.start(&node).unwrap();
+        assert_ne!(cluster.pid(&name).unwrap(), first_pid);
+        cluster.stop(std::future::pending()).await.unwrap();
         assert_eq!(orphans::reap(&BTreeSet::new()), []);
     }
 }

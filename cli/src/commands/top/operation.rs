@@ -8,7 +8,7 @@ use crate::human;
 
 /// A change that the operator asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Deed {
+pub enum Operation {
     /// Stops and starts a member afresh.
     Restart(Path),
     /// Moves what runs on a node to others, and gives it no more work.
@@ -17,7 +17,7 @@ pub enum Deed {
     Undrain(NodeName),
 }
 
-impl Deed {
+impl Operation {
     /// What the cluster is asked.
     pub fn change(&self) -> Change {
         match self {
