@@ -10,12 +10,15 @@ use std::process::Command as StdCommand;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use pando_node::guard::words::FromGuard;
 use pando_node::guard::{BootTime, GuardLock, find_marked, mark};
-use pando_node::runner::children::{ChildEvent, Children, Options, SignalError, Start};
+use pando_node::runner::children::{Children, Options};
 use pando_node::runner::logs;
+use pando_node::runner::{ChildEvent, ChildOrder, Processes, RunStart};
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::mail::{Hand, Readiness, Settlement, Word};
+use pando_protocol::session::Observation;
 use pando_protocol::spec::{Command, MailboxSpec, OnDisconnect, Place, ProcessSpec, Ready, Shutdown, Signal};
 use pando_protocol::worker::{FromWorker, ToWorker};
 use tempfile::TempDir;
@@ -112,8 +115,8 @@ async fn a_server_below_a_shell_gets_its_grace_period() {
         node.pid_of(number).await;
         node.wait_for_line(&format!("up {number}")).await;
         match signal {
-            Some(signal) => _ = node.children.signal(Incarnation(number), signal).await.unwrap(),
-            None => node.children.stop(Incarnation(number)),
+            Some(signal) => _ = node.signal(Incarnation(number), signal).await.unwrap(),
+            None => node.children.order(ChildOrder::Stop(Incarnation(number))),
         }
         let exit = node.exit_of(number).await;
         let said = exit.stderr.unwrap();
@@ -128,7 +131,7 @@ async fn a_signal_that_the_main_process_handles_reaches_no_other_process() {
     node.start(1, &sh("sleep 600 & trap 'sleep 0.1; exit 7' HUP; echo up; wait"));
     node.pid_of(1).await;
     node.wait_for_line("up").await;
-    node.children.signal(Incarnation(1), Signal(1)).await.unwrap();
+    node.signal(Incarnation(1), Signal(1)).await.unwrap();
     let exit = node.exit_of(1).await;
     assert_eq!((exit.how, exit.left_behind), (ExitHow::Code(7), 1), "the sleep lived until it was killed");
     node.leave().await;
@@ -142,7 +145,7 @@ async fn a_subprocess_that_ignores_the_stop_signal_is_killed_after_the_grace_per
     node.start(1, &ProcessSpec { shutdown: Shutdown::Grace(grace), ..spec });
     node.wait_for_line("up").await;
     let asked = Instant::now();
-    node.children.stop(Incarnation(1));
+    node.children.order(ChildOrder::Stop(Incarnation(1)));
     assert_eq!(node.exit_of(1).await.how, ExitHow::Signal(Signal::TERM));
     assert!(asked.elapsed() >= grace && node.left().is_empty());
     node.leave().await;
@@ -192,7 +195,7 @@ async fn a_stop_is_polite_for_as_long_as_its_grace_and_then_it_is_not() {
     polite.shutdown = Shutdown::Grace(LIMIT);
     node.start(1, &polite);
     node.wait_for_line("up").await;
-    node.children.stop(Incarnation(1));
+    node.children.order(ChildOrder::Stop(Incarnation(1)));
     assert_eq!(node.exit_of(1).await.how, ExitHow::Code(0));
 
     let mut deaf = sh("trap '' TERM; echo deaf; while :; do sleep 0.01; done");
@@ -200,7 +203,7 @@ async fn a_stop_is_polite_for_as_long_as_its_grace_and_then_it_is_not() {
     node.start(2, &deaf);
     node.wait_for_line("deaf").await;
     let asked = Instant::now();
-    node.children.stop(Incarnation(2));
+    node.children.order(ChildOrder::Stop(Incarnation(2)));
     let exit = node.exit_of(2).await;
     assert_eq!((exit.how, exit.out_of_memory), (ExitHow::Signal(Signal::KILL), OutOfMemory::No));
     assert!(asked.elapsed() >= Duration::from_millis(200));
@@ -213,10 +216,10 @@ async fn a_signal_reaches_the_main_process_and_is_refused_without_one() {
     node.start(1, &sh("trap 'exit 9' USR1; echo up; while :; do sleep 0.01; done"));
     let pid = node.pid_of(1).await;
     node.wait_for_line("up").await;
-    assert_eq!(node.children.signal(Incarnation(1), Signal(10)).await, Ok(pid));
+    assert_eq!(node.signal(Incarnation(1), Signal(10)).await, Some(pid));
     assert_eq!(node.exit_of(1).await.how, ExitHow::Code(9));
-    let refused = node.children.signal(Incarnation(1), Signal(10)).await;
-    assert_eq!(refused, Err(SignalError::NotRunning(Incarnation(1))));
+    let refused = node.signal(Incarnation(1), Signal(10)).await;
+    assert_eq!(refused, None);
     node.leave().await;
 }
 
@@ -228,20 +231,23 @@ async fn at_its_kill_time_a_session_dies_for_good() {
     let kill_at = BootTime::now();
     // A renewal takes nothing back, so the session needs a kill time of its own from the start.
     let session = SessionId(2);
-    node.children.renew(session, BootTime::now().plus(Duration::from_secs(1)));
+    node.children.order(ChildOrder::Renew(session, BootTime::now().plus(Duration::from_secs(1))));
     node.start_under(session, 2, &sh("setsid sleep 600 & sleep 600"));
     node.pid_of(2).await;
-    node.wait_for("the fence", |event| *event == ChildEvent::Fenced { session }).await;
+    node.wait_for("the fence", |event| *event == ChildEvent::Guard(FromGuard::Fenced { session })).await;
     assert!(BootTime::now().since(kill_at) >= Duration::from_secs(1));
     assert_eq!(node.exit_of(2).await.how, ExitHow::Signal(Signal::KILL));
-    node.wait_for("the end", |event| *event == ChildEvent::SessionGone { session }).await;
-    node.children.renew(session, BootTime::now().plus(LIMIT));
+    node.wait_for("the end", |event| *event == ChildEvent::Guard(FromGuard::Gone { session })).await;
+    node.children.order(ChildOrder::Renew(session, BootTime::now().plus(LIMIT)));
     node.start_under(session, 3, &sh("sleep 600"));
-    node.wait_for("the refusal", |event| matches!(event, ChildEvent::NeverStarted { incarnation: Incarnation(3), .. }))
-        .await;
-    node.children.end_session(SESSION);
+    node.wait_for("the refusal", |event| {
+        matches!(event, ChildEvent::Observed(Observation::NeverStarted { incarnation: Incarnation(3), .. }))
+    })
+    .await;
+    node.children.order(ChildOrder::EndSession(SESSION));
     assert_eq!(node.exit_of(1).await.how, ExitHow::Signal(Signal::KILL));
-    node.wait_for("the end of the first", |event| *event == ChildEvent::SessionGone { session: SESSION }).await;
+    node.wait_for("the end of the first", |event| *event == ChildEvent::Guard(FromGuard::Gone { session: SESSION }))
+        .await;
     assert!(node.left().is_empty());
     node.leave().await;
 }
@@ -267,7 +273,7 @@ async fn a_stopped_reaper_does_not_hold_up_a_kill() {
     node.start(1, &sh("sleep 600"));
     let pid = node.pid_of(1).await;
     kill(parent(pid), "STOP");
-    node.children.kill(Incarnation(1));
+    node.children.order(ChildOrder::Kill(Incarnation(1)));
     assert_eq!(node.exit_of(1).await.how, ExitHow::Signal(Signal::KILL));
     assert!(node.left().is_empty());
     node.leave().await;
@@ -283,7 +289,7 @@ async fn when_the_guard_dies_everything_dies_and_the_lock_stays_held() {
     node.wait_for("the loss", |event| *event == ChildEvent::GuardLost { nothing_left: true }).await;
     assert!(node.left().is_empty());
     assert!(GuardLock::acquire(node.data.path(), Duration::ZERO).is_err());
-    assert_eq!(node.children.signal(Incarnation(1), Signal::TERM).await, Err(SignalError::GuardLost));
+    assert_eq!(node.signal(Incarnation(1), Signal::TERM).await, None);
 }
 
 #[tokio::test]
@@ -336,7 +342,10 @@ async fn a_probe_makes_ready_and_leaves_nothing() {
     };
     node.start(1, &spec);
     let pid = node.pid_of(1).await;
-    node.wait_for("ready", |event| matches!(event, ChildEvent::Ready { incarnation: Incarnation(1), .. })).await;
+    node.wait_for("ready", |event| {
+        matches!(event, ChildEvent::Observed(Observation::Ready { incarnation: Incarnation(1), .. }))
+    })
+    .await;
     // The shell and its sleep.
     let count = node.left().len();
     assert!((1..=2).contains(&count), "{count} processes beside {pid}");
@@ -365,9 +374,12 @@ async fn a_child_says_that_it_is_ready_and_may_go_on_notifying() {
     spec.command = own("says_ready_to_its_notify_socket");
     spec.ready = Ready::Notify { within: LIMIT };
     node.start(1, &spec);
-    node.wait_for("ready", |event| matches!(event, ChildEvent::Ready { incarnation: Incarnation(1), .. })).await;
+    node.wait_for("ready", |event| {
+        matches!(event, ChildEvent::Observed(Observation::Ready { incarnation: Incarnation(1), .. }))
+    })
+    .await;
     node.wait_for_line("all sent").await;
-    node.children.kill(Incarnation(1));
+    node.children.order(ChildOrder::Kill(Incarnation(1)));
     assert!(node.exit_of(1).await.healthy.is_some());
     node.leave().await;
 }
@@ -410,7 +422,7 @@ async fn an_incarnation_runs_once_and_older_ones_never() {
     for number in [5, 4] {
         node.start(number, &sh("exit 0"));
         node.wait_for("the refusal", |event| {
-            matches!(event, ChildEvent::NeverStarted { incarnation: Incarnation(other), .. } if *other == number)
+            matches!(event, ChildEvent::Observed(Observation::NeverStarted { incarnation: Incarnation(other), .. }) if *other == number)
         })
         .await;
     }
@@ -444,18 +456,22 @@ async fn a_worker_makes_its_run_ready_settles_and_is_accused_of_what_it_started(
     loop {
         let event = node.wait_for("a word of the run", |_| true).await;
         kinds.extend(event_kind(&event));
-        if let ChildEvent::WorkerReady { readiness, .. } = event {
+        if let ChildEvent::Observed(Observation::WorkerReady { readiness, .. }) = event {
             // As many as it may have, which its mailbox says.
             assert_eq!(readiness, Readiness { starts: true, prefetch: u32::MAX });
             break;
         }
     }
     assert_eq!(kinds, ["started", "ready", "worker ready"]);
-    node.children.hand(vec![message(1, 1, "one"), message(2, 1, "two"), message(3, 9, "for another run")]);
+    node.children.order(ChildOrder::Deliver(vec![
+        message(1, 1, "one"),
+        message(2, 1, "two"),
+        message(3, 9, "for another run"),
+    ]));
     let settled = node.settlements(2).await;
     let done = |hand, reply: &str| Settlement { hand, word: Word::Done { reply: Some(reply.into()) } };
     assert_eq!(settled, [done(1, "did one"), done(2, "did two")]);
-    node.children.hand(vec![message(4, 1, "kill"), message(5, 1, "five")]);
+    node.children.order(ChildOrder::Deliver(vec![message(4, 1, "kill"), message(5, 1, "five")]));
     let event = node.wait_for("an exit", |event| matches!(event, ChildEvent::Exited { .. })).await;
     let ChildEvent::Exited { exit, started, .. } = event else { unreachable!() };
     assert_eq!((exit.how, started), (ExitHow::Signal(Signal::KILL), vec![4]));
@@ -472,10 +488,10 @@ async fn a_worker_that_is_stopped_finishes_and_gives_back_before_its_end() {
     // SIGURG, which does nothing by itself: the word is enough.
     spec.stop_signal = Signal(23);
     node.start(1, &spec);
-    node.wait_for("ready", |event| matches!(event, ChildEvent::WorkerReady { .. })).await;
-    node.children.hand(vec![message(1, 1, "until stop"), message(2, 1, "two")]);
+    node.wait_for("ready", |event| matches!(event, ChildEvent::Observed(Observation::WorkerReady { .. }))).await;
+    node.children.order(ChildOrder::Deliver(vec![message(1, 1, "until stop"), message(2, 1, "two")]));
     node.wait_for_line("it has begun").await;
-    node.children.stop(Incarnation(1));
+    node.children.order(ChildOrder::Stop(Incarnation(1)));
     let settled = node.settlements(2).await;
     let word = |hand| settled.iter().find(|settlement| settlement.hand == hand).map(|settlement| &settlement.word);
     assert!(matches!(word(1), Some(Word::Done { .. })), "{settled:?}");
@@ -498,9 +514,9 @@ async fn a_worker_that_hangs_closes_its_socket_or_talks_nonsense_is_killed() {
         (3, "babble", "Misbehaved(\"too many lines", false),
     ] {
         node.start(number, &spec);
-        let of_it = |event: &ChildEvent| matches!(event, ChildEvent::WorkerReady { incarnation, .. } if incarnation.0 == number);
+        let of_it = |event: &ChildEvent| matches!(event, ChildEvent::Observed(Observation::WorkerReady { incarnation, .. }) if incarnation.0 == number);
         node.wait_for("ready", of_it).await;
-        node.children.hand(vec![message(number, number, word)]);
+        node.children.order(ChildOrder::Deliver(vec![message(number, number, word)]));
         let event = node.wait_for("an exit", |event| matches!(event, ChildEvent::Exited { .. })).await;
         let ChildEvent::Exited { exit, started, .. } = event else { unreachable!() };
         assert!(format!("{:?}", exit.how).starts_with(expected), "{exit:?}");
@@ -511,9 +527,9 @@ async fn a_worker_that_hangs_closes_its_socket_or_talks_nonsense_is_killed() {
 
 fn event_kind(event: &ChildEvent) -> Option<&'static str> {
     match event {
-        ChildEvent::Started { .. } => Some("started"),
-        ChildEvent::Ready { .. } => Some("ready"),
-        ChildEvent::WorkerReady { .. } => Some("worker ready"),
+        ChildEvent::Observed(Observation::Started { .. }) => Some("started"),
+        ChildEvent::Observed(Observation::Ready { .. }) => Some("ready"),
+        ChildEvent::Observed(Observation::WorkerReady { .. }) => Some("worker ready"),
         _ => None,
     }
 }
@@ -598,7 +614,7 @@ impl Node {
         let mut options = Options::new("n1".parse().unwrap(), data.path().into(), mark.clone(), lock).unwrap();
         options.program = PROGRAM.into();
         let (children, events) = Children::launch(options).await.unwrap();
-        children.renew(SESSION, BootTime::now().plus(Duration::from_secs(600)));
+        children.order(ChildOrder::Renew(SESSION, BootTime::now().plus(Duration::from_secs(600))));
         Self { data, mark, children, events }
     }
 
@@ -608,12 +624,29 @@ impl Node {
 
     fn start_under(&self, session: SessionId, number: u64, spec: &ProcessSpec) {
         let spec = Arc::new(spec.clone());
-        self.children.start(Start { path: web(), incarnation: Incarnation(number), session, spec });
+        self.children.order(ChildOrder::Start(RunStart {
+            path: web(),
+            incarnation: Incarnation(number),
+            session,
+            spec,
+        }));
     }
 
     fn start_at(&self, path: &str, number: u64, spec: &ProcessSpec) {
         let (path, spec) = (path.parse().unwrap(), Arc::new(spec.clone()));
-        self.children.start(Start { path, incarnation: Incarnation(number), session: SESSION, spec });
+        self.children.order(ChildOrder::Start(RunStart {
+            path,
+            incarnation: Incarnation(number),
+            session: SESSION,
+            spec,
+        }));
+    }
+
+    /// Returns the process that got the signal.
+    async fn signal(&self, incarnation: Incarnation, signal: Signal) -> Option<u32> {
+        let (reply, answer) = tokio::sync::oneshot::channel();
+        self.children.order(ChildOrder::Signal(incarnation, signal, reply));
+        Some(answer.await.ok()?.ok()?.pid)
     }
 
     async fn run_to_end(&mut self, number: u64, spec: &ProcessSpec) -> Exit {
@@ -644,9 +677,9 @@ impl Node {
     async fn pid_of(&mut self, number: u64) -> u32 {
         let event = self.wait_for(
             "a start",
-            |event| matches!(event, ChildEvent::Started { incarnation: Incarnation(other), .. } if *other == number),
+            |event| matches!(event, ChildEvent::Observed(Observation::Started { incarnation: Incarnation(other), .. }) if *other == number),
         );
-        let ChildEvent::Started { pid, .. } = event.await else { unreachable!() };
+        let ChildEvent::Observed(Observation::Started { pid, .. }) = event.await else { unreachable!() };
         pid
     }
 

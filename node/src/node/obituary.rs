@@ -13,15 +13,15 @@ use crate::config::{Config, Times};
 use crate::directory::Directory;
 use crate::guard::words::{Configuration, VoterAddress};
 use crate::guard::{LONGEST_OBITUARY, OBITUARY_LIMIT, ObituaryContext, deliver};
-use crate::runner::RunnerError;
 use crate::runner::children::Children;
+use crate::runner::{ChildOrder, Processes, RunnerError};
 use crate::transport;
 
 /// Tells the guard of each change of the voters, until `stop`.
 pub(super) async fn tell_guard(children: Children, own: NodeName, directory: Directory, stop: CancellationToken) {
     let mut known = directory.watch();
     loop {
-        children.set_voters(voters_to_tell(&own, &directory));
+        children.order(ChildOrder::SetVoters(voters_to_tell(&own, &directory)));
         tokio::select! {
             biased;
             () = stop.cancelled() => return,

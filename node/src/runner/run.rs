@@ -7,13 +7,13 @@ use pando_protocol::cause::ExitHow;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::mail::Readiness;
 use pando_protocol::spec::{Command, ProcessSpec, Ready};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::messages::{Reporter, RunReport};
 use super::probe::Probe;
 use super::ready::{NotifySocket, Prober, probe_until_ready};
-use super::runs::Report;
 use super::start::Beginning;
 use super::worker::WorkerHandle;
 use super::worker::state::{KillReason, Remains};
@@ -121,11 +121,7 @@ impl Run {
     }
 
     /// Starts to wait for it to be ready, where its spec says how that is known.
-    pub fn watch_readiness(
-        &mut self,
-        incarnation: Incarnation,
-        report: mpsc::UnboundedSender<Report>,
-    ) -> Option<AbortOnDropHandle<()>> {
+    pub fn watch_readiness(&mut self, incarnation: Incarnation, report: Reporter) -> Option<AbortOnDropHandle<()>> {
         let Process { pid, reaper, .. } = self.process?;
         let task = match (&self.spec.ready, self.notify.take()) {
             (Ready::Exec { command, within, interval }, _) => {
@@ -213,31 +209,26 @@ impl Run {
     }
 }
 
-fn report_readiness(
-    report: &mpsc::UnboundedSender<Report>,
-    incarnation: Incarnation,
-    within: Duration,
-    is_ready: bool,
-) {
-    let word = if is_ready { Report::Ready(incarnation) } else { Report::Unready(incarnation, within) };
+fn report_readiness(report: &Reporter, incarnation: Incarnation, within: Duration, is_ready: bool) {
+    let word = if is_ready { RunReport::Ready } else { RunReport::Unready(within) };
     // Nobody hears it where the node leaves.
-    let _ = report.send(word);
+    let _ = report.send((incarnation, word));
 }
 
 struct Probes {
     incarnation: Incarnation,
-    report: mpsc::UnboundedSender<Report>,
+    report: Reporter,
 }
 
 impl Prober for Probes {
     fn start(&self, command: &Command) -> oneshot::Receiver<bool> {
         let (reply, answer) = oneshot::channel();
         // Refused where the node leaves; the answer says so by being dropped.
-        let _ = self.report.send(Report::Probe { incarnation: self.incarnation, command: command.clone(), reply });
+        let _ = self.report.send((self.incarnation, RunReport::Probe(command.clone(), reply)));
         answer
     }
 
     fn kill(&self) {
-        let _ = self.report.send(Report::KillProbe(self.incarnation));
+        let _ = self.report.send((self.incarnation, RunReport::KillProbe));
     }
 }

@@ -1,6 +1,7 @@
 //! What is known of each run between its start and the end of its tree.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,25 +9,26 @@ use std::time::{Duration, Instant};
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::mail::Hand;
+use pando_protocol::session::Observation;
 use pando_protocol::spec::{Command, MailboxSpec, ProcessSpec, Ready, Shutdown, Signal};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 use super::LEAVE_LIMIT;
-use super::children::{ChildEvent, ChildrenError, Options, SignalError, Start};
+use super::children::{ChildrenError, Options};
 use super::environment::{BaseEnvironment, RunIdentity, Sockets};
 use super::logs::capture::{Pipes, capture};
 use super::logs::expiry::LOGS_KEPT_FOR;
 use super::logs::writer::LogWriter;
+use super::messages::{ChildEvent, Reporter, RunReport, RunStart, Signalled};
 use super::oom::KernelLog;
 use super::outbox::Outbox;
 use super::probe::Probe;
 use super::ready::NotifySocket;
 use super::run::{Process, Run};
-use super::runs::Report;
 use super::start::Beginning;
+use super::worker::WorkerHandle;
 use super::worker::socket::SocketFolder;
 use super::worker::state::WorkerLimits;
-use super::worker::{WorkerEvent, WorkerHandle};
 use crate::guard::words::{EndedHow, Ending, FromGuard, RunId, ToGuard};
 use crate::threads::Pool;
 use crate::traces::{Handling, Traces};
@@ -42,7 +44,7 @@ pub struct RunTable {
     logs: LogWriter,
     /// When old logs were removed last, or this began: before that nobody knows what runs here.
     old_logs: Instant,
-    report: mpsc::UnboundedSender<Report>,
+    report: Reporter,
     traces: Traces,
     /// Whether workers are held up.
     holds_workers: watch::Sender<bool>,
@@ -69,7 +71,7 @@ impl RunTable {
     ///
     /// # Errors
     /// Where the thread that writes logs cannot be started, or the folder of sockets not be made.
-    pub fn new(options: &Options, report: mpsc::UnboundedSender<Report>) -> Result<Self, ChildrenError> {
+    pub fn new(options: &Options, report: Reporter) -> Result<Self, ChildrenError> {
         let cannot = |what| move |source| ChildrenError::Io { what, source };
         let sockets = SocketFolder::open(&options.data, &options.mark);
         Ok(Self {
@@ -108,14 +110,14 @@ impl RunTable {
     }
 
     /// Orders a start.
-    pub fn start(&mut self, start: Start, outbox: &mut Outbox) {
-        let Start { path, incarnation, session, spec } = start;
+    pub fn start(&mut self, start: RunStart, outbox: &mut Outbox) {
+        let RunStart { path, incarnation, session, spec } = start;
         let memory = self.memory_of_paths.entry(path.clone()).or_default();
         if self.runs.contains_key(&incarnation) {
             return;
         }
         if self.stopping || incarnation <= memory.newest {
-            self.events.push_back(ChildEvent::NeverStarted { path, incarnation });
+            self.events.push_back(ChildEvent::Observed(Observation::NeverStarted { path, incarnation }));
             return;
         }
         (memory.newest, memory.ended) = (incarnation, None);
@@ -191,7 +193,7 @@ impl RunTable {
         tokio::spawn(async move {
             let stderr = capture(pipes, path, incarnation, ended, logs).await;
             // Nobody hears it where the node leaves.
-            let _ = report.send(Report::Drained(incarnation, stderr));
+            let _ = report.send((incarnation, RunReport::Drained(stderr)));
         });
         output
     }
@@ -206,7 +208,7 @@ impl RunTable {
         run.spec = spec;
         if has_new_probe && run.ready_at.is_none() && run.readiness.take().is_some() {
             // The old probe may hang.
-            _ = self.report.send(Report::KillProbe(incarnation));
+            _ = self.report.send((incarnation, RunReport::KillProbe));
             run.readiness = run.watch_readiness(incarnation, self.report.clone());
         }
     }
@@ -225,14 +227,14 @@ impl RunTable {
     }
 
     /// Gives messages to the workers that they are for.
-    pub fn hand(&mut self, hands: Vec<Hand>) {
+    pub fn deliver(&mut self, deliveries: Vec<Hand>) {
         let mut of_each: BTreeMap<Incarnation, Vec<Hand>> = BTreeMap::new();
-        for hand in hands {
-            of_each.entry(hand.incarnation).or_default().push(hand);
+        for delivery in deliveries {
+            of_each.entry(delivery.incarnation).or_default().push(delivery);
         }
-        for (incarnation, hands) in of_each {
+        for (incarnation, deliveries) in of_each {
             if let Some(worker) = self.runs.get(&incarnation).and_then(|run| run.worker.as_ref()) {
-                worker.deliver(hands);
+                worker.deliver(deliveries);
             }
         }
     }
@@ -299,18 +301,14 @@ impl RunTable {
     ///
     /// # Errors
     /// Where there is none.
-    pub fn signal(
-        &mut self,
-        incarnation: Incarnation,
-        signal: Signal,
-        outbox: &mut Outbox,
-    ) -> Result<u32, SignalError> {
+    pub fn signal(&mut self, incarnation: Incarnation, signal: Signal, outbox: &mut Outbox) -> io::Result<Signalled> {
         let run = self.runs.get_mut(&incarnation).filter(|run| run.end.is_none());
-        let (process, run) =
-            run.and_then(|run| Some((run.process?, run))).ok_or(SignalError::NotRunning(incarnation))?;
+        let (process, run) = run.and_then(|run| Some((run.process?, run))).ok_or_else(|| {
+            io::Error::other(format!("run {incarnation} has no process here: it has not started yet, or it has ended"))
+        })?;
         run.terminated_by_operator |= signal == Signal::TERM;
         outbox.say(&ToGuard::Signal { run: RunId { incarnation, probe: 0 }, signal });
-        Ok(process.pid)
+        Ok(Signalled { incarnation, pid: process.pid })
     }
 
     /// Takes a word of the guard.
@@ -325,11 +323,9 @@ impl RunTable {
         }
         match word {
             FromGuard::Configured => {}
-            FromGuard::Renewed { session, kill_at } => {
-                self.events.push_back(ChildEvent::Renewed { session, kill_at });
+            FromGuard::Renewed { .. } | FromGuard::Here { .. } | FromGuard::Fenced { .. } => {
+                self.events.push_back(ChildEvent::Guard(word));
             }
-            FromGuard::Here { number } => self.events.push_back(ChildEvent::GuardAnswered { number }),
-            FromGuard::Fenced { session } => self.events.push_back(ChildEvent::Fenced { session }),
             FromGuard::Gone { session } => {
                 self.gone.insert(session);
             }
@@ -351,7 +347,12 @@ impl RunTable {
         // The worker of a mailbox says by itself that it is ready.
         let is_ready = !run.stopping && run.worker.is_none() && run.spec.ready == Ready::Started;
         run.ready_at = is_ready.then_some(at);
-        self.events.push_back(ChildEvent::Started { path: run.path.clone(), incarnation, pid, is_ready });
+        self.events.push_back(ChildEvent::Observed(Observation::Started {
+            path: run.path.clone(),
+            incarnation,
+            pid,
+            is_ready,
+        }));
         if run.stopping && run.notify.is_none() {
             return;
         }
@@ -376,39 +377,13 @@ impl RunTable {
         if makes_ready && run.ready_at.is_none() {
             self.ready(incarnation);
         }
-        self.events.push_back(ChildEvent::WorkerReady { path, incarnation, readiness });
-    }
-
-    fn on_worker_event(&mut self, incarnation: Incarnation, word: WorkerEvent, outbox: &mut Outbox) {
-        let Some(run) = self.runs.get_mut(&incarnation) else { return };
-        match word {
-            WorkerEvent::Ready(readiness) => {
-                run.worker_ready = Some(readiness);
-                self.tell_worker_ready(incarnation);
-            }
-            WorkerEvent::Settled(settlements) => {
-                self.events.push_back(ChildEvent::Settled { incarnation, settlements });
-            }
-            WorkerEvent::Kill(verdict) => {
-                if run.end.is_none() && !run.stopping {
-                    tracing::warn!(path = %run.path, %incarnation, ?verdict, "a worker is killed");
-                    run.verdict = Some(verdict);
-                    self.kill(incarnation, outbox);
-                }
-            }
-            WorkerEvent::StopSent(most) => self.send_stop(incarnation, most, outbox),
-            WorkerEvent::Closed(remains) => {
-                run.remains = Some(remains);
-                self.finish(incarnation);
-                self.publish_gone_sessions();
-            }
-        }
+        self.events.push_back(ChildEvent::Observed(Observation::WorkerReady { path, incarnation, readiness }));
     }
 
     fn not_started(&mut self, incarnation: Incarnation) {
         if let Some(run) = self.runs.remove(&incarnation) {
             self.note_end(&run.path, incarnation);
-            self.events.push_back(ChildEvent::NeverStarted { path: run.path, incarnation });
+            self.events.push_back(ChildEvent::Observed(Observation::NeverStarted { path: run.path, incarnation }));
         }
     }
 
@@ -429,7 +404,7 @@ impl RunTable {
             let report = self.report.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(delay).await;
-                _ = report.send(Report::DelayOver(incarnation));
+                _ = report.send((incarnation, RunReport::DelayOver));
             });
         }
         run.end = Some((ending, Instant::now()));
@@ -462,43 +437,48 @@ impl RunTable {
         let counts = |run: &Run, session| run.beginning.session() == session && !run.beginning.is_kept();
         let over = |session: &SessionId| !runs.values().any(|run| counts(run, *session));
         for session in self.gone.extract_if(.., over) {
-            self.events.push_back(ChildEvent::SessionGone { session });
+            self.events.push_back(ChildEvent::Guard(FromGuard::Gone { session }));
         }
     }
 
     /// Takes what the tasks of a run say.
-    pub fn take_report(&mut self, report: Report, outbox: &mut Outbox) {
+    pub fn take_report(&mut self, incarnation: Incarnation, report: RunReport, outbox: &mut Outbox) {
+        let Some(run) = self.runs.get_mut(&incarnation) else { return };
         match report {
-            Report::Ready(incarnation) => self.ready(incarnation),
-            Report::Unready(incarnation, within) => {
-                let Some(run) = self.runs.get_mut(&incarnation).filter(|run| run.end.is_none() && !run.stopping) else {
-                    return;
-                };
-                run.unready = Some(within);
-                self.kill(incarnation, outbox);
-            }
-            Report::Probe { incarnation, command, reply } => self.probe(incarnation, &command, reply, outbox),
-            Report::KillProbe(incarnation) => {
-                if let Some(probe) = self.runs.get(&incarnation).and_then(|run| run.probe.as_ref()) {
-                    self.kill_run(RunId { incarnation, probe: probe.number }, outbox);
+            RunReport::Ready => self.ready(incarnation),
+            RunReport::Unready(within) => {
+                if run.end.is_none() && !run.stopping {
+                    run.unready = Some(within);
+                    self.kill(incarnation, outbox);
                 }
             }
-            Report::Worker(incarnation, word) => self.on_worker_event(incarnation, word, outbox),
-            Report::DelayOver(incarnation) => {
-                if let Some(run) = self.runs.get_mut(&incarnation) {
-                    run.is_delayed = false;
+            RunReport::Probe(command, reply) => self.probe(incarnation, &command, reply, outbox),
+            RunReport::KillProbe => {
+                if let Some(probe) = run.probe.as_ref().map(|probe| probe.number) {
+                    self.kill_run(RunId { incarnation, probe }, outbox);
                 }
-                self.finish(incarnation);
-                self.publish_gone_sessions();
             }
-            Report::Drained(incarnation, stderr) => {
-                if let Some(run) = self.runs.get_mut(&incarnation) {
-                    run.stderr = Some(stderr);
+            RunReport::Drained(stderr) => run.stderr = Some(stderr),
+            RunReport::DelayOver => run.is_delayed = false,
+            RunReport::WorkerReady(readiness) => {
+                run.worker_ready = Some(readiness);
+                self.tell_worker_ready(incarnation);
+            }
+            RunReport::Settled(settlements) => {
+                self.events.push_back(ChildEvent::Settled { incarnation, settlements });
+            }
+            RunReport::Kill(verdict) => {
+                if run.end.is_none() && !run.stopping {
+                    tracing::warn!(path = %run.path, %incarnation, ?verdict, "a worker is killed");
+                    run.verdict = Some(verdict);
+                    self.kill(incarnation, outbox);
                 }
-                self.finish(incarnation);
-                self.publish_gone_sessions();
             }
+            RunReport::StopSent(most) => self.send_stop(incarnation, most, outbox),
+            RunReport::Closed(remains) => run.remains = Some(remains),
         }
+        self.finish(incarnation);
+        self.publish_gone_sessions();
     }
 
     fn ready(&mut self, incarnation: Incarnation) {
@@ -506,7 +486,7 @@ impl RunTable {
             return;
         };
         run.ready_at = Some(Instant::now());
-        self.events.push_back(ChildEvent::Ready { path: run.path.clone(), incarnation });
+        self.events.push_back(ChildEvent::Observed(Observation::Ready { path: run.path.clone(), incarnation }));
     }
 
     fn probe(

@@ -5,107 +5,30 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::ids::{Incarnation, SessionId};
-use pando_protocol::mail::Hand;
-use pando_protocol::spec::{Command, ProcessSpec, Signal};
+use pando_protocol::ids::Incarnation;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::children::{ChildEvent, ChildrenError, Options, SignalError, Start};
+use super::children::{ChildrenError, Options};
 use super::link::{Buffer, Link};
 use super::loss;
+use super::messages::{ChildEvent, ChildOrder, RunReport};
 use super::outbox::Outbox;
 use super::run_table::RunTable;
-use super::worker::WorkerEvent;
+use crate::guard::GuardLock;
 use crate::guard::sentinel::Sentinel;
 use crate::guard::socket::{self, Parcel};
-use crate::guard::words::{Configuration, FromGuard, ToGuard, VoterAddress};
-use crate::guard::{BootTime, GuardLock};
+use crate::guard::words::{Configuration, FromGuard, ToGuard};
 
 /// How long a guard may take to come up.
 const GUARD_START_LIMIT: Duration = Duration::from_secs(10);
 
-/// What the handle asks for.
-#[derive(Debug)]
-pub enum Order {
-    /// See [`super::children::Children::start`].
-    Start(Start),
-    /// See [`super::children::Children::adapt`].
-    Adapt(Incarnation, Arc<ProcessSpec>),
-    /// See [`super::children::Children::stop`].
-    Stop(Incarnation),
-    /// See [`super::children::Children::hand`].
-    Hand(Vec<Hand>),
-    /// See [`super::children::Children::hold_workers`].
-    HoldWorkers(bool),
-    /// See [`super::children::Children::kill`].
-    Kill(Incarnation),
-    /// See [`super::children::Children::signal`].
-    Signal {
-        /// The run.
-        incarnation: Incarnation,
-        /// The signal.
-        signal: Signal,
-        /// Gets the process.
-        reply: oneshot::Sender<Result<u32, SignalError>>,
-    },
-    /// See [`super::children::Children::renew`].
-    Renew {
-        /// The session.
-        session: SessionId,
-        /// The kill time.
-        kill_at: BootTime,
-    },
-    /// See [`super::children::Children::end_session`].
-    EndSession(SessionId),
-    /// See [`super::children::Children::set_voters`].
-    SetVoters(Vec<VoterAddress>),
-    /// See [`super::children::Children::call_guard`].
-    CallGuard(u64),
-    /// See [`super::children::Children::kill_guard`].
-    KillGuard,
-    /// See [`super::children::Children::shutdown`].
-    Shutdown {
-        /// The most that any run gets.
-        grace: Duration,
-        /// Told when all is gone.
-        reply: oneshot::Sender<()>,
-    },
-}
-
-/// What the tasks of a run say.
-#[derive(Debug)]
-pub enum Report {
-    /// The run is ready.
-    Ready(Incarnation),
-    /// It was not ready in this time.
-    Unready(Incarnation, Duration),
-    /// A probe is to be started.
-    Probe {
-        /// The run.
-        incarnation: Incarnation,
-        /// What to run.
-        command: Command,
-        /// Told whether it exited with 0.
-        reply: oneshot::Sender<bool>,
-    },
-    /// The probe of the run is to be killed.
-    KillProbe(Incarnation),
-    /// Its output is read to the end; the last lines of standard error.
-    Drained(Incarnation, String),
-    /// Its exit may be reported now.
-    DelayOver(Incarnation),
-    /// What its worker connection says.
-    Worker(Incarnation, WorkerEvent),
-}
-
 enum Input {
     Guard(io::Result<Option<FromGuard>>),
-    Order(Option<Order>),
-    Report(Report),
+    Order(Option<ChildOrder>),
+    Report(Incarnation, RunReport),
     Sent(io::Result<()>),
     Published,
     NobodyListens,
@@ -123,10 +46,10 @@ pub struct Runs {
     guard: tokio::process::Child,
     sentinel: Sentinel,
     lock: Option<GuardLock>,
-    orders: mpsc::UnboundedReceiver<Order>,
-    renewals: mpsc::UnboundedReceiver<Order>,
+    orders: mpsc::UnboundedReceiver<ChildOrder>,
+    renewals: mpsc::UnboundedReceiver<ChildOrder>,
     events: mpsc::Sender<ChildEvent>,
-    reports: mpsc::UnboundedReceiver<Report>,
+    reports: mpsc::UnboundedReceiver<(Incarnation, RunReport)>,
     table: RunTable,
     outbox: Outbox,
     configuration: Configuration,
@@ -144,8 +67,8 @@ impl Runs {
     /// See [`ChildrenError`].
     pub async fn launch(
         options: Options,
-        orders: mpsc::UnboundedReceiver<Order>,
-        renewals: mpsc::UnboundedReceiver<Order>,
+        orders: mpsc::UnboundedReceiver<ChildOrder>,
+        renewals: mpsc::UnboundedReceiver<ChildOrder>,
         events: mpsc::Sender<ChildEvent>,
     ) -> Result<Self, ChildrenError> {
         let cannot = |what| move |source| ChildrenError::Io { what, source };
@@ -232,7 +155,7 @@ impl Runs {
                     _ => Input::NobodyListens,
                 },
                 order = self.orders.recv() => Input::Order(order),
-                Some(report) = self.reports.recv() => Input::Report(report),
+                Some((incarnation, report)) = self.reports.recv() => Input::Report(incarnation, report),
             };
             if let Some(ending) = self.take(input) {
                 return ending;
@@ -249,7 +172,7 @@ impl Runs {
             Input::Sent(Ok(())) => self.outbox.sent(),
             // Its end is noticed where it is read.
             Input::Sent(Err(_)) => self.outbox.clear(),
-            Input::Order(Some(renewal @ Order::Renew { .. })) => self.obey(renewal),
+            Input::Order(Some(renewal @ ChildOrder::Renew(..))) => self.obey(renewal),
             Input::Order(Some(order)) => {
                 // No order may overtake a renewal that was sent before it.
                 while let Ok(renewal) = self.renewals.try_recv() {
@@ -260,7 +183,7 @@ impl Runs {
             // The runner has ended, and what still runs gets its grace.
             Input::NobodyListens if !self.leaving.is_empty() => self.table.events.clear(),
             Input::Order(None) | Input::NobodyListens => return Some(Ending::NodeGone),
-            Input::Report(report) => self.table.take_report(report, &mut self.outbox),
+            Input::Report(incarnation, report) => self.table.take_report(incarnation, report, &mut self.outbox),
             Input::Published => {}
         }
         if !self.leaving.is_empty() && !self.left && self.table.is_empty() {
@@ -270,34 +193,34 @@ impl Runs {
         None
     }
 
-    fn obey(&mut self, order: Order) {
+    fn obey(&mut self, order: ChildOrder) {
         match order {
-            Order::Start(start) => self.table.start(start, &mut self.outbox),
-            Order::Adapt(incarnation, spec) => self.table.adapt(incarnation, spec),
-            Order::Stop(incarnation) => self.table.stop(incarnation, None, &mut self.outbox),
-            Order::Hand(hands) => self.table.hand(hands),
-            Order::HoldWorkers(holds) => self.table.hold_workers(holds),
-            Order::Kill(incarnation) => self.table.kill(incarnation, &mut self.outbox),
-            Order::Signal { incarnation, signal, reply } => {
+            ChildOrder::Start(start) => self.table.start(start, &mut self.outbox),
+            ChildOrder::Adapt(incarnation, spec) => self.table.adapt(incarnation, spec),
+            ChildOrder::Stop(incarnation) => self.table.stop(incarnation, None, &mut self.outbox),
+            ChildOrder::Deliver(deliveries) => self.table.deliver(deliveries),
+            ChildOrder::HoldWorkers(holds) => self.table.hold_workers(holds),
+            ChildOrder::Kill(incarnation) => self.table.kill(incarnation, &mut self.outbox),
+            ChildOrder::Signal(incarnation, signal, reply) => {
                 // Whoever asked may have given up.
                 let _ = reply.send(self.table.signal(incarnation, signal, &mut self.outbox));
             }
-            Order::Renew { session, kill_at } => {
+            ChildOrder::Renew(session, kill_at) => {
                 self.outbox.say(&ToGuard::Renew { session, kill_at });
             }
-            Order::EndSession(session) => self.outbox.say(&ToGuard::EndSession { session }),
-            Order::SetVoters(voters) => {
+            ChildOrder::EndSession(session) => self.outbox.say(&ToGuard::EndSession { session }),
+            ChildOrder::SetVoters(voters) => {
                 self.configuration.voters = voters;
                 self.outbox.say(&ToGuard::Configure(self.configuration.clone()));
             }
-            Order::CallGuard(number) => self.outbox.say(&ToGuard::Call { number }),
-            Order::KillGuard => {
+            ChildOrder::CallGuard(number) => self.outbox.say(&ToGuard::Call { number }),
+            ChildOrder::KillGuard => {
                 // It does not go by itself, so what it leaves is to be swept.
                 self.killed_guard = true;
                 // Where it is gone already, its socket says so.
                 let _ = self.guard.start_kill();
             }
-            Order::Shutdown { grace, reply } => {
+            ChildOrder::Shutdown { grace, reply } => {
                 self.leaving.push(reply);
                 self.table.stop_all(grace, &mut self.outbox);
             }

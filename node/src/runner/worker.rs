@@ -16,7 +16,7 @@ use std::io;
 use std::time::Duration;
 
 use pando_protocol::ids::Incarnation;
-use pando_protocol::mail::{Hand, Readiness, Settlement};
+use pando_protocol::mail::Hand;
 use pando_protocol::worker::{Lines, MAX_LINE};
 use tokio::io::Interest;
 use tokio::net::UnixStream;
@@ -24,8 +24,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::socket::WorkerSocket;
-use self::state::{KillReason, Outputs, Remains, WorkerLimits, WorkerState};
-use super::runs::Report;
+use self::state::{Outputs, WorkerLimits, WorkerState};
+use super::messages::{Reporter, RunReport};
 use crate::traces::Handling;
 
 /// Bytes that are read at once.
@@ -35,21 +35,6 @@ const READS_AT_ONCE: usize = 16;
 /// What was written before the tree of a run was gone is read within this. Only a process outside the tree that was given the
 /// socket can hold it open longer.
 const DRAIN_LIMIT: Duration = Duration::from_millis(100);
-
-/// What the connection reports to the run table.
-#[derive(Debug)]
-pub enum WorkerEvent {
-    /// The worker is ready.
-    Ready(Readiness),
-    /// It settled these.
-    Settled(Vec<Settlement>),
-    /// The run is to be killed.
-    Kill(KillReason),
-    /// The worker was told to stop, where it takes lines; the stop signal may follow, with at most this grace.
-    StopSent(Option<Duration>),
-    /// Every line of the worker has been read and reported.
-    Closed(Remains),
-}
 
 enum WorkerOrder {
     Limits(WorkerLimits),
@@ -71,7 +56,7 @@ impl WorkerHandle {
         socket: WorkerSocket,
         limits: WorkerLimits,
         incarnation: Incarnation,
-        report: mpsc::UnboundedSender<Report>,
+        report: Reporter,
         held_up: watch::Receiver<bool>,
         handling: Handling,
     ) -> Self {
@@ -100,12 +85,12 @@ impl WorkerHandle {
         self.order(WorkerOrder::Deliver(deliveries));
     }
 
-    /// The worker is to stop. [`WorkerEvent::StopSent`] follows, with this grace.
+    /// The worker is to stop. [`RunReport::StopSent`] follows, with this grace.
     pub fn stop(&self, most: Option<Duration>) {
         self.order(WorkerOrder::Stop(most));
     }
 
-    /// The whole tree of the run is gone. [`WorkerEvent::Closed`] follows.
+    /// The whole tree of the run is gone. [`RunReport::Closed`] follows.
     pub fn ended(&self) {
         self.order(WorkerOrder::Ended);
     }
@@ -125,7 +110,7 @@ enum SocketState {
 
 struct WorkerTask {
     incarnation: Incarnation,
-    report: mpsc::UnboundedSender<Report>,
+    report: Reporter,
     state: WorkerState,
     handling: Handling,
     held_up: watch::Receiver<bool>,
@@ -171,7 +156,7 @@ impl WorkerTask {
                 Wakeup::Order(Some(WorkerOrder::Stop(most))) => {
                     self.state.stop();
                     self.write();
-                    self.report(WorkerEvent::StopSent(most));
+                    self.report(RunReport::StopSent(most));
                 }
                 Wakeup::Order(Some(WorkerOrder::Ended)) => return self.end().await,
                 // What was said in time counts, also where this process was held up meanwhile.
@@ -264,7 +249,7 @@ impl WorkerTask {
         _ = rest.await;
         self.handling.ended();
         let remains = self.state.remains();
-        self.report(WorkerEvent::Closed(remains));
+        self.report(RunReport::Closed(remains));
     }
 
     fn report_all(&mut self, outputs: Outputs) {
@@ -272,19 +257,19 @@ impl WorkerTask {
         self.handling.begun(&begun);
         self.handling.settled(&settlements);
         if let Some(readiness) = ready {
-            self.report(WorkerEvent::Ready(readiness));
+            self.report(RunReport::WorkerReady(readiness));
         }
         if !settlements.is_empty() {
-            self.report(WorkerEvent::Settled(settlements));
+            self.report(RunReport::Settled(settlements));
         }
         if let Some(verdict) = verdict {
-            self.report(WorkerEvent::Kill(verdict));
+            self.report(RunReport::Kill(verdict));
         }
     }
 
     /// Nobody hears it where the node leaves.
-    fn report(&self, word: WorkerEvent) {
-        _ = self.report.send(Report::Worker(self.incarnation, word));
+    fn report(&self, word: RunReport) {
+        _ = self.report.send((self.incarnation, word));
     }
 }
 

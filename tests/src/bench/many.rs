@@ -6,24 +6,21 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path as FilePath;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use openraft::impls::TokioRuntime;
 use pando_node::directory::Directory;
+use pando_node::guard::words::FromGuard;
 use pando_node::guard::{BootTime, GuardLock};
-use pando_node::runner::children::ChildEvent;
 use pando_node::runner::place::Place;
 use pando_node::runner::record::SessionRecord;
 use pando_node::runner::voters::connect;
-use pando_node::runner::{Facts, Feeds, Pace, Processes, Runner, SignalReply};
+use pando_node::runner::{ChildEvent, ChildOrder, Facts, Feeds, Pace, Processes, RunStart, Runner};
 use pando_node::transport::{Credentials, Peers};
 use pando_protocol::client::identity::{Identity, IdentityFiles, Role};
 use pando_protocol::client::quic::{self, Tuning};
-use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
-use pando_protocol::mail::Hand;
-use pando_protocol::session::NodeRole;
-use pando_protocol::spec::{ProcessSpec, Signal};
+use pando_protocol::ids::NodeName;
+use pando_protocol::session::{NodeRole, Observation};
 use rand::Rng as _;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -176,25 +173,15 @@ impl Processes for NoProcesses {
         BootTime::now()
     }
 
-    fn start(&mut self, path: Path, incarnation: Incarnation, _: SessionId, _: Arc<ProcessSpec>) {
-        self.say(ChildEvent::Started { path, incarnation, pid: 1, is_ready: true });
+    fn order(&self, order: ChildOrder) {
+        self.say(match order {
+            ChildOrder::Start(RunStart { path, incarnation, .. }) => {
+                ChildEvent::Observed(Observation::Started { path, incarnation, pid: 1, is_ready: true })
+            }
+            ChildOrder::Renew(session, kill_at) => ChildEvent::Guard(FromGuard::Renewed { session, kill_at }),
+            ChildOrder::CallGuard(number) => ChildEvent::Guard(FromGuard::Here { number }),
+            // Nothing is stopped before the cluster is.
+            _ => return,
+        });
     }
-
-    fn renew(&mut self, session: SessionId, kill_at: BootTime) {
-        self.say(ChildEvent::Renewed { session, kill_at });
-    }
-
-    fn call_guard(&mut self, number: u64) {
-        self.say(ChildEvent::GuardAnswered { number });
-    }
-
-    // Nothing is stopped before the cluster is.
-    fn adapt(&mut self, _: Incarnation, _: Arc<ProcessSpec>) {}
-    fn stop(&mut self, _: Incarnation) {}
-    fn hand(&mut self, _: Vec<Hand>) {}
-    fn hold_workers(&mut self, _: bool) {}
-    fn kill(&mut self, _: Incarnation) {}
-    fn signal(&mut self, _: Incarnation, _: Signal, _: SignalReply) {}
-    fn end_session(&mut self, _: SessionId) {}
-    fn kill_guard(&mut self) {}
 }

@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use openraft::{AsyncRuntime, Instant};
 use pando_protocol::ids::{Incarnation, Path};
-use pando_protocol::session::{Desired, DesiredChanges, Observation};
+use pando_protocol::session::{Desired, DesiredChanges, Observation, Wanted};
 use pando_protocol::spec::OnDisconnect;
 use pando_supervision::desired::{Action, plan};
 
 use super::{Runner, Standing};
 use crate::runner::assignments::Assignments;
-use crate::runner::children::ChildEvent;
 use crate::runner::error::{RunnerError, Silence};
 use crate::runner::kept::{never_started, plan_with};
-use crate::runner::processes::Processes;
+use crate::runner::messages::{ChildEvent, ChildOrder, Processes, RunStart};
 
 /// That a child runs again is told within this part of the delay that it waited for after it failed,
 const START_TOLD_WITHIN: u32 = 4;
@@ -64,10 +63,10 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
                 }
                 Action::Stop(ending) => {
                     if let Some(spec) = session.runs.spec_for_stop(&ending) {
-                        self.processes.adapt(ending.incarnation, spec);
+                        self.processes.order(ChildOrder::Adapt(ending.incarnation, spec));
                     }
                     session.runs.stopping(ending.incarnation);
-                    self.processes.stop(ending.incarnation);
+                    self.processes.order(ChildOrder::Stop(ending.incarnation));
                 }
                 Action::Promise(ending) => {
                     session.runs.promise(&ending.path, ending.incarnation);
@@ -77,7 +76,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             }
         }
         for wanted in session.runs.adapt(desired) {
-            self.processes.adapt(wanted.incarnation, wanted.spec.clone());
+            self.processes.order(ChildOrder::Adapt(wanted.incarnation, wanted.spec.clone()));
         }
     }
 
@@ -96,8 +95,8 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         if session.leaving.is_some() {
             return;
         }
-        for wanted in session.runs.take_due(R::Instant::now(), session.is_known) {
-            self.processes.start(wanted.path, wanted.incarnation, session.id, wanted.spec);
+        for Wanted { path, incarnation, spec, .. } in session.runs.take_due(R::Instant::now(), session.is_known) {
+            self.processes.order(ChildOrder::Start(RunStart { path, incarnation, session: session.id, spec }));
         }
     }
 
@@ -109,20 +108,15 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             }
             ChildEvent::GuardLost { nothing_left: false } => return Err(RunnerError::NotCleanedUp(Silence::Dead)),
             // Heard already.
-            ChildEvent::GuardAnswered { .. }
-            | ChildEvent::Renewed { .. }
-            | ChildEvent::Fenced { .. }
-            | ChildEvent::SessionGone { .. } => {}
-            ChildEvent::Started { path, incarnation, pid, is_ready } => {
-                self.started(incarnation, Observation::Started { path, incarnation, pid, is_ready });
-            }
-            ChildEvent::Ready { path, incarnation } => {
-                self.observe_alive(incarnation, Observation::Ready { path, incarnation });
-            }
-            ChildEvent::NeverStarted { path, incarnation } => self.never_started(path, incarnation),
-            ChildEvent::WorkerReady { path, incarnation, readiness } => {
-                self.observe_alive(incarnation, Observation::WorkerReady { path, incarnation, readiness });
-            }
+            ChildEvent::Guard(_) => {}
+            ChildEvent::Observed(observation) => match observation {
+                Observation::Started { incarnation, .. } => self.started(incarnation, observation),
+                Observation::NeverStarted { path, incarnation } => self.never_started(path, incarnation),
+                Observation::Ready { incarnation, .. } | Observation::WorkerReady { incarnation, .. } => {
+                    self.observe_alive(incarnation, observation);
+                }
+                _ => self.observe(observation),
+            },
             ChildEvent::Settled { incarnation, settlements } => self.settled(incarnation, settlements),
             ChildEvent::Exited { path, incarnation, mut exit, started, age, may_be_service_stop } => {
                 if may_be_service_stop {

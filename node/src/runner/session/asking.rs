@@ -8,7 +8,7 @@ use super::{Facts, Runner, Session, Standing};
 use crate::guard::BootTime;
 use crate::runner::error::RunnerError;
 use crate::runner::lease::Lease;
-use crate::runner::processes::Processes;
+use crate::runner::messages::{ChildOrder, Processes};
 
 /// A session is asked for.
 pub(super) struct Asking {
@@ -75,7 +75,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             .map_err(|source| RunnerError::Record { path: self.record.path(), source })?;
         self.newest_begun = Some(id);
         self.guard.told_kill_time(self.processes.now());
-        self.processes.renew(id, lease.kill_at());
+        self.processes.order(ChildOrder::Renew(id, lease.kill_at()));
         tracing::info!(session = %id, "a session is granted");
         self.refusal = None;
         let (runs, adoption) = std::mem::take(&mut self.kept).hand_over();

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use openraft::AsyncRuntime;
+use pando_protocol::session::Observation;
 use tokio::sync::mpsc;
 
 use super::{Runner, Standing};
-use crate::runner::children::ChildEvent;
+use crate::guard::words::FromGuard;
 use crate::runner::error::{RunnerError, Silence};
-use crate::runner::processes::Processes;
+use crate::runner::messages::{ChildEvent, ChildOrder, Processes};
 
 /// A guard that does not do its duty is killed, and what it ran has this long to be gone before the node ends.
 const CLEAN_UP_LIMIT: Duration = Duration::from_secs(10);
@@ -17,14 +18,16 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// What the guard says of itself and of whole sessions.
     pub(super) fn hear_guard(&mut self, event: &ChildEvent) {
         match event {
-            ChildEvent::Started { .. } => self.guard.started(self.processes.now()),
-            ChildEvent::GuardAnswered { number } => self.guard.answered(*number),
-            ChildEvent::Renewed { session, .. } if self.holds(*session) => self.guard.settled_kill_time(),
-            ChildEvent::Fenced { session } if self.holds(*session) => {
+            ChildEvent::Observed(Observation::Started { .. }) => self.guard.started(self.processes.now()),
+            ChildEvent::Guard(FromGuard::Here { number }) => self.guard.answered(*number),
+            ChildEvent::Guard(FromGuard::Renewed { session, .. }) if self.holds(*session) => {
+                self.guard.settled_kill_time()
+            }
+            ChildEvent::Guard(FromGuard::Fenced { session }) if self.holds(*session) => {
                 tracing::warn!(%session, "no beat was answered in time: the guard has killed what ran under this session");
                 self.session_over();
             }
-            ChildEvent::SessionGone { session } => {
+            ChildEvent::Guard(FromGuard::Gone { session }) => {
                 if self.holds(*session) {
                     self.session_over();
                 }
@@ -53,7 +56,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         children: &mut mpsc::Receiver<ChildEvent>,
     ) -> RunnerError {
         tracing::error!(%silence, "the guard is killed with everything that runs here");
-        self.processes.kill_guard();
+        self.processes.order(ChildOrder::KillGuard);
         let lost = R::timeout(CLEAN_UP_LIMIT, async {
             loop {
                 match children.recv().await {

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{Runner, Standing};
 use crate::runner::lease_loss::LeaseLosses;
-use crate::runner::processes::{Processes, SignalReply, Signalled};
+use crate::runner::messages::{ChildOrder, Processes, SignalReply, Signalled};
 
 /// Requests that may wait for the runner; who finds no room waits too.
 const REQUESTS_WAITING: usize = 64;
@@ -97,7 +97,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     pub(super) fn request(&mut self, request: Request) {
         let Request { path, signal, reply } = request;
         match self.runs().running(&path) {
-            Some(incarnation) => self.processes.signal(incarnation, signal, reply),
+            Some(incarnation) => self.processes.order(ChildOrder::Signal(incarnation, signal, reply)),
             None => {
                 _ = reply.send(Err(io::Error::new(io::ErrorKind::NotFound, format!("nothing runs here at {path}"))));
             }

@@ -16,7 +16,7 @@ use pando_supervision::desired::Local;
 
 use super::{Runner, Standing};
 use crate::guard::BootTime;
-use crate::runner::processes::Processes;
+use crate::runner::messages::{ChildOrder, Processes};
 
 /// Children of a node that was told to go have at most this long to stop.
 pub const LEAVE_LIMIT: Duration = Duration::from_secs(30);
@@ -89,7 +89,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
                 session.runs.stopping(incarnation);
                 // Before its end is told, which would be its own otherwise.
                 session.observe(&self.voters, now, Observation::Stopping { path, incarnation });
-                self.processes.stop(incarnation);
+                self.processes.order(ChildOrder::Stop(incarnation));
             }
         }
     }
@@ -109,7 +109,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             let took = now.since(leaving.since);
             if took >= LEAVE_LIMIT && !leaving.lost_patience {
                 leaving.lost_patience = true;
-                alive.iter().for_each(|(_, incarnation, _)| self.processes.kill(*incarnation));
+                alive.iter().for_each(|(_, incarnation, _)| self.processes.order(ChildOrder::Kill(*incarnation)));
             }
             return took >= LEAVE_LIMIT + LAST_WORD_LIMIT;
         }
@@ -137,7 +137,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         for (_, incarnation, state) in &alive {
             if *state == Local::Running {
                 self.kept.runs.stopping(*incarnation);
-                self.processes.stop(*incarnation);
+                self.processes.order(ChildOrder::Stop(*incarnation));
             }
         }
         alive.is_empty() || now.since(since) >= LEAVE_LIMIT

@@ -13,7 +13,7 @@ use pando_protocol::session::Observation;
 
 use super::{Runner, Session, Standing};
 use crate::guard::BootTime;
-use crate::runner::processes::Processes;
+use crate::runner::messages::{ChildOrder, Processes};
 use crate::runner::voters::Voters;
 
 /// Settlements in one observation.
@@ -111,7 +111,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             session.mail.gather(settlements);
             session.say_settled(&self.voters, now);
             if let Some(holds) = session.mail.holds_workers() {
-                self.processes.hold_workers(holds);
+                self.processes.order(ChildOrder::HoldWorkers(holds));
             }
         }
     }

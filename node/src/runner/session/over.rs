@@ -12,7 +12,7 @@ use super::asking::Asking;
 use super::{Runner, Session, Standing};
 use crate::runner::kept::{Adoption, Kept};
 use crate::runner::lease_loss::Circumstances;
-use crate::runner::processes::Processes;
+use crate::runner::messages::{ChildOrder, Processes};
 
 /// After a session is over, its processes have this long to be gone before a new one is asked for without that proof: only the
 /// kernel can hold them up then, since the guard has answered.
@@ -36,14 +36,14 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         // What is over needs no kill time; that it ends is heard in the answer to a call.
         self.guard.settled_kill_time();
         if let Standing::Held(session) = std::mem::replace(&mut self.standing, Standing::Asking(asking)) {
-            self.processes.end_session(session.id);
+            self.processes.order(ChildOrder::EndSession(session.id));
             if self.leaves_since.is_none() {
                 self.note_loss(&session);
             }
             self.lingering.insert(session.id);
             // What they say from here on counts for nobody, and nothing of it is kept.
             if session.mail.is_holding_workers() {
-                self.processes.hold_workers(false);
+                self.processes.order(ChildOrder::HoldWorkers(false));
             }
             let Session { id, runs, outbox, adoption, .. } = *session;
             let unconfirmed: Vec<Observation> = outbox.unconfirmed().map(|(_, said)| said.clone()).collect();

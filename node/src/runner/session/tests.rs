@@ -9,14 +9,15 @@ use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::mail::{Hand, Readiness, Settlement, Word};
 use pando_protocol::session::{Ending, LeaderWord, Observation, RunnerWord, SessionRequest, Wanted};
-use pando_protocol::spec::{Command, OnDisconnect, ProcessSpec, Signal};
+use pando_protocol::spec::{Command, OnDisconnect, ProcessSpec};
 use tempfile::TempDir;
 
 use super::leaving::STOP_TOGETHER;
 use super::over::LINGER_LIMIT;
 use super::*;
+use crate::guard::words::FromGuard;
+use crate::runner::ChildOrder;
 use crate::runner::place;
-use crate::runner::processes::{SignalReply, Signalled};
 
 mod guard;
 mod kept;
@@ -64,6 +65,23 @@ enum Guard {
 }
 
 impl Played {
+    fn renew(&self, session: SessionId, kill_at: BootTime) {
+        if matches!(*self.guard.lock().unwrap(), Guard::Ignores | Guard::Hangs) {
+            return;
+        }
+        self.events.try_send(ChildEvent::Guard(FromGuard::Renewed { session, kill_at })).unwrap();
+        *self.kill_at.lock().unwrap() = Some((session, kill_at));
+        let (guard, current, events) = (self.guard.clone(), self.kill_at.clone(), self.events.clone());
+        let wait = kill_at.since(self.now());
+        drop(SimRuntime::spawn(async move {
+            SimRuntime::sleep(wait).await;
+            let is_due = *current.lock().unwrap() == Some((session, kill_at));
+            if is_due && *guard.lock().unwrap() == Guard::Works {
+                _ = events.try_send(ChildEvent::Guard(FromGuard::Fenced { session }));
+            }
+        }));
+    }
+
     fn note(&self, order: Order) {
         self.orders.lock().unwrap().push(order);
     }
@@ -73,54 +91,27 @@ impl Processes for Played {
     fn now(&self) -> BootTime {
         BootTime::after_boot(self.began.elapsed())
     }
-    fn start(&mut self, _: Path, incarnation: Incarnation, _: SessionId, _: Arc<ProcessSpec>) {
-        self.note(Order::Start(incarnation.0));
-    }
-    fn adapt(&mut self, incarnation: Incarnation, _: Arc<ProcessSpec>) {
-        self.note(Order::Adapt(incarnation.0));
-    }
-    fn stop(&mut self, incarnation: Incarnation) {
-        self.note(Order::Stop(incarnation.0));
-    }
-    fn hand(&mut self, hands: Vec<Hand>) {
-        self.note(Order::Hand(hands.into_iter().map(|hand| hand.number).collect()));
-    }
-    fn hold_workers(&mut self, holds: bool) {
-        self.note(Order::HoldWorkers(holds));
-    }
-    fn kill(&mut self, incarnation: Incarnation) {
-        self.note(Order::Kill(incarnation.0));
-    }
-    fn signal(&mut self, incarnation: Incarnation, _: Signal, reply: SignalReply) {
-        _ = reply.send(Ok(Signalled { incarnation, pid: 7 }));
-    }
-    fn renew(&mut self, session: SessionId, kill_at: BootTime) {
-        if matches!(*self.guard.lock().unwrap(), Guard::Ignores | Guard::Hangs) {
-            return;
-        }
-        self.events.try_send(ChildEvent::Renewed { session, kill_at }).unwrap();
-        *self.kill_at.lock().unwrap() = Some((session, kill_at));
-        let (guard, current, events) = (self.guard.clone(), self.kill_at.clone(), self.events.clone());
-        let wait = kill_at.since(self.now());
-        drop(SimRuntime::spawn(async move {
-            SimRuntime::sleep(wait).await;
-            let is_due = *current.lock().unwrap() == Some((session, kill_at));
-            if is_due && *guard.lock().unwrap() == Guard::Works {
-                _ = events.try_send(ChildEvent::Fenced { session });
+
+    fn order(&self, order: ChildOrder) {
+        match order {
+            ChildOrder::Start(start) => self.note(Order::Start(start.incarnation.0)),
+            ChildOrder::Adapt(incarnation, _) => self.note(Order::Adapt(incarnation.0)),
+            ChildOrder::Stop(incarnation) => self.note(Order::Stop(incarnation.0)),
+            ChildOrder::Kill(incarnation) => self.note(Order::Kill(incarnation.0)),
+            ChildOrder::Deliver(all) => self.note(Order::Hand(all.iter().map(|delivery| delivery.number).collect())),
+            ChildOrder::HoldWorkers(holds) => self.note(Order::HoldWorkers(holds)),
+            ChildOrder::Renew(session, kill_at) => self.renew(session, kill_at),
+            ChildOrder::EndSession(session) => {
+                *self.kill_at.lock().unwrap() = None;
+                self.note(Order::EndSession(session));
             }
-        }));
-    }
-    fn end_session(&mut self, session: SessionId) {
-        *self.kill_at.lock().unwrap() = None;
-        self.note(Order::EndSession(session));
-    }
-    fn call_guard(&mut self, number: u64) {
-        if *self.guard.lock().unwrap() != Guard::Hangs {
-            self.events.try_send(ChildEvent::GuardAnswered { number }).unwrap();
+            ChildOrder::CallGuard(_) if *self.guard.lock().unwrap() == Guard::Hangs => {}
+            ChildOrder::CallGuard(number) => {
+                self.events.try_send(ChildEvent::Guard(FromGuard::Here { number })).unwrap()
+            }
+            ChildOrder::KillGuard => self.note(Order::KillGuard),
+            other => panic!("no test expects {other:?}"),
         }
-    }
-    fn kill_guard(&mut self) {
-        self.note(Order::KillGuard);
     }
 }
 
@@ -205,7 +196,12 @@ fn ending(number: u64) -> Ending {
 }
 
 fn started(number: u64) -> ChildEvent {
-    ChildEvent::Started { path: path(), incarnation: Incarnation(number), pid: 9, is_ready: false }
+    ChildEvent::Observed(Observation::Started {
+        path: path(),
+        incarnation: Incarnation(number),
+        pid: 9,
+        is_ready: false,
+    })
 }
 
 fn exited(number: u64) -> ChildEvent {
@@ -223,7 +219,7 @@ fn exited(number: u64) -> ChildEvent {
 }
 
 fn gone(session: SessionId) -> ChildEvent {
-    ChildEvent::SessionGone { session }
+    ChildEvent::Guard(FromGuard::Gone { session })
 }
 
 impl World {

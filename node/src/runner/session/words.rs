@@ -10,7 +10,7 @@ use super::{Runner, Session, Standing};
 use crate::guard::{BootTime, FENCE_MARGIN};
 use crate::runner::error::RunnerError;
 use crate::runner::lease::Beat;
-use crate::runner::processes::Processes;
+use crate::runner::messages::{ChildOrder, Processes};
 use crate::runner::voters::{Heard, Voters};
 
 impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
@@ -19,7 +19,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         let now = self.processes.now();
         // Whether or not the network lets anything renew a kill time.
         let call = self.guard.call(now);
-        self.processes.call_guard(call);
+        self.processes.order(ChildOrder::CallGuard(call));
         match &mut self.standing {
             Standing::Asking(_) => self.ask(now),
             Standing::Held(session) => {
@@ -84,7 +84,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             LeaderWord::Answer { session: id, number } if id == session.id => {
                 if let Some(end) = session.lease.answered(number) {
                     self.guard.told_kill_time(self.processes.now());
-                    self.processes.renew(id, end.minus(FENCE_MARGIN));
+                    self.processes.order(ChildOrder::Renew(id, end.minus(FENCE_MARGIN)));
                 }
             }
             LeaderWord::Applied { session: id, through } if id == session.id => {
@@ -94,7 +94,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
                 let now = self.processes.now();
                 session.say_settled(&self.voters, now);
                 if let Some(holds) = session.mail.holds_workers() {
-                    self.processes.hold_workers(holds);
+                    self.processes.order(ChildOrder::HoldWorkers(holds));
                 }
                 if session.adoption.take_if(|adoption| adoption.is_applied(through)).is_some() {
                     self.act_again();
@@ -108,7 +108,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             LeaderWord::Hands { session: id, hands } if id == session.id => {
                 let fresh = session.mail.fresh(hands);
                 if !fresh.is_empty() {
-                    self.processes.hand(fresh);
+                    self.processes.order(ChildOrder::Deliver(fresh));
                 }
             }
             LeaderWord::Answer { .. }

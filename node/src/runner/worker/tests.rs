@@ -1,11 +1,12 @@
 //! Desks behind real sockets, with workers that the test plays.
 
-use pando_protocol::mail::{Headers, Word};
+use pando_protocol::mail::{Headers, Readiness, Word};
 use pando_protocol::worker::{FromWorker, Line, MAX_LINE_TO_WORKER, ToWorker};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 
 use super::socket::SocketFolder;
+use super::state::KillReason;
 use super::state::Remains;
 use super::*;
 use crate::traces::Traces;
@@ -15,7 +16,7 @@ const RUN: Incarnation = Incarnation(1);
 
 struct Played {
     handle: WorkerHandle,
-    reports: mpsc::UnboundedReceiver<Report>,
+    reports: mpsc::UnboundedReceiver<(Incarnation, RunReport)>,
     held_up: watch::Sender<bool>,
     stream: UnixStream,
     lines: Lines,
@@ -41,7 +42,7 @@ impl Played {
 
     async fn ready() -> Self {
         let mut played = Self::with(limits(SOON * 9), r#"{"type":"ready","starts":true}"#).await;
-        assert!(matches!(played.outputs().await, WorkerEvent::Ready(_)));
+        assert!(matches!(played.outputs().await, RunReport::WorkerReady(_)));
         played
     }
 
@@ -49,9 +50,9 @@ impl Played {
         self.stream.write_all(format!("{line}\n").as_bytes()).await.unwrap();
     }
 
-    async fn outputs(&mut self) -> WorkerEvent {
+    async fn outputs(&mut self) -> RunReport {
         match timeout(SOON, self.reports.recv()).await {
-            Ok(Some(Report::Worker(RUN, word))) => word,
+            Ok(Some((RUN, word))) => word,
             other => panic!("{other:?} instead of a word of the handle"),
         }
     }
@@ -105,7 +106,7 @@ async fn many_messages_go_to_a_worker_and_their_settlements_come_back_in_order()
     played.stream.write_all(&said).await.unwrap();
     let (mut settled, mut words) = (Vec::new(), 0);
     while settled.len() < 5_000 {
-        let WorkerEvent::Settled(batch) = played.outputs().await else { panic!("no settlements") };
+        let RunReport::Settled(batch) = played.outputs().await else { panic!("no settlements") };
         settled.extend(batch.into_iter().map(|settlement| settlement.hand));
         words += 1;
     }
@@ -122,7 +123,7 @@ async fn a_hundred_megabytes_without_an_end_of_line_are_dropped_and_end_in_a_ver
         played.stream.write_all(&megabyte).await.unwrap();
         sent += 1;
     }
-    let WorkerEvent::Kill(KillReason::InvalidLines(why)) = played.outputs().await else { panic!("no verdict") };
+    let RunReport::Kill(KillReason::InvalidLines(why)) = played.outputs().await else { panic!("no verdict") };
     assert!(why.contains("a line of more than"), "{why}");
     let ToWorker::Error { error } = played.heard().await else { panic!("no error") };
     assert_eq!(error, why);
@@ -147,16 +148,16 @@ async fn a_worker_that_hangs_and_one_that_idles_are_told_of_in_time() {
     for (started, expected) in [(true, "Hung"), (false, "Idle")] {
         let limit = Duration::from_millis(50);
         let mut played = Played::with(limits(limit), r#"{"type":"ready","starts":true}"#).await;
-        assert!(matches!(played.outputs().await, WorkerEvent::Ready(_)));
+        assert!(matches!(played.outputs().await, RunReport::WorkerReady(_)));
         played.handle.deliver(vec![hand(1, 1), hand(2, 1)]);
         if started {
             played.heard().await;
             played.say(r#"{"type":"started","id":"m1"}"#).await;
         }
-        let WorkerEvent::Kill(verdict) = played.outputs().await else { panic!("no verdict") };
+        let RunReport::Kill(verdict) = played.outputs().await else { panic!("no verdict") };
         assert!(format!("{verdict:?}").starts_with(expected), "{verdict:?}");
         played.handle.ended();
-        let WorkerEvent::Closed(remains) = played.outputs().await else { panic!("not closed") };
+        let RunReport::Closed(remains) = played.outputs().await else { panic!("not closed") };
         assert_eq!(remains.blamed, if started { vec![1] } else { vec![] });
     }
 }
@@ -168,9 +169,9 @@ async fn a_worker_that_closes_its_socket_is_told_of_and_its_end_names_what_it_st
     played.heard().await;
     played.say(r#"{"type":"started","id":"m1"}"#).await;
     played.stream.shutdown().await.unwrap();
-    assert!(matches!(played.outputs().await, WorkerEvent::Kill(KillReason::Closed)));
+    assert!(matches!(played.outputs().await, RunReport::Kill(KillReason::Closed)));
     played.handle.ended();
-    let WorkerEvent::Closed(remains) = played.outputs().await else { panic!("not closed") };
+    let RunReport::Closed(remains) = played.outputs().await else { panic!("not closed") };
     assert_eq!(remains, Remains { started: vec![1], blamed: vec![1], refused: None });
 }
 
@@ -182,7 +183,7 @@ async fn stop_is_said_before_the_on_worker_event_so_and_what_is_settled_until_th
     let ToWorker::Message(_) = played.heard().await else { panic!("no message") };
     let grace = Some(SOON);
     played.handle.stop(grace);
-    assert!(matches!(played.outputs().await, WorkerEvent::StopSent(most) if most == grace));
+    assert!(matches!(played.outputs().await, RunReport::StopSent(most) if most == grace));
     assert_eq!(played.heard().await, ToWorker::Stop);
     played.say(r#"{"type":"done","id":"m1"}"#).await;
     played.say(r#"{"type":"returned","id":"m2"}"#).await;
@@ -193,8 +194,8 @@ async fn stop_is_said_before_the_on_worker_event_so_and_what_is_settled_until_th
     let mut settled = Vec::new();
     loop {
         match timeout(SOON, reports.recv()).await.expect("the end") {
-            Some(Report::Worker(_, WorkerEvent::Settled(batch))) => settled.extend(batch),
-            Some(Report::Worker(_, WorkerEvent::Closed(remains))) => {
+            Some((_, RunReport::Settled(batch))) => settled.extend(batch),
+            Some((_, RunReport::Closed(remains))) => {
                 assert_eq!(remains, Remains::default());
                 break;
             }
@@ -210,9 +211,9 @@ async fn a_worker_that_does_not_read_holds_up_neither_its_stop_nor_its_end() {
     let mut played = Played::ready().await;
     played.handle.deliver((1..=100).map(|number| hand(number, 1 << 20)).collect());
     played.handle.stop(None);
-    assert!(matches!(played.outputs().await, WorkerEvent::StopSent(None)));
+    assert!(matches!(played.outputs().await, RunReport::StopSent(None)));
     played.handle.ended();
-    let WorkerEvent::Closed(remains) = played.outputs().await else { panic!("not closed") };
+    let RunReport::Closed(remains) = played.outputs().await else { panic!("not closed") };
     assert_eq!(remains, Remains::default(), "it started nothing");
 }
 
@@ -232,7 +233,7 @@ async fn a_worker_that_never_came_leaves_no_socket() {
         WorkerHandle::open(socket, limits(SOON), RUN, report, watch::channel(false).1, Handling::new(Traces::off()));
     handle.ended();
     let closed = timeout(SOON, reports.recv()).await.expect("the end");
-    assert!(matches!(closed, Some(Report::Worker(RUN, WorkerEvent::Closed(_)))));
+    assert!(matches!(closed, Some((RUN, RunReport::Closed(_)))));
     timeout(SOON, reports.recv()).await.expect("the end of the task");
     assert!(!path.exists());
 }
@@ -254,14 +255,11 @@ async fn the_rust_client_works_through_what_it_is_given() {
         id => Ok(format!("did {id}")),
     }));
     let mut outputs = async || timeout(SOON, reports.recv()).await.expect("a word").expect("the task");
-    assert!(matches!(
-        outputs().await,
-        Report::Worker(RUN, WorkerEvent::Ready(Readiness { starts: true, prefetch: 50 }))
-    ));
+    assert!(matches!(outputs().await, (RUN, RunReport::WorkerReady(Readiness { starts: true, prefetch: 50 }))));
     handle.deliver((1..=1_000).map(|number| hand(number, 10)).collect());
     let mut settled = std::collections::BTreeMap::new();
     while settled.len() < 1_000 {
-        let Report::Worker(_, WorkerEvent::Settled(batch)) = outputs().await else { panic!("no settlements") };
+        let (_, RunReport::Settled(batch)) = outputs().await else { panic!("no settlements") };
         settled.extend(batch.into_iter().map(|settlement| (settlement.hand, settlement.word)));
     }
     assert_eq!(settled[&1], Word::Done { reply: Some("did m1".into()) });
@@ -316,9 +314,9 @@ async fn holding(messages: u64) -> Played {
     played
 }
 
-fn settled_of(word: WorkerEvent) -> Vec<u64> {
+fn settled_of(word: RunReport) -> Vec<u64> {
     match word {
-        WorkerEvent::Settled(settlements) => settlements.into_iter().map(|settlement| settlement.hand).collect(),
+        RunReport::Settled(settlements) => settlements.into_iter().map(|settlement| settlement.hand).collect(),
         other => panic!("{other:?} instead of settlements"),
     }
 }
@@ -343,12 +341,15 @@ async fn what_a_worker_said_while_it_was_held_up_counts_though_it_ends() {
     played.say(r#"{"type":"done","id":"m2"}"#).await;
     played.handle.ended();
     drop(played.stream);
-    let next = async |reports: &mut mpsc::UnboundedReceiver<Report>| match timeout(SOON, reports.recv()).await {
-        Ok(Some(Report::Worker(RUN, word))) => word,
-        other => panic!("{other:?} instead of a word of the handle"),
-    };
+    let next =
+        async |reports: &mut mpsc::UnboundedReceiver<(Incarnation, RunReport)>| match timeout(SOON, reports.recv())
+            .await
+        {
+            Ok(Some((RUN, word))) => word,
+            other => panic!("{other:?} instead of a word of the handle"),
+        };
     assert_eq!(settled_of(next(&mut played.reports).await), [2]);
-    assert!(matches!(next(&mut played.reports).await, WorkerEvent::Closed(_)));
+    assert!(matches!(next(&mut played.reports).await, RunReport::Closed(_)));
 }
 
 #[tokio::test]
@@ -356,7 +357,7 @@ async fn a_worker_that_stops_is_read_though_all_are_held_up() {
     let mut played = holding(1).await;
     played.held_up.send_replace(true);
     played.handle.stop(None);
-    assert!(matches!(played.outputs().await, WorkerEvent::StopSent(None)));
+    assert!(matches!(played.outputs().await, RunReport::StopSent(None)));
     played.say(r#"{"type":"done","id":"m1"}"#).await;
     assert_eq!(settled_of(played.outputs().await), [1]);
 }

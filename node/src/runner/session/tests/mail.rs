@@ -85,7 +85,13 @@ fn what_is_settled_while_a_batch_is_on_its_way_goes_together_after_it() {
     play(Guard::Works, async |world| {
         world.runs(&[1, 2]).await;
         let readiness = Readiness { starts: true, prefetch: 9 };
-        world.happens(ChildEvent::WorkerReady { path: path(), incarnation: Incarnation(1), readiness }).await;
+        world
+            .happens(ChildEvent::Observed(Observation::WorkerReady {
+                path: path(),
+                incarnation: Incarnation(1),
+                readiness,
+            }))
+            .await;
         let ready = Observation::WorkerReady { path: path(), incarnation: Incarnation(1), readiness };
         assert_eq!(world.observed().await, (FIRST, 1, ready));
         world.happens(settles(1, &[1])).await;

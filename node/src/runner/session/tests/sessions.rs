@@ -7,7 +7,7 @@ fn a_fenced_session_is_over_at_once_and_the_next_request_proves_it() {
     play(Guard::Works, async |world| {
         world.grant(FIRST).await;
         world.pass(BEAT * 3).await;
-        world.happens(ChildEvent::Fenced { session: FIRST }).await;
+        world.happens(ChildEvent::Guard(FromGuard::Fenced { session: FIRST })).await;
         world.happens(gone(FIRST)).await;
         let request = world.grant(SECOND).await;
         assert_eq!(request.proven_over, [FIRST]);
