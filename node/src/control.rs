@@ -40,7 +40,7 @@ pub struct Control<R: AsyncRuntime> {
     /// Where proofs of leadership are asked for.
     pub proofs: mpsc::Sender<ProofRequest>,
     /// Where questions about Raft itself go.
-    pub questions: mpsc::Sender<Question>,
+    pub questions: mpsc::Sender<RaftQuestion>,
     /// Where changes of who takes part in Raft go.
     pub changes: mpsc::Sender<ChangeRequest>,
     /// The state, published after each entry and before its proposer is answered.
@@ -52,7 +52,7 @@ pub struct Control<R: AsyncRuntime> {
     /// How long this voter's own work takes.
     pub instruments: Instruments,
     /// What this voter keeps on disk.
-    pub kept: watch::Receiver<OnDisk>,
+    pub on_disk: watch::Receiver<OnDisk>,
     /// Which program each node runs.
     pub builds: Builds,
 }
@@ -70,7 +70,7 @@ impl<R: AsyncRuntime> Clone for Control<R> {
             leadership,
             events,
             instruments,
-            kept,
+            on_disk,
             builds,
         } = self;
         Self {
@@ -84,7 +84,7 @@ impl<R: AsyncRuntime> Clone for Control<R> {
             leadership: leadership.clone(),
             events: events.clone(),
             instruments: instruments.clone(),
-            kept: kept.clone(),
+            on_disk: on_disk.clone(),
             builds: builds.clone(),
         }
     }
@@ -188,7 +188,7 @@ pub enum Urgency {
 
 /// A question about Raft itself.
 #[derive(Debug)]
-pub enum Question {
+pub enum RaftQuestion {
     /// The voters, and how far behind the leader each is.
     Voters(oneshot::Sender<Vec<VoterRow>>),
     /// The members, learners included.
@@ -421,14 +421,14 @@ impl<R: AsyncRuntime> Control<R> {
     /// The voters, as this node knows them.
     pub async fn voters(&self) -> Vec<VoterRow> {
         let (reply, voters) = oneshot::channel();
-        _ = self.questions.send(Question::Voters(reply)).await;
+        _ = self.questions.send(RaftQuestion::Voters(reply)).await;
         voters.await.unwrap_or_default()
     }
 
     /// Voters and learners, as this node knows them.
     pub async fn members(&self) -> Vec<MemberRow> {
         let (reply, members) = oneshot::channel();
-        _ = self.questions.send(Question::Members(reply)).await;
+        _ = self.questions.send(RaftQuestion::Members(reply)).await;
         members.await.unwrap_or_default()
     }
 
@@ -448,7 +448,7 @@ impl<R: AsyncRuntime> Control<R> {
     /// Why not, and what to do.
     pub async fn transfer(&self, to: Option<NodeName>) -> Result<NodeName, String> {
         let (reply, moved) = oneshot::channel();
-        _ = self.questions.send(Question::Transfer { to, reply }).await;
+        _ = self.questions.send(RaftQuestion::Transfer { to, reply }).await;
         moved.await.unwrap_or_else(|_| Err("the node is stopping".into()))
     }
 

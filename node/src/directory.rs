@@ -28,7 +28,7 @@ pub(crate) const FILE: &str = "members";
 
 /// What is known of the members.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Known {
+pub struct KnownMembers {
     /// The newest membership; index 0 and nobody before one is known.
     pub members: Members,
     /// Whether a leader said so to this process; else it is from the file.
@@ -39,14 +39,14 @@ pub struct Known {
 #[derive(Debug, Clone)]
 pub struct Directory {
     configured: Arc<BTreeMap<NodeName, String>>,
-    known: watch::Sender<Known>,
+    known: watch::Sender<KnownMembers>,
 }
 
 impl Directory {
     /// A directory that begins with the configured voters alone.
     pub fn new(configured: BTreeMap<NodeName, String>) -> Self {
         let members = Members { index: 0, members: Vec::new() };
-        let (known, _) = watch::channel(Known { members, is_told: false });
+        let (known, _) = watch::channel(KnownMembers { members, is_told: false });
         Self { configured: Arc::new(configured), known }
     }
 
@@ -55,7 +55,7 @@ impl Directory {
     pub fn open(folder: &Path, configured: BTreeMap<NodeName, String>) -> Self {
         let directory = Self::new(configured);
         match read(folder) {
-            Ok(Some(members)) => _ = directory.known.send_replace(Known { members, is_told: false }),
+            Ok(Some(members)) => _ = directory.known.send_replace(KnownMembers { members, is_told: false }),
             Ok(None) => {}
             Err(error) => {
                 let file = folder.join(FILE);
@@ -74,7 +74,7 @@ impl Directory {
         self.known.send_if_modified(|known| {
             let is_news = members.index > known.members.index || !known.is_told;
             if members.index >= known.members.index && is_news {
-                *known = Known { members, is_told: true };
+                *known = KnownMembers { members, is_told: true };
                 return true;
             }
             false
@@ -82,7 +82,7 @@ impl Directory {
     }
 
     /// What is known now, and what will be.
-    pub fn watch(&self) -> watch::Receiver<Known> {
+    pub fn watch(&self) -> watch::Receiver<KnownMembers> {
         self.known.subscribe()
     }
 
@@ -137,7 +137,7 @@ impl Directory {
     }
 }
 
-impl Known {
+impl KnownMembers {
     /// Whether what is known here is newer than the log's membership as of `index`, and does not let this Raft id vote: it
     /// was taken out, or not yet promoted, whatever the log here says.
     pub fn denies(&self, raft_id: u64, index: Option<u64>) -> bool {
@@ -228,11 +228,11 @@ mod tests {
 
     #[test]
     fn a_newer_membership_without_an_id_denies_its_vote_and_an_older_one_says_nothing() {
-        let known = Known { members: members(9, &[("n1", 1, true), ("n2", 2, false)]), is_told: true };
+        let known = KnownMembers { members: members(9, &[("n1", 1, true), ("n2", 2, false)]), is_told: true };
         assert!(!known.denies(1, Some(5)));
         assert!(known.denies(2, Some(5)) && known.denies(3, Some(8)) && known.denies(3, None));
         assert!(!known.denies(3, Some(9)), "the log here is as new");
-        let nothing = Known { members: members(0, &[]), is_told: false };
+        let nothing = KnownMembers { members: members(0, &[]), is_told: false };
         assert!(!nothing.denies(3, None));
     }
 }

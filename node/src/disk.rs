@@ -5,7 +5,7 @@ use std::path::Path;
 
 /// The room on a disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     /// What may still be written without privileges.
     pub free: u64,
     /// All of it.
@@ -13,10 +13,10 @@ pub struct Room {
 }
 
 /// The room on the disk that a folder lies on; `None` where the kernel does not tell.
-pub fn room(folder: &Path) -> Option<Room> {
+pub fn room(folder: &Path) -> Option<DiskSpace> {
     let told = rustix::fs::statvfs(folder).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(told.f_frsize);
-    Some(Room { free: bytes(told.f_bavail), size: bytes(told.f_blocks) })
+    Some(DiskSpace { free: bytes(told.f_bavail), size: bytes(told.f_blocks) })
 }
 
 /// What to do about what the operating system said of a file or folder that was named before: why, then what. Begins in lower

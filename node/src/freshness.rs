@@ -19,7 +19,7 @@ const QUESTIONS_WAITING: usize = 64;
 
 /// What is known of how fresh the state is.
 #[derive(Debug)]
-pub struct View<R: AsyncRuntime> {
+pub struct FreshnessView<R: AsyncRuntime> {
     /// The leader, where one proved that a majority follows it when this was last tried, and all that was committed before is
     /// applied here; `None` where nobody did.
     pub leader: Option<NodeName>,
@@ -28,14 +28,14 @@ pub struct View<R: AsyncRuntime> {
 }
 
 // By hand, because a derive would ask `R` for it.
-impl<R: AsyncRuntime> Clone for View<R> {
+impl<R: AsyncRuntime> Clone for FreshnessView<R> {
     fn clone(&self) -> Self {
         let Self { leader, confirmed_at } = self;
         Self { leader: leader.clone(), confirmed_at: *confirmed_at }
     }
 }
 
-impl<R: AsyncRuntime> View<R> {
+impl<R: AsyncRuntime> FreshnessView<R> {
     /// For how long nobody has confirmed the state. Zero while somebody does.
     pub fn age(&self) -> Duration {
         if self.leader.is_some() { Duration::ZERO } else { self.confirmed_at.elapsed() }
@@ -44,12 +44,12 @@ impl<R: AsyncRuntime> View<R> {
 
 /// A way to ask. Cheap to clone.
 #[derive(Debug)]
-pub struct Freshness<R: AsyncRuntime> {
-    questions: mpsc::Sender<oneshot::Sender<View<R>>>,
-    seen: watch::Receiver<View<R>>,
+pub struct FreshnessTracker<R: AsyncRuntime> {
+    questions: mpsc::Sender<oneshot::Sender<FreshnessView<R>>>,
+    seen: watch::Receiver<FreshnessView<R>>,
 }
 
-impl<R: AsyncRuntime> Clone for Freshness<R> {
+impl<R: AsyncRuntime> Clone for FreshnessTracker<R> {
     fn clone(&self) -> Self {
         let Self { questions, seen } = self;
         Self { questions: questions.clone(), seen: seen.clone() }
@@ -60,29 +60,29 @@ impl<R: AsyncRuntime> Clone for Freshness<R> {
 #[derive(Debug)]
 pub struct Upkeep<R: AsyncRuntime> {
     /// Askers, each of whom is sent a view.
-    pub questions: mpsc::Receiver<oneshot::Sender<View<R>>>,
+    pub questions: mpsc::Receiver<oneshot::Sender<FreshnessView<R>>>,
     /// What was found last.
-    pub seen: watch::Sender<View<R>>,
+    pub seen: watch::Sender<FreshnessView<R>>,
 }
 
-impl<R: AsyncRuntime> Freshness<R> {
+impl<R: AsyncRuntime> FreshnessTracker<R> {
     /// Both ends. Nothing is confirmed yet.
     pub fn new() -> (Self, Upkeep<R>) {
         let (ask, questions) = mpsc::channel(QUESTIONS_WAITING);
-        let (found, seen) = watch::channel(View { leader: None, confirmed_at: R::Instant::now() });
+        let (found, seen) = watch::channel(FreshnessView { leader: None, confirmed_at: R::Instant::now() });
         (Self { questions: ask, seen }, Upkeep { questions, seen: found })
     }
 
     /// The view now: by a proof, or one of the last few hundred milliseconds. Answers within a second.
-    pub async fn view(&self) -> View<R> {
+    pub async fn view(&self) -> FreshnessView<R> {
         let (reply, answer) = oneshot::channel();
         _ = self.questions.send(reply).await;
         // Whoever keeps it is gone only when the node stops.
-        answer.await.unwrap_or_else(|_| View { leader: None, ..self.seen() })
+        answer.await.unwrap_or_else(|_| FreshnessView { leader: None, ..self.seen() })
     }
 
     /// What was found last, at most some two seconds ago.
-    pub fn seen(&self) -> View<R> {
+    pub fn seen(&self) -> FreshnessView<R> {
         self.seen.borrow().clone()
     }
 }

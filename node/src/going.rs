@@ -10,7 +10,7 @@ use pando_protocol::ids::NodeName;
 use pando_supervision::Cluster;
 
 use crate::control::Control;
-use crate::freshness::Freshness;
+use crate::freshness::FreshnessTracker;
 use crate::runner::{LAST_WORD_LIMIT, LEAVE_LIMIT};
 
 /// Others that were told in the same moment have this long to say so.
@@ -20,11 +20,11 @@ const STAY_LIMIT: Duration = LEAVE_LIMIT.saturating_add(LAST_WORD_LIMIT).saturat
 /// What is waited for is looked at this often, besides whenever the state changes.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Returns when no other node needs this voter any more, which was told to go at `told`.
+/// Returns when no other node needs this voter any more, which was told to go at `requested`.
 pub async fn until_not_needed<R: AsyncRuntime>(
     control: &Control<R>,
-    freshness: &Freshness<R>,
-    told: R::Instant,
+    freshness: &FreshnessTracker<R>,
+    requested: R::Instant,
     lease: Duration,
 ) {
     // Frequent questions show more exactly when the last leader went.
@@ -36,23 +36,23 @@ pub async fn until_not_needed<R: AsyncRuntime>(
     };
     tokio::select! {
         biased;
-        () = watch_need(control, freshness, told, lease) => {}
+        () = watch_need(control, freshness, requested, lease) => {}
         () = asking => {}
     }
 }
 
 async fn watch_need<R: AsyncRuntime>(
     control: &Control<R>,
-    freshness: &Freshness<R>,
-    told: R::Instant,
+    freshness: &FreshnessTracker<R>,
+    requested: R::Instant,
     lease: Duration,
 ) {
     let mut published = control.published.clone();
     loop {
         let without_since = control.leadership.borrow().without_since;
         let cluster = published.borrow_and_update().cluster.clone();
-        let need = Need {
-            since_told: told.elapsed(),
+        let need = VoteNeed {
+            since_request: requested.elapsed(),
             // Raft goes on naming the last leader on a voter that is left alone, so the age of the view counts too.
             without_leader: without_since.map_or(Duration::ZERO, |since| since.elapsed()).max(freshness.seen().age()),
             lease,
@@ -70,17 +70,17 @@ async fn watch_need<R: AsyncRuntime>(
 
 /// What decides besides the state.
 #[derive(Debug, Clone, Copy)]
-struct Need {
-    since_told: Duration,
+struct VoteNeed {
+    since_request: Duration,
     without_leader: Duration,
     lease: Duration,
 }
 
-impl Need {
+impl VoteNeed {
     /// Whether another node may still need the vote of `own`.
     fn of_others(self, cluster: &Cluster, own: &NodeName) -> bool {
         // Without a leader for a lease nothing runs anywhere that could still be stopped with grace.
-        if self.since_told >= STAY_LIMIT || self.without_leader >= self.lease {
+        if self.since_request >= STAY_LIMIT || self.without_leader >= self.lease {
             return false;
         }
         let mut sessions = cluster
@@ -89,7 +89,7 @@ impl Need {
             .filter(|(name, _)| *name != own)
             .flat_map(|(_, node)| node.sessions.values())
             .peekable();
-        if self.since_told < SAY_SO_LIMIT {
+        if self.since_request < SAY_SO_LIMIT {
             return sessions.peek().is_some();
         }
         sessions.any(|session| session.leaving)
@@ -132,9 +132,9 @@ mod tests {
         assert!(apply(cluster, Stamp { at: Duration::ZERO, wall: 0 }, command).outcome.is_ok());
     }
 
-    fn needed(cluster: &Cluster, since_told: u64, without_leader: u64) -> bool {
-        let [since_told, without_leader] = [since_told, without_leader].map(Duration::from_millis);
-        Need { since_told, without_leader, lease: Duration::from_secs(2) }.of_others(cluster, &name("n1"))
+    fn needed(cluster: &Cluster, since_request: u64, without_leader: u64) -> bool {
+        let [since_request, without_leader] = [since_request, without_leader].map(Duration::from_millis);
+        VoteNeed { since_request, without_leader, lease: Duration::from_secs(2) }.of_others(cluster, &name("n1"))
     }
 
     #[test]

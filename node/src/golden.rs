@@ -21,7 +21,7 @@ use pando_protocol::session::{self, Members, Obituary};
 use pando_protocol::spec::Signal;
 use pando_supervision::{Batch, Cluster, Command, Stamp, apply};
 
-use crate::directory::{self, Directory, Known};
+use crate::directory::{self, Directory, KnownMembers};
 use crate::memory::capacity::Capacity;
 use crate::peer::{PeerAnswer, PeerCall, PeerItem};
 use crate::raft::sealed::Sealed;
@@ -31,7 +31,7 @@ use crate::raft::wire::{
     Membership, Payload, Progress, Request, SnapshotHeader, Transfer, TransferAnswer, Vote, VoteAnswer, entry_frame,
     entry_in,
 };
-use crate::runner::place::Place;
+use crate::runner::place::ProcessScope;
 use crate::runner::record::SessionRecord;
 use crate::storage::format::{StoredMembership, decode_payload, encode_payload};
 use crate::storage::identity::DataFolder;
@@ -240,7 +240,7 @@ fn identity_file(golden: &mut Golden) {
 }
 
 fn session_file(golden: &mut Golden) {
-    let here = || "b,8,77,4026531836,1000,0123456789abcdef0123456789abcdef".parse::<Place>().unwrap();
+    let here = || "b,8,77,4026531836,1000,0123456789abcdef0123456789abcdef".parse::<ProcessScope>().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let mut record = SessionRecord::open(folder.path(), here()).unwrap();
     record.begin(SessionId(3), &BTreeSet::new()).unwrap();
@@ -269,7 +269,7 @@ fn members_file(golden: &mut Golden) {
         let former = tempfile::tempdir().unwrap();
         fs::write(former.path().join(directory::FILE), bytes).unwrap();
         let known = Directory::open(former.path(), BTreeMap::new()).watch().borrow().clone();
-        assert_eq!(known, Known { members: members.clone(), is_told: false });
+        assert_eq!(known, KnownMembers { members: members.clone(), is_told: false });
     }
 }
 

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::reports;
 use crate::control::Control;
-use crate::freshness::{Freshness, View};
+use crate::freshness::{FreshnessTracker, FreshnessView};
 use crate::local::LocalChildren;
 use crate::memory::Memory;
 use crate::read_queue::{Busy, ReadQueue};
@@ -33,11 +33,11 @@ use crate::transport::Credentials;
 pub const PATIENCE: Duration = Duration::from_secs(5);
 
 /// What is told.
-pub struct Told {
+pub struct HttpState {
     /// This node.
     pub node: NodeName,
     /// The replicated state, and how fresh it is; `None` on an agent.
-    pub state: Option<(Control<TokioRuntime>, Freshness<TokioRuntime>)>,
+    pub state: Option<(Control<TokioRuntime>, FreshnessTracker<TokioRuntime>)>,
     /// What runs here.
     pub children: LocalChildren,
     /// The length of the lease of this node.
@@ -51,34 +51,34 @@ pub struct Told {
 }
 
 /// Serves until `stop`.
-pub async fn serve(listener: TcpListener, told: Told, stop: CancellationToken) {
+pub async fn serve(listener: TcpListener, node_state: HttpState, stop: CancellationToken) {
     let routes = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/readyz/{tree}", get(tree_ready))
         .route("/metrics", get(metrics))
-        .with_state(Arc::new(told));
+        .with_state(Arc::new(node_state));
     let served = axum::serve(listener, routes).with_graceful_shutdown(stop.cancelled_owned()).await;
     if let Err(error) = served {
         tracing::warn!(%error, "metrics and health are not served any more");
     }
 }
 
-impl Told {
+impl HttpState {
     fn busy(&self, Busy(why): Busy) -> String {
         format!("{} is busy: {why}", self.node)
     }
 
     /// The state, where it is kept up: not on an agent, nor on a node that is no voter yet or no more.
-    fn voting(&self) -> Option<&(Control<TokioRuntime>, Freshness<TokioRuntime>)> {
+    fn voting(&self) -> Option<&(Control<TokioRuntime>, FreshnessTracker<TokioRuntime>)> {
         self.state.as_ref().filter(|(control, _)| control.votes())
     }
 }
 
-async fn ready(State(told): State<Arc<Told>>) -> Response {
-    let Some((control, freshness)) = told.voting() else { return holds_a_session(&told) };
+async fn ready(State(node_state): State<Arc<HttpState>>) -> Response {
+    let Some((control, freshness)) = node_state.voting() else { return holds_a_session(&node_state) };
     let view = freshness.view().await;
-    let leader = match confirmed(&told.node, &view) {
+    let leader = match confirmed(&node_state.node, &view) {
         Ok(leader) => leader,
         Err(why) => return not_ready(&why),
     };
@@ -89,23 +89,25 @@ async fn ready(State(told): State<Arc<Told>>) -> Response {
 }
 
 /// What a node without a state knows is whether the cluster lets it run anything.
-fn holds_a_session(told: &Told) -> Response {
-    match told.children.presence().session {
-        Some(session) => format!("ok: {} holds session {session}\n", told.node).into_response(),
-        None => not_ready(&format!("{} holds no session, so nothing runs here: no leader has granted one", told.node)),
+fn holds_a_session(node_state: &HttpState) -> Response {
+    match node_state.children.presence().session {
+        Some(session) => format!("ok: {} holds session {session}\n", node_state.node).into_response(),
+        None => {
+            not_ready(&format!("{} holds no session, so nothing runs here: no leader has granted one", node_state.node))
+        }
     }
 }
 
-async fn tree_ready(State(told): State<Arc<Told>>, Path(tree): Path<String>) -> Response {
-    let Some((control, freshness)) = told.voting() else {
-        let why = format!("{} is not a voter and holds no state: ask a voter\n", told.node);
+async fn tree_ready(State(node_state): State<Arc<HttpState>>, Path(tree): Path<String>) -> Response {
+    let Some((control, freshness)) = node_state.voting() else {
+        let why = format!("{} is not a voter and holds no state: ask a voter\n", node_state.node);
         return (StatusCode::NOT_FOUND, why).into_response();
     };
-    let ready = match confirmed(&told.node, &freshness.view().await) {
+    let ready = match confirmed(&node_state.node, &freshness.view().await) {
         Ok(_) if is_large(control, &tree) => {
             let control = control.clone();
-            let ready = told.scrapes.alone(move || telemetry::tree_ready(&control, &tree)).await;
-            ready.unwrap_or_else(|busy| Err(told.busy(busy)))
+            let ready = node_state.scrapes.alone(move || telemetry::tree_ready(&control, &tree)).await;
+            ready.unwrap_or_else(|busy| Err(node_state.busy(busy)))
         }
         Ok(_) => telemetry::tree_ready(control, &tree),
         Err(why) => Err(why),
@@ -120,15 +122,15 @@ fn is_large(control: &Control<TokioRuntime>, tree: &str) -> bool {
     format!("/{tree}").parse().is_ok_and(|root| reports::is_long(&control.cluster(), &Query::Settled(root)))
 }
 
-async fn metrics(State(told): State<Arc<Told>>) -> Response {
+async fn metrics(State(node_state): State<Arc<HttpState>>) -> Response {
     let here = telemetry::Here {
-        presence: told.children.presence(),
-        lease: told.lease,
-        room: told.children.room(),
-        certificate_end: told.credentials.now().valid_until(),
-        memory: told.memory.clone(),
+        presence: node_state.children.presence(),
+        lease: node_state.lease,
+        room: node_state.children.room(),
+        certificate_end: node_state.credentials.now().valid_until(),
+        memory: node_state.memory.clone(),
     };
-    let text = match told.voting() {
+    let text = match node_state.voting() {
         Some((control, freshness)) => {
             let view = freshness.view().await;
             let control = control.clone();
@@ -138,9 +140,9 @@ async fn metrics(State(told): State<Arc<Told>>) -> Response {
                     .inspect_err(|Busy(why)| tracing::warn!(why, "the metrics of the cluster are left out"));
                 Ok(telemetry::metrics(fits.ok().map(|()| (&control, &view)), &here).into())
             };
-            match told.scrapes.shared(Vec::new(), scrape).await {
+            match node_state.scrapes.shared(Vec::new(), scrape).await {
                 Ok(text) => text,
-                Err(busy) => return not_ready(&told.busy(busy)),
+                Err(busy) => return not_ready(&node_state.busy(busy)),
             }
         }
         None => telemetry::metrics::<TokioRuntime>(None, &here).into(),
@@ -150,7 +152,7 @@ async fn metrics(State(told): State<Arc<Told>>) -> Response {
 }
 
 /// The confirmed leader; else the sentence for the body.
-fn confirmed<'a>(node: &NodeName, view: &'a View<TokioRuntime>) -> Result<&'a NodeName, String> {
+fn confirmed<'a>(node: &NodeName, view: &'a FreshnessView<TokioRuntime>) -> Result<&'a NodeName, String> {
     view.leader.as_ref().ok_or_else(|| format!("no leader; view of {node}, {} s old", view.age().as_secs()))
 }
 

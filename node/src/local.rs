@@ -7,7 +7,7 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::logs::LogRequest;
 use pando_protocol::spec::Signal;
 
-use crate::disk::{self, Room};
+use crate::disk::{self, DiskSpace};
 use crate::peer::PeerItem;
 pub use crate::runner::{Presence, Signalled};
 use crate::runner::{RunnerHandle, logs};
@@ -38,7 +38,7 @@ impl LocalChildren {
     }
 
     /// The room on the disk of the data folder; `None` where the kernel does not tell.
-    pub fn room(&self) -> Option<Room> {
+    pub fn room(&self) -> Option<DiskSpace> {
         disk::room(&self.data)
     }
 

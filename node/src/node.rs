@@ -24,15 +24,15 @@ use crate::config::Config;
 use crate::control::Control;
 use crate::directory::Directory;
 use crate::doors::Doors;
-use crate::freshness::Freshness;
+use crate::freshness::FreshnessTracker;
 use crate::guard::GuardLock;
 use crate::http;
 use crate::local::LocalChildren;
 use crate::read_queue::ReadQueue;
-use crate::runner::children::{Children, Options};
+use crate::runner::children::{ChildOptions, ChildProcesses};
 use crate::runner::voters::{OwnVoter, connect};
-use crate::runner::{ChildEvent, Facts, Feeds, Pace, Runner, RunnerHandle};
-use crate::sessions::{Keeper, KeeperHandle, take_beat};
+use crate::runner::{ChildEvent, Facts, Feeds, LeaseTimes, Runner, RunnerHandle};
+use crate::sessions::{KeeperHandle, LeaseKeeper, take_beat};
 use crate::threads::Pool;
 use crate::traces::{self, Traces};
 use crate::transport::{liveness, server};
@@ -41,7 +41,7 @@ use crate::voter::Voter;
 /// Obituaries that may wait.
 const OBITUARIES_WAITING: usize = 64;
 
-type NodeRunner = Runner<TokioRuntime, Children>;
+type NodeRunner = Runner<TokioRuntime, ChildProcesses>;
 /// What a voter needs to serve the sessions of runners.
 type SessionService = (Control<TokioRuntime>, KeeperHandle<TokioRuntime>);
 
@@ -58,7 +58,7 @@ pub struct StartedNode {
     resources: Resources,
     /// `None` on an agent.
     voter: Option<Voter>,
-    freshness: Option<Freshness<TokioRuntime>>,
+    freshness: Option<FreshnessTracker<TokioRuntime>>,
     runner: RunnerParts,
     tasks: JoinSet<()>,
 }
@@ -102,7 +102,7 @@ fn serve_sessions(
 ) -> SessionService {
     let Resources { config, credentials, stop, .. } = resources;
     let (obituaries, died) = mpsc::channel(OBITUARIES_WAITING);
-    let (keeper, handle) = Keeper::new(control.clone(), config.times.lease, died, stop.clone());
+    let (keeper, handle) = LeaseKeeper::new(control.clone(), config.times.lease, died, stop.clone());
     tasks.spawn(keeper.run());
     tasks.spawn(liveness::serve(tcp, credentials.clone(), obituaries, stop.clone()));
     (control, handle)
@@ -115,10 +115,10 @@ fn serve_api(
     local: &LocalChildren,
     resources: &Resources,
     tasks: &mut JoinSet<()>,
-) -> Option<Freshness<TokioRuntime>> {
+) -> Option<FreshnessTracker<TokioRuntime>> {
     let Resources { config, cluster, endpoint, peers, directory, memory, traces, stop, .. } = resources;
     let (control, keeper) = sessions.clone().unzip();
-    let (freshness, upkeep) = control.as_ref().map(|_| Freshness::new()).unzip();
+    let (freshness, upkeep) = control.as_ref().map(|_| FreshnessTracker::new()).unzip();
     let api = Arc::new(Api {
         own: config.name.clone(),
         cluster: cluster.clone(),
@@ -143,13 +143,13 @@ fn serve_api(
 /// Starts to serve metrics and health checks.
 fn serve_http(
     web: TcpListener,
-    state: Option<(Control<TokioRuntime>, Freshness<TokioRuntime>)>,
+    state: Option<(Control<TokioRuntime>, FreshnessTracker<TokioRuntime>)>,
     local: LocalChildren,
     resources: &Resources,
     tasks: &mut JoinSet<()>,
 ) {
     let Resources { config, credentials, memory, stop, .. } = resources;
-    let told = http::Told {
+    let http_state = http::HttpState {
         node: config.name.clone(),
         state,
         memory: memory.clone(),
@@ -158,7 +158,7 @@ fn serve_http(
         lease: config.times.lease,
         credentials: credentials.clone(),
     };
-    tasks.spawn_on(http::serve(web, told, stop.clone()), &Pool::Work.handle());
+    tasks.spawn_on(http::serve(web, http_state, stop.clone()), &Pool::Work.handle());
 }
 
 /// The runner, with its guard and its connections to the voters.
@@ -166,7 +166,7 @@ struct RunnerParts {
     runner: NodeRunner,
     handle: RunnerHandle,
     feeds: Feeds,
-    children: Children,
+    children: ChildProcesses,
     links: JoinSet<()>,
 }
 
@@ -195,7 +195,7 @@ impl RunnerParts {
             pid: std::process::id(),
         };
         let (voters, heard, links) = connect(own_voter, peers, directory, tuning.dial, stop);
-        let pace = Pace { beat: config.times.beat, lease: config.times.lease };
+        let pace = LeaseTimes { beat: config.times.beat, lease: config.times.lease };
         let (runner, handle) = Runner::new(facts, pace, voters, children.clone(), record, || rand::rng().next_u64());
         let feeds =
             Feeds { heard, children: events, stop_requested: CancellationToken::new(), stop: CancellationToken::new() };
@@ -209,12 +209,12 @@ async fn launch_children(
     lock: GuardLock,
     mark: String,
     traces: Traces,
-) -> Result<(Children, mpsc::Receiver<ChildEvent>)> {
+) -> Result<(ChildProcesses, mpsc::Receiver<ChildEvent>)> {
     let mut options =
-        Options::new(config.name.clone(), config.data.clone(), mark, lock).context("cannot find this program")?;
+        ChildOptions::new(config.name.clone(), config.data.clone(), mark, lock).context("cannot find this program")?;
     options.identity.clone_from(&config.identity);
     options.voters = voters_to_tell(&config.name, directory);
     options.obituary_limit = obituary_limit(&config.times);
     options.traces = traces;
-    Pool::Lease.run(Children::launch(options)).await.context("cannot start the guard")
+    Pool::Lease.run(ChildProcesses::launch(options)).await.context("cannot start the guard")
 }

@@ -23,13 +23,13 @@ pub struct Busy(pub String);
 pub struct ReadQueue {
     patience: Duration,
     turn: Arc<Semaphore>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<QueueState>>,
     /// The callers of [`Self::shared`] so far.
     callers: Arc<AtomicUsize>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct QueueState {
     /// The shared reads that have not begun, by their questions.
     waiting: HashMap<Vec<u8>, watch::Receiver<Option<Result<Bytes, Busy>>>>,
     /// How long the last read took.
@@ -106,7 +106,7 @@ impl ReadQueue {
         done
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -22,8 +22,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::control::Control;
-use crate::disk::Room;
-use crate::freshness::View;
+use crate::disk::DiskSpace;
+use crate::freshness::FreshnessView;
 use crate::local::Presence;
 use crate::memory::Memory;
 
@@ -56,7 +56,7 @@ pub struct Here {
     /// The length of its lease.
     pub lease: Duration,
     /// The room on the disk of its data folder, where that is known.
-    pub room: Option<Room>,
+    pub room: Option<DiskSpace>,
     /// When its certificate expires.
     pub certificate_end: SystemTime,
     /// Its memory.
@@ -64,7 +64,7 @@ pub struct Here {
 }
 
 /// The metrics of the cluster as this voter knows it, where it is one, and of this node, in the text format of OpenMetrics.
-pub fn metrics<R: AsyncRuntime>(state: Option<(&Control<R>, &View<R>)>, here: &Here) -> String {
+pub fn metrics<R: AsyncRuntime>(state: Option<(&Control<R>, &FreshnessView<R>)>, here: &Here) -> String {
     let mut registry = Registry::with_prefix("pando");
     if let Some((control, view)) = state {
         let (panics, cluster) = {
@@ -183,7 +183,7 @@ fn of_cluster(registry: &mut Registry, cluster: &Cluster) {
     registry.register_with_unit("cluster_time", "Total time that the cluster has been running", Unit::Seconds, time);
 }
 
-fn of_voter<R: AsyncRuntime>(registry: &mut Registry, panics: u64, leads: bool, view: &View<R>) {
+fn of_voter<R: AsyncRuntime>(registry: &mut Registry, panics: u64, leads: bool, view: &FreshnessView<R>) {
     let rules = Counter::<u64>::default();
     rules.inc_by(panics);
     registry.register(
@@ -215,7 +215,7 @@ fn of_node(registry: &mut Registry, Here { presence, lease, room, certificate_en
         Unit::Seconds,
         expires,
     );
-    if let Some(Room { free, size }) = room {
+    if let Some(DiskSpace { free, size }) = room {
         for (name, help, bytes) in [
             (
                 "disk_free",
@@ -333,7 +333,7 @@ mod tests {
             plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
             let told = |leader: Option<&str>| {
                 let leader = leader.map(|name| name.parse().unwrap());
-                let view = View { leader, confirmed_at: SimInstant::now() };
+                let view = FreshnessView { leader, confirmed_at: SimInstant::now() };
                 metrics(Some((&plane.control, &view)), &here())
             };
             let confirmed = told(Some("n1"));

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::control::{
     CHANGES_WAITING, ChangeRequest, Control, Leadership, MailLane, PROOFS_WAITING, PROPOSALS_WAITING, ProofRequest,
-    Proposal, Question, members_of,
+    Proposal, RaftQuestion, members_of,
 };
 use crate::directory::Directory;
 use crate::instruments::Instruments;
@@ -210,7 +210,7 @@ struct ControlEnds {
     proposed: mpsc::Receiver<Proposal>,
     mailed: mpsc::Receiver<Proposal>,
     asked: mpsc::Receiver<ProofRequest>,
-    about_raft: mpsc::Receiver<Question>,
+    about_raft: mpsc::Receiver<RaftQuestion>,
     wanted: mpsc::Receiver<ChangeRequest>,
     led: watch::Sender<Leadership<TokioRuntime>>,
     on_disk: watch::Sender<OnDisk>,
@@ -224,7 +224,7 @@ fn make_control(config: &Config, storage: &VoterStorage) -> (Control<TokioRuntim
     let (asking, about_raft) = mpsc::channel(64);
     let (changes, wanted) = mpsc::channel(CHANGES_WAITING);
     let (led, leadership) = watch::channel(leadership::unknown());
-    let (on_disk, kept) = watch::channel(OnDisk::default());
+    let (disk_usage, on_disk) = watch::channel(OnDisk::default());
     let control = Control {
         builds: Default::default(),
         own: config.name.clone(),
@@ -237,9 +237,9 @@ fn make_control(config: &Config, storage: &VoterStorage) -> (Control<TokioRuntim
         leadership,
         events: events.clone(),
         instruments: instruments.clone(),
-        kept,
+        on_disk,
     };
-    (control, ControlEnds { proposed, mailed, asked, about_raft, wanted, led, on_disk })
+    (control, ControlEnds { proposed, mailed, asked, about_raft, wanted, led, on_disk: disk_usage })
 }
 
 /// Starts the tasks that work beside Raft.

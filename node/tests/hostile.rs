@@ -5,7 +5,7 @@
 
 use std::fmt::Debug;
 
-use pando_node::guard::words::{FromGuard, Order, ToGuard, Word};
+use pando_node::guard::words::{FromGuard, FromReaper, ToGuard, ToReaper};
 use pando_node::peer::{PeerAnswer, PeerCall, PeerItem};
 use pando_node::raft::wire;
 use pando_node::transport::liveness::FirstWord;
@@ -109,8 +109,8 @@ fn what_peers_ask_each_other_is_a_value_or_an_error() {
 fn what_node_guard_and_reapers_say_is_a_value_or_an_error() {
     no_bytes_make_it_panic::<ToGuard>("to guard");
     no_bytes_make_it_panic::<FromGuard>("from guard");
-    no_bytes_make_it_panic::<Order>("order");
-    no_bytes_make_it_panic::<Word>("word");
+    no_bytes_make_it_panic::<ToReaper>("order");
+    no_bytes_make_it_panic::<FromReaper>("word");
 }
 
 #[test]

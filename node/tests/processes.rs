@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use pando_node::guard::words::FromGuard;
 use pando_node::guard::{BootTime, GuardLock, find_marked, mark};
-use pando_node::runner::children::{Children, Options};
+use pando_node::runner::children::{ChildOptions, ChildProcesses};
 use pando_node::runner::logs;
 use pando_node::runner::{ChildEvent, ChildOrder, Processes, RunStart};
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
@@ -602,7 +602,7 @@ fn park() {
 struct Node {
     data: TempDir,
     mark: String,
-    children: Children,
+    children: ChildProcesses,
     events: mpsc::Receiver<ChildEvent>,
 }
 
@@ -611,9 +611,9 @@ impl Node {
         let data = tempfile::tempdir().unwrap();
         let mark = mark(data.path()).unwrap();
         let lock = GuardLock::acquire(data.path(), Duration::ZERO).unwrap();
-        let mut options = Options::new("n1".parse().unwrap(), data.path().into(), mark.clone(), lock).unwrap();
+        let mut options = ChildOptions::new("n1".parse().unwrap(), data.path().into(), mark.clone(), lock).unwrap();
         options.program = PROGRAM.into();
-        let (children, events) = Children::launch(options).await.unwrap();
+        let (children, events) = ChildProcesses::launch(options).await.unwrap();
         children.order(ChildOrder::Renew(SESSION, BootTime::now().plus(Duration::from_secs(600))));
         Self { data, mark, children, events }
     }

@@ -34,7 +34,7 @@ pub use self::long_reads::LongReads;
 pub use self::permissions::may_open;
 use crate::control::Control;
 use crate::directory::Directory;
-use crate::freshness::Freshness;
+use crate::freshness::FreshnessTracker;
 use crate::local::LocalChildren;
 use crate::memory::Memory;
 use crate::peer::OtherNodes;
@@ -55,7 +55,7 @@ pub struct Api<R: AsyncRuntime, N> {
     /// The replicated state; `None` on an agent.
     pub control: Option<Control<R>>,
     /// How fresh that is; `None` on an agent.
-    pub freshness: Option<Freshness<R>>,
+    pub freshness: Option<FreshnessTracker<R>>,
     /// The ways to other nodes.
     pub peers: N,
     /// The voters.

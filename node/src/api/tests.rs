@@ -117,7 +117,7 @@ impl Grove {
         }));
         let name = own.clone();
         let (mail, _) = MailLane::new();
-        let (instruments, (_, kept)) = (Instruments::default(), watch::channel(OnDisk::default()));
+        let (instruments, (_, on_disk)) = (Instruments::default(), watch::channel(OnDisk::default()));
         let control = Control {
             builds: Default::default(),
             own: name,
@@ -130,7 +130,7 @@ impl Grove {
             leadership,
             events,
             instruments,
-            kept,
+            on_disk,
         };
         let api = Arc::new(Api {
             memory: Memory::new(None),

@@ -12,13 +12,13 @@ use rustix::process::{Pid, Resource, Rlimit, Signal};
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime};
 
 use super::clock::BootTime;
-use super::obituary::{Report, deliver};
-use super::reaper::{self, Assignment};
-use super::rules::{Action, Event, Rules};
+use super::obituary::{SendObituary, deliver};
+use super::reaper::{self, ReaperSetup};
+use super::rules::{GuardAction, GuardInput, GuardRules};
 use super::socket::{self, Parcel};
 use super::sys::{self, Fork};
 use super::tree;
-use super::words::{Configuration, FromGuard, Order, RunId, StartOrder, ToGuard, WORD_LIMIT, Word};
+use super::words::{Configuration, FromGuard, FromReaper, RunId, StartOrder, ToGuard, ToReaper, WORD_LIMIT};
 
 /// Words of the node heard in one round, so that a flood of them cannot hold up a fence.
 const WORDS_A_ROUND: usize = 32;
@@ -33,14 +33,14 @@ const OOM_SCORE: &str = "-900";
 
 /// The guard at work.
 pub struct Driver {
-    rules: Rules,
+    rules: GuardRules,
     node: Option<OwnedFd>,
     configuration: Option<Configuration>,
     lock: Option<OwnedFd>,
     null: OwnedFd,
     signals: OwnedFd,
     timer: OwnedFd,
-    reapers: BTreeMap<RunId, Reaper>,
+    reapers: BTreeMap<RunId, ReaperHandle>,
     /// Watches the sockets of all reapers, so that a round costs the same however many there are.
     sockets: OwnedFd,
     /// The run of each watched socket, by its descriptor.
@@ -57,7 +57,7 @@ pub struct Driver {
     niceness: Option<i32>,
 }
 
-struct Reaper {
+struct ReaperHandle {
     pid: Pid,
     /// Its main process, pinned, once it runs.
     main: Option<OwnedFd>,
@@ -83,7 +83,7 @@ impl Driver {
         let _ = rustix::process::setpriority_process(None, NICENESS);
         let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?;
         Ok(Self {
-            rules: Rules::default(),
+            rules: GuardRules::default(),
             node: Some(node),
             configuration: None,
             lock: None,
@@ -107,14 +107,14 @@ impl Driver {
     ///
     /// # Errors
     /// The text for people where the death could not be reported.
-    pub fn run(mut self, report: &mut Report<'_>) -> Result<(), String> {
+    pub fn run(mut self, report: &mut SendObituary<'_>) -> Result<(), String> {
         loop {
             let spoke = self.wait();
             self.reap();
             self.hear_reapers(&spoke);
             self.hear_node();
             self.look_after_orphans();
-            self.step(Event::Tick);
+            self.step(GuardInput::Tick);
             self.send();
             // A reaper that has said its last word holds the lock until it is gone.
             if self.reapers.is_empty()
@@ -170,7 +170,7 @@ impl Driver {
         for run in spoke {
             let Some(reaper) = self.reapers.get_mut(run) else { continue };
             while let Some(socket) = &reaper.socket {
-                match socket::receive::<Word>(socket, &mut self.buffer) {
+                match socket::receive::<FromReaper>(socket, &mut self.buffer) {
                     Ok(Some((word, mut descriptors))) => {
                         reaper.main = descriptors.pop().or_else(|| reaper.main.take());
                         heard.push((*run, word));
@@ -186,12 +186,12 @@ impl Driver {
             }
         }
         for (run, word) in heard {
-            self.step(Event::Reaper(run, word));
+            self.step(GuardInput::Reaper(run, word));
         }
         let gone = self.reapers.iter().filter(|(_, reaper)| reaper.reaped && reaper.socket.is_none());
         for run in gone.map(|(run, _)| *run).collect::<Vec<_>>() {
             self.reapers.remove(&run);
-            self.step(Event::ReaperGone(run));
+            self.step(GuardInput::ReaperGone(run));
         }
     }
 
@@ -204,7 +204,7 @@ impl Driver {
                 // Also what is no word: a node that cannot be understood cannot be obeyed.
                 Ok(None) | Err(_) => {
                     self.node = None;
-                    self.step(Event::NodeGone);
+                    self.step(GuardInput::NodeGone);
                 }
             }
         }
@@ -223,7 +223,7 @@ impl Driver {
             }
             _ => {}
         }
-        self.step(Event::Node(word));
+        self.step(GuardInput::Node(word));
     }
 
     fn look_after_orphans(&mut self) {
@@ -234,11 +234,11 @@ impl Driver {
         // Killed ones are children still until they are reaped, so nothing is missed between two looks.
         if !tree::kill_children(&spared) {
             self.orphans = None;
-            self.step(Event::OrphansGone);
+            self.step(GuardInput::OrphansGone);
         }
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: GuardInput) {
         let actions = self.rules.step(BootTime::now(), event);
         self.kill_mains(&actions);
         for action in actions {
@@ -247,9 +247,9 @@ impl Driver {
     }
 
     /// Before any reaper is told: hundreds of them take their time to be scheduled, and a fence must not.
-    fn kill_mains(&self, actions: &[Action]) {
+    fn kill_mains(&self, actions: &[GuardAction]) {
         for action in actions {
-            if let Action::Order(run, Order::Kill) = action
+            if let GuardAction::Order(run, ToReaper::Kill) = action
                 && let Some(main) = self.reapers.get(run).and_then(|reaper| reaper.main.as_ref())
             {
                 // It may have ended by itself.
@@ -258,17 +258,17 @@ impl Driver {
         }
     }
 
-    fn act(&mut self, action: Action) {
+    fn act(&mut self, action: GuardAction) {
         match action {
-            Action::Fork(order) => self.fork(&order),
-            Action::Refuse(run) => {
+            GuardAction::Fork(order) => self.fork(&order),
+            GuardAction::Refuse(run) => {
                 self.outputs.remove(&run);
             }
-            Action::Tell(word) => self.tell(word),
-            Action::Order(run, order) => self.order(run, &order),
-            Action::KillReaper(run) => self.kill_reaper(run),
-            Action::EndOrphans => self.orphans = Some(0),
-            Action::End(over) => self.finished = Some(over),
+            GuardAction::Tell(word) => self.tell(word),
+            GuardAction::Order(run, order) => self.order(run, &order),
+            GuardAction::KillReaper(run) => self.kill_reaper(run),
+            GuardAction::EndOrphans => self.orphans = Some(0),
+            GuardAction::End(over) => self.finished = Some(over),
         }
     }
 
@@ -279,18 +279,18 @@ impl Driver {
                 self.watched.extend(reaper.socket.iter().map(|socket| (key_of(socket), order.run)));
                 self.reapers.insert(order.run, reaper);
             }
-            Err(error) => self.step(Event::NoReaper(order.run, format!("cannot make its reaper: {error}"))),
+            Err(error) => self.step(GuardInput::NoReaper(order.run, format!("cannot make its reaper: {error}"))),
         }
     }
 
-    fn try_fork(&self, order: &StartOrder, output: &[OwnedFd]) -> io::Result<Reaper> {
+    fn try_fork(&self, order: &StartOrder, output: &[OwnedFd]) -> io::Result<ReaperHandle> {
         let (ours, theirs) = socket::pair()?;
         // Without a lock there was no configuration, and nothing may run that nobody could prove gone.
         let lock = self.lock.as_ref().ok_or_else(|| io::Error::other("the guard has no lock"))?;
         epoll::add(&self.sockets, &ours, epoll::EventData::new_u64(key_of(&ours)), epoll::EventFlags::IN)?;
         match sys::fork()? {
-            Fork::Parent(pid) => Ok(Reaper { pid, main: None, socket: Some(ours), reaped: false }),
-            Fork::Child => reaper::run(&Assignment {
+            Fork::Parent(pid) => Ok(ReaperHandle { pid, main: None, socket: Some(ours), reaped: false }),
+            Fork::Child => reaper::run(&ReaperSetup {
                 order,
                 socket: &theirs,
                 lock,
@@ -302,7 +302,7 @@ impl Driver {
         }
     }
 
-    fn order(&mut self, run: RunId, order: &Order) {
+    fn order(&mut self, run: RunId, order: &ToReaper) {
         let Some(socket) = self.reapers.get(&run).and_then(|reaper| reaper.socket.as_ref()) else { return };
         let sent = Parcel::new(order).map_err(io::Error::other).and_then(|parcel| socket::send(socket, &parcel));
         // A reaper that reads nothing obeys nothing. One that is gone is noticed by the end of its socket.
@@ -345,7 +345,7 @@ impl Driver {
         }
     }
 
-    fn end(mut self, over: &[SessionId], report: &mut Report<'_>) -> Result<(), String> {
+    fn end(mut self, over: &[SessionId], report: &mut SendObituary<'_>) -> Result<(), String> {
         // Everything is gone: a new node may begin while this one's death is reported.
         self.lock = None;
         super::sentinel::dismiss(io::stdout());

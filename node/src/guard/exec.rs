@@ -17,7 +17,7 @@ const OOM_SCORE: &str = "500";
 
 /// A start order made ready for exec, so that nothing in the child can fail but the system calls.
 #[derive(Debug)]
-pub struct Program {
+pub struct PreparedProgram {
     name: String,
     candidates: Vec<CString>,
     search: Option<Search>,
@@ -60,14 +60,14 @@ pub struct Surroundings<'a> {
 /// At which step the start failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-enum Step {
+enum ExecStep {
     Isolation = 1,
     Folder = 2,
     Exec = 3,
     Interpreter = 4,
 }
 
-impl Program {
+impl PreparedProgram {
     /// Prepares an order.
     ///
     /// # Errors
@@ -98,7 +98,7 @@ impl Program {
     /// Becomes the program. Called in a process that has just been forked.
     pub fn become_it(&self, surroundings: &Surroundings<'_>) -> ! {
         let (step, error) = self.try_to_become_it(surroundings);
-        if step == Step::Exec && error.raw_os_error() == Some(libc::ENOENT) {
+        if step == ExecStep::Exec && error.raw_os_error() == Some(libc::ENOENT) {
             self.leave_evidence();
         }
         let mut report = [step as u8; 5];
@@ -107,13 +107,13 @@ impl Program {
         sys::exit_now(127)
     }
 
-    fn try_to_become_it(&self, surroundings: &Surroundings<'_>) -> (Step, io::Error) {
+    fn try_to_become_it(&self, surroundings: &Surroundings<'_>) -> (ExecStep, io::Error) {
         sweep::mark_this_process(self.mark);
         if let Err(error) = isolate(surroundings) {
-            return (Step::Isolation, error);
+            return (ExecStep::Isolation, error);
         }
         if let Err(error) = self.enter_folder() {
-            return (Step::Folder, error);
+            return (ExecStep::Folder, error);
         }
         sys::reset_signals();
         sys::close_descriptors_on_exec();
@@ -122,15 +122,15 @@ impl Program {
             let error = sys::exec(candidate, &self.arguments, &self.environment);
             match error.raw_os_error() {
                 Some(libc::ENOENT) if Path::new(OsStr::from_bytes(candidate.as_bytes())).exists() => {
-                    return (Step::Interpreter, error);
+                    return (ExecStep::Interpreter, error);
                 }
                 Some(libc::ENOENT | libc::ENOTDIR) => {}
                 // A later folder of PATH may have one that may be run, as in a shell.
                 Some(libc::EACCES) => worst = error,
-                _ => return (Step::Exec, error),
+                _ => return (ExecStep::Exec, error),
             }
         }
-        (Step::Exec, worst)
+        (ExecStep::Exec, worst)
     }
 
     /// Says on the child's own standard error where its program was looked for. It is kept with the ending like any last words,
@@ -149,17 +149,17 @@ impl Program {
         Ok(rustix::process::chdir(&self.folder)?)
     }
 
-    /// The text for people of what [`Program::become_it`] reported; `None` where it reported nothing.
+    /// The text for people of what [`PreparedProgram::become_it`] reported; `None` where it reported nothing.
     pub fn failure(&self, report: &[u8]) -> Option<String> {
         let (step, errno) = report.split_first()?;
         let errno = i32::from_ne_bytes(errno.get(..4)?.try_into().ok()?);
         let error = io::Error::from_raw_os_error(errno);
         let (name, hint) = (quoted_if_needed(&self.name), shell_hint(&self.name));
-        Some(if *step == Step::Folder as u8 {
+        Some(if *step == ExecStep::Folder as u8 {
             format!("cannot enter the working folder {}: {error}", quoted_if_needed(&self.folder.to_string_lossy()))
-        } else if *step == Step::Isolation as u8 {
+        } else if *step == ExecStep::Isolation as u8 {
             format!("cannot prepare the process of {name}: {error}")
-        } else if *step == Step::Interpreter as u8 {
+        } else if *step == ExecStep::Interpreter as u8 {
             format!("cannot run {name}: the interpreter that its first line or its format names does not exist")
         } else {
             match (errno, &self.search) {

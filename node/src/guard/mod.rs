@@ -41,7 +41,7 @@ pub mod words;
 
 pub use clock::BootTime;
 pub use lock::{GuardLock, LOCK_FILE, LockError};
-pub use obituary::{LONGEST_OBITUARY, OBITUARY_LIMIT, ObituaryContext, Report, deliver};
+pub use obituary::{LONGEST_OBITUARY, OBITUARY_LIMIT, ObituaryContext, SendObituary, deliver};
 pub use sweep::{MARK_VARIABLE, SweepError, find_marked, mark, sweep};
 
 /// How long before the end of a lease the guard kills. Covers clocks that differ by 0.1 %, a guard scheduled 100 ms late and
@@ -54,7 +54,7 @@ pub(crate) const PROCESS_NAME: &std::ffi::CStr = c"pando-guard";
 /// Runs the guard and ends the process: `pando-node guard`, started by the node with its socket as standard input. To be
 /// called before any thread, runtime or logger exists. Exits with 0, or with 70 where the node's death could not be
 /// reported.
-pub fn main(report: &mut Report<'_>) -> ! {
+pub fn main(report: &mut SendObituary<'_>) -> ! {
     let guarded = take_socket().and_then(driver::Driver::new).map_err(|error| {
         format!("{error}; this command is internal: the node starts its guard with a socket as standard input")
     });

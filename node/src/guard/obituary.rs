@@ -35,7 +35,7 @@ pub struct ObituaryContext<'a> {
 }
 
 /// Sends one obituary to one voter, blocking; given by `main`, since the guard knows no network.
-pub type Report<'a> = dyn FnMut(&ObituaryContext<'_>) -> io::Result<ObituaryReply> + 'a;
+pub type SendObituary<'a> = dyn FnMut(&ObituaryContext<'_>) -> io::Result<ObituaryReply> + 'a;
 
 /// Tells the voters in turn until one has recorded or refused it, or the limit of the configuration passed: everything that ran
 /// under this session is gone, because of `how`. Returns the answer, or what went wrong last.
@@ -46,7 +46,7 @@ pub fn deliver(
     configuration: &Configuration,
     session: SessionId,
     how: &str,
-    report: &mut Report<'_>,
+    report: &mut SendObituary<'_>,
 ) -> Result<ObituaryReply, String> {
     let obituary = Obituary { node: configuration.node.clone(), session, how: how.to_owned() };
     let identity = Path::new(OsStr::from_bytes(&configuration.identity));

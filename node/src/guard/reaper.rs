@@ -22,11 +22,11 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::pipe::PipeFlags;
 use rustix::process::{Pid, PidfdFlags, Rlimit, WaitStatus};
 
-use super::exec::{Program, Surroundings};
+use super::exec::{PreparedProgram, Surroundings};
 use super::socket::{self, Parcel};
 use super::sys;
 use super::tree;
-use super::words::{EndedHow, Ending, Order, StartOrder, Word};
+use super::words::{EndedHow, FromReaper, RunEnding, StartOrder, ToReaper};
 
 /// Orders are a few bytes.
 const ORDER_BUFFER: usize = 256;
@@ -37,7 +37,7 @@ const SERVICE_STOP: Duration = Duration::from_secs(45);
 
 /// What the guard gives a reaper.
 #[derive(Debug)]
-pub struct Assignment<'a> {
+pub struct ReaperSetup<'a> {
     /// What to run.
     pub order: &'a StartOrder,
     /// The reaper's end of its socket.
@@ -55,14 +55,14 @@ pub struct Assignment<'a> {
 }
 
 /// Runs the assignment in a process that has just been forked, and ends the process.
-pub fn run(assignment: &Assignment<'_>) -> ! {
+pub fn run(assignment: &ReaperSetup<'_>) -> ! {
     // A panic must not unwind into the guard's own frames, which this process has inherited. Whatever is left of the tree
     // then falls to the guard.
     let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| reap(assignment)));
     sys::exit_now(if ran.is_ok() { 0 } else { 70 })
 }
 
-fn reap(assignment: &Assignment<'_>) {
+fn reap(assignment: &ReaperSetup<'_>) {
     let mut keep = vec![assignment.socket, assignment.lock, assignment.null];
     keep.extend(assignment.output);
     sys::close_descriptors_except(&keep);
@@ -73,12 +73,12 @@ fn reap(assignment: &Assignment<'_>) {
         Ok(reaper) => reaper.attend(),
         Err(why) => never_ran(why),
     };
-    tell(assignment.socket, &Word::Ended(ending), Vec::new());
+    tell(assignment.socket, &FromReaper::Ended(ending), Vec::new());
 }
 
 struct Reaper<'a> {
     socket: &'a OwnedFd,
-    program: Program,
+    program: PreparedProgram,
     signals: OwnedFd,
     /// The reading end of the pipe that exec closes; `None` once that is known.
     failure: Option<OwnedFd>,
@@ -101,8 +101,8 @@ struct Reaper<'a> {
 }
 
 impl<'a> Reaper<'a> {
-    fn begin(assignment: &Assignment<'a>) -> Result<Self, String> {
-        let program = Program::prepare(assignment.order)?;
+    fn begin(assignment: &ReaperSetup<'a>) -> Result<Self, String> {
+        let program = PreparedProgram::prepare(assignment.order)?;
         let cannot = |what: &'static str| move |error: io::Error| format!("cannot {what}: {error}");
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
             .map_err(|error| cannot("watch over the process")(error.into()))?;
@@ -129,7 +129,7 @@ impl<'a> Reaper<'a> {
         })
     }
 
-    fn fork(assignment: &Assignment<'_>, program: &Program, failed: &OwnedFd) -> Result<Pid, String> {
+    fn fork(assignment: &ReaperSetup<'_>, program: &PreparedProgram, failed: &OwnedFd) -> Result<Pid, String> {
         let surroundings = Surroundings {
             parent: rustix::process::getpid(),
             null: assignment.null,
@@ -144,7 +144,7 @@ impl<'a> Reaper<'a> {
     }
 
     /// Watches the run until its whole process tree is gone.
-    fn attend(mut self) -> Ending {
+    fn attend(mut self) -> RunEnding {
         let mut any_left = true;
         while self.status.is_none() && !self.killed {
             any_left = self.step();
@@ -167,7 +167,7 @@ impl<'a> Reaper<'a> {
         // The status is missing only if the kernel never said how the main process ended.
         let (how, ran) =
             self.status.map_or((EndedHow::ReaperLost, self.began.elapsed()), |(status, ran)| (how(status), ran));
-        Ending { how, ran, killed, left_behind, service_stops: self.service_stops() }
+        RunEnding { how, ran, killed, left_behind, service_stops: self.service_stops() }
     }
 
     /// Waits for the next event and handles it. Returns whether any process is left.
@@ -194,7 +194,7 @@ impl<'a> Reaper<'a> {
             _ if died_of(&Signal::TERM) || self.service_stops() => {}
             _ => return false,
         }
-        tell(self.socket, &Word::MainEnded, Vec::new());
+        tell(self.socket, &FromReaper::MainEnded, Vec::new());
         true
     }
 
@@ -235,7 +235,7 @@ impl<'a> Reaper<'a> {
             Ok(0) => {
                 let pid = self.main.as_raw_nonzero().get().unsigned_abs();
                 let pinned = self.pinned.take().into_iter().collect();
-                tell(self.socket, &Word::Started { pid }, pinned);
+                tell(self.socket, &FromReaper::Started { pid }, pinned);
             }
             Ok(length) => self.start_failed = self.program.failure(&report[..length]),
         }
@@ -245,7 +245,7 @@ impl<'a> Reaper<'a> {
     fn take_orders(&mut self) {
         let mut buffer = [0; ORDER_BUFFER];
         loop {
-            match socket::receive::<Order>(self.socket, &mut buffer) {
+            match socket::receive::<ToReaper>(self.socket, &mut buffer) {
                 Ok(Some((order, _))) => self.obey(order),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 // The guard is gone.
@@ -257,16 +257,16 @@ impl<'a> Reaper<'a> {
         }
     }
 
-    fn obey(&mut self, order: Order) {
+    fn obey(&mut self, order: ToReaper) {
         match order {
-            Order::Kill => self.killed = true,
-            Order::Stop { signal, grace } => {
+            ToReaper::Kill => self.killed = true,
+            ToReaper::Stop { signal, grace } => {
                 // A grace beyond what the clock can hold is for ever.
                 self.kill_at = grace.and_then(|grace| Instant::now().checked_add(grace));
                 self.stop_signal = Some(signal);
             }
-            Order::Signal(signal) if signal == Signal::KILL => self.killed = true,
-            Order::Signal(signal) => {
+            ToReaper::Signal(signal) if signal == Signal::KILL => self.killed = true,
+            ToReaper::Signal(signal) => {
                 self.operator_signal = Some(signal);
                 self.send_signal(signal);
             }
@@ -314,12 +314,12 @@ fn how(status: WaitStatus) -> EndedHow {
     }
 }
 
-fn never_ran(why: String) -> Ending {
-    Ending::without_details(EndedHow::StartFailed(why), false)
+fn never_ran(why: String) -> RunEnding {
+    RunEnding::without_details(EndedHow::StartFailed(why), false)
 }
 
 /// The few small messages of a reaper always fit into its socket. If the guard is gone, nobody needs them.
-fn tell(socket: &OwnedFd, word: &Word, descriptors: Vec<OwnedFd>) {
+fn tell(socket: &OwnedFd, word: &FromReaper, descriptors: Vec<OwnedFd>) {
     if let Ok(parcel) = Parcel::with(word, descriptors) {
         let _ = socket::send(socket, &parcel);
     }

@@ -12,7 +12,7 @@ use pando_protocol::ids::SessionId;
 use pando_protocol::spec::Signal;
 
 use super::clock::BootTime;
-use super::words::{EndedHow, Ending, FromGuard, Order, RunId, StartOrder, ToGuard, Word};
+use super::words::{EndedHow, FromGuard, FromReaper, RunEnding, RunId, StartOrder, ToGuard, ToReaper};
 
 /// How long a reaper may take to end its tree after SIGKILL was ordered. Then it is killed itself: its child dies with it,
 /// and the rest falls to the guard. A stopped or starved reaper must not hold up a fence.
@@ -25,13 +25,13 @@ const SESSIONS_NAMED: usize = 16;
 
 /// What happens to the guard.
 #[derive(Debug)]
-pub enum Event {
+pub enum GuardInput {
     /// The node says something. A start's descriptors are kept by the caller.
     Node(ToGuard),
     /// The node process is gone.
     NodeGone,
     /// A reaper says something.
-    Reaper(RunId, Word),
+    Reaper(RunId, FromReaper),
     /// A reaper is gone, and all its words were heard.
     ReaperGone(RunId),
     /// A reaper could not be made; why.
@@ -44,7 +44,7 @@ pub enum Event {
 
 /// What the guard is to do.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum GuardAction {
     /// Fork a reaper for this order.
     Fork(StartOrder),
     /// Close what came with this start: it will not be.
@@ -52,7 +52,7 @@ pub enum Action {
     /// Tell the node.
     Tell(FromGuard),
     /// Tell the reaper.
-    Order(RunId, Order),
+    Order(RunId, ToReaper),
     /// SIGKILL to the reaper itself.
     KillReaper(RunId),
     /// Kill what has no reaper, and say when nothing of it is left.
@@ -63,29 +63,29 @@ pub enum Action {
 
 /// The state of the guard.
 #[derive(Debug, Default)]
-pub struct Rules {
+pub struct GuardRules {
     /// The newest session that was ever renewed, and whether it is to be named in an obituary.
     newest: Option<(SessionId, bool)>,
     /// Sessions with something left to do or to run.
-    sessions: BTreeMap<SessionId, Session>,
-    runs: BTreeMap<RunId, Run>,
+    sessions: BTreeMap<SessionId, GuardedSession>,
+    runs: BTreeMap<RunId, GuardedRun>,
     /// Sessions that ended while something was kept: an obituary names them too, since what was kept may count under any.
     kept: BTreeSet<SessionId>,
-    end: Option<End>,
-    actions: Vec<Action>,
+    end: Option<GuardEnd>,
+    actions: Vec<GuardAction>,
 }
 
 #[derive(Debug)]
-struct Session {
+struct GuardedSession {
     kill_at: BootTime,
     over: bool,
 }
 
 #[derive(Debug)]
-struct Run {
+struct GuardedRun {
     session: SessionId,
     keep: bool,
-    reaper: Reaper,
+    reaper: ReaperState,
     /// Its program runs.
     started: bool,
     /// When a stop is over that came before: the reaper hears of it only once the program runs, and that may hang.
@@ -93,7 +93,7 @@ struct Run {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reaper {
+enum ReaperState {
     Works,
     /// Ordered to kill, and killed itself at this moment.
     Kills(BootTime),
@@ -105,30 +105,30 @@ enum Reaper {
 
 /// Why the guard ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum End {
+enum GuardEnd {
     NodeDied,
     NodeLeaves,
     Done,
 }
 
-impl Rules {
+impl GuardRules {
     /// Takes an event and says what is to be done, in this order.
-    pub fn step(&mut self, now: BootTime, event: Event) -> Vec<Action> {
+    pub fn step(&mut self, now: BootTime, event: GuardInput) -> Vec<GuardAction> {
         // Before the event: a renewal that comes after the kill time must not undo it.
         self.fence(now);
         match event {
-            Event::Node(word) => self.hear_node(now, word),
-            Event::NodeGone => self.end_all(now, End::NodeDied),
-            Event::Reaper(run, Word::Started { pid }) => self.started(run, pid),
-            Event::Reaper(run, Word::MainEnded) => self.tell(FromGuard::MainEnded { run }),
-            Event::Reaper(run, Word::Ended(ending)) => self.ended(run, ending),
-            Event::NoReaper(run, why) => {
+            GuardInput::Node(word) => self.hear_node(now, word),
+            GuardInput::NodeGone => self.end_all(now, GuardEnd::NodeDied),
+            GuardInput::Reaper(run, FromReaper::Started { pid }) => self.started(run, pid),
+            GuardInput::Reaper(run, FromReaper::MainEnded) => self.tell(FromGuard::MainEnded { run }),
+            GuardInput::Reaper(run, FromReaper::Ended(ending)) => self.ended(run, ending),
+            GuardInput::NoReaper(run, why) => {
                 let how = EndedHow::StartFailed(why);
-                self.ended(run, Ending::without_details(how, false));
+                self.ended(run, RunEnding::without_details(how, false));
             }
-            Event::ReaperGone(run) => self.reaper_gone(run),
-            Event::OrphansGone => self.bury_lost(),
-            Event::Tick => {}
+            GuardInput::ReaperGone(run) => self.reaper_gone(run),
+            GuardInput::OrphansGone => self.bury_lost(),
+            GuardInput::Tick => {}
         }
         self.fence(now);
         self.end_late_starts(now);
@@ -142,9 +142,9 @@ impl Rules {
     pub fn next_deadline(&self) -> Option<BootTime> {
         let fences = self.sessions.values().filter(|session| !session.over).map(|session| session.kill_at);
         let patience = self.runs.values().filter_map(|run| match run.reaper {
-            Reaper::Works => run.kill_at,
-            Reaper::Kills(until) => Some(until),
-            Reaper::Killed | Reaper::Lost(_) => None,
+            ReaperState::Works => run.kill_at,
+            ReaperState::Kills(until) => Some(until),
+            ReaperState::Killed | ReaperState::Lost(_) => None,
         });
         fences.chain(patience).min()
     }
@@ -155,10 +155,10 @@ impl Rules {
             ToGuard::Renew { session, kill_at } => self.renew(session, kill_at),
             ToGuard::Start(order) => self.start(now, order),
             ToGuard::Stop { run, signal, grace } => self.stop(now, run, signal, grace),
-            ToGuard::Signal { run, signal } => self.order(run, Order::Signal(signal)),
+            ToGuard::Signal { run, signal } => self.order(run, ToReaper::Signal(signal)),
             ToGuard::Kill { run } => self.kill(now, run),
             ToGuard::EndSession { session } => self.end_session(now, session),
-            ToGuard::Leave => self.end_all(now, End::NodeLeaves),
+            ToGuard::Leave => self.end_all(now, GuardEnd::NodeLeaves),
             ToGuard::Call { number } => self.tell(FromGuard::Here { number }),
         }
     }
@@ -172,7 +172,7 @@ impl Rules {
             None if self.newest.is_some() && session <= known => return,
             None => {
                 self.newest = Some((session, true));
-                self.sessions.insert(session, Session { kill_at, over: false });
+                self.sessions.insert(session, GuardedSession { kill_at, over: false });
             }
         }
         if let Some(current) = self.sessions.get(&session) {
@@ -186,19 +186,24 @@ impl Rules {
         let lives = self.sessions.get(&order.session).is_some_and(|session| !session.over && now < session.kill_at);
         let may_start = is_newest && lives || self.is_probe_of_kept(order.run);
         if !may_start || self.end.is_some() || self.runs.contains_key(&order.run) {
-            self.actions.push(Action::Refuse(order.run));
+            self.actions.push(GuardAction::Refuse(order.run));
             self.tell(FromGuard::NotStarted { run: order.run });
             return;
         }
-        let run =
-            Run { session: order.session, keep: order.keep, reaper: Reaper::Works, started: false, kill_at: None };
+        let run = GuardedRun {
+            session: order.session,
+            keep: order.keep,
+            reaper: ReaperState::Works,
+            started: false,
+            kill_at: None,
+        };
         self.runs.insert(order.run, run);
-        self.actions.push(Action::Fork(order));
+        self.actions.push(GuardAction::Fork(order));
     }
 
     fn is_probe_of_kept(&self, run: RunId) -> bool {
         let child = self.runs.get(&RunId { probe: 0, ..run });
-        run.probe > 0 && child.is_some_and(|child| child.keep && child.reaper == Reaper::Works)
+        run.probe > 0 && child.is_some_and(|child| child.keep && child.reaper == ReaperState::Works)
     }
 
     fn started(&mut self, run: RunId, pid: u32) {
@@ -213,28 +218,28 @@ impl Rules {
         if let Some(known) = self.runs.get_mut(&run).filter(|known| !known.started) {
             known.kill_at = grace.map(|grace| now.plus(grace));
         }
-        self.order(run, Order::Stop { signal, grace });
+        self.order(run, ToReaper::Stop { signal, grace });
     }
 
     fn end_late_starts(&mut self, now: BootTime) {
         self.kill_where(now, |run| run.kill_at.is_some_and(|at| at <= now));
     }
 
-    fn order(&mut self, run: RunId, order: Order) {
-        if self.runs.get(&run).is_some_and(|known| known.reaper == Reaper::Works) {
-            self.actions.push(Action::Order(run, order));
+    fn order(&mut self, run: RunId, order: ToReaper) {
+        if self.runs.get(&run).is_some_and(|known| known.reaper == ReaperState::Works) {
+            self.actions.push(GuardAction::Order(run, order));
         }
     }
 
     fn kill(&mut self, now: BootTime, run: RunId) {
         let Some(known) = self.runs.get_mut(&run) else { return };
-        if known.reaper == Reaper::Works {
-            known.reaper = Reaper::Kills(now.plus(REAPER_PATIENCE));
-            self.actions.push(Action::Order(run, Order::Kill));
+        if known.reaper == ReaperState::Works {
+            known.reaper = ReaperState::Kills(now.plus(REAPER_PATIENCE));
+            self.actions.push(GuardAction::Order(run, ToReaper::Kill));
         }
     }
 
-    fn kill_where(&mut self, now: BootTime, doomed: impl Fn(&Run) -> bool) {
+    fn kill_where(&mut self, now: BootTime, doomed: impl Fn(&GuardedRun) -> bool) {
         let runs: Vec<RunId> = self.runs.iter().filter(|(_, run)| doomed(run)).map(|(id, _)| *id).collect();
         for run in runs {
             self.kill(now, run);
@@ -265,7 +270,7 @@ impl Rules {
         }
     }
 
-    fn end_all(&mut self, now: BootTime, end: End) {
+    fn end_all(&mut self, now: BootTime, end: GuardEnd) {
         // A node that left is not dead, also when its socket closes afterwards.
         self.end.get_or_insert(end);
         for session in self.sessions.values_mut() {
@@ -290,25 +295,25 @@ impl Rules {
 
     fn lose_patience(&mut self, now: BootTime) {
         for (id, run) in &mut self.runs {
-            if matches!(run.reaper, Reaper::Kills(until) if until <= now) {
-                run.reaper = Reaper::Killed;
-                self.actions.push(Action::KillReaper(*id));
+            if matches!(run.reaper, ReaperState::Kills(until) if until <= now) {
+                run.reaper = ReaperState::Killed;
+                self.actions.push(GuardAction::KillReaper(*id));
             }
         }
     }
 
-    fn ended(&mut self, run: RunId, mut ending: Ending) {
+    fn ended(&mut self, run: RunId, mut ending: RunEnding) {
         if let Some(known) = self.runs.remove(&run) {
             // The guard's own SIGKILL may come before the order to the reaper.
-            ending.killed |= known.reaper != Reaper::Works && ending.how == EndedHow::Signal(Signal::KILL);
+            ending.killed |= known.reaper != ReaperState::Works && ending.how == EndedHow::Signal(Signal::KILL);
             self.tell(FromGuard::Ended { run, ending });
         }
     }
 
     fn reaper_gone(&mut self, run: RunId) {
         let Some(known) = self.runs.get_mut(&run) else { return };
-        known.reaper = Reaper::Lost(known.reaper != Reaper::Works);
-        self.actions.push(Action::EndOrphans);
+        known.reaper = ReaperState::Lost(known.reaper != ReaperState::Works);
+        self.actions.push(GuardAction::EndOrphans);
     }
 
     /// Nothing is left of any lost run. Where we had ordered its end, it ended by our SIGKILL.
@@ -317,13 +322,13 @@ impl Rules {
             .runs
             .iter()
             .filter_map(|(id, run)| match run.reaper {
-                Reaper::Lost(killed) => Some((*id, killed)),
-                Reaper::Works | Reaper::Kills(_) | Reaper::Killed => None,
+                ReaperState::Lost(killed) => Some((*id, killed)),
+                ReaperState::Works | ReaperState::Kills(_) | ReaperState::Killed => None,
             })
             .collect();
         for (run, killed) in lost {
             let how = if killed { EndedHow::Signal(Signal::KILL) } else { EndedHow::ReaperLost };
-            self.ended(run, Ending::without_details(how, killed));
+            self.ended(run, RunEnding::without_details(how, killed));
         }
     }
 
@@ -343,19 +348,19 @@ impl Rules {
 
     fn end_if_done(&mut self) {
         let Some(end) = self.end else { return };
-        if end == End::Done || !self.runs.is_empty() {
+        if end == GuardEnd::Done || !self.runs.is_empty() {
             return;
         }
         let newest = self.newest.filter(|(_, named)| *named).map(|(session, _)| session);
-        let named = self.kept.iter().copied().chain(newest).filter(|_| end == End::NodeDied);
+        let named = self.kept.iter().copied().chain(newest).filter(|_| end == GuardEnd::NodeDied);
         let named: BTreeSet<SessionId> = named.collect();
-        self.end = Some(End::Done);
+        self.end = Some(GuardEnd::Done);
         // The newest first: what runs counts there, more often than not.
-        self.actions.push(Action::End(named.into_iter().rev().collect()));
+        self.actions.push(GuardAction::End(named.into_iter().rev().collect()));
     }
 
     fn tell(&mut self, word: FromGuard) {
-        self.actions.push(Action::Tell(word));
+        self.actions.push(GuardAction::Tell(word));
     }
 }
 

@@ -164,7 +164,7 @@ pub enum FromGuard {
         /// The run.
         run: RunId,
         /// How.
-        ending: Ending,
+        ending: RunEnding,
     },
     /// The kill time of the session came: SIGKILL is sent to all of it that is not kept, and nothing starts under it.
     Fenced {
@@ -185,7 +185,7 @@ pub enum FromGuard {
 
 /// How a run ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ending {
+pub struct RunEnding {
     /// How the main process ended.
     pub how: EndedHow,
     /// From the start of the main process to its end.
@@ -198,7 +198,7 @@ pub struct Ending {
     pub service_stops: bool,
 }
 
-impl Ending {
+impl RunEnding {
     /// The ending of a run that never started, or whose reaper is gone.
     pub fn without_details(how: EndedHow, killed: bool) -> Self {
         Self { how, ran: Duration::ZERO, killed, left_behind: 0, service_stops: false }
@@ -225,7 +225,7 @@ pub enum EndedHow {
 
 /// From the guard to a reaper.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
+pub enum ToReaper {
     /// The signal to the process group, SIGKILL to the tree after the grace.
     Stop {
         /// The signal.
@@ -241,7 +241,7 @@ pub enum Order {
 
 /// From a reaper to the guard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Word {
+pub enum FromReaper {
     /// The program runs, as this process. Carries a descriptor that pins it, so that the guard can kill it without waiting
     /// for its reaper to be scheduled.
     Started {
@@ -251,5 +251,5 @@ pub enum Word {
     /// See [`FromGuard::MainEnded`].
     MainEnded,
     /// The tree is gone. The last word.
-    Ended(Ending),
+    Ended(RunEnding),
 }

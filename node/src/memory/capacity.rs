@@ -46,10 +46,10 @@ impl Capacity {
 
 /// What a leader knows of the capacities of all voters and learners. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Capacities(Arc<Known>);
+pub struct Capacities(Arc<KnownCapacities>);
 
 #[derive(Debug)]
-struct Known {
+struct KnownCapacities {
     own: NodeName,
     memory: Memory,
     others: Mutex<BTreeMap<NodeName, Capacity>>,
@@ -59,7 +59,7 @@ struct Known {
 impl Capacities {
     /// Nothing is known of other nodes yet.
     pub fn new(own: NodeName, memory: Memory) -> Self {
-        Self(Arc::new(Known { own, memory, others: Mutex::default(), needed: Notify::new() }))
+        Self(Arc::new(KnownCapacities { own, memory, others: Mutex::default(), needed: Notify::new() }))
     }
 
     /// The node that can hold least. The others are asked again soon after each call.

@@ -13,12 +13,12 @@ use crate::config::{Config, Times};
 use crate::directory::Directory;
 use crate::guard::words::{Configuration, VoterAddress};
 use crate::guard::{LONGEST_OBITUARY, OBITUARY_LIMIT, ObituaryContext, deliver};
-use crate::runner::children::Children;
+use crate::runner::children::ChildProcesses;
 use crate::runner::{ChildOrder, Processes, RunnerError};
 use crate::transport;
 
 /// Tells the guard of each change of the voters, until `stop`.
-pub(super) async fn tell_guard(children: Children, own: NodeName, directory: Directory, stop: CancellationToken) {
+pub(super) async fn tell_guard(children: ChildProcesses, own: NodeName, directory: Directory, stop: CancellationToken) {
     let mut known = directory.watch();
     loop {
         children.order(ChildOrder::SetVoters(voters_to_tell(&own, &directory)));

@@ -15,7 +15,7 @@ use crate::directory::Directory;
 use crate::disk::remedy;
 use crate::guard::{GuardLock, mark, sweep};
 use crate::memory::Memory;
-use crate::runner::place::Place;
+use crate::runner::place::ProcessScope;
 use crate::runner::record::SessionRecord;
 use crate::storage::identity::DataFolder;
 use crate::traces::Traces;
@@ -102,7 +102,7 @@ pub struct FolderClaim {
 impl FolderClaim {
     async fn take(config: &Config) -> Result<Self> {
         let (lock, mark) = take_folder(config).await?;
-        let here = Place::here(&lock).context("cannot tell where this node runs")?;
+        let here = ProcessScope::here(&lock).context("cannot tell where this node runs")?;
         let record = SessionRecord::open(&config.data, here)
             .with_context(|| format!("cannot read the sessions of this node in {}", config.data.display()))?;
         Ok(Self { lock, mark, record })

@@ -12,7 +12,7 @@ use super::obituary::report_loss;
 use super::stop_requests::StopRequests;
 use super::{NodeRunner, RunnerParts, StartedNode};
 use crate::control::{Control, members_of};
-use crate::freshness::Freshness;
+use crate::freshness::FreshnessTracker;
 use crate::going;
 use crate::runner::Feeds;
 use crate::threads::Pool;
@@ -23,7 +23,7 @@ const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
 /// The guard has this long to end after everything was stopped.
 const GUARD_LIMIT: Duration = Duration::from_secs(2);
 
-type Moment = <TokioRuntime as AsyncRuntime>::Instant;
+type RequestTime = <TokioRuntime as AsyncRuntime>::Instant;
 
 impl StartedNode {
     /// Runs children until the node is asked to shut down or cannot continue, and then ends all its parts.
@@ -68,7 +68,7 @@ async fn until_the_end(
     feeds: Feeds,
     voter: Option<&mut Voter>,
     tasks: &mut JoinSet<()>,
-) -> Result<Moment> {
+) -> Result<RequestTime> {
     let (stop_requested, leave) = (feeds.stop_requested.clone(), feeds.stop.clone());
     let mut running = Pool::Lease.handle().spawn(runner.run(feeds));
     let control = voter.as_ref().map(|voter| voter.control.clone());
@@ -79,7 +79,7 @@ async fn until_the_end(
             biased;
             ended = &mut running => {
                 ended.context("the runner panicked")??;
-                return Ok(requested_at.unwrap_or_else(Moment::now));
+                return Ok(requested_at.unwrap_or_else(RequestTime::now));
             }
             why = &mut fatal => bail!("the control plane cannot go on: {why}"),
             ended = tasks.join_next(), if !tasks.is_empty() => if let Some(Err(panicked)) = ended {
@@ -89,7 +89,7 @@ async fn until_the_end(
                 if requested_at.is_some() {
                     bail!("second request to shut down ({why}): killing the remaining children");
                 }
-                requested_at = Some(Moment::now());
+                requested_at = Some(RequestTime::now());
                 stop_requested.cancel();
                 tracing::info!(why, "shutting down: moving leadership and stopping children");
                 if let Some(control) = &control {
@@ -105,8 +105,8 @@ async fn until_the_end(
 async fn stay(
     requests: &mut StopRequests,
     voter: &mut Voter,
-    freshness: &Freshness<TokioRuntime>,
-    since: Moment,
+    freshness: &FreshnessTracker<TokioRuntime>,
+    since: RequestTime,
     lease: Duration,
 ) -> Result<()> {
     let control = voter.control.clone();

@@ -12,7 +12,7 @@ use super::Raft;
 use super::fatal::reason;
 use super::types::{CommittedLeaderId, Types};
 use crate::control::{Leader, Leadership, ProofRequest, Published, Urgency};
-use crate::directory::Known;
+use crate::directory::KnownMembers;
 
 const STATE_ENDED: &str = "the state machine has ended";
 const CORE_ENDED: &str = "raft's core has ended";
@@ -29,7 +29,7 @@ const QUESTIONS: usize = 4_096;
 pub async fn follow<R: AsyncRuntime>(
     raft: Raft<R>,
     founds: bool,
-    mut known: watch::Receiver<Known>,
+    mut known: watch::Receiver<KnownMembers>,
     mut published: watch::Receiver<Published<R>>,
     leadership: watch::Sender<Leadership<R>>,
     silence: Duration,
@@ -109,7 +109,7 @@ pub fn unknown<R: AsyncRuntime>() -> Leadership<R> {
     Leadership { leader: None, term: 0, leads: false, round: 0, votes: true, without_since }
 }
 
-fn votes<R: AsyncRuntime>(standing: &RaftServerMetrics<Types<R>>, founds: bool, known: &Known) -> bool {
+fn votes<R: AsyncRuntime>(standing: &RaftServerMetrics<Types<R>>, founds: bool, known: &KnownMembers) -> bool {
     let own = standing.id;
     let index = standing.membership_config.log_id().as_ref().map(|id| id.index);
     if known.denies(own, index) {

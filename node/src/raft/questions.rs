@@ -12,13 +12,13 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::types::{RaftId, Types};
-use crate::control::Question;
+use crate::control::RaftQuestion;
 
 /// Answers until `stop`. Each transfer runs in a task of its own and has `limit` to come true.
 pub async fn answer<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
     raft: Raft<Types<R>, SM>,
     own: RaftId,
-    mut questions: mpsc::Receiver<Question>,
+    mut questions: mpsc::Receiver<RaftQuestion>,
     limit: Duration,
     stop: CancellationToken,
 ) {
@@ -30,9 +30,9 @@ pub async fn answer<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
         };
         match question {
             None => return,
-            Some(Question::Voters(reply)) => _ = reply.send(voters(&raft)),
-            Some(Question::Members(reply)) => _ = reply.send(members(&raft)),
-            Some(Question::Transfer { to, reply }) => {
+            Some(RaftQuestion::Voters(reply)) => _ = reply.send(voters(&raft)),
+            Some(RaftQuestion::Members(reply)) => _ = reply.send(members(&raft)),
+            Some(RaftQuestion::Transfer { to, reply }) => {
                 let raft = raft.clone();
                 drop(R::spawn(async move {
                     _ = reply.send(transfer(&raft, own, to, limit).await);

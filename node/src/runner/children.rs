@@ -27,16 +27,16 @@ const WAITING_EVENTS: usize = 256;
 /// Beyond the grace of its runs, a guard that is told to go has this long: for trees that die slowly, and for their output.
 const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(2);
 
-/// What [`Children::launch`] needs.
+/// What [`ChildProcesses::launch`] needs.
 #[derive(Debug)]
-pub struct Options {
+pub struct ChildOptions {
     /// The node.
     pub node: NodeName,
     /// Its data folder. Children work in `work/` below it and their output lies in `logs/`.
     pub data: PathBuf,
     /// The mark of the data folder, see [`crate::guard::mark`].
     pub mark: String,
-    /// The held lock of the data folder. It is kept until [`Children::shutdown`] returns, else until the process ends.
+    /// The held lock of the data folder. It is kept until [`ChildProcesses::shutdown`] returns, else until the process ends.
     pub lock: GuardLock,
     /// The program that is the guard when called with the one argument `guard`: this very program, by default.
     pub program: PathBuf,
@@ -52,7 +52,7 @@ pub struct Options {
     pub traces: Traces,
 }
 
-impl Options {
+impl ChildOptions {
     /// Options with the defaults, for a node without voters to tell.
     ///
     /// # Errors
@@ -99,26 +99,26 @@ pub enum ChildrenError {
 
 /// The handle. Its orders are few for each run, and renewals replace each other, so the queue behind it needs no bound.
 ///
-/// Dropping the last one, or the receiver of events, without [`Children::shutdown`] is like the death of the node: the guard kills everything and sends
+/// Dropping the last one, or the receiver of events, without [`ChildProcesses::shutdown`] is like the death of the node: the guard kills everything and sends
 /// an obituary.
 #[derive(Debug, Clone)]
-pub struct Children {
+pub struct ChildProcesses {
     orders: mpsc::UnboundedSender<ChildOrder>,
     /// Renewals overtake other orders: preparing thousands of starts may take longer than a lease.
     renewals: mpsc::UnboundedSender<ChildOrder>,
 }
 
-impl Children {
+impl ChildProcesses {
     /// Starts the guard, and the task that talks to it. This process becomes a subreaper, so that nothing escapes when the
     /// guard dies.
     ///
     /// # Errors
     /// See [`ChildrenError`].
-    pub async fn launch(options: Options) -> Result<(Self, mpsc::Receiver<ChildEvent>), ChildrenError> {
+    pub async fn launch(options: ChildOptions) -> Result<(Self, mpsc::Receiver<ChildEvent>), ChildrenError> {
         let (orders, received_orders) = mpsc::unbounded_channel();
         let (renewals, received_renewals) = mpsc::unbounded_channel();
         let (events, received_events) = mpsc::channel(WAITING_EVENTS);
-        let runs = runs::Runs::launch(options, received_orders, received_renewals, events).await?;
+        let runs = runs::ChildDriver::launch(options, received_orders, received_renewals, events).await?;
         tokio::spawn(runs.run());
         Ok((Self { orders, renewals }, received_events))
     }
@@ -137,7 +137,7 @@ impl Children {
     }
 }
 
-impl Processes for Children {
+impl Processes for ChildProcesses {
     fn now(&self) -> BootTime {
         BootTime::now()
     }

@@ -66,7 +66,7 @@ impl GuardWatch {
     }
 
     /// It was told a new kill time.
-    pub fn told_kill_time(&mut self, now: BootTime) {
+    pub fn sent_kill_time(&mut self, now: BootTime) {
         self.unconfirmed_since.get_or_insert(now);
     }
 
@@ -116,8 +116,8 @@ mod tests {
     #[test]
     fn a_guard_that_owes_the_word_on_a_kill_time_for_half_a_lease_is_silent() {
         let mut watch = GuardWatch::new(LEASE, at(0));
-        watch.told_kill_time(at(100));
-        watch.told_kill_time(at(900));
+        watch.sent_kill_time(at(100));
+        watch.sent_kill_time(at(900));
         assert_eq!(silent(&mut watch, 100, 9_000), Some(1_100));
         watch.settled_kill_time();
         assert_eq!(silent(&mut watch, 1_200, 9_000), None);
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn a_guard_that_is_at_work_on_many_starts_is_not_silent_and_one_that_stops_in_the_midst_of_them_is() {
         let mut watch = GuardWatch::new(LEASE, at(0));
-        watch.told_kill_time(at(0));
+        watch.sent_kill_time(at(0));
         watch.call(at(0));
         for ms in (0..=3_000).step_by(500) {
             assert_eq!(silent(&mut watch, ms, ms + 500), None);
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn a_node_that_did_not_run_does_not_blame_its_guard() {
         let mut watch = GuardWatch::new(LEASE, at(0));
-        watch.told_kill_time(at(100));
+        watch.sent_kill_time(at(100));
         watch.call(at(100));
         assert_eq!(silent(&mut watch, 100, 300), None);
         assert!(!watch.is_silent(at(60_000)), "the word may wait to be read");

@@ -16,44 +16,44 @@ use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::session::{Desired, Ending, Observation};
 use pando_supervision::desired::{Action, Local, plan};
 
-use super::local::Runs;
+use super::local::SessionRuns;
 
 /// What is kept while no session is held.
 #[derive(Debug)]
-pub struct Kept<R: AsyncRuntime> {
+pub struct SurvivingRuns<R: AsyncRuntime> {
     /// The runs, and those that have ended of which the cluster may not know it.
-    pub runs: Runs<R>,
+    pub runs: SessionRuns<R>,
     /// What happened to them that the cluster may not know, in order.
-    untold: Vec<Observation>,
+    unreported: Vec<Observation>,
     /// The sessions that are over under which the cluster may count them.
     sessions: BTreeSet<SessionId>,
 }
 
-impl<R: AsyncRuntime> Default for Kept<R> {
+impl<R: AsyncRuntime> Default for SurvivingRuns<R> {
     fn default() -> Self {
-        Self { runs: Runs::default(), untold: Vec::new(), sessions: BTreeSet::new() }
+        Self { runs: SessionRuns::default(), unreported: Vec::new(), sessions: BTreeSet::new() }
     }
 }
 
-impl<R: AsyncRuntime> Kept<R> {
+impl<R: AsyncRuntime> SurvivingRuns<R> {
     /// What is left of a session that is over. `unconfirmed` is what the cluster may not know of it.
     pub fn of(
         session: SessionId,
-        mut runs: Runs<R>,
+        mut runs: SessionRuns<R>,
         adoption: Option<Adoption>,
         unconfirmed: impl Iterator<Item = Observation>,
     ) -> Self {
-        let (former, waiting) = adoption.map(|adoption| (adoption.sessions, adoption.untold)).unwrap_or_default();
+        let (former, waiting) = adoption.map(|adoption| (adoption.sessions, adoption.unreported)).unwrap_or_default();
         let about = |observation: &Observation| run_of(observation).map(|(_, incarnation)| incarnation);
-        let mut untold: Vec<Observation> = unconfirmed.chain(waiting).collect();
-        let told_of: BTreeSet<Incarnation> = untold.iter().filter_map(about).collect();
+        let mut unreported: Vec<Observation> = unconfirmed.chain(waiting).collect();
+        let told_of: BTreeSet<Incarnation> = unreported.iter().filter_map(about).collect();
         runs.retain_kept(&told_of);
         if runs.is_empty() {
             return Self::default();
         }
-        untold.retain(|observation| about(observation).is_some_and(|incarnation| runs.holds(incarnation)));
+        unreported.retain(|observation| about(observation).is_some_and(|incarnation| runs.holds(incarnation)));
         let sessions = former.into_iter().chain([session]).collect();
-        Self { runs, untold, sessions }
+        Self { runs, unreported, sessions }
     }
 
     /// The sessions that are over under which the cluster may count something that is kept here.
@@ -63,16 +63,16 @@ impl<R: AsyncRuntime> Kept<R> {
 
     /// Something happened to a run that is kept: it is told under the next session.
     pub fn note(&mut self, observation: Observation) {
-        self.untold.push(observation);
+        self.unreported.push(observation);
     }
 
     /// A new session takes all of it over; the cluster is to be told.
-    pub fn hand_over(self) -> (Runs<R>, Option<Adoption>) {
+    pub fn hand_over(self) -> (SessionRuns<R>, Option<Adoption>) {
         if self.sessions.is_empty() {
             return (self.runs, None);
         }
         let runs = self.runs.listed();
-        (self.runs, Some(Adoption { sessions: self.sessions, runs, untold: self.untold, said: None }))
+        (self.runs, Some(Adoption { sessions: self.sessions, runs, unreported: self.unreported, said: None }))
     }
 }
 
@@ -82,7 +82,7 @@ pub struct Adoption {
     sessions: BTreeSet<SessionId>,
     runs: BTreeMap<Incarnation, Path>,
     /// What happened to these runs before the cluster was told of them.
-    untold: Vec<Observation>,
+    unreported: Vec<Observation>,
     /// The number of the observation that tells it.
     said: Option<u64>,
 }
@@ -98,7 +98,7 @@ impl Adoption {
         let is_ours = run_of(observation).is_some_and(|(_, incarnation)| self.runs.contains_key(&incarnation));
         let waits = is_ours && self.said.is_none();
         if waits {
-            self.untold.push(observation.clone());
+            self.unreported.push(observation.clone());
         }
         waits
     }
@@ -116,7 +116,7 @@ impl Adoption {
         };
         let (sessions, runs) = (self.sessions.iter().copied().collect(), self.runs.iter().map(ending).collect());
         let mut words = vec![Observation::Kept { sessions, runs }];
-        words.append(&mut self.untold);
+        words.append(&mut self.unreported);
         words
     }
 
@@ -132,8 +132,12 @@ impl Adoption {
 }
 
 /// What a runner does, as [`plan`] says; but what the cluster may not know of yet is not stopped for being named nowhere.
-pub fn plan_with<R: AsyncRuntime>(desired: &Desired, runs: &Runs<R>, adoption: Option<&Adoption>) -> Vec<Action> {
-    let mut actions = plan(desired, &runs.standing());
+pub fn plan_with<R: AsyncRuntime>(
+    desired: &Desired,
+    runs: &SessionRuns<R>,
+    adoption: Option<&Adoption>,
+) -> Vec<Action> {
+    let mut actions = plan(desired, &runs.states());
     if let Some(adoption) = adoption {
         let asked_for: BTreeSet<Incarnation> = desired.end.iter().map(|asked| asked.incarnation).collect();
         actions.retain(|action| match action {

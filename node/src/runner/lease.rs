@@ -33,7 +33,7 @@ pub struct Lease {
 
 /// A beat to be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Beat {
+pub struct SentBeat {
     /// Its number.
     pub number: u64,
     /// The newest that was answered.
@@ -50,7 +50,7 @@ impl Lease {
     }
 
     /// A beat, sent at `now`.
-    pub fn beat(&mut self, now: BootTime) -> Beat {
+    pub fn beat(&mut self, now: BootTime) -> SentBeat {
         let number = self.next;
         self.next += 1;
         if self.sent.len() == BEATS_KEPT {
@@ -61,7 +61,7 @@ impl Lease {
         if answered_age >= self.oldest.0 || now.since(self.oldest.1) >= OLDEST_KEPT {
             self.oldest = (answered_age, now);
         }
-        Beat { number, answered, answered_age }
+        SentBeat { number, answered, answered_age }
     }
 
     /// A beat was answered: the new end of the lease, where it moved.

@@ -11,12 +11,12 @@ use crate::guard::words::{FromGuard, WORD_LIMIT};
 
 /// The node's end of the socket.
 #[derive(Debug)]
-pub struct Link {
+pub struct GuardLink {
     /// Only watched and named by this type: words with descriptors are sent and received by [`socket`].
     socket: UnixDatagram,
 }
 
-impl Link {
+impl GuardLink {
     /// Takes over one end of a [`socket::pair`].
     ///
     /// # Errors

@@ -13,8 +13,8 @@ use pando_supervision::desired::Local;
 
 /// The runs of a session.
 #[derive(Debug)]
-pub struct Runs<R: AsyncRuntime> {
-    runs: BTreeMap<Incarnation, Held<R>>,
+pub struct SessionRuns<R: AsyncRuntime> {
+    runs: BTreeMap<Incarnation, SessionRun<R>>,
     /// The runs that may still wait out their delay, so that the others need no look.
     delayed: BTreeSet<Incarnation>,
     /// How the last run of each path ended.
@@ -34,7 +34,7 @@ struct LastExit<R: AsyncRuntime> {
 }
 
 #[derive(Debug)]
-struct Held<R: AsyncRuntime> {
+struct SessionRun<R: AsyncRuntime> {
     path: Path,
     /// The run before it, where that one ran here too.
     after: Option<Incarnation>,
@@ -53,13 +53,13 @@ struct Held<R: AsyncRuntime> {
 /// exit was read as late. So the program never runs sooner than the delay after the end of the one before.
 const STARTS_TAKE: Duration = Duration::from_millis(1);
 
-impl<R: AsyncRuntime> Default for Runs<R> {
+impl<R: AsyncRuntime> Default for SessionRuns<R> {
     fn default() -> Self {
         Self { runs: BTreeMap::new(), delayed: BTreeSet::new(), exits: BTreeMap::new(), acted_on: 0 }
     }
 }
 
-impl<R: AsyncRuntime> Runs<R> {
+impl<R: AsyncRuntime> SessionRuns<R> {
     /// Whether a state is newer than the one acted on, or the same one again; older ones are ignored.
     pub fn admit(&mut self, desired: &Desired) -> bool {
         let admitted = desired.index >= self.acted_on;
@@ -76,10 +76,10 @@ impl<R: AsyncRuntime> Runs<R> {
         let wanted = changed.run.iter().map(|wanted| (&wanted.path, wanted.incarnation));
         let runs: BTreeMap<&Path, Incarnation> =
             wanted.chain(changed.end.iter().map(|ending| (&ending.path, ending.incarnation))).collect();
-        let standing =
-            |(path, number): (&&Path, &Incarnation)| Some((*number, ((*path).clone(), self.stands(*number)?)));
-        let touched: BTreeMap<_, _> = runs.iter().filter_map(standing).collect();
-        let are_over = gone.iter().all(|number| self.stands(*number) == Some(Local::Over));
+        let states =
+            |(path, number): (&&Path, &Incarnation)| Some((*number, ((*path).clone(), self.state_of(*number)?)));
+        let touched: BTreeMap<_, _> = runs.iter().filter_map(states).collect();
+        let are_over = gone.iter().all(|number| self.state_of(*number) == Some(Local::Over));
         let new = runs.len() - touched.len();
         if *since != self.acted_on || !are_over || self.runs.len() + new != named + gone.len() {
             return None;
@@ -94,7 +94,7 @@ impl<R: AsyncRuntime> Runs<R> {
     }
 
     /// How each run stands, for the plan.
-    pub fn standing(&self) -> BTreeMap<Incarnation, (Path, Local)> {
+    pub fn states(&self) -> BTreeMap<Incarnation, (Path, Local)> {
         self.runs.iter().map(|(number, held)| (*number, (held.path.clone(), held.state))).collect()
     }
 
@@ -122,7 +122,7 @@ impl<R: AsyncRuntime> Runs<R> {
         let spec = Some(wanted.spec.clone());
         let start = Some((due, wanted));
         self.delayed.insert(number);
-        self.runs.insert(number, Held { path, after, delay, state: Local::Waiting, spec, keep, start });
+        self.runs.insert(number, SessionRun { path, after, delay, state: Local::Waiting, spec, keep, start });
     }
 
     /// The spec by which a run is to be stopped, if the order to stop it names a signal and a grace period.
@@ -176,7 +176,7 @@ impl<R: AsyncRuntime> Runs<R> {
     /// A run that has not started never will.
     pub fn promise(&mut self, path: &Path, number: Incarnation) {
         let (path, state, delay) = (path.clone(), Local::Over, Duration::ZERO);
-        self.runs.insert(number, Held { path, after: None, delay, state, spec: None, keep: false, start: None });
+        self.runs.insert(number, SessionRun { path, after: None, delay, state, spec: None, keep: false, start: None });
     }
 
     /// A run was asked to end.
@@ -201,15 +201,15 @@ impl<R: AsyncRuntime> Runs<R> {
         true
     }
 
-    /// The session is over: forgets all but what is kept and was started, and what has ended since and is among `untold`. States
+    /// The session is over: forgets all but what is kept and was started, and what has ended since and is among `unreported`. States
     /// of the next session are newer than any acted on.
-    pub fn retain_kept(&mut self, untold: &BTreeSet<Incarnation>) {
+    pub fn retain_kept(&mut self, unreported: &BTreeSet<Incarnation>) {
         self.acted_on = 0;
         self.runs.retain(|number, held| {
             held.keep
                 && match held.state {
                     Local::Running | Local::Stopping => true,
-                    Local::Over => untold.contains(number),
+                    Local::Over => unreported.contains(number),
                     Local::Waiting => false,
                 }
         });
@@ -233,7 +233,7 @@ impl<R: AsyncRuntime> Runs<R> {
     }
 
     /// How a run stands.
-    pub fn stands(&self, number: Incarnation) -> Option<Local> {
+    pub fn state_of(&self, number: Incarnation) -> Option<Local> {
         self.runs.get(&number).map(|held| held.state)
     }
 
@@ -254,7 +254,8 @@ impl<R: AsyncRuntime> Runs<R> {
 
     /// The run of a path whose process should be there.
     pub fn running(&self, path: &Path) -> Option<Incarnation> {
-        let is_there = |held: &Held<R>| held.path == *path && matches!(held.state, Local::Running | Local::Stopping);
+        let is_there =
+            |held: &SessionRun<R>| held.path == *path && matches!(held.state, Local::Running | Local::Stopping);
         self.runs.iter().find(|(_, held)| is_there(held)).map(|(number, _)| *number)
     }
 
@@ -292,7 +293,7 @@ mod tests {
 
     #[test]
     fn a_delay_counts_from_the_exit_that_was_read_here() {
-        let mut runs = Runs::<TokioRuntime>::default();
+        let mut runs = SessionRuns::<TokioRuntime>::default();
         let start = Moment::now();
         runs.take_up(wanted(1, None, 0), start);
         assert_eq!(runs.take_due(start, false).len(), 1);
@@ -303,20 +304,20 @@ mod tests {
 
     #[test]
     fn a_run_that_is_over_stays_known_until_no_state_names_it() {
-        let mut runs = Runs::<TokioRuntime>::default();
+        let mut runs = SessionRuns::<TokioRuntime>::default();
         runs.take_up(wanted(1, None, 0), Moment::now());
         runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), Moment::now(), None);
         let mut desired = Desired { session: SessionId(1), index: 5, run: vec![wanted(1, None, 0)], end: vec![] };
         runs.forget(&desired);
-        assert_eq!(runs.standing().len(), 1);
+        assert_eq!(runs.states().len(), 1);
         desired.run.clear();
         runs.forget(&desired);
-        assert_eq!(runs.standing().len(), 0);
+        assert_eq!(runs.states().len(), 0);
     }
 
     #[test]
     fn a_run_that_waits_starts_by_the_newest_mailbox_and_one_that_runs_is_told_of_it_once() {
-        let mut runs = Runs::<TokioRuntime>::default();
+        let mut runs = SessionRuns::<TokioRuntime>::default();
         let told = |prefetch| {
             let mut one = wanted(1, None, 0);
             let mailbox = MailboxSpec { prefetch, ..MailboxSpec::default() };
@@ -333,14 +334,14 @@ mod tests {
 
     #[test]
     fn older_states_are_ignored() {
-        let mut runs = Runs::<TokioRuntime>::default();
+        let mut runs = SessionRuns::<TokioRuntime>::default();
         let desired = |index| Desired { session: SessionId(1), index, run: vec![], end: vec![] };
         assert!(runs.admit(&desired(7)) && runs.admit(&desired(7)) && !runs.admit(&desired(6)));
     }
 
     #[test]
     fn how_a_path_ended_is_forgotten_once_no_run_follows_here() {
-        let mut runs = Runs::<TokioRuntime>::default();
+        let mut runs = SessionRuns::<TokioRuntime>::default();
         runs.take_up(wanted(1, None, 0), Moment::now());
         runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), Moment::now(), None);
         let mut desired = Desired { session: SessionId(1), index: 5, run: vec![wanted(2, Some(1), 0)], end: vec![] };

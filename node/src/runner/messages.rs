@@ -20,7 +20,7 @@ use super::worker::state::{KillReason, Remains};
 use crate::guard::BootTime;
 use crate::guard::words::{FromGuard, VoterAddress};
 
-/// Starts and stops processes. A node uses [`crate::runner::children::Children`]; tests and simulators bring their own.
+/// Starts and stops processes. A node uses [`crate::runner::children::ChildProcesses`]; tests and simulators bring their own.
 pub trait Processes: Send + 'static {
     /// The clock for leases and kill times.
     fn now(&self) -> BootTime;

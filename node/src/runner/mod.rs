@@ -37,4 +37,4 @@ mod worker;
 
 pub use error::{RunnerError, Silence};
 pub use messages::{ChildEvent, ChildOrder, Processes, RunStart, SignalReply, Signalled};
-pub use session::{Facts, Feeds, LAST_WORD_LIMIT, LEAVE_LIMIT, Pace, Presence, Runner, RunnerHandle};
+pub use session::{Facts, Feeds, LAST_WORD_LIMIT, LEAVE_LIMIT, LeaseTimes, Presence, Runner, RunnerHandle};

@@ -18,7 +18,7 @@ const STARTS_AT_ONCE: usize = 16;
 
 /// Words that wait for the guard.
 #[derive(Debug, Default)]
-pub struct Outbox {
+pub struct GuardQueue {
     parcels: VecDeque<(Option<Replaced>, Parcel)>,
     starts: VecDeque<(RunId, Parcel)>,
     /// Starts that were sent and are not answered.
@@ -34,7 +34,7 @@ enum Replaced {
     Call,
 }
 
-impl Outbox {
+impl GuardQueue {
     /// Queues a word with its descriptors. Renewals and calls replace older ones that still wait.
     ///
     /// # Errors
@@ -113,8 +113,8 @@ mod tests {
         RunId { incarnation: Incarnation(number), probe: 0 }
     }
 
-    fn with_starts(count: u64) -> Outbox {
-        let mut outbox = Outbox::default();
+    fn with_starts(count: u64) -> GuardQueue {
+        let mut outbox = GuardQueue::default();
         for number in 1..=count {
             let order = StartOrder {
                 run: run(number),
@@ -131,7 +131,7 @@ mod tests {
     }
 
     /// Sends all that may be sent now, and says how many words that were.
-    fn send(outbox: &mut Outbox) -> usize {
+    fn send(outbox: &mut GuardQueue) -> usize {
         let mut sent = 0;
         while outbox.front().is_some() {
             outbox.sent();

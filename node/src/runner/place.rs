@@ -32,7 +32,7 @@ const NO_MACHINE: &str = "-";
 
 /// Where a node process runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct ProcessScope {
     boot: String,
     device: u64,
     inode: u64,
@@ -41,7 +41,7 @@ pub struct Place {
     machine: Option<String>,
 }
 
-impl Place {
+impl ProcessScope {
     /// The place of this process, which holds this lock.
     ///
     /// # Errors
@@ -80,7 +80,7 @@ impl Place {
     }
 }
 
-impl FromStr for Place {
+impl FromStr for ProcessScope {
     type Err = ();
 
     fn from_str(word: &str) -> Result<Self, ()> {
@@ -110,8 +110,8 @@ fn is_machine_id(text: &str) -> bool {
 pub(super) mod tests {
     use super::*;
 
-    pub(crate) fn place() -> Place {
-        Place {
+    pub(crate) fn place() -> ProcessScope {
+        ProcessScope {
             boot: "b".into(),
             device: 8,
             inode: 77,
@@ -126,10 +126,10 @@ pub(super) mod tests {
         let here = place();
         assert!(here.proves_over(&here));
         for other in [
-            Place { device: 9, ..place() },
-            Place { inode: 78, ..place() },
-            Place { pid_namespace: 1, ..place() },
-            Place { user: 0, ..place() },
+            ProcessScope { device: 9, ..place() },
+            ProcessScope { inode: 78, ..place() },
+            ProcessScope { pid_namespace: 1, ..place() },
+            ProcessScope { user: 0, ..place() },
         ] {
             assert!(!here.proves_over(&other), "{other:?}");
         }
@@ -137,9 +137,9 @@ pub(super) mod tests {
 
     #[test]
     fn a_new_boot_proves_only_on_a_machine_that_is_known_to_be_the_same() {
-        let here = Place { boot: "next".into(), device: 9, user: 0, ..place() };
+        let here = ProcessScope { boot: "next".into(), device: 9, user: 0, ..place() };
         assert!(here.proves_over(&place()));
-        let same_but = |change: fn(&mut Place)| {
+        let same_but = |change: fn(&mut ProcessScope)| {
             let (mut here, mut former) = (here.clone(), place());
             change(&mut here);
             change(&mut former);
@@ -147,17 +147,17 @@ pub(super) mod tests {
         };
         assert!(!same_but(|place| place.machine = None), "two machines without an id are not the same");
         assert!(!same_but(|place| place.pid_namespace = 1), "a container has the machine id of its image");
-        assert!(!here.proves_over(&Place { inode: 78, ..place() }), "a copy of the folder");
-        assert!(!here.proves_over(&Place { machine: Some("f".repeat(32)), ..place() }));
+        assert!(!here.proves_over(&ProcessScope { inode: 78, ..place() }), "a copy of the folder");
+        assert!(!here.proves_over(&ProcessScope { machine: Some("f".repeat(32)), ..place() }));
     }
 
     #[test]
     fn a_word_comes_back_and_what_is_none_is_refused() {
-        for place in [place(), Place { machine: None, ..place() }] {
+        for place in [place(), ProcessScope { machine: None, ..place() }] {
             assert_eq!(place.to_word().parse(), Ok(place));
         }
         for word in ["", "b,8,77,1,0", "b,8,77,1,0,uninitialized", ",8,77,1,0,-", "b,8,x,1,0,-"] {
-            assert_eq!(word.parse::<Place>(), Err(()), "{word}");
+            assert_eq!(word.parse::<ProcessScope>(), Err(()), "{word}");
         }
     }
 }

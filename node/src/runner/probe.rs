@@ -9,7 +9,7 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::guard::words::{EndedHow, Ending};
+use crate::guard::words::{EndedHow, RunEnding};
 use crate::threads::Pool;
 
 /// How much of a probe's output is kept. It becomes part of one line in `history`.
@@ -39,7 +39,7 @@ impl Probe {
     }
 
     /// Why the probe failed, as the rest of a sentence that begins with "the probe". `None` if it succeeded.
-    pub fn failure(&self, ending: &Ending) -> Option<String> {
+    pub fn failure(&self, ending: &RunEnding) -> Option<String> {
         let how = match &ending.how {
             EndedHow::Code(0) => return None,
             EndedHow::StartFailed(why) => return Some(format!("could not be started: {why}")),

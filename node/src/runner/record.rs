@@ -1,5 +1,5 @@
 //! The sessions under which processes of this node may still run, on disk: what the next node process proves over once it
-//! holds the guard's lock and has swept, where it is in the same [`Place`].
+//! holds the guard's lock and has swept, where it is in the same [`ProcessScope`].
 //!
 //! A line a session: its number, the place, and `stopped` where all was stopped because the node was told to go. Lines of an older
 //! format had no place, and prove nothing.
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use pando_protocol::ids::SessionId;
 
-use super::place::Place;
+use super::place::ProcessScope;
 
 /// The file in the data folder.
 const FILE: &str = "sessions";
@@ -22,7 +22,7 @@ const STOPPED: &str = "stopped";
 #[derive(Debug)]
 pub struct SessionRecord {
     folder: PathBuf,
-    here: Place,
+    here: ProcessScope,
     /// With whether all was stopped under them.
     sessions: Vec<(SessionId, bool)>,
 }
@@ -34,7 +34,7 @@ impl SessionRecord {
     /// # Errors
     /// Where the file cannot be read. A line that is none is left out: it was being written when the machine stopped, so
     /// nothing ran under it.
-    pub fn open(folder: &Path, here: Place) -> io::Result<Self> {
+    pub fn open(folder: &Path, here: ProcessScope) -> io::Result<Self> {
         let text = match fs::read_to_string(folder.join(FILE)) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
@@ -46,7 +46,7 @@ impl SessionRecord {
                 Some((place, STOPPED)) => (place, true),
                 _ => (place, false),
             };
-            let former: Place = place.parse().ok()?;
+            let former: ProcessScope = place.parse().ok()?;
             here.proves_over(&former).then_some((SessionId(session.parse().ok()?), is_stopped))
         };
         let sessions = text.lines().filter_map(proven).collect();
@@ -127,7 +127,7 @@ mod tests {
 
     fn taken(folder: &Path) -> (GuardLock, SessionRecord) {
         let lock = GuardLock::acquire(folder, Duration::ZERO).unwrap();
-        let here = Place::here(&lock).unwrap();
+        let here = ProcessScope::here(&lock).unwrap();
         (lock, SessionRecord::open(folder, here).unwrap())
     }
 

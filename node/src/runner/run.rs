@@ -14,10 +14,10 @@ use tokio_util::task::AbortOnDropHandle;
 use super::messages::{Reporter, RunReport};
 use super::probe::Probe;
 use super::ready::{NotifySocket, Prober, probe_until_ready};
-use super::start::Beginning;
+use super::start::RunSetup;
 use super::worker::WorkerHandle;
 use super::worker::state::{KillReason, Remains};
-use crate::guard::words::{EndedHow, Ending};
+use crate::guard::words::{EndedHow, RunEnding};
 use crate::threads::Pool;
 
 /// If a service manager signals all processes of a node, the signals arrive within this time of each other.
@@ -26,17 +26,17 @@ const SIGNAL_SPREAD: Duration = Duration::from_millis(250);
 const CLEAN_EXIT_SPREAD: Duration = Duration::from_millis(100);
 
 /// A run, from the order to start it to the end of its tree, its probe and its output.
-pub struct Run {
+pub struct LocalRun {
     /// The child.
     pub path: Path,
     /// How it is run.
     pub spec: Arc<ProcessSpec>,
     /// What it and its probes begin with.
-    pub beginning: Beginning,
+    pub setup: RunSetup,
     /// Its notify socket, until somebody listens there.
     pub notify: Option<NotifySocket>,
     /// `None` until it has started.
-    pub process: Option<Process>,
+    pub process: Option<MainProcess>,
     /// When it was ready.
     pub ready_at: Option<Instant>,
     /// Killed because it was not ready in this time.
@@ -70,12 +70,12 @@ pub struct Run {
     /// Its last lines of standard error, once its output is read.
     pub stderr: Option<String>,
     /// How it ended, and when that was heard.
-    pub end: Option<(Ending, Instant)>,
+    pub end: Option<(RunEnding, Instant)>,
 }
 
 /// Its main process.
 #[derive(Clone, Copy)]
-pub struct Process {
+pub struct MainProcess {
     /// Its number.
     pub pid: u32,
     /// The reaper above it.
@@ -84,12 +84,12 @@ pub struct Process {
     pub started: Instant,
 }
 
-impl Run {
+impl LocalRun {
     /// A run that was ordered.
     pub fn new(
         path: Path,
         spec: Arc<ProcessSpec>,
-        beginning: Beginning,
+        setup: RunSetup,
         notify: Option<NotifySocket>,
         worker: Option<WorkerHandle>,
         output: oneshot::Sender<()>,
@@ -97,7 +97,7 @@ impl Run {
         Self {
             path,
             spec,
-            beginning,
+            setup,
             notify,
             process: None,
             ready_at: None,
@@ -122,7 +122,7 @@ impl Run {
 
     /// Starts to wait for it to be ready, where its spec says how that is known.
     pub fn watch_readiness(&mut self, incarnation: Incarnation, report: Reporter) -> Option<AbortOnDropHandle<()>> {
-        let Process { pid, reaper, .. } = self.process?;
+        let MainProcess { pid, reaper, .. } = self.process?;
         let task = match (&self.spec.ready, self.notify.take()) {
             (Ready::Exec { command, within, interval }, _) => {
                 let (command, within, interval) = (command.clone(), *within, *interval);
@@ -147,7 +147,7 @@ impl Run {
 
     /// How long to wait before the exit is reported. If SIGTERM from outside may have ended the run, the node's own
     /// SIGTERM may be about to arrive, and the cluster must hear of that first. Crashes are never delayed.
-    pub fn report_delay(&self, ending: &Ending) -> Option<Duration> {
+    pub fn report_delay(&self, ending: &RunEnding) -> Option<Duration> {
         if self.stopping || self.terminated_by_operator || ending.killed {
             return None;
         }
@@ -159,7 +159,7 @@ impl Run {
     }
 
     /// How long its main process ran.
-    pub fn ran(&self, ending: &Ending, at: Instant) -> Duration {
+    pub fn ran(&self, ending: &RunEnding, at: Instant) -> Duration {
         match (&ending.how, ending.ran, self.process) {
             // The guard does not know it of a lost reaper.
             (EndedHow::ReaperLost | EndedHow::Signal(_), Duration::ZERO, Some(process)) => {
@@ -170,24 +170,24 @@ impl Run {
     }
 
     /// How long it was ready.
-    pub fn healthy(&self, ending: &Ending, at: Instant) -> Option<Duration> {
+    pub fn healthy(&self, ending: &RunEnding, at: Instant) -> Option<Duration> {
         let ready_at = self.ready_at?;
         Some(at.saturating_duration_since(ready_at).min(self.ran(ending, at)))
     }
 
     /// Whether its ending is the execution of its worker connection's verdict, and not one that came before.
-    fn is_executed(&self, ending: &Ending) -> bool {
+    fn is_executed(&self, ending: &RunEnding) -> bool {
         self.verdict.is_some() && ending.killed && !matches!(ending.how, EndedHow::StartFailed(_))
     }
 
     /// The hands that are accused of its ending.
-    pub fn accused(&self, ending: &Ending) -> Vec<u64> {
+    pub fn accused(&self, ending: &RunEnding) -> Vec<u64> {
         let Some(Remains { started, blamed, .. }) = self.remains.clone() else { return Vec::new() };
         if self.is_executed(ending) { blamed } else { started }
     }
 
     /// How it ended, for the cluster.
-    pub fn how(&self, ending: Ending) -> ExitHow {
+    pub fn how(&self, ending: RunEnding) -> ExitHow {
         if let Some(verdict) = self.verdict.as_ref().filter(|_| self.is_executed(&ending)) {
             return match verdict {
                 KillReason::Unready(within) => ExitHow::Unready(*within),

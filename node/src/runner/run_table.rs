@@ -14,22 +14,22 @@ use pando_protocol::spec::{Command, MailboxSpec, ProcessSpec, Ready, Shutdown, S
 use tokio::sync::{oneshot, watch};
 
 use super::LEAVE_LIMIT;
-use super::children::{ChildrenError, Options};
+use super::children::{ChildOptions, ChildrenError};
 use super::environment::{BaseEnvironment, RunIdentity, Sockets};
 use super::logs::capture::{Pipes, capture};
 use super::logs::expiry::LOGS_KEPT_FOR;
 use super::logs::writer::LogWriter;
 use super::messages::{ChildEvent, Reporter, RunReport, RunStart, Signalled};
 use super::oom::KernelLog;
-use super::outbox::Outbox;
+use super::outbox::GuardQueue;
 use super::probe::Probe;
 use super::ready::NotifySocket;
-use super::run::{Process, Run};
-use super::start::Beginning;
+use super::run::{LocalRun, MainProcess};
+use super::start::RunSetup;
 use super::worker::WorkerHandle;
 use super::worker::socket::SocketFolder;
 use super::worker::state::WorkerLimits;
-use crate::guard::words::{EndedHow, Ending, FromGuard, RunId, ToGuard};
+use crate::guard::words::{EndedHow, FromGuard, RunEnding, RunId, ToGuard};
 use crate::threads::Pool;
 use crate::traces::{Handling, Traces};
 
@@ -48,7 +48,7 @@ pub struct RunTable {
     traces: Traces,
     /// Whether workers are held up.
     holds_workers: watch::Sender<bool>,
-    runs: BTreeMap<Incarnation, Run>,
+    runs: BTreeMap<Incarnation, LocalRun>,
     memory_of_paths: BTreeMap<Path, PathMemory>,
     /// Sessions of which the guard has nothing left.
     gone: BTreeSet<SessionId>,
@@ -71,7 +71,7 @@ impl RunTable {
     ///
     /// # Errors
     /// Where the thread that writes logs cannot be started, or the folder of sockets not be made.
-    pub fn new(options: &Options, report: Reporter) -> Result<Self, ChildrenError> {
+    pub fn new(options: &ChildOptions, report: Reporter) -> Result<Self, ChildrenError> {
         let cannot = |what| move |source| ChildrenError::Io { what, source };
         let sockets = SocketFolder::open(&options.data, &options.mark);
         Ok(Self {
@@ -110,7 +110,7 @@ impl RunTable {
     }
 
     /// Orders a start.
-    pub fn start(&mut self, start: RunStart, outbox: &mut Outbox) {
+    pub fn start(&mut self, start: RunStart, outbox: &mut GuardQueue) {
         let RunStart { path, incarnation, session, spec } = start;
         let memory = self.memory_of_paths.entry(path.clone()).or_default();
         if self.runs.contains_key(&incarnation) {
@@ -134,7 +134,7 @@ impl RunTable {
         incarnation: Incarnation,
         session: SessionId,
         spec: &Arc<ProcessSpec>,
-        outbox: &mut Outbox,
+        outbox: &mut GuardQueue,
     ) -> Result<(), String> {
         // The sockets, pipes and tasks of a run belong to other threads than the one that holds the lease.
         let threads = Pool::Work.handle();
@@ -153,9 +153,9 @@ impl RunTable {
             worker: mail.as_ref().map(|(_, socket)| socket.path()),
         };
         let run = RunIdentity { path, incarnation, session };
-        let beginning = Beginning::of(&self.base, &self.work, run, spec, sockets);
+        let setup = RunSetup::of(&self.base, &self.work, run, spec, sockets);
         outbox
-            .push(&ToGuard::Start(beginning.order(0, &spec.command)), ends)
+            .push(&ToGuard::Start(setup.order(0, &spec.command)), ends)
             .map_err(|error| format!("its command and environment cannot be handed over: {error}"))?;
         let output = self.capture(pipes, path, incarnation);
         let worker = mail.map(|(mailbox, socket)| {
@@ -169,7 +169,7 @@ impl RunTable {
                 handling,
             )
         });
-        let run = Run::new(path.clone(), Arc::clone(spec), beginning, notify, worker, output);
+        let run = LocalRun::new(path.clone(), Arc::clone(spec), setup, notify, worker, output);
         self.runs.insert(incarnation, run);
         self.remove_old_logs();
         Ok(())
@@ -245,7 +245,7 @@ impl RunTable {
     }
 
     /// Orders a stop, with at most this grace. A worker is told before its signal comes.
-    pub fn stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut Outbox) {
+    pub fn stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         // Probing ends. A notify socket stays open, because the child may still send `STOPPING=1`.
         if matches!(run.spec.ready, Ready::Exec { .. }) {
@@ -258,7 +258,7 @@ impl RunTable {
         }
     }
 
-    fn send_stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut Outbox) {
+    fn send_stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
         let Some(run) = self.runs.get(&incarnation) else { return };
         let grace = match run.spec.shutdown {
             Shutdown::BrutalKill => return self.kill(incarnation, outbox),
@@ -273,7 +273,7 @@ impl RunTable {
     }
 
     /// Orders a stop of everything, and lets nothing start any more.
-    pub fn stop_all(&mut self, most: Duration, outbox: &mut Outbox) {
+    pub fn stop_all(&mut self, most: Duration, outbox: &mut GuardQueue) {
         self.stopping = true;
         for incarnation in self.runs.keys().copied().collect::<Vec<_>>() {
             self.stop(incarnation, Some(most), outbox);
@@ -281,13 +281,13 @@ impl RunTable {
     }
 
     /// Orders SIGKILL.
-    pub fn kill(&mut self, incarnation: Incarnation, outbox: &mut Outbox) {
+    pub fn kill(&mut self, incarnation: Incarnation, outbox: &mut GuardQueue) {
         if self.runs.contains_key(&incarnation) {
             self.kill_run(RunId { incarnation, probe: 0 }, outbox);
         }
     }
 
-    fn kill_run(&mut self, run: RunId, outbox: &mut Outbox) {
+    fn kill_run(&mut self, run: RunId, outbox: &mut GuardQueue) {
         if !outbox.withdraw(run) {
             return outbox.say(&ToGuard::Kill { run });
         }
@@ -301,7 +301,12 @@ impl RunTable {
     ///
     /// # Errors
     /// Where there is none.
-    pub fn signal(&mut self, incarnation: Incarnation, signal: Signal, outbox: &mut Outbox) -> io::Result<Signalled> {
+    pub fn signal(
+        &mut self,
+        incarnation: Incarnation,
+        signal: Signal,
+        outbox: &mut GuardQueue,
+    ) -> io::Result<Signalled> {
         let run = self.runs.get_mut(&incarnation).filter(|run| run.end.is_none());
         let (process, run) = run.and_then(|run| Some((run.process?, run))).ok_or_else(|| {
             io::Error::other(format!("run {incarnation} has no process here: it has not started yet, or it has ended"))
@@ -312,12 +317,12 @@ impl RunTable {
     }
 
     /// Takes a word of the guard.
-    pub fn hear(&mut self, word: FromGuard, outbox: &mut Outbox) {
+    pub fn hear(&mut self, word: FromGuard, outbox: &mut GuardQueue) {
         self.sort(word, outbox);
         self.publish_gone_sessions();
     }
 
-    fn sort(&mut self, word: FromGuard, outbox: &mut Outbox) {
+    fn sort(&mut self, word: FromGuard, outbox: &mut GuardQueue) {
         if let FromGuard::Started { run, .. } | FromGuard::NotStarted { run } | FromGuard::Ended { run, .. } = word {
             outbox.start_answered(run);
         }
@@ -343,7 +348,7 @@ impl RunTable {
     fn started(&mut self, incarnation: Incarnation, pid: u32, reaper: u32) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         let at = Instant::now();
-        run.process = Some(Process { pid, reaper, started: at });
+        run.process = Some(MainProcess { pid, reaper, started: at });
         // The worker of a mailbox says by itself that it is ready.
         let is_ready = !run.stopping && run.worker.is_none() && run.spec.ready == Ready::Started;
         run.ready_at = is_ready.then_some(at);
@@ -388,13 +393,13 @@ impl RunTable {
     }
 
     /// Stops the processes that have outlived the main process. The restart waits for them, so their time is limited.
-    fn main_ended(&mut self, incarnation: Incarnation, outbox: &mut Outbox) {
+    fn main_ended(&mut self, incarnation: Incarnation, outbox: &mut GuardQueue) {
         let Some(run) = self.runs.get(&incarnation).filter(|run| !run.stopping) else { return };
         let most = (run.spec.shutdown == Shutdown::Infinity).then_some(LEAVE_LIMIT);
         self.send_stop(incarnation, most, outbox);
     }
 
-    fn ended(&mut self, incarnation: Incarnation, ending: Ending, outbox: &mut Outbox) {
+    fn ended(&mut self, incarnation: Incarnation, ending: RunEnding, outbox: &mut GuardQueue) {
         self.note_oom_victims();
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         run.readiness = None;
@@ -417,7 +422,7 @@ impl RunTable {
         self.finish(incarnation);
     }
 
-    fn probe_ended(&mut self, run: RunId, ending: Option<&Ending>) {
+    fn probe_ended(&mut self, run: RunId, ending: Option<&RunEnding>) {
         let Some(owner) = self.runs.get_mut(&run.incarnation) else { return };
         if let Some(probe) = owner.probe.take_if(|probe| probe.number == run.probe) {
             // Once the run is being killed, a probe fails for that reason. The probe before it says more.
@@ -434,7 +439,7 @@ impl RunTable {
     /// Not before the last exit under it, which waits for the output.
     fn publish_gone_sessions(&mut self) {
         let runs = &self.runs;
-        let counts = |run: &Run, session| run.beginning.session() == session && !run.beginning.is_kept();
+        let counts = |run: &LocalRun, session| run.setup.session() == session && !run.setup.is_kept();
         let over = |session: &SessionId| !runs.values().any(|run| counts(run, *session));
         for session in self.gone.extract_if(.., over) {
             self.events.push_back(ChildEvent::Guard(FromGuard::Gone { session }));
@@ -442,7 +447,7 @@ impl RunTable {
     }
 
     /// Takes what the tasks of a run say.
-    pub fn take_report(&mut self, incarnation: Incarnation, report: RunReport, outbox: &mut Outbox) {
+    pub fn take_report(&mut self, incarnation: Incarnation, report: RunReport, outbox: &mut GuardQueue) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         match report {
             RunReport::Ready => self.ready(incarnation),
@@ -494,13 +499,13 @@ impl RunTable {
         incarnation: Incarnation,
         command: &Command,
         reply: oneshot::Sender<bool>,
-        outbox: &mut Outbox,
+        outbox: &mut GuardQueue,
     ) {
         let Some(run) = self.runs.get_mut(&incarnation).filter(|run| run.end.is_none() && !run.stopping) else {
             return;
         };
         run.probes += 1;
-        let order = run.beginning.order(run.probes, command);
+        let order = run.setup.order(run.probes, command);
         let probe = Probe::new(run.probes, reply).map_err(|error| error.to_string());
         match probe.and_then(|(probe, output)| outbox.push(&ToGuard::Start(order), output).map(|()| probe)) {
             Ok(probe) => run.probe = Some(probe),

@@ -11,11 +11,11 @@ use pando_protocol::ids::Incarnation;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::children::{ChildrenError, Options};
-use super::link::{Buffer, Link};
+use super::children::{ChildOptions, ChildrenError};
+use super::link::{Buffer, GuardLink};
 use super::loss;
 use super::messages::{ChildEvent, ChildOrder, RunReport};
-use super::outbox::Outbox;
+use super::outbox::GuardQueue;
 use super::run_table::RunTable;
 use crate::guard::GuardLock;
 use crate::guard::sentinel::Sentinel;
@@ -25,7 +25,7 @@ use crate::guard::words::{Configuration, FromGuard, ToGuard};
 /// How long a guard may take to come up.
 const GUARD_START_LIMIT: Duration = Duration::from_secs(10);
 
-enum Input {
+enum DriverInput {
     Guard(io::Result<Option<FromGuard>>),
     Order(Option<ChildOrder>),
     Report(Incarnation, RunReport),
@@ -34,15 +34,15 @@ enum Input {
     NobodyListens,
 }
 
-enum Ending {
+enum DriverEnd {
     Goes,
     GuardGone,
     NodeGone,
 }
 
 /// The task.
-pub struct Runs {
-    link: Link,
+pub struct ChildDriver {
+    link: GuardLink,
     guard: tokio::process::Child,
     sentinel: Sentinel,
     lock: Option<GuardLock>,
@@ -51,7 +51,7 @@ pub struct Runs {
     events: mpsc::Sender<ChildEvent>,
     reports: mpsc::UnboundedReceiver<(Incarnation, RunReport)>,
     table: RunTable,
-    outbox: Outbox,
+    outbox: GuardQueue,
     configuration: Configuration,
     data: PathBuf,
     mark: String,
@@ -60,13 +60,13 @@ pub struct Runs {
     killed_guard: bool,
 }
 
-impl Runs {
+impl ChildDriver {
     /// Starts the guard and waits until it is up.
     ///
     /// # Errors
     /// See [`ChildrenError`].
     pub async fn launch(
-        options: Options,
+        options: ChildOptions,
         orders: mpsc::UnboundedReceiver<ChildOrder>,
         renewals: mpsc::UnboundedReceiver<ChildOrder>,
         events: mpsc::Sender<ChildEvent>,
@@ -83,7 +83,7 @@ impl Runs {
         let configuration = configuration(&options);
         let lock = options.lock.share().map_err(cannot("share the lock with the guard"))?;
         let mut runs = Self {
-            link: Link::new(ours).map_err(cannot("watch the socket of the guard"))?,
+            link: GuardLink::new(ours).map_err(cannot("watch the socket of the guard"))?,
             guard,
             sentinel,
             orders,
@@ -92,7 +92,7 @@ impl Runs {
             reports,
             table: RunTable::new(&options, report)?,
             lock: Some(options.lock),
-            outbox: Outbox::default(),
+            outbox: GuardQueue::default(),
             configuration,
             data: options.data,
             mark: options.mark,
@@ -122,7 +122,7 @@ impl Runs {
     /// Works until the node leaves or the guard is lost.
     pub async fn run(mut self) {
         match self.work().await {
-            Ending::Goes => {
+            DriverEnd::Goes => {
                 let _ = self.guard.wait().await;
                 self.sentinel.end().await;
                 drop(self.lock.take());
@@ -130,32 +130,32 @@ impl Runs {
                     let _ = done.send(());
                 }
             }
-            Ending::GuardGone => self.lose_guard().await,
+            DriverEnd::GuardGone => self.lose_guard().await,
             // The socket closes, and the guard does its duty.
-            Ending::NodeGone => {}
+            DriverEnd::NodeGone => {}
         }
     }
 
-    async fn work(&mut self) -> Ending {
+    async fn work(&mut self) -> DriverEnd {
         let mut buffer = Buffer::default();
         loop {
             let front = self.outbox.front();
             let waiting = !self.table.events.is_empty();
             let input = tokio::select! {
                 biased;
-                Some(renewal) = self.renewals.recv() => Input::Order(Some(renewal)),
-                word = self.link.receive(&mut buffer) => Input::Guard(word),
-                sent = self.link.send(front) => Input::Sent(sent),
+                Some(renewal) = self.renewals.recv() => DriverInput::Order(Some(renewal)),
+                word = self.link.receive(&mut buffer) => DriverInput::Guard(word),
+                sent = self.link.send(front) => DriverInput::Sent(sent),
                 // Before orders: what the guard says must not wait for hundreds of starts to be prepared.
                 permit = self.events.reserve(), if waiting => match (permit, self.table.events.pop_front()) {
                     (Ok(permit), Some(event)) => {
                         permit.send(event);
-                        Input::Published
+                        DriverInput::Published
                     }
-                    _ => Input::NobodyListens,
+                    _ => DriverInput::NobodyListens,
                 },
-                order = self.orders.recv() => Input::Order(order),
-                Some((incarnation, report)) = self.reports.recv() => Input::Report(incarnation, report),
+                order = self.orders.recv() => DriverInput::Order(order),
+                Some((incarnation, report)) = self.reports.recv() => DriverInput::Report(incarnation, report),
             };
             if let Some(ending) = self.take(input) {
                 return ending;
@@ -163,17 +163,17 @@ impl Runs {
         }
     }
 
-    fn take(&mut self, input: Input) -> Option<Ending> {
+    fn take(&mut self, input: DriverInput) -> Option<DriverEnd> {
         match input {
-            Input::Guard(Ok(Some(word))) => self.table.hear(word, &mut self.outbox),
-            Input::Guard(Ok(None) | Err(_)) => {
-                return Some(if self.left && !self.killed_guard { Ending::Goes } else { Ending::GuardGone });
+            DriverInput::Guard(Ok(Some(word))) => self.table.hear(word, &mut self.outbox),
+            DriverInput::Guard(Ok(None) | Err(_)) => {
+                return Some(if self.left && !self.killed_guard { DriverEnd::Goes } else { DriverEnd::GuardGone });
             }
-            Input::Sent(Ok(())) => self.outbox.sent(),
+            DriverInput::Sent(Ok(())) => self.outbox.sent(),
             // Its end is noticed where it is read.
-            Input::Sent(Err(_)) => self.outbox.clear(),
-            Input::Order(Some(renewal @ ChildOrder::Renew(..))) => self.obey(renewal),
-            Input::Order(Some(order)) => {
+            DriverInput::Sent(Err(_)) => self.outbox.clear(),
+            DriverInput::Order(Some(renewal @ ChildOrder::Renew(..))) => self.obey(renewal),
+            DriverInput::Order(Some(order)) => {
                 // No order may overtake a renewal that was sent before it.
                 while let Ok(renewal) = self.renewals.try_recv() {
                     self.obey(renewal);
@@ -181,10 +181,10 @@ impl Runs {
                 self.obey(order);
             }
             // The runner has ended, and what still runs gets its grace.
-            Input::NobodyListens if !self.leaving.is_empty() => self.table.events.clear(),
-            Input::Order(None) | Input::NobodyListens => return Some(Ending::NodeGone),
-            Input::Report(incarnation, report) => self.table.take_report(incarnation, report, &mut self.outbox),
-            Input::Published => {}
+            DriverInput::NobodyListens if !self.leaving.is_empty() => self.table.events.clear(),
+            DriverInput::Order(None) | DriverInput::NobodyListens => return Some(DriverEnd::NodeGone),
+            DriverInput::Report(incarnation, report) => self.table.take_report(incarnation, report, &mut self.outbox),
+            DriverInput::Published => {}
         }
         if !self.leaving.is_empty() && !self.left && self.table.is_empty() {
             self.left = true;
@@ -254,7 +254,7 @@ impl Runs {
 }
 
 fn spawn_guard(
-    options: &Options,
+    options: &ChildOptions,
     socket: OwnedFd,
     sentinel: io::PipeWriter,
 ) -> Result<tokio::process::Child, ChildrenError> {
@@ -268,7 +268,7 @@ fn spawn_guard(
         .map_err(|source| ChildrenError::Guard { program: options.program.clone(), source })
 }
 
-fn configuration(options: &Options) -> Configuration {
+fn configuration(options: &ChildOptions) -> Configuration {
     use std::os::unix::ffi::OsStrExt;
     Configuration {
         node: options.node.clone(),

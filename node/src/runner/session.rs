@@ -29,19 +29,19 @@ use pando_protocol::spec::Label;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use self::asking::Asking;
-use self::handle::Request;
+use self::asking::PendingSession;
+use self::handle::SignalRequest;
 pub use self::handle::{Presence, RunnerHandle};
-use self::leaving::Leaving;
+use self::leaving::ShutdownProgress;
 pub use self::leaving::{LAST_WORD_LIMIT, LEAVE_LIMIT};
 use self::mail::Mail;
 use self::outbox::Outbox;
 use super::error::{RunnerError, Silence};
 use super::guard_watch::GuardWatch;
-use super::kept::{Adoption, Kept};
+use super::kept::{Adoption, SurvivingRuns};
 use super::lease::Lease;
 use super::lease_loss::LeaseLosses;
-use super::local::Runs;
+use super::local::SessionRuns;
 use super::messages::{ChildEvent, Processes};
 use super::record::SessionRecord;
 use super::voters::{Heard, Voters};
@@ -66,7 +66,7 @@ pub struct Facts {
 
 /// The times of a runner.
 #[derive(Debug, Clone, Copy)]
-pub struct Pace {
+pub struct LeaseTimes {
     /// Between two beats.
     pub beat: Duration,
     /// The length of a lease.
@@ -76,17 +76,17 @@ pub struct Pace {
 /// The runner. `R` gives time for delays and dice for nonces; leases count on the boot clock.
 pub struct Runner<R: AsyncRuntime, P: Processes> {
     facts: Facts,
-    pace: Pace,
+    pace: LeaseTimes,
     voters: Voters,
     processes: P,
     record: SessionRecord,
-    standing: Standing<R>,
+    state: SessionState<R>,
     /// Sessions that are over, whose processes are not known to be gone, but for those that are kept.
     lingering: BTreeSet<SessionId>,
     /// What is kept while no session is held.
-    kept: Kept<R>,
+    kept: SurvivingRuns<R>,
     guard: GuardWatch,
-    requests: mpsc::Receiver<Request>,
+    requests: mpsc::Receiver<SignalRequest>,
     presence: watch::Sender<Presence>,
     dice: fn() -> u64,
     /// Since when it is told to go: no new session is asked for.
@@ -101,17 +101,17 @@ pub struct Runner<R: AsyncRuntime, P: Processes> {
     losses: LeaseLosses,
 }
 
-enum Standing<R: AsyncRuntime> {
+enum SessionState<R: AsyncRuntime> {
     /// A session is asked for.
-    Asking(Asking),
+    Asking(PendingSession),
     /// A session is held.
-    Held(Box<Session<R>>),
+    Held(Box<HeldSession<R>>),
 }
 
-struct Session<R: AsyncRuntime> {
+struct HeldSession<R: AsyncRuntime> {
     id: SessionId,
     lease: Lease,
-    runs: Runs<R>,
+    runs: SessionRuns<R>,
     outbox: Outbox,
     /// Messages for workers here, and what these say of them.
     mail: Mail,
@@ -127,11 +127,11 @@ struct Session<R: AsyncRuntime> {
     patience: Duration,
     /// What is held, as all voters were told last.
     said: Option<RunnerWord>,
-    leaving: Option<Leaving>,
+    leaving: Option<ShutdownProgress>,
 }
 
-impl<R: AsyncRuntime> Session<R> {
-    fn begun(id: SessionId, pace: Pace, lease: Lease, runs: Runs<R>, adoption: Option<Adoption>) -> Self {
+impl<R: AsyncRuntime> HeldSession<R> {
+    fn begun(id: SessionId, pace: LeaseTimes, lease: Lease, runs: SessionRuns<R>, adoption: Option<Adoption>) -> Self {
         Self {
             id,
             lease,
@@ -153,11 +153,11 @@ impl<R: AsyncRuntime> Session<R> {
 const UNANSWERED: u32 = 3;
 
 /// Why the loop goes on.
-enum Input {
-    ToldToGo,
+enum RunnerInput {
+    StopRequested,
     Child(Option<ChildEvent>),
     Heard(Heard),
-    Request(Request),
+    Request(SignalRequest),
     Time,
 }
 
@@ -177,7 +177,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// A runner, and the way to it. `dice` gives numbers that differ between requests.
     pub fn new(
         facts: Facts,
-        pace: Pace,
+        pace: LeaseTimes,
         voters: Voters,
         processes: P,
         record: SessionRecord,
@@ -185,7 +185,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     ) -> (Self, RunnerHandle) {
         let (handle, requests, presence) = RunnerHandle::new();
         let now = processes.now();
-        let standing = Standing::Asking(Asking::at_once(dice(), now));
+        let state = SessionState::Asking(PendingSession::at_once(dice(), now));
         let (guard, lingering) = (GuardWatch::new(pace.lease, now), BTreeSet::new());
         let newest_begun = record.sessions().into_iter().max();
         let runner = Self {
@@ -194,9 +194,9 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             voters,
             processes,
             record,
-            standing,
+            state,
             lingering,
-            kept: Kept::default(),
+            kept: SurvivingRuns::default(),
             guard,
             requests,
             presence,
@@ -226,14 +226,14 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             let wake = self.wake(beat_at);
             let input = tokio::select! {
                 biased;
-                () = feeds.stop.cancelled(), if self.leaves_since.is_none() => Input::ToldToGo,
-                event = feeds.children.recv() => Input::Child(event),
-                Some(heard) = feeds.heard.recv() => Input::Heard(heard),
-                Some(request) = self.requests.recv() => Input::Request(request),
-                () = R::sleep_until(wake) => Input::Time,
+                () = feeds.stop.cancelled(), if self.leaves_since.is_none() => RunnerInput::StopRequested,
+                event = feeds.children.recv() => RunnerInput::Child(event),
+                Some(heard) = feeds.heard.recv() => RunnerInput::Heard(heard),
+                Some(request) = self.requests.recv() => RunnerInput::Request(request),
+                () = R::sleep_until(wake) => RunnerInput::Time,
             };
             // What the guard says counts before its silence is judged.
-            if let Input::Child(Some(event)) = &input {
+            if let RunnerInput::Child(Some(event)) = &input {
                 self.hear_guard(event);
             }
             // Before anything is done: a process that was stopped for a while goes on here, under a session that may be over.
@@ -242,17 +242,17 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             }
             self.end_lease();
             // The signal that stops the node may have ended this child too. The cluster must hear of the shutdown first.
-            let is_exit = matches!(input, Input::Child(Some(ChildEvent::Exited { .. })));
+            let is_exit = matches!(input, RunnerInput::Child(Some(ChildEvent::Exited { .. })));
             if is_exit && self.leaves_since.is_none() && feeds.stop_requested.is_cancelled() {
                 self.leave();
             }
             match input {
-                Input::ToldToGo => self.leave(),
-                Input::Child(Some(event)) => self.child(event)?,
-                Input::Child(None) => return Err(RunnerError::NotCleanedUp(Silence::Dead)),
-                Input::Heard(heard) => self.hear(heard)?,
-                Input::Request(request) => self.request(request),
-                Input::Time => {}
+                RunnerInput::StopRequested => self.leave(),
+                RunnerInput::Child(Some(event)) => self.child(event)?,
+                RunnerInput::Child(None) => return Err(RunnerError::NotCleanedUp(Silence::Dead)),
+                RunnerInput::Heard(heard) => self.hear(heard)?,
+                RunnerInput::Request(request) => self.request(request),
+                RunnerInput::Time => {}
             }
             self.start_due();
             self.stop_alone();
@@ -270,7 +270,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
 
     /// When there is something to do though nothing is heard.
     fn wake(&self, beat_at: R::Instant) -> R::Instant {
-        let Standing::Held(session) = &self.standing else { return beat_at };
+        let SessionState::Held(session) = &self.state else { return beat_at };
         let now = self.processes.now();
         let held = session.outbox.held_until();
         let look = R::Instant::now() + held.into_iter().fold(session.lease.next_look(now), BootTime::min).since(now);
@@ -280,14 +280,14 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     }
 
     fn holds(&self, id: SessionId) -> bool {
-        matches!(&self.standing, Standing::Held(session) if session.id == id)
+        matches!(&self.state, SessionState::Held(session) if session.id == id)
     }
 
     /// The runs of the session that is held, or those that are kept while none is.
-    fn runs(&mut self) -> &mut Runs<R> {
-        match &mut self.standing {
-            Standing::Held(session) => &mut session.runs,
-            Standing::Asking(_) => &mut self.kept.runs,
+    fn runs(&mut self) -> &mut SessionRuns<R> {
+        match &mut self.state {
+            SessionState::Held(session) => &mut session.runs,
+            SessionState::Asking(_) => &mut self.kept.runs,
         }
     }
 }

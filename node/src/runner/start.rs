@@ -12,7 +12,7 @@ use crate::guard::words::{RunId, StartOrder};
 
 /// What a run and its probes begin with.
 #[derive(Debug, Clone)]
-pub struct Beginning {
+pub struct RunSetup {
     incarnation: Incarnation,
     session: SessionId,
     environment: Vec<Vec<u8>>,
@@ -21,7 +21,7 @@ pub struct Beginning {
     keep: bool,
 }
 
-impl Beginning {
+impl RunSetup {
     /// Settles environment and working folder. `work` is the folder that holds the folders of all children.
     pub fn of(
         base: &BaseEnvironment,

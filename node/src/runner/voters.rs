@@ -80,20 +80,20 @@ struct Way {
 }
 
 /// What is said on the way to a voter.
-struct Said {
+struct VoterQueues {
     lease: mpsc::Receiver<RunnerWord>,
     session: mpsc::Receiver<RunnerWord>,
     mail: mpsc::Receiver<RunnerWord>,
 }
 
 impl Way {
-    fn new() -> (Self, Said) {
+    fn new() -> (Self, VoterQueues) {
         let (lease, beats) = mpsc::channel(BEATS_WAITING);
         let (session, words) = mpsc::channel(WORDS_WAITING);
         let (mail, held) = mpsc::channel(BEATS_WAITING);
         (
             Self { lease, session, mail, unacknowledged: Arc::default() },
-            Said { lease: beats, session: words, mail: held },
+            VoterQueues { lease: beats, session: words, mail: held },
         )
     }
 
@@ -114,7 +114,7 @@ impl Way {
     }
 }
 
-impl Said {
+impl VoterQueues {
     /// What was said to nobody is said again.
     fn forget(&mut self) {
         for words in [&mut self.lease, &mut self.session, &mut self.mail] {
@@ -233,7 +233,7 @@ struct Links {
 }
 
 impl Links {
-    async fn run(mut self, mut changes: watch::Receiver<crate::directory::Known>, directory: Directory) {
+    async fn run(mut self, mut changes: watch::Receiver<crate::directory::KnownMembers>, directory: Directory) {
         loop {
             let spread = self.dial;
             self.follow(&directory.members(), spread);
@@ -261,7 +261,8 @@ impl Links {
             ways.insert(name.clone(), way);
             let (peers, name, address) = (self.peers.clone(), name.clone(), address.clone());
             let own = self.own.clone().filter(|own| own.name == name);
-            let link = Link { own, peers, name, address, dial: self.dial, heard: self.heard.clone(), unacknowledged };
+            let link =
+                VoterLink { own, peers, name, address, dial: self.dial, heard: self.heard.clone(), unacknowledged };
             self.tasks.spawn(async move {
                 tokio::time::sleep(at_random(spread)).await;
                 link.run(said).await;
@@ -272,7 +273,7 @@ impl Links {
     }
 }
 
-struct Link {
+struct VoterLink {
     /// Set if this voter is in the same process.
     own: Option<OwnVoter>,
     peers: Peers,
@@ -283,9 +284,9 @@ struct Link {
     unacknowledged: Arc<AtomicU32>,
 }
 
-impl Link {
+impl VoterLink {
     /// Until nobody has a way to it any more.
-    async fn run(self, mut said: Said) {
+    async fn run(self, mut said: VoterQueues) {
         let mut pause = REDIAL;
         let (mut failing_since, mut warned) = (None, false);
         while !said.session.is_closed() {
@@ -318,7 +319,7 @@ impl Link {
     }
 
     /// Carries words both ways until the stream of beats ends, or another one cannot be made again.
-    async fn streams(&self, lease: Stream, said: &mut Said) -> io::Result<()> {
+    async fn streams(&self, lease: Stream, said: &mut VoterQueues) -> io::Result<()> {
         let session = self.open(Channel::Session).await?;
         let mail = self.open(Channel::Mail).await?;
         let connection = self.peers.connection(Lane::Session, &self.name, &self.address, self.dial).await?;

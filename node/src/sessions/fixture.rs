@@ -13,7 +13,7 @@ use pando_supervision::{Cluster, Command, Done, Stamp, apply};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::{Keeper, KeeperHandle};
+use super::{KeeperHandle, LeaseKeeper};
 use crate::control::{Control, EventFeed, Leadership, MailLane, NotProposed, OnDisk, Proposal, Published};
 use crate::instruments::Instruments;
 
@@ -61,7 +61,7 @@ impl Plane {
         let own = "n9".parse().unwrap();
         let events = EventFeed::default();
         let (mail, mut mailed) = MailLane::new();
-        let (instruments, (_, kept)) = (Instruments::default(), watch::channel(OnDisk::default()));
+        let (instruments, (_, on_disk)) = (Instruments::default(), watch::channel(OnDisk::default()));
         let control = Control {
             builds: Default::default(),
             own,
@@ -74,10 +74,10 @@ impl Plane {
             leadership,
             events,
             instruments,
-            kept,
+            on_disk,
         };
         let (_, obituaries) = mpsc::channel(1);
-        let (keeper, handle) = Keeper::new(control.clone(), LEASE, obituaries, CancellationToken::new());
+        let (keeper, handle) = LeaseKeeper::new(control.clone(), LEASE, obituaries, CancellationToken::new());
         drop(SimRuntime::spawn(keeper.run()));
         let plane = Self {
             control,

@@ -22,7 +22,7 @@ const WORDS_WAITING: usize = 4_096;
 /// A way to the keeper.
 #[derive(Debug)]
 pub struct KeeperHandle<R: AsyncRuntime> {
-    words: mpsc::Sender<Word<R>>,
+    words: mpsc::Sender<KeeperRequest<R>>,
     /// How long a lease is.
     pub lease: Duration,
 }
@@ -33,13 +33,13 @@ impl<R: AsyncRuntime> Clone for KeeperHandle<R> {
     }
 }
 
-enum Word<R: AsyncRuntime> {
-    Beat(Beat<R>),
+enum KeeperRequest<R: AsyncRuntime> {
+    Beat(ReceivedBeat<R>),
     Granted(Key),
     Ages(oneshot::Sender<BTreeMap<Key, Duration>>),
 }
 
-struct Beat<R: AsyncRuntime> {
+struct ReceivedBeat<R: AsyncRuntime> {
     key: Key,
     number: u64,
     answered_age: Duration,
@@ -51,32 +51,32 @@ impl<R: AsyncRuntime> KeeperHandle<R> {
     /// A beat arrived; its answer, if there is one, goes to `answer`.
     pub fn beat(&self, key: Key, number: u64, answered_age: Duration, answer: mpsc::Sender<LeaderWord>) {
         let arrived = R::Instant::now();
-        _ = self.words.try_send(Word::Beat(Beat { key, number, answered_age, arrived, answer }));
+        _ = self.words.try_send(KeeperRequest::Beat(ReceivedBeat { key, number, answered_age, arrived, answer }));
     }
 
     /// A session was granted.
     pub async fn granted(&self, key: Key) {
-        _ = self.words.send(Word::Granted(key)).await;
+        _ = self.words.send(KeeperRequest::Granted(key)).await;
     }
 
     /// How long ago each lease was renewed; none where this node does not lead.
     pub async fn ages(&self) -> BTreeMap<Key, Duration> {
         let (reply, answer) = oneshot::channel();
-        _ = self.words.send(Word::Ages(reply)).await;
+        _ = self.words.send(KeeperRequest::Ages(reply)).await;
         answer.await.unwrap_or_default()
     }
 }
 
 /// The keeper itself: one task on each voter.
-pub struct Keeper<R: AsyncRuntime> {
+pub struct LeaseKeeper<R: AsyncRuntime> {
     control: Control<R>,
     lease: Duration,
-    words: mpsc::Receiver<Word<R>>,
+    words: mpsc::Receiver<KeeperRequest<R>>,
     obituaries: mpsc::Receiver<(Obituary, oneshot::Sender<ObituaryReply>)>,
     stop: CancellationToken,
 }
 
-impl<R: AsyncRuntime> Keeper<R> {
+impl<R: AsyncRuntime> LeaseKeeper<R> {
     /// A keeper, and the way to it. `obituaries` are those whose certificate was checked.
     pub fn new(
         control: Control<R>,
@@ -113,9 +113,9 @@ impl<R: AsyncRuntime> Keeper<R> {
         let mut leases = Leases::take_over(R::Instant::now(), self.lease, self.sessions());
         let mut agree_at = R::Instant::now() + leases.longest_gap();
         let mut leadership = self.control.leadership.clone();
-        let (proofs, mut proven) = mpsc::channel::<(Vec<Beat<R>>, bool)>(1);
+        let (proofs, mut proven) = mpsc::channel::<(Vec<ReceivedBeat<R>>, bool)>(1);
         let (ends, mut ended) = mpsc::channel::<(Key, bool)>(WORDS_WAITING);
-        let mut waiting: Vec<Beat<R>> = Vec::new();
+        let mut waiting: Vec<ReceivedBeat<R>> = Vec::new();
         let mut is_proving = false;
         loop {
             let now = R::Instant::now();
@@ -150,9 +150,9 @@ impl<R: AsyncRuntime> Keeper<R> {
                 }
                 Some((obituary, reply)) = self.obituaries.recv() => self.record(obituary, reply, ends.clone()),
                 word = self.words.recv() => match word {
-                    Some(Word::Beat(beat)) => if waiting.len() < WORDS_WAITING { waiting.push(beat) },
-                    Some(Word::Granted(key)) => leases.granted(R::Instant::now(), key),
-                    Some(Word::Ages(reply)) => _ = reply.send(leases.ages(R::Instant::now())),
+                    Some(KeeperRequest::Beat(beat)) => if waiting.len() < WORDS_WAITING { waiting.push(beat) },
+                    Some(KeeperRequest::Granted(key)) => leases.granted(R::Instant::now(), key),
+                    Some(KeeperRequest::Ages(reply)) => _ = reply.send(leases.ages(R::Instant::now())),
                     None => return,
                 },
                 () = R::sleep_until(wake) => {}
@@ -170,7 +170,7 @@ impl<R: AsyncRuntime> Keeper<R> {
         nodes.iter().flat_map(of).collect()
     }
 
-    fn prove(&self, beats: Vec<Beat<R>>, done: mpsc::Sender<(Vec<Beat<R>>, bool)>) {
+    fn prove(&self, beats: Vec<ReceivedBeat<R>>, done: mpsc::Sender<(Vec<ReceivedBeat<R>>, bool)>) {
         let (control, limit) = (self.control.clone(), self.lease);
         drop(R::spawn(async move {
             let is_proven = R::timeout(limit, control.prove(Urgency::Regular)).await.unwrap_or(false);
@@ -180,10 +180,10 @@ impl<R: AsyncRuntime> Keeper<R> {
 
     /// Answers beats that arrived before a proof of leadership began. Only now is it known that a session which the state does
     /// not name is over: one who leads no more knows nothing of what was granted since.
-    fn judge(&self, leases: &mut Leases<R::Instant>, beats: Vec<Beat<R>>) {
+    fn judge(&self, leases: &mut Leases<R::Instant>, beats: Vec<ReceivedBeat<R>>) {
         // Not the whole state: this thread might be the last to hold it, and would have to free it.
         let nodes = self.control.published.borrow().cluster.nodes.clone();
-        for Beat { key, number, answered_age, arrived, answer } in beats {
+        for ReceivedBeat { key, number, answered_age, arrived, answer } in beats {
             let (node, session) = &key;
             // Where no room is, the next beat is answered.
             if !nodes.get(node).is_some_and(|node| node.sessions.contains_key(session)) {

@@ -24,12 +24,12 @@ pub type Key = (NodeName, SessionId);
 #[derive(Debug)]
 pub struct Leases<I> {
     lease: Duration,
-    standing: BTreeMap<Key, Standing<I>>,
+    states: BTreeMap<Key, LeaseState<I>>,
     last_look: I,
 }
 
 #[derive(Debug)]
-enum Standing<I> {
+enum LeaseState<I> {
     /// Silent beyond this: over.
     Until(I),
     /// It was found over, and is never answered again, whatever comes. Its end goes into the log, for the next time at `again`.
@@ -40,8 +40,8 @@ impl<I: Instant> Leases<I> {
     /// A leadership begins at `now`: every session gets a full lease.
     pub fn take_over(now: I, lease: Duration, sessions: impl IntoIterator<Item = Key>) -> Self {
         let until = now + lease + MARGIN;
-        let standing = sessions.into_iter().map(|key| (key, Standing::Until(until))).collect();
-        Self { lease, standing, last_look: now }
+        let states = sessions.into_iter().map(|key| (key, LeaseState::Until(until))).collect();
+        Self { lease, states, last_look: now }
     }
 
     /// Takes note of the time. A leader that did not run for a fifth of a lease cannot know what it missed: all that still
@@ -51,8 +51,8 @@ impl<I: Instant> Leases<I> {
         self.last_look = now;
         if paused {
             let full = now + self.lease + MARGIN;
-            for standing in self.standing.values_mut() {
-                if let Standing::Until(until) = standing {
+            for state in self.states.values_mut() {
+                if let LeaseState::Until(until) = state {
                     *until = full;
                 }
             }
@@ -67,14 +67,14 @@ impl<I: Instant> Leases<I> {
     /// A session was granted.
     pub fn granted(&mut self, now: I, key: Key) {
         let until = now + self.lease + MARGIN;
-        self.standing.entry(key).or_insert(Standing::Until(until));
+        self.states.entry(key).or_insert(LeaseState::Until(until));
     }
 
     /// These sessions stand in the state: one that was not known (its grant was heard by nobody) gets a full lease, one that
     /// is known and stands no more is over.
     pub fn agree(&mut self, now: I, sessions: impl IntoIterator<Item = Key>) {
         let sessions: BTreeSet<Key> = sessions.into_iter().collect();
-        self.standing.retain(|key, _| sessions.contains(key));
+        self.states.retain(|key, _| sessions.contains(key));
         for key in sessions {
             self.granted(now, key);
         }
@@ -82,19 +82,19 @@ impl<I: Instant> Leases<I> {
 
     /// A session is over in the state.
     pub fn over(&mut self, key: &Key) {
-        self.standing.remove(key);
+        self.states.remove(key);
     }
 
     /// Whether a beat may be answered. Not where the session is unknown or ending, and not where the newest answer that its
     /// runner got is older than the lease: a cut one way must end too.
     pub fn may_answer(&self, key: &Key, answered_age: Duration) -> bool {
-        matches!(self.standing.get(key), Some(Standing::Until(_))) && answered_age <= self.lease
+        matches!(self.states.get(key), Some(LeaseState::Until(_))) && answered_age <= self.lease
     }
 
     /// A beat that arrived at `arrived` is being answered, after a proof of leadership that began later.
     pub fn answered(&mut self, key: &Key, arrived: I) {
         let renewed = arrived + self.lease + MARGIN;
-        if let Some(Standing::Until(until)) = self.standing.get_mut(key) {
+        if let Some(LeaseState::Until(until)) = self.states.get_mut(key) {
             *until = renewed.max(*until);
         }
     }
@@ -103,21 +103,21 @@ impl<I: Instant> Leases<I> {
     /// lease. Without those that are ending.
     pub fn ages(&self, now: I) -> BTreeMap<Key, Duration> {
         let full = self.lease + MARGIN;
-        let age = |(key, standing): (&Key, &Standing<I>)| match standing {
-            Standing::Until(until) => Some((key.clone(), full.saturating_sub(until.saturating_duration_since(now)))),
-            Standing::Ending { .. } => None,
+        let age = |(key, state): (&Key, &LeaseState<I>)| match state {
+            LeaseState::Until(until) => Some((key.clone(), full.saturating_sub(until.saturating_duration_since(now)))),
+            LeaseState::Ending { .. } => None,
         };
-        self.standing.iter().filter_map(age).collect()
+        self.states.iter().filter_map(age).collect()
     }
 
     /// The sessions whose end is to be put into the log at `now`: those that are over, and those whose end could not be put
     /// there before. None of them is ever answered again.
     pub fn overdue(&mut self, now: I) -> Vec<Key> {
         let mut overdue = Vec::new();
-        for (key, standing) in &mut self.standing {
-            let (Standing::Until(at) | Standing::Ending { again: Some(at) }) = standing else { continue };
+        for (key, state) in &mut self.states {
+            let (LeaseState::Until(at) | LeaseState::Ending { again: Some(at) }) = state else { continue };
             if *at <= now {
-                *standing = Standing::Ending { again: None };
+                *state = LeaseState::Ending { again: None };
                 overdue.push(key.clone());
             }
         }
@@ -126,16 +126,16 @@ impl<I: Instant> Leases<I> {
 
     /// The end of that session could not be put into the log, or may yet appear there: it is tried again soon.
     pub fn not_ended(&mut self, now: I, key: &Key) {
-        if let Some(standing) = self.standing.get_mut(key) {
-            *standing = Standing::Ending { again: Some(now + RETRY) };
+        if let Some(state) = self.states.get_mut(key) {
+            *state = LeaseState::Ending { again: Some(now + RETRY) };
         }
     }
 
     /// When the next session is over if nothing comes, or the next end is tried again.
     pub fn next_end(&self) -> Option<I> {
-        let moments = self.standing.values().filter_map(|standing| match standing {
-            Standing::Until(at) | Standing::Ending { again: Some(at) } => Some(*at),
-            Standing::Ending { again: None } => None,
+        let moments = self.states.values().filter_map(|state| match state {
+            LeaseState::Until(at) | LeaseState::Ending { again: Some(at) } => Some(*at),
+            LeaseState::Ending { again: None } => None,
         });
         moments.min()
     }

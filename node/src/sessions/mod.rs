@@ -23,7 +23,7 @@ mod sent;
 pub(crate) mod stream;
 
 pub use beats::take_beat;
-pub use keeper::{Keeper, KeeperHandle};
+pub use keeper::{KeeperHandle, LeaseKeeper};
 pub use leases::{Leases, MARGIN};
 pub use sent::Sent;
 pub use stream::{attend, serve};

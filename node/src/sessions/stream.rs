@@ -41,7 +41,7 @@ const WORDS_WAITING: usize = 64;
 /// A runner that takes no word for so long is cut off: it connects again, and is told all that it needs.
 const WRITE_LIMIT: Duration = Duration::from_secs(5);
 
-type Reply = oneshot::Receiver<Result<Outcome, NotProposed>>;
+type ProposalReply = oneshot::Receiver<Result<Outcome, NotProposed>>;
 
 /// Serves one stream of a runner until it ends or `stop`.
 pub async fn serve<R: AsyncRuntime>(
@@ -132,15 +132,15 @@ pub async fn attend<R: AsyncRuntime>(
     control: Control<R>,
     keeper: KeeperHandle<R>,
 ) {
-    let attendant = Attendant {
+    let attendant = SessionStream {
         node,
         control,
         keeper,
         say,
         session: None,
         takes_changes,
-        told: None,
-        told_members: None,
+        sent: None,
+        sent_members: None,
         rules: None,
         recorded: None,
         asking: None,
@@ -153,7 +153,7 @@ pub async fn attend<R: AsyncRuntime>(
     attendant.run(words).await;
 }
 
-struct Attendant<R: AsyncRuntime> {
+struct SessionStream<R: AsyncRuntime> {
     node: NodeName,
     control: Control<R>,
     keeper: KeeperHandle<R>,
@@ -162,19 +162,19 @@ struct Attendant<R: AsyncRuntime> {
     session: Option<SessionId>,
     takes_changes: bool,
     /// What the runner was last told to run.
-    told: Option<Sent>,
+    sent: Option<Sent>,
     /// The leadership in which the members were last told, and the log index of their entry.
-    told_members: Option<(u64, u64)>,
+    sent_members: Option<(u64, u64)>,
     /// The version of the rules that the runner knows, once it has said so.
     rules: Option<u32>,
     /// The session and the leadership for which that version is in the log, or on its way there.
     recorded: Option<(SessionId, u64)>,
     /// A request for a session that waits for the proof that this node leads.
-    asking: Option<Asking>,
+    asking: Option<PendingGrant>,
     /// The leadership that is asked for a session, and since when.
     first_asked: Option<(u64, R::Instant)>,
     /// Proposals in the order of their words, so that their outcomes are read in order.
-    under_way: VecDeque<(Asked, Reply)>,
+    under_way: VecDeque<(Asked, ProposalReply)>,
     /// What was said of messages and has no room yet: no word is taken before, since they go in order.
     held: Option<Held>,
     /// The observations that need not be proposed again, where none of them failed.
@@ -195,7 +195,7 @@ struct Submitted {
 }
 
 /// The newest request of the runner: those before it are given up.
-struct Asking {
+struct PendingGrant {
     request: SessionRequest,
     /// The leadership in which it came, and is granted.
     round: u64,
@@ -222,7 +222,7 @@ enum Asked {
     },
 }
 
-impl<R: AsyncRuntime> Attendant<R> {
+impl<R: AsyncRuntime> SessionStream<R> {
     async fn run(mut self, mut words: mpsc::Receiver<RunnerWord>) {
         let mut published = self.control.published.clone();
         let mut leadership = self.control.leadership.clone();
@@ -317,14 +317,14 @@ impl<R: AsyncRuntime> Attendant<R> {
             Some(asking) if asking.round == round => asking.request = request,
             _ => {
                 let proof = self.control.ask_proof(Urgency::Regular).await;
-                self.asking = Some(Asking { request, round, proof });
+                self.asking = Some(PendingGrant { request, round, proof });
             }
         }
     }
 
     /// Has the session granted, unless another process may hold one under this name: the runner asks again with each beat.
     async fn grant(&mut self, is_proven: bool) -> Option<LeaderWord> {
-        let Asking { request, round, proof: _ } = self.asking.take().filter(|_| is_proven)?;
+        let PendingGrant { request, round, proof: _ } = self.asking.take().filter(|_| is_proven)?;
         let nonce = request.nonce;
         let since = self.first_asked.map_or_else(R::Instant::now, |(_, since)| since);
         match rivals::of(&self.control, &self.keeper, &request, since).await {
@@ -397,7 +397,7 @@ impl<R: AsyncRuntime> Attendant<R> {
         match (asked, outcome) {
             (Asked::Session { nonce }, Ok(Done::Granted(session))) => {
                 self.keeper.granted((self.node.clone(), session)).await;
-                (self.session, self.told, self.first_asked) = (Some(session), None, None);
+                (self.session, self.sent, self.first_asked) = (Some(session), None, None);
                 [Some(LeaderWord::Granted { nonce, session }), self.tell()]
             }
             (Asked::Session { nonce }, Err(why)) => [Some(LeaderWord::Refused { nonce, why: why.to_string() }), None],
@@ -435,15 +435,15 @@ impl<R: AsyncRuntime> Attendant<R> {
         let session = self.session?;
         // Never this and the state at once: whoever holds one and waits for the other may wait for ever behind a writer.
         let Some(round) = self.control.led_round() else {
-            self.told = None;
+            self.sent = None;
             return None;
         };
         let (cluster, index) = {
             let published = self.control.published.borrow();
             (published.cluster.clone(), published.applied.map_or(0, |applied| applied.index))
         };
-        self.told.take_if(|told| told.under != (session, round));
-        self.told
+        self.sent.take_if(|sent| sent.under != (session, round));
+        self.sent
             .get_or_insert_with(|| Sent::nothing((session, round), self.takes_changes))
             .next(&self.node, &cluster, index)
     }
@@ -454,7 +454,7 @@ impl<R: AsyncRuntime> Attendant<R> {
         let round = self.control.led_round()?;
         let stored = self.control.published.borrow().membership.clone();
         let now = Some((round, stored.log_id().as_ref()?.index));
-        if std::mem::replace(&mut self.told_members, now) == now {
+        if std::mem::replace(&mut self.sent_members, now) == now {
             return None;
         }
         members_of(&stored).map(LeaderWord::Members)
@@ -482,7 +482,7 @@ fn in_place_of(observation: &Observation) -> Observation {
 }
 
 /// The outcome of the oldest proposal; never, while there is none.
-async fn next_outcome(under_way: &mut VecDeque<(Asked, Reply)>) -> (Asked, Result<Outcome, NotProposed>) {
+async fn next_outcome(under_way: &mut VecDeque<(Asked, ProposalReply)>) -> (Asked, Result<Outcome, NotProposed>) {
     let Some((_, reply)) = under_way.front_mut() else { return std::future::pending().await };
     let outcome = reply.await.unwrap_or(Err(NotProposed::Unknown));
     match under_way.pop_front() {
@@ -500,7 +500,7 @@ async fn next_room(held: &mut Option<Held>) -> Option<OwnedSemaphorePermit> {
 }
 
 /// Whether this node leads, for the request that waits for it; never, while none does.
-async fn next_proof(asking: &mut Option<Asking>) -> bool {
+async fn next_proof(asking: &mut Option<PendingGrant>) -> bool {
     match asking {
         Some(asking) => (&mut asking.proof).await.unwrap_or(false),
         None => std::future::pending().await,

@@ -40,7 +40,7 @@ pub(super) fn of_work<R: AsyncRuntime>(registry: &mut Registry, control: &Contro
         Some(Unit::Bytes),
         mail,
     );
-    let kept = *control.kept.borrow();
-    gauge("log", "Size of the Raft log on disk, updated every second", Some(Unit::Bytes), kept.log);
-    gauge("last_snapshot", "Size of the newest snapshot on disk", Some(Unit::Bytes), kept.snapshot);
+    let on_disk = *control.on_disk.borrow();
+    gauge("log", "Size of the Raft log on disk, updated every second", Some(Unit::Bytes), on_disk.log);
+    gauge("last_snapshot", "Size of the newest snapshot on disk", Some(Unit::Bytes), on_disk.snapshot);
 }

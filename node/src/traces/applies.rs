@@ -28,11 +28,11 @@ const PATIENCE: Duration = Duration::from_secs(600);
 #[derive(Debug)]
 pub struct Applies {
     cluster: String,
-    open: BTreeMap<TreeName, Apply>,
+    open: BTreeMap<TreeName, TracedApply>,
 }
 
 #[derive(Debug)]
-struct Apply {
+struct TracedApply {
     context: TraceContext,
     /// When it began: in cluster time, and for people.
     at: Duration,
@@ -73,7 +73,7 @@ impl Applies {
         match event.kind {
             EventKind::TreeApplied => {
                 ended.extend(self.give_up(&path.tree(), event.wall, "another spec was applied"));
-                let apply = Apply::new(&self.cluster, event, path, state);
+                let apply = TracedApply::new(&self.cluster, event, path, state);
                 self.open.insert(path.tree(), apply);
             }
             EventKind::TreeDeleted => ended.extend(self.give_up(&path.tree(), event.wall, "the tree was deleted")),
@@ -120,7 +120,7 @@ impl Applies {
     }
 }
 
-impl Apply {
+impl TracedApply {
     fn new(cluster: &str, event: &Event, root: &Path, state: &Cluster) -> Self {
         let context = TraceContext::of((cluster, event.number, event.wall));
         let is_awaited = |row: &TreeRow| {

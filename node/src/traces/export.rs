@@ -70,7 +70,7 @@ impl Exporter {
 
 impl Sink for Exporter {
     fn take(&self, span: Span) {
-        self.processor.on_end(told(span, self.scope.clone()));
+        self.processor.on_end(span_data(span, self.scope.clone()));
     }
 
     fn close(&self) {
@@ -130,7 +130,7 @@ impl opentelemetry_sdk::trace::SpanExporter for Patient {
     }
 }
 
-fn told(span: Span, scope: InstrumentationScope) -> SpanData {
+fn span_data(span: Span, scope: InstrumentationScope) -> SpanData {
     let Span { context, parent, kind, name, start, end, attributes, marks, error } = span;
     let trace = otel::TraceId::from(context.trace.0);
     let id = otel::SpanId::from(context.span.0);

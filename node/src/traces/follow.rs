@@ -9,7 +9,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 
 use super::applies::Applies;
-use super::letters::Letters;
+use super::letters::TracedDeadLetters;
 use super::{Span, Traces};
 use crate::control::{Control, until};
 
@@ -17,7 +17,7 @@ use crate::control::{Control, until};
 pub async fn follow<R: AsyncRuntime>(control: Control<R>, traces: Traces, cluster: String, stop: CancellationToken) {
     let mut feed = control.events.subscribe();
     let mut applies = Applies::new(cluster);
-    let mut letters = Letters::of(&control.published.borrow().cluster);
+    let mut letters = TracedDeadLetters::of(&control.published.borrow().cluster);
     // Cluster time, as it was when the newest event came.
     let (mut heard, mut at) = (Duration::ZERO, R::Instant::now());
     let tell = |ended: Vec<Span>| {
@@ -28,22 +28,22 @@ pub async fn follow<R: AsyncRuntime>(control: Control<R>, traces: Traces, cluste
     loop {
         let late = applies.next_late();
         let due = late.map(|late| at + late.saturating_sub(heard));
-        let told = tokio::select! {
+        let received = tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            told = feed.recv() => told,
+            received = feed.recv() => received,
             // What waits for room in a quiet cluster makes no event that would end its trace.
             () = until::<R>(due) => {
                 tell(late.map(|late| applies.late(late)).unwrap_or_default());
                 continue;
             }
         };
-        let events = match told {
+        let events = match received {
             Ok(events) => events,
             Err(RecvError::Lagged(batches)) => {
                 tracing::warn!(batches, "too much happened at once to be traced: traces that were open are left out");
                 applies.forget();
-                letters = Letters::of(&control.published.borrow().cluster);
+                letters = TracedDeadLetters::of(&control.published.borrow().cluster);
                 continue;
             }
             Err(RecvError::Closed) => return,

@@ -15,11 +15,11 @@ use super::{Mark, Span, SpanKind, TraceContext, Value, moment};
 
 /// The dead letters that are known.
 #[derive(Debug)]
-pub struct Letters {
+pub struct TracedDeadLetters {
     known: BTreeMap<Path, OrdMap<u64, Arc<DeadLetter>>>,
 }
 
-impl Letters {
+impl TracedDeadLetters {
     /// Those of a state: nothing is told of them.
     pub fn of(state: &Cluster) -> Self {
         let known = state.mail.iter().map(|(path, mailbox)| (path.clone(), mailbox.dead.clone()));

@@ -12,10 +12,10 @@ use openraft::impls::TokioRuntime;
 use pando_node::directory::Directory;
 use pando_node::guard::words::FromGuard;
 use pando_node::guard::{BootTime, GuardLock};
-use pando_node::runner::place::Place;
+use pando_node::runner::place::ProcessScope;
 use pando_node::runner::record::SessionRecord;
 use pando_node::runner::voters::connect;
-use pando_node::runner::{ChildEvent, ChildOrder, Facts, Feeds, Pace, Processes, RunStart, Runner};
+use pando_node::runner::{ChildEvent, ChildOrder, Facts, Feeds, LeaseTimes, Processes, RunStart, Runner};
 use pando_node::transport::{Credentials, Peers};
 use pando_protocol::client::identity::{Identity, IdentityFiles, Role};
 use pando_protocol::client::quic::{self, Tuning};
@@ -140,7 +140,7 @@ async fn take_part(
     let labels = vec!["starts=nothing".parse().expect("a label")];
     let slots = u32::try_from(CHILDREN).expect("a number of slots");
     let facts = Facts { node, address, role: NodeRole::Agent, labels, slots, pid: std::process::id() };
-    let pace = Pace { beat: LEASE / 10, lease: LEASE };
+    let pace = LeaseTimes { beat: LEASE / 10, lease: LEASE };
     let (runner, _handle) =
         Runner::<TokioRuntime, _>::new(facts, pace, voters, processes, record(&data), || rand::rng().next_u64());
     let feeds = Feeds { heard, children, stop_requested: stop.clone(), stop };
@@ -149,7 +149,7 @@ async fn take_part(
 
 fn record(data: &FilePath) -> SessionRecord {
     let lock = GuardLock::acquire(data, Duration::ZERO).expect("the lock of a new folder");
-    SessionRecord::open(data, Place::here(&lock).expect("where this is")).expect("the record of a new folder")
+    SessionRecord::open(data, ProcessScope::here(&lock).expect("where this is")).expect("the record of a new folder")
 }
 
 /// Says that everything that is to run does.

@@ -8,21 +8,21 @@ use pando_protocol::session::{Desired, DesiredChanges, Observation, Wanted};
 use pando_protocol::spec::OnDisconnect;
 use pando_supervision::desired::{Action, plan};
 
-use super::{Runner, Standing};
+use super::{Runner, SessionState};
 use crate::runner::assignments::Assignments;
 use crate::runner::error::{RunnerError, Silence};
 use crate::runner::kept::{never_started, plan_with};
 use crate::runner::messages::{ChildEvent, ChildOrder, Processes, RunStart};
 
 /// That a child runs again is told within this part of the delay that it waited for after it failed,
-const START_TOLD_WITHIN: u32 = 4;
+const START_REPORTED_WITHIN: u32 = 4;
 /// and never later than this.
-const START_TOLD_AT_LATEST: Duration = Duration::from_millis(100);
+const START_REPORTED_AT_LATEST: Duration = Duration::from_millis(100);
 
 impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// Makes what runs what should run.
     pub(super) fn act(&mut self, desired: &Desired) {
-        let Standing::Held(session) = &mut self.standing else { return };
+        let SessionState::Held(session) = &mut self.state else { return };
         if !session.runs.admit(desired) {
             return;
         }
@@ -30,7 +30,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         let actions = plan_with(desired, &session.runs, session.adoption.as_ref());
         self.carry_out(actions, desired);
         // One that ended and is not known to the cluster yet would be taken for one that never started.
-        if let Standing::Held(session) = &mut self.standing
+        if let SessionState::Held(session) = &mut self.state
             && session.adoption.is_none()
         {
             session.runs.forget(desired);
@@ -39,7 +39,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
 
     /// Does the same as [`Self::act`]. It looks only at the runs that changed, if all others are known to be in order.
     pub(super) fn act_on_changes(&mut self, changes: &DesiredChanges, all: &Assignments) {
-        let Standing::Held(session) = &mut self.standing else { return };
+        let SessionState::Held(session) = &mut self.state else { return };
         let changed = &changes.changed;
         let touched = if session.adoption.is_none() { session.runs.step(changes, all.count()) } else { None };
         match touched {
@@ -49,7 +49,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     }
 
     fn carry_out(&mut self, actions: Vec<Action>, desired: &Desired) {
-        let Standing::Held(session) = &mut self.standing else { return };
+        let SessionState::Held(session) = &mut self.state else { return };
         let now = self.processes.now();
         for action in actions {
             match action {
@@ -82,7 +82,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
 
     /// Acts on what was told last, now that the cluster knows of all that runs here.
     pub(super) fn act_again(&mut self) {
-        let Standing::Held(session) = &mut self.standing else { return };
+        let SessionState::Held(session) = &mut self.state else { return };
         if let Some(newest) = session.newest.take() {
             self.act(&newest);
         }
@@ -90,7 +90,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
 
     /// Starts what has waited out its delay.
     pub(super) fn start_due(&mut self) {
-        let Standing::Held(session) = &mut self.standing else { return };
+        let SessionState::Held(session) = &mut self.state else { return };
         // What was assigned before the cluster knew that this node goes waits until it is told to end.
         if session.leaving.is_some() {
             return;
@@ -135,9 +135,9 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// A child that fails again soon after its restart costs the log one entry and not two: what came of it is told with its start.
     fn started(&mut self, incarnation: Incarnation, observation: Observation) {
         let now = self.processes.now();
-        match &mut self.standing {
-            Standing::Held(session) if session.runs.is_alive(incarnation) => {
-                let patience = (session.runs.delay(incarnation) / START_TOLD_WITHIN).min(START_TOLD_AT_LATEST);
+        match &mut self.state {
+            SessionState::Held(session) if session.runs.is_alive(incarnation) => {
+                let patience = (session.runs.delay(incarnation) / START_REPORTED_WITHIN).min(START_REPORTED_AT_LATEST);
                 session.observe_within(patience, &self.voters, now, observation);
             }
             _ => self.observe_alive(incarnation, observation),
@@ -147,7 +147,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// Says what was held back for as long as it may be.
     pub(super) fn say_due(&mut self) {
         let now = self.processes.now();
-        if let Standing::Held(session) = &mut self.standing
+        if let SessionState::Held(session) = &mut self.state
             && session.outbox.held_until().is_some_and(|until| until <= now)
         {
             session.say_held(&self.voters, now);
@@ -155,7 +155,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     }
 
     fn never_started(&mut self, path: Path, incarnation: Incarnation) {
-        let stood = self.runs().stands(incarnation);
+        let stood = self.runs().state_of(incarnation);
         if self.runs().exited(&path, incarnation, R::Instant::now(), None) {
             self.observe(never_started(path, incarnation, stood));
         }

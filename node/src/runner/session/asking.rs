@@ -4,14 +4,14 @@ use openraft::AsyncRuntime;
 use pando_protocol::ids::SessionId;
 use pando_protocol::session::{Observation, RunnerWord, SessionRequest};
 
-use super::{Facts, Runner, Session, Standing};
+use super::{Facts, HeldSession, Runner, SessionState};
 use crate::guard::BootTime;
 use crate::runner::error::RunnerError;
 use crate::runner::lease::Lease;
 use crate::runner::messages::{ChildOrder, Processes};
 
 /// A session is asked for.
-pub(super) struct Asking {
+pub(super) struct PendingSession {
     nonce: u64,
     /// When this nonce was first sent: a lease counts from there.
     first: Option<BootTime>,
@@ -21,7 +21,7 @@ pub(super) struct Asking {
     after_call: u64,
 }
 
-impl Asking {
+impl PendingSession {
     /// Asks from `now` on.
     pub(super) fn at_once(nonce: u64, now: BootTime) -> Self {
         Self { nonce, first: None, not_before: now, after_call: 0 }
@@ -38,7 +38,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// Asks, unless this node goes, or something of the last session may still run.
     pub(super) fn ask(&mut self, now: BootTime) {
         let left = self.left();
-        let Standing::Asking(asking) = &mut self.standing else { return };
+        let SessionState::Asking(asking) = &mut self.state else { return };
         let is_killed = now >= asking.not_before && self.guard.has_answered_after(asking.after_call);
         if self.leaves_since.is_some() || !(self.lingering.is_empty() || is_killed) {
             return;
@@ -60,9 +60,11 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// Begins a session that was granted in time, unless this node was told to go meanwhile; declines any other.
     pub(super) fn granted(&mut self, nonce: u64, id: SessionId) -> Result<(), RunnerError> {
         let now = self.processes.now();
-        let asked = match &self.standing {
-            Standing::Asking(asking) => asking.first.filter(|_| asking.nonce == nonce && self.leaves_since.is_none()),
-            Standing::Held(_) => None,
+        let asked = match &self.state {
+            SessionState::Asking(asking) => {
+                asking.first.filter(|_| asking.nonce == nonce && self.leaves_since.is_none())
+            }
+            SessionState::Held(_) => None,
         };
         let lease = asked.map(|asked| Lease::granted(self.pace.lease, asked)).filter(|lease| !lease.is_over(now));
         let Some(lease) = lease else {
@@ -74,12 +76,12 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             .begin(id, &self.left())
             .map_err(|source| RunnerError::Record { path: self.record.path(), source })?;
         self.newest_begun = Some(id);
-        self.guard.told_kill_time(self.processes.now());
+        self.guard.sent_kill_time(self.processes.now());
         self.processes.order(ChildOrder::Renew(id, lease.kill_at()));
         tracing::info!(session = %id, "a session is granted");
         self.refusal = None;
         let (runs, adoption) = std::mem::take(&mut self.kept).hand_over();
-        self.standing = Standing::Held(Box::new(Session::begun(id, self.pace, lease, runs, adoption)));
+        self.state = SessionState::Held(Box::new(HeldSession::begun(id, self.pace, lease, runs, adoption)));
         self.say_kept();
         self.beat();
         Ok(())
@@ -91,7 +93,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         if self.newest_begun >= Some(id) {
             return; // Told again of a session that was begun.
         }
-        if let Standing::Asking(asking) = &mut self.standing
+        if let SessionState::Asking(asking) = &mut self.state
             && asking.nonce == nonce
         {
             // Never begun, also when it is granted once more.

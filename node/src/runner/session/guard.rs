@@ -6,7 +6,7 @@ use openraft::AsyncRuntime;
 use pando_protocol::session::Observation;
 use tokio::sync::mpsc;
 
-use super::{Runner, Standing};
+use super::{Runner, SessionState};
 use crate::guard::words::FromGuard;
 use crate::runner::error::{RunnerError, Silence};
 use crate::runner::messages::{ChildEvent, ChildOrder, Processes};
@@ -45,7 +45,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         if self.guard.is_silent(now) {
             return Some(Silence::Unanswered(self.guard.patience()));
         }
-        let Standing::Held(session) = &mut self.standing else { return None };
+        let SessionState::Held(session) = &mut self.state else { return None };
         session.lease.fence_is_missing(now).then_some(Silence::Unfenced)
     }
 

@@ -8,7 +8,7 @@ use pando_protocol::ids::{Path, SessionId};
 use pando_protocol::spec::Signal;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{Runner, Standing};
+use super::{Runner, SessionState};
 use crate::runner::lease_loss::LeaseLosses;
 use crate::runner::messages::{ChildOrder, Processes, SignalReply, Signalled};
 
@@ -31,13 +31,13 @@ pub struct Presence {
 /// A way to the runner.
 #[derive(Debug, Clone)]
 pub struct RunnerHandle {
-    requests: mpsc::Sender<Request>,
+    requests: mpsc::Sender<SignalRequest>,
     presence: watch::Receiver<Presence>,
 }
 
 /// What is asked by way of a handle.
 #[derive(Debug)]
-pub(super) struct Request {
+pub(super) struct SignalRequest {
     path: Path,
     signal: Signal,
     reply: SignalReply,
@@ -45,10 +45,10 @@ pub(super) struct Request {
 
 impl RunnerHandle {
     /// One, and the runner's ends of it.
-    pub(super) fn new() -> (Self, mpsc::Receiver<Request>, watch::Sender<Presence>) {
+    pub(super) fn new() -> (Self, mpsc::Receiver<SignalRequest>, watch::Sender<Presence>) {
         let (requests, asked) = mpsc::channel(REQUESTS_WAITING);
-        let (told, presence) = watch::channel(Presence::default());
-        (Self { requests, presence }, asked, told)
+        let (sender, presence) = watch::channel(Presence::default());
+        (Self { requests, presence }, asked, sender)
     }
 
     /// Whether a session is held, and how much runs here.
@@ -62,7 +62,7 @@ impl RunnerHandle {
     /// [`io::ErrorKind::NotFound`] where nothing runs here at that path; what the kernel says otherwise.
     pub async fn signal(&self, path: Path, signal: Signal) -> io::Result<Signalled> {
         let (reply, answer) = oneshot::channel();
-        _ = self.requests.send(Request { path, signal, reply }).await;
+        _ = self.requests.send(SignalRequest { path, signal, reply }).await;
         answer.await.unwrap_or_else(|_| Err(io::Error::other("the node is stopping")))
     }
 
@@ -75,16 +75,16 @@ impl RunnerHandle {
 
 impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     pub(super) fn session(&self) -> Option<SessionId> {
-        match &self.standing {
-            Standing::Held(session) => Some(session.id),
-            Standing::Asking(_) => None,
+        match &self.state {
+            SessionState::Held(session) => Some(session.id),
+            SessionState::Asking(_) => None,
         }
     }
 
     pub(super) fn tell_presence(&self) {
-        let (children, lease_age) = match &self.standing {
-            Standing::Held(session) => (session.runs.count(), Some(session.lease.oldest_of_late())),
-            Standing::Asking(_) => (self.kept.runs.count(), None),
+        let (children, lease_age) = match &self.state {
+            SessionState::Held(session) => (session.runs.count(), Some(session.lease.oldest_of_late())),
+            SessionState::Asking(_) => (self.kept.runs.count(), None),
         };
         self.presence.send_replace(Presence {
             session: self.session(),
@@ -94,8 +94,8 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         });
     }
 
-    pub(super) fn request(&mut self, request: Request) {
-        let Request { path, signal, reply } = request;
+    pub(super) fn request(&mut self, request: SignalRequest) {
+        let SignalRequest { path, signal, reply } = request;
         match self.runs().running(&path) {
             Some(incarnation) => self.processes.order(ChildOrder::Signal(incarnation, signal, reply)),
             None => {

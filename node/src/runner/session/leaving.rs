@@ -14,7 +14,7 @@ use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::Observation;
 use pando_supervision::desired::Local;
 
-use super::{Runner, Standing};
+use super::{Runner, SessionState};
 use crate::guard::BootTime;
 use crate::runner::messages::{ChildOrder, Processes};
 
@@ -26,7 +26,7 @@ pub(super) const STOP_TOGETHER: Duration = Duration::from_secs(5);
 pub const LAST_WORD_LIMIT: Duration = Duration::from_secs(2);
 
 /// A node that was told to go while it holds a session.
-pub(super) struct Leaving {
+pub(super) struct ShutdownProgress {
     since: BootTime,
     /// The number of the observation that says so.
     said: u64,
@@ -44,10 +44,10 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     pub(super) fn leave(&mut self) {
         let now = self.processes.now();
         self.leaves_since = Some(now);
-        let Standing::Held(session) = &mut self.standing else { return };
+        let SessionState::Held(session) = &mut self.state else { return };
         self.left_under = Some(session.id);
         let said = session.observe(&self.voters, now, Observation::Leaving);
-        session.leaving = Some(Leaving {
+        session.leaving = Some(ShutdownProgress {
             since: now,
             said,
             stops_alone: false,
@@ -59,7 +59,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
 
     /// During a shutdown, tells the cluster that the run was stopped. The service manager has signalled it directly.
     pub(super) fn count_as_stopped(&mut self, path: &Path, incarnation: Incarnation) {
-        if self.leaves_since.is_some() && self.runs().stands(incarnation) == Some(Local::Running) {
+        if self.leaves_since.is_some() && self.runs().state_of(incarnation) == Some(Local::Running) {
             self.observe(Observation::Stopping { path: path.clone(), incarnation });
         }
     }
@@ -68,7 +68,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// one whose time is nearly up. Each child has its grace, or what the limit leaves of it.
     pub(super) fn stop_alone(&mut self) {
         let now = self.processes.now();
-        let Standing::Held(session) = &mut self.standing else { return };
+        let SessionState::Held(session) = &mut self.state else { return };
         let Some(leaving) = &mut session.leaving else { return };
         let took = now.since(leaving.since);
         let patience = self.pace.lease / 2;
@@ -98,7 +98,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// session is held any more and nothing is there to tell.
     pub(super) fn has_left(&mut self) -> bool {
         let now = self.processes.now();
-        let Standing::Held(session) = &mut self.standing else { return self.has_left_unheard(now) };
+        let SessionState::Held(session) = &mut self.state else { return self.has_left_unheard(now) };
         let Some(leaving) = &mut session.leaving else { return false };
         let mut alive = session.runs.alive();
         // Where nobody leads the stopping nobody says of these that they shall never start.

@@ -11,7 +11,7 @@ use pando_protocol::ids::Incarnation;
 use pando_protocol::mail::{Hand, Settlement};
 use pando_protocol::session::Observation;
 
-use super::{Runner, Session, Standing};
+use super::{HeldSession, Runner, SessionState};
 use crate::guard::BootTime;
 use crate::runner::messages::{ChildOrder, Processes};
 use crate::runner::voters::Voters;
@@ -106,7 +106,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// A worker settled messages. Those of a session that is over are nobody's any more.
     pub(super) fn settled(&mut self, incarnation: Incarnation, settlements: Vec<Settlement>) {
         let now = self.processes.now();
-        let Standing::Held(session) = &mut self.standing else { return };
+        let SessionState::Held(session) = &mut self.state else { return };
         if session.runs.is_alive(incarnation) {
             session.mail.gather(settlements);
             session.say_settled(&self.voters, now);
@@ -119,14 +119,14 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// Says all that was settled, whatever is not confirmed.
     pub(super) fn say_all_settled(&mut self) {
         let now = self.processes.now();
-        let Standing::Held(session) = &mut self.standing else { return };
+        let SessionState::Held(session) = &mut self.state else { return };
         while !session.mail.gathered.is_empty() {
             session.say_batch(&self.voters, now);
         }
     }
 }
 
-impl<R: AsyncRuntime> Session<R> {
+impl<R: AsyncRuntime> HeldSession<R> {
     /// Says what was settled, where nothing of that is on its way, or where it is enough.
     pub(super) fn say_settled(&mut self, voters: &Voters, now: BootTime) {
         while !self.mail.gathered.is_empty() && (self.mail.is_full() || !self.outbox.holds(self.mail.said)) {

@@ -13,14 +13,14 @@ const SAID_AT_ONCE: usize = 256;
 /// Observations that the cluster was not told of, or has not confirmed.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    waiting: VecDeque<Said>,
+    waiting: VecDeque<SentObservation>,
     last: u64,
     /// The first that was held back, and until when. All after it are, too.
     held: Option<(u64, BootTime)>,
 }
 
 #[derive(Debug)]
-struct Said {
+struct SentObservation {
     number: u64,
     observation: Observation,
     /// When it was said last.
@@ -31,7 +31,7 @@ impl Outbox {
     /// Numbers an observation and keeps it; it is said at `now`.
     pub fn push(&mut self, observation: Observation, now: BootTime) -> (u64, Observation) {
         self.last += 1;
-        self.waiting.push_back(Said { number: self.last, observation: observation.clone(), at: now });
+        self.waiting.push_back(SentObservation { number: self.last, observation: observation.clone(), at: now });
         (self.last, observation)
     }
 

@@ -8,9 +8,9 @@ use openraft::AsyncRuntime;
 use pando_protocol::ids::SessionId;
 use pando_protocol::session::{Observation, RunnerWord};
 
-use super::asking::Asking;
-use super::{Runner, Session, Standing};
-use crate::runner::kept::{Adoption, Kept};
+use super::asking::PendingSession;
+use super::{HeldSession, Runner, SessionState};
+use crate::runner::kept::{Adoption, SurvivingRuns};
 use crate::runner::lease_loss::Circumstances;
 use crate::runner::messages::{ChildOrder, Processes};
 
@@ -21,7 +21,7 @@ pub(super) const LINGER_LIMIT: Duration = Duration::from_secs(2);
 impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// Ends a session whose lease has ended.
     pub(super) fn end_lease(&mut self) {
-        let Standing::Held(session) = &self.standing else { return };
+        let SessionState::Held(session) = &self.state else { return };
         if session.lease.is_over(self.processes.now()) {
             tracing::warn!(session = %session.id, "the lease has ended: killing the children of this session");
             self.session_over();
@@ -32,10 +32,10 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     pub(super) fn session_over(&mut self) {
         let now = self.processes.now();
         let (not_before, after_call) = (now.plus(LINGER_LIMIT), self.guard.called());
-        let asking = Asking::after_session((self.dice)(), not_before, after_call);
+        let asking = PendingSession::after_session((self.dice)(), not_before, after_call);
         // What is over needs no kill time; that it ends is heard in the answer to a call.
         self.guard.settled_kill_time();
-        if let Standing::Held(session) = std::mem::replace(&mut self.standing, Standing::Asking(asking)) {
+        if let SessionState::Held(session) = std::mem::replace(&mut self.state, SessionState::Asking(asking)) {
             self.processes.order(ChildOrder::EndSession(session.id));
             if self.leaves_since.is_none() {
                 self.note_loss(&session);
@@ -45,13 +45,13 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             if session.mail.is_holding_workers() {
                 self.processes.order(ChildOrder::HoldWorkers(false));
             }
-            let Session { id, runs, outbox, adoption, .. } = *session;
+            let HeldSession { id, runs, outbox, adoption, .. } = *session;
             let unconfirmed: Vec<Observation> = outbox.unconfirmed().map(|(_, said)| said.clone()).collect();
-            self.kept = Kept::of(id, runs, adoption, unconfirmed.into_iter());
+            self.kept = SurvivingRuns::of(id, runs, adoption, unconfirmed.into_iter());
         }
     }
 
-    fn note_loss(&mut self, session: &Session<R>) {
+    fn note_loss(&mut self, session: &HeldSession<R>) {
         let now = self.processes.now();
         let (unreachable, voters) = self.voters.unreachable();
         let (pause, ran_out) = (session.lease.longest_pause(now), now >= session.lease.kill_at());
@@ -63,7 +63,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// Says which runs of older sessions go on under this one, once nothing else of those is left.
     pub(super) fn say_kept(&mut self) {
         let now = self.processes.now();
-        let Standing::Held(session) = &mut self.standing else { return };
+        let SessionState::Held(session) = &mut self.state else { return };
         let Some(adoption) = &mut session.adoption else { return };
         for (at, observation) in adoption.take_words(&self.lingering).into_iter().enumerate() {
             let (number, observation) = session.outbox.push(observation, now);
@@ -77,7 +77,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// The sessions under which anything may count that this process started and that may still have run just now.
     pub(super) fn own_sessions(&self) -> Vec<SessionId> {
         let mut sessions = self.left();
-        if let Standing::Held(session) = &self.standing {
+        if let SessionState::Held(session) = &self.state {
             sessions.insert(session.id);
             sessions.extend(session.adoption.iter().flat_map(Adoption::sessions));
         }

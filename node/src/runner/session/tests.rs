@@ -156,7 +156,7 @@ fn play(guard: Guard, test: impl AsyncFnOnce(&mut World)) {
         let (say_beside, beside) = mpsc::channel(1_000);
         let voters = Voters::new(BTreeMap::from([(leader(), say), ("n8".parse().unwrap(), say_beside)]));
         let record = SessionRecord::open(folder.path(), place::tests::place()).unwrap();
-        let pace = Pace { beat: BEAT, lease: LEASE };
+        let pace = LeaseTimes { beat: BEAT, lease: LEASE };
         let (runner, _handle) = Runner::<SimRuntime, _>::new(facts, pace, voters, played, record, another);
         let stop = CancellationToken::new();
         let feeds = Feeds { heard: hearing, children, stop_requested: stop.clone(), stop: stop.clone() };

@@ -6,10 +6,10 @@ use openraft::AsyncRuntime;
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::{LeaderWord, Observation, RunnerWord};
 
-use super::{Runner, Session, Standing};
+use super::{HeldSession, Runner, SessionState};
 use crate::guard::{BootTime, FENCE_MARGIN};
 use crate::runner::error::RunnerError;
-use crate::runner::lease::Beat;
+use crate::runner::lease::SentBeat;
 use crate::runner::messages::{ChildOrder, Processes};
 use crate::runner::voters::{Heard, Voters};
 
@@ -20,9 +20,9 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         // Whether or not the network lets anything renew a kill time.
         let call = self.guard.call(now);
         self.processes.order(ChildOrder::CallGuard(call));
-        match &mut self.standing {
-            Standing::Asking(_) => self.ask(now),
-            Standing::Held(session) => {
+        match &mut self.state {
+            SessionState::Asking(_) => self.ask(now),
+            SessionState::Held(session) => {
                 // What still waits for a voter is not lost, and would only wait twice.
                 let idle = self.voters.idle();
                 session.say_beat(&self.voters, now);
@@ -39,15 +39,15 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     pub(super) fn hear(&mut self, heard: Heard) -> Result<(), RunnerError> {
         match heard {
             Heard::Connected(voter) => {
-                match &mut self.standing {
-                    Standing::Asking(_) => self.beat(),
-                    Standing::Held(session) => session.say_again(&self.voters, &voter),
+                match &mut self.state {
+                    SessionState::Asking(_) => self.beat(),
+                    SessionState::Held(session) => session.say_again(&self.voters, &voter),
                 }
                 Ok(())
             }
             Heard::Word(voter, word) => self.word(voter, word),
             Heard::Changed(voter, changes, all) => {
-                if let Standing::Held(session) = &mut self.standing {
+                if let SessionState::Held(session) = &mut self.state {
                     session.follow(&self.voters, &voter);
                     if changes.changed.session == session.id {
                         self.act_on_changes(&changes, &all);
@@ -74,7 +74,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             }
             return Ok(());
         }
-        let Standing::Held(session) = &mut self.standing else { return Ok(()) };
+        let SessionState::Held(session) = &mut self.state else { return Ok(()) };
         // These are said while leading. What came of a word is told by a leader of before, too, and messages come over a stream of
         // their own.
         if matches!(word, LeaderWord::Answer { .. } | LeaderWord::Desired(_)) {
@@ -83,7 +83,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         match word {
             LeaderWord::Answer { session: id, number } if id == session.id => {
                 if let Some(end) = session.lease.answered(number) {
-                    self.guard.told_kill_time(self.processes.now());
+                    self.guard.sent_kill_time(self.processes.now());
                     self.processes.order(ChildOrder::Renew(id, end.minus(FENCE_MARGIN)));
                 }
             }
@@ -125,14 +125,14 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// Tells the cluster, at once or under the next session.
     pub(super) fn observe(&mut self, observation: Observation) {
         let now = self.processes.now();
-        match &mut self.standing {
-            Standing::Held(session) => _ = session.observe(&self.voters, now, observation),
-            Standing::Asking(_) => self.kept.note(observation),
+        match &mut self.state {
+            SessionState::Held(session) => _ = session.observe(&self.voters, now, observation),
+            SessionState::Asking(_) => self.kept.note(observation),
         }
     }
 }
 
-impl<R: AsyncRuntime> Session<R> {
+impl<R: AsyncRuntime> HeldSession<R> {
     /// Notes which voter leads. If it is a new one, whatever was on its way to the last one may be lost.
     fn follow(&mut self, voters: &Voters, leader: &NodeName) {
         if self.leader.as_ref() != Some(leader) {
@@ -145,7 +145,7 @@ impl<R: AsyncRuntime> Session<R> {
     /// held all hear when it changes.
     fn say_beat(&mut self, voters: &Voters, now: BootTime) {
         let leader = self.leads(now).cloned();
-        let Beat { number, answered, answered_age } = self.lease.beat(now);
+        let SentBeat { number, answered, answered_age } = self.lease.beat(now);
         let word = RunnerWord::Beat { session: self.id, number, answered, answered_age };
         let is_for_all = number % ALL_HEAR_EVERY == 0;
         match leader {
