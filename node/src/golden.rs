@@ -31,8 +31,8 @@ use crate::raft::wire::{
     Membership, Payload, Progress, Request, SnapshotHeader, Transfer, TransferAnswer, Vote, VoteAnswer, entry_frame,
     entry_in,
 };
-use crate::runner::place::ProcessScope;
 use crate::runner::record::SessionRecord;
+use crate::runner::record::scope::ProcessScope;
 use crate::storage::format::{StoredMembership, decode_payload, encode_payload};
 use crate::storage::identity::DataFolder;
 use crate::storage::log::{LogOptions, LogStore};

@@ -18,7 +18,6 @@ pub mod directory;
 mod disk;
 mod doors;
 pub mod freshness;
-mod going;
 #[cfg(test)]
 mod golden;
 pub mod guard;

@@ -1,5 +1,6 @@
 //! One node: starts its parts and connects them. The module `shutdown` ends them in order.
 
+mod last_votes;
 mod obituary;
 mod resources;
 mod shutdown;

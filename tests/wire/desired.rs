@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use pando_node::runner::assignments::Assignments;
+use pando_node::runner::voters::assignments::Assignments;
 use pando_node::sessions::Sent;
 use pando_protocol::codec::{ENTRY_LIMIT, decode};
 use pando_protocol::session::LeaderWord;

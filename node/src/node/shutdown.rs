@@ -8,12 +8,12 @@ use openraft::{AsyncRuntime, Instant};
 use pando_protocol::ids::NodeName;
 use tokio::task::JoinSet;
 
+use super::last_votes;
 use super::obituary::report_loss;
 use super::stop_requests::StopRequests;
 use super::{NodeRunner, RunnerParts, StartedNode};
 use crate::control::{Control, members_of};
 use crate::freshness::FreshnessTracker;
-use crate::going;
 use crate::runner::Feeds;
 use crate::threads::Pool;
 use crate::voter::Voter;
@@ -114,7 +114,7 @@ async fn stay(
         biased;
         why = voter.ended() => bail!("the control plane cannot go on: {why}"),
         why = requests.next() => bail!("second request to shut down ({why}): other nodes that stop now may lose their majority"),
-        () = going::until_not_needed(&control, freshness, since, lease) => {}
+        () = last_votes::until_not_needed(&control, freshness, since, lease) => {}
     }
     // Leadership may have come back from others that go; not where nobody is left to take it.
     let (cluster, stored) = {

@@ -8,6 +8,18 @@
 //! Decides nothing: what should run, when and where is the session's to know. An order is queued and returns at once; what
 //! came of it is an event.
 
+mod driver;
+mod environment;
+mod guard_link;
+mod guard_loss;
+mod guard_queue;
+mod oom;
+mod probe;
+mod ready;
+mod run;
+mod setup;
+mod table;
+
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,7 +27,6 @@ use std::time::Duration;
 use pando_protocol::ids::NodeName;
 use tokio::sync::{mpsc, oneshot};
 
-use super::runs;
 use crate::guard::words::VoterAddress;
 use crate::guard::{BootTime, GuardLock, OBITUARY_LIMIT};
 use crate::runner::{ChildEvent, ChildOrder, Processes};
@@ -46,7 +57,7 @@ pub struct ChildOptions {
     pub voters: Vec<VoterAddress>,
     /// For how long it tries. Default [`OBITUARY_LIMIT`].
     pub obituary_limit: Duration,
-    /// The size at which a file of a child's log is rotated. Default [`super::logs::LOG_FILE_BYTES`].
+    /// The size at which a file of a child's log is rotated. Default [`crate::runner::logs::LOG_FILE_BYTES`].
     pub log_file_bytes: u64,
     /// Where traces of messages go. Default: nowhere.
     pub traces: Traces,
@@ -67,7 +78,7 @@ impl ChildOptions {
             program: std::env::current_exe()?,
             voters: Vec::new(),
             obituary_limit: OBITUARY_LIMIT,
-            log_file_bytes: super::logs::LOG_FILE_BYTES,
+            log_file_bytes: crate::runner::logs::LOG_FILE_BYTES,
             traces: Traces::off(),
         })
     }
@@ -118,7 +129,7 @@ impl ChildProcesses {
         let (orders, received_orders) = mpsc::unbounded_channel();
         let (renewals, received_renewals) = mpsc::unbounded_channel();
         let (events, received_events) = mpsc::channel(WAITING_EVENTS);
-        let runs = runs::ChildDriver::launch(options, received_orders, received_renewals, events).await?;
+        let runs = driver::ChildDriver::launch(options, received_orders, received_renewals, events).await?;
         tokio::spawn(runs.run());
         Ok((Self { orders, renewals }, received_events))
     }

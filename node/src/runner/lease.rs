@@ -3,6 +3,8 @@
 //! The lease counts from when the runner *sent* the beat that was answered (or the request that was granted), so that it
 //! ends here before it ends for the leader, whatever the network did meanwhile.
 
+pub mod loss;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -16,9 +16,9 @@ use pando_protocol::session::Observation;
 use pando_protocol::spec::{Command, ProcessSpec, Signal};
 use tokio::sync::{mpsc, oneshot};
 
-use super::worker::state::{KillReason, Remains};
 use crate::guard::BootTime;
 use crate::guard::words::{FromGuard, VoterAddress};
+use crate::runner::worker::state::{KillReason, Remains};
 
 /// Starts and stops processes. A node uses [`crate::runner::children::ChildProcesses`]; tests and simulators bring their own.
 pub trait Processes: Send + 'static {

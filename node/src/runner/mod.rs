@@ -7,31 +7,25 @@
 //!
 //! The runner decides nothing about what should run: it compares what it is told with what runs (`plan`), and acts. It acts
 //! under one session at a time, and never after its lease.
+//!
+//! | Module | Subject |
+//! | --- | --- |
+//! | `session` | the main loop: gets a session, compares the desired runs with the actual ones, and reports |
+//! | `lease` | when a lease ends, and why one was lost |
+//! | `record` | the sessions on disk, which the next node process proves to be over |
+//! | `voters` | the streams to the voters |
+//! | `messages` | the orders and reports between `session` and `children` |
+//! | `children` | processes: their start, readiness, stop and exit, and the connection to the guard |
+//! | `worker` | the connection to a child that has a mailbox |
+//! | `logs` | the output of children |
 
-pub mod assignments;
 pub mod children;
-mod environment;
 mod error;
-mod guard_watch;
-mod kept;
 pub mod lease;
-pub mod lease_loss;
-mod link;
-pub mod local;
 pub mod logs;
-mod loss;
 mod messages;
-mod oom;
-mod outbox;
-pub mod place;
-mod probe;
-mod ready;
 pub mod record;
-mod run;
-mod run_table;
-mod runs;
 mod session;
-mod start;
 pub mod voters;
 mod worker;
 

@@ -4,6 +4,8 @@
 //! A line a session: its number, the place, and `stopped` where all was stopped because the node was told to go. Lines of an older
 //! format had no place, and prove nothing.
 
+pub mod scope;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -11,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use pando_protocol::ids::SessionId;
 
-use super::place::ProcessScope;
+use self::scope::ProcessScope;
 
 /// The file in the data folder.
 const FILE: &str = "sessions";
@@ -116,9 +118,9 @@ impl SessionRecord {
 mod tests {
     use std::time::Duration;
 
-    use super::super::place::tests::place;
     use super::*;
     use crate::guard::{GuardLock, LOCK_FILE};
+    use crate::runner::record::scope::tests::place;
 
     /// The record as a node process that takes the folder finds it.
     fn found(folder: &Path) -> Vec<SessionId> {

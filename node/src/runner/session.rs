@@ -12,11 +12,14 @@
 mod acting;
 mod asking;
 mod guard;
+mod guard_watch;
 mod handle;
 mod leaving;
 mod mail;
 mod outbox;
 mod over;
+mod runs;
+mod surviving;
 mod words;
 
 use std::collections::BTreeSet;
@@ -30,22 +33,22 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::asking::PendingSession;
+use self::guard_watch::GuardWatch;
 use self::handle::SignalRequest;
 pub use self::handle::{Presence, RunnerHandle};
 use self::leaving::ShutdownProgress;
 pub use self::leaving::{LAST_WORD_LIMIT, LEAVE_LIMIT};
 use self::mail::Mail;
 use self::outbox::Outbox;
-use super::error::{RunnerError, Silence};
-use super::guard_watch::GuardWatch;
-use super::kept::{Adoption, SurvivingRuns};
-use super::lease::Lease;
-use super::lease_loss::LeaseLosses;
-use super::local::SessionRuns;
-use super::messages::{ChildEvent, Processes};
-use super::record::SessionRecord;
-use super::voters::{Heard, Voters};
+use self::runs::SessionRuns;
+use self::surviving::{Adoption, SurvivingRuns};
 use crate::guard::BootTime;
+use crate::runner::error::{RunnerError, Silence};
+use crate::runner::lease::Lease;
+use crate::runner::lease::loss::LeaseLosses;
+use crate::runner::messages::{ChildEvent, Processes};
+use crate::runner::record::SessionRecord;
+use crate::runner::voters::{Heard, Voters};
 
 /// What a node tells of itself when it asks for a session.
 #[derive(Debug, Clone)]

@@ -16,6 +16,8 @@
 //!
 //! Words may be lost here (no connection, no room): the runner says everything again until it is confirmed.
 
+pub mod assignments;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -32,7 +34,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::assignments::{Assignments, share_specs};
+use self::assignments::{Assignments, share_specs};
 use crate::directory::Directory;
 use crate::threads::Pool;
 use crate::transport::{Lane, Peers};

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use self::socket::WorkerSocket;
 use self::state::{Outputs, WorkerLimits, WorkerState};
-use super::messages::{Reporter, RunReport};
+use crate::runner::messages::{Reporter, RunReport};
 use crate::traces::Handling;
 
 /// Bytes that are read at once.

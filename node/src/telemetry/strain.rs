@@ -6,7 +6,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use super::Here;
-use crate::runner::lease_loss::LeaseLoss;
+use crate::runner::lease::loss::LeaseLoss;
 
 pub(super) fn of_strain(registry: &mut Registry, here: &Here) {
     let losses = Family::<[(&str, &str); 1], Counter>::default();

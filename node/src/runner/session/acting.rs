@@ -8,11 +8,11 @@ use pando_protocol::session::{Desired, DesiredChanges, Observation, Wanted};
 use pando_protocol::spec::OnDisconnect;
 use pando_supervision::desired::{Action, plan};
 
+use super::surviving::{never_started, plan_with};
 use super::{Runner, SessionState};
-use crate::runner::assignments::Assignments;
 use crate::runner::error::{RunnerError, Silence};
-use crate::runner::kept::{never_started, plan_with};
 use crate::runner::messages::{ChildEvent, ChildOrder, Processes, RunStart};
+use crate::runner::voters::assignments::Assignments;
 
 /// That a child runs again is told within this part of the delay that it waited for after it failed,
 const START_REPORTED_WITHIN: u32 = 4;

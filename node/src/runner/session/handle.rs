@@ -9,7 +9,7 @@ use pando_protocol::spec::Signal;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{Runner, SessionState};
-use crate::runner::lease_loss::LeaseLosses;
+use crate::runner::lease::loss::LeaseLosses;
 use crate::runner::messages::{ChildOrder, Processes, SignalReply, Signalled};
 
 /// Requests that may wait for the runner; who finds no room waits too.

@@ -9,9 +9,9 @@ use pando_protocol::ids::SessionId;
 use pando_protocol::session::{Observation, RunnerWord};
 
 use super::asking::PendingSession;
+use super::surviving::{Adoption, SurvivingRuns};
 use super::{HeldSession, Runner, SessionState};
-use crate::runner::kept::{Adoption, SurvivingRuns};
-use crate::runner::lease_loss::Circumstances;
+use crate::runner::lease::loss::Circumstances;
 use crate::runner::messages::{ChildOrder, Processes};
 
 /// After a session is over, its processes have this long to be gone before a new one is asked for without that proof: only the

@@ -17,7 +17,7 @@ use super::over::LINGER_LIMIT;
 use super::*;
 use crate::guard::words::FromGuard;
 use crate::runner::ChildOrder;
-use crate::runner::place;
+use crate::runner::record::scope;
 
 mod guard;
 mod kept;
@@ -155,7 +155,7 @@ fn play(guard: Guard, test: impl AsyncFnOnce(&mut World)) {
         };
         let (say_beside, beside) = mpsc::channel(1_000);
         let voters = Voters::new(BTreeMap::from([(leader(), say), ("n8".parse().unwrap(), say_beside)]));
-        let record = SessionRecord::open(folder.path(), place::tests::place()).unwrap();
+        let record = SessionRecord::open(folder.path(), scope::tests::place()).unwrap();
         let pace = LeaseTimes { beat: BEAT, lease: LEASE };
         let (runner, _handle) = Runner::<SimRuntime, _>::new(facts, pace, voters, played, record, another);
         let stop = CancellationToken::new();

@@ -16,7 +16,7 @@ use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::session::{Desired, Ending, Observation};
 use pando_supervision::desired::{Action, Local, plan};
 
-use super::local::SessionRuns;
+use super::runs::SessionRuns;
 
 /// What is kept while no session is held.
 #[derive(Debug)]

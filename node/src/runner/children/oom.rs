@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Seek, SeekFrom};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 
-use super::place::FIRST_PID_NAMESPACE;
+use crate::runner::record::scope::FIRST_PID_NAMESPACE;
 
 /// The kernel refuses a read if the buffer is smaller than the record.
 const RECORD_BYTES: usize = 8 << 10;

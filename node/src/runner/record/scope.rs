@@ -107,7 +107,7 @@ fn is_machine_id(text: &str) -> bool {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
     pub(crate) fn place() -> ProcessScope {

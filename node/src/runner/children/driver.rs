@@ -1,4 +1,4 @@
-//! The task behind [`Children`](super::children::Children): turns orders into words for the guard, and its words into
+//! The task behind [`Children`](crate::runner::children::Children): turns orders into words for the guard, and its words into
 //! events.
 
 use std::io;
@@ -11,16 +11,16 @@ use pando_protocol::ids::Incarnation;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::children::{ChildOptions, ChildrenError};
-use super::link::{Buffer, GuardLink};
-use super::loss;
-use super::messages::{ChildEvent, ChildOrder, RunReport};
-use super::outbox::GuardQueue;
-use super::run_table::RunTable;
+use super::guard_link::{Buffer, GuardLink};
+use super::guard_loss;
+use super::guard_queue::GuardQueue;
+use super::table::RunTable;
+use super::{ChildOptions, ChildrenError};
 use crate::guard::GuardLock;
 use crate::guard::sentinel::Sentinel;
 use crate::guard::socket::{self, Parcel};
 use crate::guard::words::{Configuration, FromGuard, ToGuard};
+use crate::runner::messages::{ChildEvent, ChildOrder, RunReport};
 
 /// How long a guard may take to come up.
 const GUARD_START_LIMIT: Duration = Duration::from_secs(10);
@@ -235,7 +235,7 @@ impl ChildDriver {
         drop(self.lock.take());
         let reapers = self.table.reapers();
         let (data, mark) = (self.data.clone(), self.mark.clone());
-        let cleaned = tokio::task::spawn_blocking(move || loss::clean_up(&data, &mark, &reapers)).await;
+        let cleaned = tokio::task::spawn_blocking(move || guard_loss::clean_up(&data, &mark, &reapers)).await;
         match cleaned {
             Ok(Ok(lock)) => self.lock = Some(lock),
             Ok(Err(error)) => tracing::error!(%error, "the processes that the guard left could not be removed"),

@@ -11,13 +11,13 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::messages::{Reporter, RunReport};
 use super::probe::Probe;
 use super::ready::{NotifySocket, Prober, probe_until_ready};
-use super::start::RunSetup;
-use super::worker::WorkerHandle;
-use super::worker::state::{KillReason, Remains};
+use super::setup::RunSetup;
 use crate::guard::words::{EndedHow, RunEnding};
+use crate::runner::messages::{Reporter, RunReport};
+use crate::runner::worker::WorkerHandle;
+use crate::runner::worker::state::{KillReason, Remains};
 use crate::threads::Pool;
 
 /// If a service manager signals all processes of a node, the signals arrive within this time of each other.

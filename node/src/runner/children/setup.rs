@@ -7,8 +7,8 @@ use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::spec::{Command, OnDisconnect, ProcessSpec};
 
 use super::environment::{BaseEnvironment, RunIdentity, Sockets};
-use super::logs::folder_of;
 use crate::guard::words::{RunId, StartOrder};
+use crate::runner::logs::folder_of;
 
 /// What a run and its probes begin with.
 #[derive(Debug, Clone)]
