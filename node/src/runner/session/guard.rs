@@ -21,7 +21,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             ChildEvent::Observed(Observation::Started { .. }) => self.guard.started(self.processes.now()),
             ChildEvent::Guard(FromGuard::Here { number }) => self.guard.answered(*number),
             ChildEvent::Guard(FromGuard::Renewed { session, .. }) if self.holds(*session) => {
-                self.guard.settled_kill_time()
+                self.guard.settled_kill_time();
             }
             ChildEvent::Guard(FromGuard::Fenced { session }) if self.holds(*session) => {
                 tracing::warn!(%session, "no beat was answered in time: the guard has killed what ran under this session");

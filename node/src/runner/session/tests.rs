@@ -107,7 +107,7 @@ impl Processes for Played {
             }
             ChildOrder::CallGuard(_) if *self.guard.lock().unwrap() == Guard::Hangs => {}
             ChildOrder::CallGuard(number) => {
-                self.events.try_send(ChildEvent::Guard(FromGuard::Here { number })).unwrap()
+                self.events.try_send(ChildEvent::Guard(FromGuard::Here { number })).unwrap();
             }
             ChildOrder::KillGuard => self.note(Order::KillGuard),
             other => panic!("no test expects {other:?}"),
