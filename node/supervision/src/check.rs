@@ -350,7 +350,7 @@ fn a_supervisor_that_stops_has_nothing_that_waits(cluster: &Cluster) -> Result<(
 }
 
 fn what_an_operator_stopped_does_not_run(cluster: &Cluster) -> Result<(), Broken> {
-    for (path, member) in cluster.members.iter().filter(|(_, member)| member.held) {
+    for (path, member) in cluster.members.iter().filter(|(_, member)| member.is_held()) {
         let is_ending = match &member.body {
             Body::Process(Process { phase: ProcessPhase::Assigned(run), .. }) => run.stopping.is_some(),
             Body::Process(process) => process.is_down(),

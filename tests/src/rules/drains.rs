@@ -22,7 +22,7 @@ pub fn check(step: Step<'_>, applied: &Applied) -> Result<(), String> {
     let is_named = |path: &Path| changed.differences.iter().any(|difference| difference.path == *path);
     let is_wanted = |path: &&Path| {
         let mut all = std::iter::successors(Some((*path).clone()), Path::parent);
-        all.all(|at| step.before.member(&at).is_some_and(|member| !member.held && !member.removed))
+        all.all(|at| step.before.member(&at).is_some_and(|member| !member.is_held() && !member.removed))
     };
     let sessions = || node.sessions.values();
     let runs = sessions().flat_map(|session| session.assigned.iter());

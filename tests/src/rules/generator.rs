@@ -356,8 +356,14 @@ impl Generator {
 
     /// A member, the deeper the likelier because there are more; now and then one that is not there.
     fn any_path(&mut self) -> Path {
-        let held: Vec<Path> =
-            self.sim.cluster.members.iter().filter(|(_, member)| member.held).map(|(path, _)| path.clone()).collect();
+        let held: Vec<Path> = self
+            .sim
+            .cluster
+            .members
+            .iter()
+            .filter(|(_, member)| member.is_held())
+            .map(|(path, _)| path.clone())
+            .collect();
         let all: Vec<Path> = self.sim.cluster.members.keys().cloned().collect();
         let from = if self.dice.once_in(3) { &held } else { &all };
         self.dice.pick(from).cloned().unwrap_or_else(|| path("/t/nobody"))

@@ -42,7 +42,7 @@ fn what_is_mended_waits_for_no_delay(step: Step<'_>, applied: &Applied) -> Resul
     }
     for difference in changed.differences.iter().filter(|difference| difference.what == DifferenceKind::Restarted) {
         let path = &difference.path;
-        if !step.after.member(path).is_some_and(|member| member.is_down() && !member.held) {
+        if !step.after.member(path).is_some_and(|member| member.is_down() && !member.is_held()) {
             continue;
         }
         let group = path.parent().and_then(|parent| step.after.supervisor(&parent)?.group());
@@ -67,7 +67,7 @@ fn temporary_members_that_are_taken_down_are_gone(step: Step<'_>) -> Result<(), 
                 // What was never started is run with the next generation.
                 run.stopping == Some(StopReason::Group) && run.stage != Stage::Assigned
             });
-        let is_free = |member: &Member| !member.held && !member.removed && member.restart == Restart::Temporary;
+        let is_free = |member: &Member| !member.is_held() && !member.removed && member.restart == Restart::Temporary;
         let was_free = step.before.member(path).is_some_and(is_free);
         let Body::Process(process) = &member.body else { continue };
         if was_taken_down && was_free && is_free(member) && process.phase == ProcessPhase::Down(DownReason::Supervisor)

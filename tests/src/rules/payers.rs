@@ -154,7 +154,7 @@ impl Payers {
         let own_end = member.restart == Restart::Temporary && run.stopping.is_none();
         let is_taken_down =
             !own_end && group.is_some_and(|group| group.taken_down().iter().any(|id| id.as_str() == path.name()));
-        if member.removed || member.held || !parent_up || is_taken_down {
+        if member.removed || member.is_held() || !parent_up || is_taken_down {
             return false;
         }
         if self.is_paid_for(path) && rule(exit, &process.spec) != Some(ExitAction::Escalate) {

@@ -28,7 +28,7 @@ pub fn picture(cluster: &Cluster) -> String {
 
 fn of_member(member: &Member) -> String {
     let mut flags = vec![format!("{:?}", member.restart)];
-    flags.extend(member.held.then(|| "held".to_owned()));
+    flags.extend(member.is_held().then(|| "held".to_owned()));
     flags.extend(member.removed.then(|| "removed".to_owned()));
     flags.extend(member.significant.then(|| "significant".to_owned()));
     let body = match &member.body {

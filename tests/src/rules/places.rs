@@ -222,7 +222,7 @@ fn what_never_started_is_tried_elsewhere(step: Step<'_>) -> Result<(), String> {
     let above = || std::iter::successors(path.parent(), Path::parent).filter_map(|at| step.before.supervisor(&at));
     let goes_on = above().all(|supervisor| supervisor.is_up() && supervisor.taken_down().is_empty());
     let stands_alone = above().all(|supervisor| !supervisor.colocate);
-    if member.restart != Restart::Temporary || member.held || member.removed || !goes_on || !stands_alone {
+    if member.restart != Restart::Temporary || member.is_held() || member.removed || !goes_on || !stands_alone {
         return Ok(());
     }
     let had_room = |node: &Node| {
@@ -341,7 +341,7 @@ fn starts_with_its_group(step: Step<'_>, path: &Path) -> bool {
         supervisor.is_some_and(|above| matches!(above.phase, SupervisorPhase::Down(DownReason::Finished)))
     };
     let mut all = std::iter::successors(Some(path.clone()), Path::parent);
-    if all.any(|at| is_over(&at) || step.after.member(&at).is_none_or(|member| member.held || member.removed)) {
+    if all.any(|at| is_over(&at) || step.after.member(&at).is_none_or(|member| member.is_held() || member.removed)) {
         return false;
     }
     let above = std::iter::successors(path.parent(), Path::parent);

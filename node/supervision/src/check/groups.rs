@@ -36,7 +36,7 @@ pub(super) fn places_are_kept_only_for_who_is_about_to_start(cluster: &Cluster) 
             ProcessPhase::Pending(_) => true,
             ProcessPhase::Down(_) => cluster.awaited_removal(path).is_some(),
         };
-        if !(moves || in_a_group || starts_again) || member.held || member.removed {
+        if !(moves || in_a_group || starts_again) || member.is_held() || member.removed {
             return Err(format!("{path} has a place that it does not wait for: {:?}", process.phase));
         }
     }
@@ -103,7 +103,7 @@ pub(super) fn what_is_apart_and_could_be_together_is_on_its_way(cluster: &Cluste
 fn could_move_to<'c>(cluster: &'c Cluster, by: &Path) -> Option<&'c NodeName> {
     let mut up = std::iter::successors(Some(by.clone()), Path::parent);
     let is_up = |at: &Path| {
-        let is_free = cluster.member(at).is_some_and(|member| !member.held && !member.removed);
+        let is_free = cluster.member(at).is_some_and(|member| !member.is_held() && !member.removed);
         is_free && cluster.supervisor(at).is_some_and(|at| at.is_up() && at.taken_down().is_empty())
     };
     if !up.all(|at| is_up(&at)) {

@@ -521,7 +521,7 @@ fn is_taken_down_for_a_move(before: &Cluster, after: &Cluster, path: &Path) -> b
 
 /// The processes at and below a member of a group that start with the next generation.
 fn starting_again(cluster: &Cluster, member: &Path) -> Vec<Path> {
-    let is_out = |path: &Path| cluster.member(path).is_none_or(|member| member.held || member.removed);
+    let is_out = |path: &Path| cluster.member(path).is_none_or(|member| member.is_held() || member.removed);
     if !returns_with_its_group(cluster, member) {
         return Vec::new();
     }

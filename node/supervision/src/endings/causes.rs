@@ -6,7 +6,7 @@ use pando_protocol::spec::{ExitAction, ExitMatch, ProcessSpec, Restart, Signal};
 
 use crate::endings::exits::Over;
 use crate::state::change::{clipped, human};
-use crate::state::cluster::{Cluster, Run, StopReason};
+use crate::state::cluster::{Cluster, Hold, Run, StopReason};
 use crate::versions::RULES_4;
 
 /// Most bytes that are kept of why something could not be started or how a node was lost.
@@ -15,7 +15,7 @@ pub(crate) const MAX_WHY: usize = 512;
 /// Why a run is over.
 pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &Over, spec: &ProcessSpec) -> Cause {
     let stopped = run.stopping.map(|reason| match reason {
-        StopReason::Operator if cluster.member(path).is_some_and(|member| member.quarantined) => {
+        StopReason::Operator if cluster.member(path).is_some_and(|member| member.hold == Hold::Quarantined) => {
             "quarantined by operator"
         }
         reason => reason.as_str(),

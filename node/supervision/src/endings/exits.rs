@@ -136,7 +136,7 @@ impl Change<'_> {
             Some("nobody: it was removed")
         } else if parent != Some(true) {
             Some("nobody: its supervisor stops")
-        } else if member.held {
+        } else if member.is_held() {
             Some("nobody: an operator stopped it")
         } else if self.is_taken_down(path) && !own_end {
             Some("nobody: its group restarts")
@@ -477,7 +477,7 @@ impl Change<'_> {
 
 /// Whether an operator stopped a member, or one above it, or it is being removed.
 pub(crate) fn is_held_or_removed(cluster: &Cluster, path: &Path) -> bool {
-    let is = |path: &Path| cluster.member(path).is_none_or(|member| member.held || member.removed);
+    let is = |path: &Path| cluster.member(path).is_none_or(|member| member.is_held() || member.removed);
     is(path) || path.parent().is_some_and(|parent| is_held_or_removed(cluster, &parent))
 }
 

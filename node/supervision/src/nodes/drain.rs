@@ -429,7 +429,7 @@ fn stays_or_has_place(cluster: &Cluster, path: &Path) -> bool {
 
 /// Whether a member is to run on: it and all supervisors above it are neither stopped nor stopping.
 pub(crate) fn goes_on(cluster: &Cluster, path: &Path) -> bool {
-    let Some(member) = cluster.member(path).filter(|member| !member.held && !member.removed) else { return false };
+    let Some(member) = cluster.member(path).filter(|member| !member.is_held() && !member.removed) else { return false };
     let is_up = match &member.body {
         Body::Process(_) => true,
         Body::Supervisor(supervisor) => supervisor.is_up(),

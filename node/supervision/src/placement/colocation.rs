@@ -284,5 +284,5 @@ pub(crate) fn is_to_run(cluster: &Cluster, path: &Path) -> bool {
         Body::Supervisor(supervisor) => supervisor.has_finished(),
     };
     let is_over = has_ended && parent_is_up(cluster, path);
-    !member.held && !member.removed && !is_over && path.parent().is_none_or(|parent| is_to_run(cluster, &parent))
+    !member.is_held() && !member.removed && !is_over && path.parent().is_none_or(|parent| is_to_run(cluster, &parent))
 }

@@ -374,7 +374,7 @@ pub(crate) fn processes_to_start(cluster: &Cluster, group: &Path) -> Vec<Path> {
 
 /// A process, or all processes below a supervisor that starts afresh: all but those that an operator stopped.
 pub(crate) fn collect(cluster: &Cluster, path: &Path, found: &mut Vec<Path>) {
-    let Some(member) = cluster.member(path).filter(|member| !member.held && !member.removed) else { return };
+    let Some(member) = cluster.member(path).filter(|member| !member.is_held() && !member.removed) else { return };
     match &member.body {
         Body::Process(_) => found.push(path.clone()),
         Body::Supervisor(supervisor) => {

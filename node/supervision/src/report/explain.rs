@@ -13,7 +13,8 @@ use crate::report::start_failures;
 use crate::report::views::{awaited, is_back, rows, state, waiting};
 use crate::state::change::{budget, human};
 use crate::state::cluster::{
-    Body, Cluster, DownReason, Group, Member, ProcessPhase, Run, Stage, StopReason, Supervisor, SupervisorPhase, Then,
+    Body, Cluster, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, StopReason, Supervisor, SupervisorPhase,
+    Then,
 };
 use crate::state::subtree::entries_within;
 
@@ -165,7 +166,7 @@ fn run_sentence(run: &Run, now: Duration) -> String {
 
 fn down_sentence(cluster: &Cluster, path: &Path, reason: DownReason) -> String {
     match reason {
-        DownReason::Held if cluster.member(path).is_some_and(|member| member.quarantined) => {
+        DownReason::Held if cluster.member(path).is_some_and(|member| member.hold == Hold::Quarantined) => {
             "is quarantined by an operator, as dangerous to start".into()
         }
         DownReason::Held => "is stopped by an operator".into(),
@@ -244,7 +245,7 @@ fn next_of_down(cluster: &Cluster, path: &Path, member: &Member) -> String {
         Some((root, above)) if has_failed(above) => {
             format!("nothing, until an operator acts: `pando restart {root}`, or apply a new spec")
         }
-        Some((above, down)) if down.is_down() && down.held => {
+        Some((above, down)) if down.is_down() && down.is_held() => {
             format!("nothing, until `pando start {above}`{}", also_held(path, member))
         }
         Some((above, down)) if down.is_down() => {
@@ -254,13 +255,13 @@ fn next_of_down(cluster: &Cluster, path: &Path, member: &Member) -> String {
             "" => format!("waits for {above}, which decides what happens to everything below it"),
             _ => format!("nothing, until `pando start {path}`"),
         },
-        None if member.held => format!("nothing, until `pando start {path}`"),
+        None if member.is_held() => format!("nothing, until `pando start {path}`"),
         None => format!("nothing by itself; `pando restart {path}` starts it"),
     }
 }
 
 fn also_held(path: &Path, member: &Member) -> String {
-    if member.held { format!(" and `pando start {path}`") } else { String::new() }
+    if member.is_held() { format!(" and `pando start {path}`") } else { String::new() }
 }
 
 fn next_delay(member: &Member) -> String {

@@ -14,16 +14,17 @@ use crate::command::Event;
 use crate::mail::Mailbox;
 use crate::nodes::drain::{Missing, what_a_move_waits_for};
 use crate::placement::gathering::what_gathering_waits_for;
-pub use crate::report::explain::explain;
 use crate::report::start_failures::start_failures;
 use crate::state::change::human;
 use crate::state::cluster::{
-    Body, Cluster, DownReason, Group, HistoryEntry, Member, Pending, Process, ProcessPhase, Run, Stage, Supervisor,
-    SupervisorPhase,
+    Body, Cluster, DownReason, Group, HistoryEntry, Hold, Member, Pending, Process, ProcessPhase, Run, Stage,
+    Supervisor, SupervisorPhase,
 };
 use crate::state::index::Sought;
 use crate::tree::strategies::is_startable;
 use crate::versions::RULES_3;
+
+pub use crate::report::explain::explain;
 
 /// Endings in a row at the cap that make a child *looping*.
 pub const LOOPING: u32 = 3;
@@ -124,7 +125,7 @@ impl<'a> Wait<'a> {
         let Body::Process(Process { phase: ProcessPhase::Pending(pending), spec, .. }) = &member.body else {
             return None;
         };
-        let is_plain = pending.not_before <= cluster.head.now && !member.held && !member.removed;
+        let is_plain = pending.not_before <= cluster.head.now && !member.is_held() && !member.removed;
         let reason = pending.waits_for.as_deref().filter(|_| is_plain)?;
         // The newer rules work the reason out when it is asked for.
         let reason = if cluster.follows(RULES_3) { "" } else { reason };
@@ -226,7 +227,7 @@ fn mailbox_depth(mailbox: &Mailbox) -> MailboxDepth {
 fn own_verdict(member: &Member, row: &TreeRow) -> Verdict {
     match row.state {
         State::Failed => Verdict::Failed,
-        State::Stopped | State::Finished if member.quarantined => Verdict::Quarantined,
+        State::Stopped | State::Finished if member.hold == Hold::Quarantined => Verdict::Quarantined,
         State::Stopped | State::Finished => Verdict::Stopped,
         State::Waiting => Verdict::Waiting,
         State::Unreachable => Verdict::Unreachable,
@@ -253,7 +254,7 @@ fn is_meant_to_run(cluster: &Cluster, path: &Path) -> bool {
         Body::Process(_) | Body::Supervisor(_) => None,
     };
     let is_over = matches!(reason, Some(DownReason::Held | DownReason::Finished | DownReason::Rule));
-    let is_meant = !member.held && !member.removed && !is_over;
+    let is_meant = !member.is_held() && !member.removed && !is_over;
     is_meant && path.parent().is_none_or(|parent| is_meant_to_run(cluster, &parent))
 }
 

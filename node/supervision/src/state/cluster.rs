@@ -27,7 +27,7 @@ mod member;
 
 pub use children::{Children, Tail};
 pub use member::{
-    Body, DownReason, Group, Handover, HistoryEntry, Member, Pending, Place, Process, ProcessPhase, Refusal, Run,
+    Body, DownReason, Group, Handover, HistoryEntry, Hold, Member, Pending, Place, Process, ProcessPhase, Refusal, Run,
     Stage, StopReason, Supervisor, SupervisorPhase, Then,
 };
 

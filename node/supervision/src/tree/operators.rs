@@ -8,7 +8,7 @@ use pando_protocol::rejection::Rejection;
 
 use crate::command::EventKind;
 use crate::state::change::Change;
-use crate::state::cluster::{Body, DownReason, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then};
+use crate::state::cluster::{Body, DownReason, Hold, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then};
 use crate::state::subtree::upwards;
 use crate::tree::diff::nearest;
 use crate::tree::supervisors::is_finished;
@@ -25,7 +25,7 @@ impl Change<'_> {
             );
             return Err(Rejection::WrongState { path: path.clone(), why });
         }
-        let was_held = self.member(path).held;
+        let was_held = self.member(path).is_held();
         if !was_held && !self.member(path).is_down() {
             return Ok(Vec::new());
         }
@@ -58,7 +58,7 @@ impl Change<'_> {
     /// Ends the operator's hold on a member. One that is still stopping for it starts again once it is down.
     fn let_go(&mut self, path: &Path) {
         let member = self.member(path);
-        (member.held, member.quarantined) = (false, false);
+        member.hold = Hold::None;
         match &mut member.body {
             Body::Process(process) => {
                 if let ProcessPhase::Down(reason) = &mut process.phase {
@@ -87,9 +87,10 @@ impl Change<'_> {
             return Err(Rejection::WrongState { path: path.clone(), why });
         }
         let member = self.member(path);
-        if std::mem::replace(&mut member.held, true) {
+        if member.is_held() {
             return Ok(Vec::new());
         }
+        member.hold = Hold::Stopped;
         self.unsettled.insert(path.clone());
         self.release_places_below(path);
         self.mail().worker_replaced(path);
@@ -118,7 +119,7 @@ impl Change<'_> {
     pub fn quarantine(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         self.known(path)?;
         let differences = self.operator_stop(path)?;
-        if !std::mem::replace(&mut self.member(path).quarantined, true) {
+        if std::mem::replace(&mut self.member(path).hold, Hold::Quarantined) != Hold::Quarantined {
             self.event(
                 EventKind::MemberQuarantined,
                 Some(path),
@@ -139,7 +140,7 @@ impl Change<'_> {
         self.forgive(path);
         self.event(EventKind::MemberRestarted, Some(path), None, format!("{path} was restarted by an operator"));
         let member = self.member(path);
-        (member.held, member.quarantined) = (false, false);
+        member.hold = Hold::None;
         match &member.body {
             Body::Process(process) => match &process.phase {
                 ProcessPhase::Assigned(_) => self.stop_run(path, StopReason::Restart),
@@ -169,7 +170,7 @@ impl Change<'_> {
     /// The answer to `start` or `restart`. If the member cannot start yet, the answer says what it waits for.
     fn start_difference(&self, path: &Path, what: DifferenceKind) -> Difference {
         let stays_down =
-            |above: &Path| self.cluster.member(above).is_some_and(|above| above.held || is_finished(above));
+            |above: &Path| self.cluster.member(above).is_some_and(|above| above.is_held() || is_finished(above));
         let (what, waits_for) = match upwards(path).skip(1).filter(stays_down).last() {
             Some(above) if self.cluster.follows(RULES_4) => (DifferenceKind::Changed, Some(above)),
             Some(_) | None => (what, self.cluster.awaited_removal(path)),

@@ -16,12 +16,14 @@ use crate::mail::MAIL_RULES;
 use crate::placement::choice::can_return_alone;
 use crate::state::change::Change;
 use crate::state::cluster::{
-    Body, Cluster, DownReason, Handover, Member, Process, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then,
+    Body, Cluster, DownReason, Handover, Hold, Member, Process, ProcessPhase, StopReason, Supervisor, SupervisorPhase,
+    Then,
 };
 use crate::state::sharing::share;
-pub use crate::tree::diff::nearest;
 use crate::tree::diff::{affects_placement, changes_kind, compare, needs_restart, own_keys};
 use crate::versions::RULES_4;
+
+pub use crate::tree::diff::nearest;
 
 /// Paths that a cluster can hold.
 pub const MAX_PATHS: usize = 100_000;
@@ -186,7 +188,7 @@ impl Change<'_> {
                 continue;
             }
             for at in std::iter::successors(Some(path.clone()), Path::parent) {
-                if self.cluster.member(&at).is_some_and(|member| member.held) {
+                if self.cluster.member(&at).is_some_and(Member::is_held) {
                     break; // It waits for an operator.
                 }
                 let is_delayed = |above: &Supervisor| matches!(above.phase, SupervisorPhase::Delayed { .. });
@@ -346,7 +348,7 @@ impl Change<'_> {
         let handover = self.to_postpone.contains(path).then_some(Handover::Postponed);
         let member = self.member(path);
         if std::mem::replace(&mut member.handover, handover) != Some(Handover::Converting) {
-            (member.held, member.quarantined) = (false, false);
+            member.hold = Hold::None;
         }
         match &mut member.body {
             Body::Process(process) => {
@@ -381,8 +383,7 @@ impl Change<'_> {
             restart,
             backoff,
             significant,
-            held: false,
-            quarantined: false,
+            hold: Hold::None,
             removed: false,
             delays: 0,
             at_cap: 0,

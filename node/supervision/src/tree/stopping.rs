@@ -169,7 +169,7 @@ impl Change<'_> {
         let SupervisorPhase::Stopping { was_up, then } = self.supervisor(path).phase.clone() else { return };
         self.set_down(path, DownReason::Supervisor);
         let member = self.member(path);
-        let (held, removed) = (member.held, member.removed);
+        let (held, removed) = (member.is_held(), member.removed);
         if removed {
             return self.forget(path);
         }
@@ -199,7 +199,7 @@ impl Change<'_> {
     pub fn set_down(&mut self, path: &Path, reason: DownReason) {
         self.unsettled.insert(path.clone());
         let member = self.member(path);
-        let reason = if member.held { DownReason::Held } else { reason };
+        let reason = if member.is_held() { DownReason::Held } else { reason };
         if matches!(reason, DownReason::Held | DownReason::Finished) {
             self.release_places_below(path); // It does not start again by itself, so nothing of it goes back.
             self.room_changed |= outermost(self.cluster, path).is_some(); // What stays together needs less as a whole.

@@ -95,7 +95,7 @@ impl Change<'_> {
     /// wait out the delay any more, only for its share of the starts that are held back after a loss.
     pub fn end_delay_of_group(&mut self, member: &Path) {
         let Some(group) = member.parent() else { return };
-        if self.cluster.member(member).is_some_and(|member| member.held) {
+        if self.cluster.member(member).is_some_and(Member::is_held) {
             return;
         }
         let (now, brake) = (self.now(), self.cluster.head.brake);
@@ -342,7 +342,7 @@ pub(crate) fn returns_with_its_group(cluster: &Cluster, path: &Path) -> bool {
 pub(crate) fn is_startable(cluster: &Cluster, path: &Path) -> bool {
     cluster
         .member(path)
-        .is_some_and(|member| !member.removed && !member.held && is_down_for(member, DownReason::Supervisor))
+        .is_some_and(|member| !member.removed && !member.is_held() && is_down_for(member, DownReason::Supervisor))
 }
 
 fn is_down_for(member: &Member, reason: DownReason) -> bool {

@@ -43,7 +43,7 @@ impl Change<'_> {
         if member.removed || (member.is_postponed() && member.is_down()) {
             return;
         }
-        let held = member.held;
+        let held = member.is_held();
         match &mut member.body {
             Body::Process(process) => match process.phase {
                 ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) => {}

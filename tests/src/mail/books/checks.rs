@@ -240,7 +240,7 @@ impl Books {
     pub(super) fn budgets(&self, step: Step<'_>, paid: Option<Path>) -> Result<(), String> {
         for (path, member) in &step.after.members {
             let Some(old) = step.before.member(path).filter(|_| step.after.process(path).is_some()) else { continue };
-            let is_wanted = |member: &pando_supervision::cluster::Member| !member.removed && !member.held;
+            let is_wanted = |member: &pando_supervision::cluster::Member| !member.removed && !member.is_held();
             // One crash too many restarts nothing: it escalates.
             let above = path.parent().and_then(|above| step.after.supervisor(&above));
             if !is_wanted(old)

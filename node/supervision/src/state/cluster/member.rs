@@ -22,10 +22,8 @@ pub struct Member {
     pub backoff: Backoff,
     /// Whether its end counts for its supervisor's `auto_shutdown`.
     pub significant: bool,
-    /// Stopped by an operator, until it is started.
-    pub held: bool,
-    /// Held by an operator because it is dangerous to start.
-    pub quarantined: bool,
+    /// Whether an operator keeps it down.
+    pub hold: Hold,
     /// Taken out of the spec: forgotten once it is down.
     pub removed: bool,
     /// How many restarts in a row were delayed without a healthy run between: the exponent of the next delay.
@@ -61,6 +59,37 @@ pub enum Handover {
     Postponed,
     /// It turns from a process into a pool, or back. It counts as removed until it is down.
     Converting,
+}
+
+/// Whether an operator keeps a member down. It is stored as two flags: stopped, and quarantined.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "(bool, bool)", into = "(bool, bool)")]
+pub enum Hold {
+    /// It may run.
+    None,
+    /// It stays down until an operator starts it.
+    Stopped,
+    /// It is stopped, and marked as dangerous to start.
+    Quarantined,
+    /// It may run. No rule sets this, but the format can store the second flag alone.
+    Lifted,
+}
+
+impl From<(bool, bool)> for Hold {
+    fn from(flags: (bool, bool)) -> Self {
+        match flags {
+            (false, false) => Self::None,
+            (true, false) => Self::Stopped,
+            (true, true) => Self::Quarantined,
+            (false, true) => Self::Lifted,
+        }
+    }
+}
+
+impl From<Hold> for (bool, bool) {
+    fn from(hold: Hold) -> Self {
+        (matches!(hold, Hold::Stopped | Hold::Quarantined), matches!(hold, Hold::Quarantined | Hold::Lifted))
+    }
 }
 
 /// What a member is.
@@ -391,6 +420,11 @@ impl Supervisor {
 }
 
 impl Member {
+    /// Whether an operator has stopped or quarantined it.
+    pub fn is_held(&self) -> bool {
+        matches!(self.hold, Hold::Stopped | Hold::Quarantined)
+    }
+
     /// Whether it waits for removed members to end.
     pub fn is_postponed(&self) -> bool {
         self.handover == Some(Handover::Postponed)

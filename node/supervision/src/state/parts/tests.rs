@@ -19,7 +19,7 @@ use crate::mail::{
     ATTEMPT_STDERR, ATTEMPTS_KEPT, Attempt, Content, Label, Pace, Payer, State, Strike, Trouble, WorkerRun,
 };
 use crate::state::change::HISTORY_KEPT;
-use crate::state::cluster::{Group, Supervisor, SupervisorPhase};
+use crate::state::cluster::{Group, Hold, Supervisor, SupervisorPhase};
 use crate::tree::supervisors::EARLIER_KEPT;
 
 /// One of the longest paths that there are.
@@ -83,8 +83,7 @@ fn pool() -> Member {
         restart: Restart::Permanent,
         backoff: Backoff::default(),
         significant: false,
-        held: false,
-        quarantined: false,
+        hold: Hold::None,
         removed: false,
         delays: 0,
         at_cap: 0,
