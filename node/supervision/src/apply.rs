@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::codec::{self, SECTION_LIMIT};
+use pando_protocol::codec;
+use pando_protocol::codec::SECTION_LIMIT;
 use pando_protocol::ids::{ClientId, Path};
 use pando_protocol::message::{Changed, Difference, Write};
 use pando_protocol::rejection::Rejection;
@@ -118,107 +119,12 @@ impl Change<'_> {
     /// Applies a client's change, once: a retry gets the reply that the first one got.
     fn write_once(&mut self, write: Write) -> Outcome {
         let Write { client, sequence, lowest_unanswered, change } = write;
-        match self.cluster.clients.get(&client) {
-            Some(record) => {
-                if let Some(reply) = record.replies.get(sequence) {
-                    return reply.as_ref().clone();
-                }
-                if sequence < record.forgotten_below {
-                    return Err(Rejection::TooLateToTell);
-                }
-            }
-            // A client begins at 1, and takes a new id after five minutes of silence: this one was known and is forgotten.
-            None if sequence > 1 => return Err(Rejection::TooLateToTell),
-            None => {}
+        if let Some(reply) = earlier_reply(self.cluster, client, sequence) {
+            return reply;
         }
         let outcome = self.request(change).map(|changed| Done::Changed(within_bounds(changed)));
-        self.remember(client, sequence, lowest_unanswered, &outcome);
+        remember(self.cluster, client, sequence, lowest_unanswered, &outcome);
         outcome
-    }
-
-    fn remember(&mut self, client: ClientId, sequence: u64, lowest: u64, outcome: &Outcome) {
-        // To the second: a client that makes thousands of changes moves once in the sets that go by this.
-        let heard = Duration::from_secs(self.now().as_secs());
-        let is_full = self.cluster.clients.len() >= CLIENTS_KEPT;
-        if is_full && !self.cluster.clients.contains_key(&client) {
-            self.forget_oldest_client();
-        }
-        self.change_client(client, |record| {
-            record.heard = heard;
-            // A client never waits for a sequence above its newest one, whatever it claims.
-            record.forgotten_below = record.forgotten_below.max(lowest.min(sequence));
-            while record.replies.first().is_some_and(|oldest| oldest < record.forgotten_below) {
-                record.forget_oldest_reply();
-            }
-            record.bytes += weight(outcome);
-            record.replies.insert(sequence, Arc::new(outcome.clone()));
-            while (record.replies.len() > REPLIES_KEPT || record.bytes > REPLY_BYTES_KEPT)
-                && record.replies.len() > 1
-                && let Some(oldest) = record.replies.first()
-            {
-                record.forget_oldest_reply();
-                record.forgotten_below = record.forgotten_below.max(oldest + 1);
-            }
-        });
-        self.forget_replies_beyond(ALL_REPLY_BYTES_KEPT);
-    }
-
-    /// Those of the clients that were heard of longest ago. The clients stay known: whoever asks again is told that it is too late,
-    /// where a change would be made twice otherwise.
-    fn forget_replies_beyond(&mut self, bytes: u64) {
-        while self.cluster.head.reply_bytes > bytes {
-            let Some((_, client)) = self.cluster.answered.get_min().copied() else { return };
-            self.change_client(client, |record| {
-                let newest = record.replies.last().unwrap_or(0);
-                let forgotten_below = record.forgotten_below.max(newest + 1);
-                *record = ClientRecord { heard: record.heard, forgotten_below, ..ClientRecord::default() };
-            });
-        }
-    }
-
-    /// Changes what is known of a client, which may be nothing yet. The sorted sets follow only where it moves in them: a client that
-    /// was heard in this second already stays where it is.
-    fn change_client(&mut self, client: ClientId, change: impl FnOnce(&mut ClientRecord)) {
-        let Cluster { head, clients, client_ages, answered, .. } = &mut *self.cluster;
-        let record = Arc::make_mut(clients.entry(client).or_default());
-        let before = (record.heard, !record.replies.is_empty());
-        let weight = record.weight();
-        change(record);
-        let after = (record.heard, !record.replies.is_empty());
-        head.reply_bytes = head.reply_bytes + record.weight() - weight;
-        // One that is new has no replies before, and one after.
-        if before != after {
-            client_ages.remove(&(before.0, client));
-            answered.remove(&(before.0, client));
-            client_ages.insert((after.0, client));
-            if after.1 {
-                answered.insert((after.0, client));
-            }
-        }
-    }
-
-    fn take_client(&mut self, client: ClientId) -> Option<Arc<ClientRecord>> {
-        let record = self.cluster.clients.remove(&client)?;
-        self.cluster.head.reply_bytes -= record.weight();
-        self.cluster.client_ages.remove(&(record.heard, client));
-        self.cluster.answered.remove(&(record.heard, client));
-        Some(record)
-    }
-
-    pub(crate) fn forget_silent_clients(&mut self) {
-        let now = self.now();
-        while let Some((heard, client)) = self.cluster.client_ages.get_min().copied() {
-            if now.saturating_sub(heard) < CLIENT_FORGOTTEN_AFTER {
-                break;
-            }
-            self.take_client(client);
-        }
-    }
-
-    fn forget_oldest_client(&mut self) {
-        if let Some((_, client)) = self.cluster.client_ages.get_min().copied() {
-            self.take_client(client);
-        }
     }
 }
 
@@ -253,6 +159,99 @@ fn within_bounds(mut changed: Changed) -> Changed {
     changed
 }
 
+/// The reply to a request that was applied before; `None` if the request is new.
+fn earlier_reply(cluster: &Cluster, client: ClientId, sequence: u64) -> Option<Outcome> {
+    let too_late = Err(Rejection::TooLateToTell);
+    // A client begins at 1, so an unknown client with a higher number has been forgotten.
+    let Some(record) = cluster.clients.get(&client) else { return (sequence > 1).then_some(too_late) };
+    let reply = record.replies.get(sequence).map(|reply| reply.as_ref().clone());
+    reply.or((sequence < record.forgotten_below).then_some(too_late))
+}
+
+fn take_client(cluster: &mut Cluster, client: ClientId) -> Option<Arc<ClientRecord>> {
+    let record = cluster.clients.remove(&client)?;
+    cluster.head.reply_bytes -= record.weight();
+    cluster.client_ages.remove(&(record.heard, client));
+    cluster.answered.remove(&(record.heard, client));
+    Some(record)
+}
+
+/// Changes what is known of a client, which may be nothing yet. The sorted sets follow only where it moves in them: a client that
+/// was heard in this second already stays where it is.
+fn change_client(cluster: &mut Cluster, client: ClientId, change: impl FnOnce(&mut ClientRecord)) {
+    let Cluster { head, clients, client_ages, answered, .. } = &mut *cluster;
+    let record = Arc::make_mut(clients.entry(client).or_default());
+    let before = (record.heard, !record.replies.is_empty());
+    let weight = record.weight();
+    change(record);
+    let after = (record.heard, !record.replies.is_empty());
+    head.reply_bytes = head.reply_bytes + record.weight() - weight;
+    // One that is new has no replies before, and one after.
+    if before != after {
+        client_ages.remove(&(before.0, client));
+        answered.remove(&(before.0, client));
+        client_ages.insert((after.0, client));
+        if after.1 {
+            answered.insert((after.0, client));
+        }
+    }
+}
+
+/// Those of the clients that were heard of longest ago. The clients stay known: whoever asks again is told that it is too late,
+/// where a change would be made twice otherwise.
+fn forget_replies_beyond(cluster: &mut Cluster, bytes: u64) {
+    while cluster.head.reply_bytes > bytes {
+        let Some((_, client)) = cluster.answered.get_min().copied() else { return };
+        change_client(cluster, client, |record| {
+            let newest = record.replies.last().unwrap_or(0);
+            let forgotten_below = record.forgotten_below.max(newest + 1);
+            *record = ClientRecord { heard: record.heard, forgotten_below, ..ClientRecord::default() };
+        });
+    }
+}
+
+fn remember(cluster: &mut Cluster, client: ClientId, sequence: u64, lowest: u64, outcome: &Outcome) {
+    // To the second: a client that makes thousands of changes moves once in the sets that go by this.
+    let heard = Duration::from_secs(cluster.head.now.as_secs());
+    let is_full = cluster.clients.len() >= CLIENTS_KEPT;
+    if is_full
+        && !cluster.clients.contains_key(&client)
+        && let Some((_, oldest)) = cluster.client_ages.get_min().copied()
+    {
+        take_client(cluster, oldest);
+    }
+    change_client(cluster, client, |record| {
+        record.heard = heard;
+        // A client never waits for a sequence above its newest one, whatever it claims.
+        record.forgotten_below = record.forgotten_below.max(lowest.min(sequence));
+        while record.replies.first().is_some_and(|oldest| oldest < record.forgotten_below) {
+            record.forget_oldest_reply();
+        }
+        record.bytes += weight(outcome);
+        record.replies.insert(sequence, Arc::new(outcome.clone()));
+        while (record.replies.len() > REPLIES_KEPT || record.bytes > REPLY_BYTES_KEPT)
+            && record.replies.len() > 1
+            && let Some(oldest) = record.replies.first()
+        {
+            record.forget_oldest_reply();
+            record.forgotten_below = record.forgotten_below.max(oldest + 1);
+        }
+    });
+    forget_replies_beyond(cluster, ALL_REPLY_BYTES_KEPT);
+}
+
+pub(crate) fn forget_silent_clients(cluster: &mut Cluster) {
+    while let Some(client) = silent_client(cluster) {
+        take_client(cluster, client);
+    }
+}
+
+/// A client that has been silent for so long that it is to be forgotten.
+pub(crate) fn silent_client(cluster: &Cluster) -> Option<ClientId> {
+    let (heard, client) = cluster.client_ages.get_min()?;
+    (cluster.head.now.saturating_sub(*heard) >= CLIENT_FORGOTTEN_AFTER).then_some(*client)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -265,7 +264,7 @@ mod tests {
         let clients = u128::from(ALL_REPLY_BYTES_KEPT / REPLY_BYTES_KEPT) + 2;
         for client in 0..clients {
             change.cluster.head.now += Duration::from_secs(1);
-            change.remember(ClientId(client), 1, 1, &long());
+            remember(change.cluster, ClientId(client), 1, 1, &long());
         }
         let mut ask_again = |client| {
             let pause = pando_protocol::message::Change::Pause("/t/a".parse().unwrap());

@@ -129,181 +129,108 @@ pub struct Event {
     pub text: String,
 }
 
-/// Kinds of events. Variants are only ever appended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum EventKind {
-    /// A spec was applied and changed something.
-    TreeApplied,
-    /// A tree and all its processes are gone.
-    TreeDeleted,
-    /// A tree's root spent its budget.
-    TreeFailed,
-    /// An operator cleared a failed tree.
-    TreeCleared,
-    /// A supervisor spent its budget.
-    Escalated,
-    /// A supervisor is up again.
-    SupervisorStarted,
-    /// A supervisor ended with its significant children.
-    SupervisorEnded,
-    /// A run was assigned to a node.
-    ChildAssigned,
-    /// A run was started.
-    ChildStarted,
-    /// A run is ready.
-    ChildReady,
-    /// A run ended.
-    ChildExited,
-    /// A child found no room and waits from now on; or many of a tree, told of its root.
-    ChildWaiting,
-    /// An operator stopped a member.
-    MemberStopped,
-    /// An operator let a member start.
-    MemberStarted,
-    /// An operator restarted a member.
-    MemberRestarted,
-    /// A node got a session.
-    NodeUp,
-    /// A node said that it goes.
-    NodeLeaving,
-    /// A node said that nothing runs there any more.
-    NodeLeft,
-    /// A session ended without its node's word.
-    NodeLost,
-    /// The rules have a new version.
-    RulesRaised,
-    /// A member of a group ended, and others are taken down and started again with it.
-    GroupRestarts,
-    /// All members of a group have started, each after the one before was ready.
-    GroupStarted,
-    /// An operator drains a node.
-    NodeDrained,
-    /// A drained node takes work again.
-    NodeUndrained,
-    /// An operator removed a node that was gone.
-    NodeRemoved,
-    /// An operator stopped a member as dangerous to start.
-    MemberQuarantined,
-    /// A rule panicked on what was due: a bug. It was left out.
-    RulePanicked,
-    /// The node of a run that is kept fell silent: nobody knows if it runs, and nothing is started in its place.
-    ChildUnreachable,
-    /// The node of a run that was unreachable is back, and the run with it.
-    ChildReachable,
-    /// A message was set aside as a dead letter.
-    MessageDead,
-    /// A worker is taken for sick.
-    WorkerSick,
-    /// A worker that was taken for sick succeeded with something.
-    WorkerWell,
-    /// An operator paused a mailbox.
-    MailboxPaused,
-    /// An operator resumed a mailbox.
-    MailboxResumed,
-    /// A mailbox was taken out of its tree.
-    MailboxClosed,
-    /// An operator redrove dead letters.
-    LettersRedriven,
-    /// An operator purged messages.
-    MailPurged,
-    /// Another node leads.
-    LeaderElected,
-    /// A node got a vote or lost it, or gets the log from now on or not any more.
-    MemberChanged,
-}
-
-impl EventKind {
-    /// Every kind, in order.
-    pub const ALL: [Self; 39] = [
-        Self::TreeApplied,
-        Self::TreeDeleted,
-        Self::TreeFailed,
-        Self::TreeCleared,
-        Self::Escalated,
-        Self::SupervisorStarted,
-        Self::SupervisorEnded,
-        Self::ChildAssigned,
-        Self::ChildStarted,
-        Self::ChildReady,
-        Self::ChildExited,
-        Self::ChildWaiting,
-        Self::MemberStopped,
-        Self::MemberStarted,
-        Self::MemberRestarted,
-        Self::NodeUp,
-        Self::NodeLeaving,
-        Self::NodeLeft,
-        Self::NodeLost,
-        Self::RulesRaised,
-        Self::GroupRestarts,
-        Self::GroupStarted,
-        Self::NodeDrained,
-        Self::NodeUndrained,
-        Self::NodeRemoved,
-        Self::MemberQuarantined,
-        Self::RulePanicked,
-        Self::ChildUnreachable,
-        Self::ChildReachable,
-        Self::MessageDead,
-        Self::WorkerSick,
-        Self::WorkerWell,
-        Self::MailboxPaused,
-        Self::MailboxResumed,
-        Self::MailboxClosed,
-        Self::LettersRedriven,
-        Self::MailPurged,
-        Self::LeaderElected,
-        Self::MemberChanged,
-    ];
-
-    /// The stable word for it.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::TreeApplied => "tree_applied",
-            Self::TreeDeleted => "tree_deleted",
-            Self::TreeFailed => "tree_failed",
-            Self::TreeCleared => "tree_cleared",
-            Self::Escalated => "escalated",
-            Self::SupervisorStarted => "supervisor_started",
-            Self::SupervisorEnded => "supervisor_ended",
-            Self::ChildAssigned => "child_assigned",
-            Self::ChildStarted => "child_started",
-            Self::ChildReady => "child_ready",
-            Self::ChildExited => "child_exited",
-            Self::ChildWaiting => "child_waiting",
-            Self::MemberStopped => "member_stopped",
-            Self::MemberStarted => "member_started",
-            Self::MemberRestarted => "member_restarted",
-            Self::NodeUp => "node_up",
-            Self::NodeLeaving => "node_leaving",
-            Self::NodeLeft => "node_left",
-            Self::NodeLost => "node_lost",
-            Self::RulesRaised => "rules_raised",
-            Self::GroupRestarts => "group_restarts",
-            Self::GroupStarted => "group_started",
-            Self::NodeDrained => "node_drained",
-            Self::NodeUndrained => "node_undrained",
-            Self::NodeRemoved => "node_removed",
-            Self::MemberQuarantined => "member_quarantined",
-            Self::RulePanicked => "rule_panicked",
-            Self::ChildUnreachable => "child_unreachable",
-            Self::ChildReachable => "child_reachable",
-            Self::MessageDead => "message_dead",
-            Self::WorkerSick => "worker_sick",
-            Self::WorkerWell => "worker_well",
-            Self::MailboxPaused => "mailbox_paused",
-            Self::MailboxResumed => "mailbox_resumed",
-            Self::MailboxClosed => "mailbox_closed",
-            Self::LettersRedriven => "letters_redriven",
-            Self::MailPurged => "mail_purged",
-            Self::LeaderElected => "leader_elected",
-            Self::MemberChanged => "member_changed",
-        }
-    }
-}
-
 impl std::fmt::Display for Batch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} commands at {:?}", self.commands.len(), self.stamp.at)
     }
+}
+
+/// Declares [`EventKind`] from one list of variants and their names.
+macro_rules! event_kinds {
+    ($($(#[$doc:meta])* $kind:ident = $name:literal,)*) => {
+        /// Kinds of events. Variants are only ever appended.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub enum EventKind { $($(#[$doc])* $kind,)* }
+
+        impl EventKind {
+            /// All kinds.
+            pub const ALL: [Self; [$($name),*].len()] = [$(Self::$kind),*];
+
+            /// The name that users see.
+            pub fn as_str(self) -> &'static str {
+                match self { $(Self::$kind => $name,)* }
+            }
+        }
+    };
+}
+
+event_kinds! {
+    /// A spec was applied and changed something.
+    TreeApplied = "tree_applied",
+    /// A tree and all its processes are gone.
+    TreeDeleted = "tree_deleted",
+    /// A tree's root spent its budget.
+    TreeFailed = "tree_failed",
+    /// An operator cleared a failed tree.
+    TreeCleared = "tree_cleared",
+    /// A supervisor spent its budget.
+    Escalated = "escalated",
+    /// A supervisor is up again.
+    SupervisorStarted = "supervisor_started",
+    /// A supervisor ended with its significant children.
+    SupervisorEnded = "supervisor_ended",
+    /// A run was assigned to a node.
+    ChildAssigned = "child_assigned",
+    /// A run was started.
+    ChildStarted = "child_started",
+    /// A run is ready.
+    ChildReady = "child_ready",
+    /// A run ended.
+    ChildExited = "child_exited",
+    /// A child found no room and waits from now on; or many of a tree, told of its root.
+    ChildWaiting = "child_waiting",
+    /// An operator stopped a member.
+    MemberStopped = "member_stopped",
+    /// An operator let a member start.
+    MemberStarted = "member_started",
+    /// An operator restarted a member.
+    MemberRestarted = "member_restarted",
+    /// A node got a session.
+    NodeUp = "node_up",
+    /// A node said that it goes.
+    NodeLeaving = "node_leaving",
+    /// A node said that nothing runs there any more.
+    NodeLeft = "node_left",
+    /// A session ended without its node's word.
+    NodeLost = "node_lost",
+    /// The rules have a new version.
+    RulesRaised = "rules_raised",
+    /// A member of a group ended, and others are taken down and started again with it.
+    GroupRestarts = "group_restarts",
+    /// All members of a group have started, each after the one before was ready.
+    GroupStarted = "group_started",
+    /// An operator drains a node.
+    NodeDrained = "node_drained",
+    /// A drained node takes work again.
+    NodeUndrained = "node_undrained",
+    /// An operator removed a node that was gone.
+    NodeRemoved = "node_removed",
+    /// An operator stopped a member as dangerous to start.
+    MemberQuarantined = "member_quarantined",
+    /// A rule panicked on what was due: a bug. It was left out.
+    RulePanicked = "rule_panicked",
+    /// The node of a run that is kept fell silent: nobody knows if it runs, and nothing is started in its place.
+    ChildUnreachable = "child_unreachable",
+    /// The node of a run that was unreachable is back, and the run with it.
+    ChildReachable = "child_reachable",
+    /// A message was set aside as a dead letter.
+    MessageDead = "message_dead",
+    /// A worker is taken for sick.
+    WorkerSick = "worker_sick",
+    /// A worker that was taken for sick succeeded with something.
+    WorkerWell = "worker_well",
+    /// An operator paused a mailbox.
+    MailboxPaused = "mailbox_paused",
+    /// An operator resumed a mailbox.
+    MailboxResumed = "mailbox_resumed",
+    /// A mailbox was taken out of its tree.
+    MailboxClosed = "mailbox_closed",
+    /// An operator redrove dead letters.
+    LettersRedriven = "letters_redriven",
+    /// An operator purged messages.
+    MailPurged = "mail_purged",
+    /// Another node leads.
+    LeaderElected = "leader_elected",
+    /// A node got a vote or lost it, or gets the log from now on or not any more.
+    MemberChanged = "member_changed",
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 
-use crate::apply::CLIENT_FORGOTTEN_AFTER;
+use crate::apply::{forget_silent_clients, silent_client};
 use crate::command::{Event, EventKind};
 use crate::state::change::Change;
 use crate::state::cluster::Cluster;
@@ -22,7 +22,7 @@ pub(crate) fn run(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
     let resumes = cluster.queue_resumes.take_if(|at| *at <= cluster.head.now).is_some();
     let cooled = cluster.cooldown.take_if(|cooldown| cooldown.until <= cluster.head.now);
     let resumes = resumes || cooled.is_some_and(|cooldown| cooldown.skipped);
-    if !resumes && first_timer(cluster).is_none() && !is_client_silent(cluster) {
+    if !resumes && first_timer(cluster).is_none() && silent_client(cluster).is_none() {
         return Vec::new();
     }
     let all = |change: &mut Change<'_>| {
@@ -34,7 +34,7 @@ pub(crate) fn run(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
             timer.run(change);
         }
         change.settle();
-        change.forget_silent_clients();
+        forget_silent_clients(change.cluster);
     };
     attempt(cluster, wall, all).unwrap_or_else(|| one_by_one(cluster, wall))
 }
@@ -51,7 +51,7 @@ fn one_by_one(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
     }
     // Where forgetting panics, clients stay known.
     let forgotten = attempt(cluster, wall, |change| {
-        change.forget_silent_clients();
+        forget_silent_clients(change.cluster);
     });
     events.extend(forgotten.unwrap_or_default());
     events
@@ -123,9 +123,4 @@ fn first_timer(cluster: &Cluster) -> Option<Timer> {
     let member = due(&cluster.timers).map(|(at, path)| Timer::Member(at, path));
     let member = member.or_else(|| cluster.departures.first().cloned().map(Timer::Departure));
     member.or_else(|| due(&cluster.mail_timers).map(|(at, path)| Timer::Mailbox(at, path)))
-}
-
-fn is_client_silent(cluster: &Cluster) -> bool {
-    let oldest = cluster.client_ages.get_min();
-    oldest.is_some_and(|(heard, _)| cluster.head.now.saturating_sub(*heard) >= CLIENT_FORGOTTEN_AFTER)
 }

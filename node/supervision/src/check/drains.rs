@@ -5,7 +5,7 @@ use pando_protocol::spec::Restart;
 
 use super::{Broken, processes};
 use crate::endings::exits::is_held_or_removed;
-use crate::placement::colocation::outermost;
+use crate::placement::colocation::colocated_by;
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, Stage, StopReason, SupervisorPhase};
 
@@ -42,7 +42,7 @@ pub(super) fn a_temporary_child_ends_with_the_last_of_its_group(
             let is_placed = after.process(other).is_some_and(|process| process.place.is_some());
             stays && !is_placed && is_there(after, other, &run.node) && !is_held_or_removed(after, other)
         };
-        let together = outermost(after, path).map_or_else(Vec::new, |by| after.walk(&by));
+        let together = colocated_by(after, path).map_or_else(Vec::new, |by| after.walk(&by));
         let mut places = together.iter().filter_map(|other| after.process(other)?.place.as_ref());
         let is_current = after.nodes.get(&run.node).is_some_and(|node| node.current == Some(run.session))
             && places.all(|place| place.node == run.node);

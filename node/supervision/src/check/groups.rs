@@ -7,7 +7,7 @@ use pando_protocol::spec::Restart;
 
 use super::{Broken, processes};
 use crate::placement::choice::{can_return, free, stays_with};
-use crate::placement::colocation::outermost;
+use crate::placement::colocation::colocated_by;
 use crate::placement::reservations::{is_kept, processes_to_start};
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Group, Node, Place, Process, ProcessPhase, Supervisor, SupervisorPhase};
@@ -160,7 +160,7 @@ pub(super) fn no_group_is_pending_while_all_of_it_fits_a_drained_node_it_goes_ba
             .partition(|path| is_kept(cluster.into(), path, true));
         let nodes: BTreeSet<&NodeName> =
             back.iter().filter_map(|path| cluster.process(path)?.place.as_ref()).map(|place| &place.node).collect();
-        let together: Vec<Path> = rest.iter().filter_map(|path| outermost(cluster, path)).collect();
+        let together: Vec<Path> = rest.iter().filter_map(|path| colocated_by(cluster, path)).collect();
         let is_one = together.is_empty() || (nodes.len() == 1 && together.iter().all(|by| path.is_within(by)));
         for name in nodes.into_iter().filter(|_| is_one) {
             let Some((node, session)) = cluster.nodes.get(name).and_then(|node| Some((node, node.current?))) else {
@@ -211,7 +211,7 @@ pub(super) fn waits_with_a_way_back_for(cluster: &Cluster, path: &Path) -> Optio
 /// Whether all of these, and all that stays together with one of them, are on a node or fit there, were it not drained.
 fn all_fit_beside(cluster: &Cluster, starting: &[Path], Place { node: name, .. }: &Place) -> bool {
     let Some(node) = cluster.nodes.get(name) else { return false };
-    let together = starting.iter().filter_map(|path| outermost(cluster, path)).flat_map(|by| cluster.walk(&by));
+    let together = starting.iter().filter_map(|path| colocated_by(cluster, path)).flat_map(|by| cluster.walk(&by));
     let all: BTreeSet<Path> = starting.iter().cloned().chain(together).collect();
     let mut needed: u64 = 0;
     for (path, process) in all.iter().filter_map(|path| Some((path, cluster.process(path)?))) {

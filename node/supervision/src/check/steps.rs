@@ -12,7 +12,7 @@ use super::{Broken, drains, mail, processes};
 use crate::apply::{REPLY_BYTES_KEPT, weight};
 use crate::endings::exits::is_held_or_removed;
 use crate::placement::choice::{can_return, can_return_alone, choose};
-use crate::placement::colocation::outermost;
+use crate::placement::colocation::colocated_by;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Member, Pending, Process, ProcessPhase, Run, Stage, StopReason, Supervisor,
     SupervisorPhase, Then,
@@ -341,7 +341,8 @@ fn what_stays_together_is_placed_together(before: &Cluster, after: &Cluster) -> 
         if before.run(path).is_some_and(|old| old.incarnation == run.incarnation || old.node == run.node) {
             continue;
         }
-        let Some(by) = outermost(after, path).filter(|by| before.supervisor(by).is_some_and(|by| by.colocate)) else {
+        let Some(by) = colocated_by(after, path).filter(|by| before.supervisor(by).is_some_and(|by| by.colocate))
+        else {
             continue;
         };
         let others: Vec<Path> = after.walk(&by).into_iter().filter(|other| other != path).collect();
@@ -389,7 +390,7 @@ fn a_drained_node_is_given_no_work(before: &Cluster, after: &Cluster) -> Result<
             return Err(format!("{path} was placed on {}, which is drained", run.node));
         }
         // What is alone can tell by itself that it need not be there.
-        let is_alone = outermost(after, path).is_none()
+        let is_alone = colocated_by(after, path).is_none()
             && path.parent().and_then(|at| after.supervisor(&at)).is_some_and(is_ungrouped);
         if is_alone
             && run.stopping.is_none()
@@ -420,7 +421,7 @@ fn has_to_be_beside(before: &Cluster, after: &Cluster, path: &Path, node: &NodeN
     let Some(group) = std::iter::successors(path.parent(), Path::parent).filter(is_group).last() else { return false };
     let back: BTreeSet<NodeName> =
         after.walk(&group).iter().filter(|other| *other != path).flat_map(goes_back_to).collect();
-    let together = outermost(after, path).map_or_else(Vec::new, |by| after.walk(&by));
+    let together = colocated_by(after, path).map_or_else(Vec::new, |by| after.walk(&by));
     let stays_with = || together.iter().any(|other| other != path && was_on(before, other, node));
     back.contains(node) || (!back.is_empty() && stays_with())
 }
@@ -473,7 +474,7 @@ fn a_move_has_its_place_before_it_begins(before: &Cluster, after: &Cluster) -> R
         }
         let was_decided = before.process(path).is_some_and(|process| process.place.is_some());
         if begins && !was_decided && member.restart != Restart::Temporary {
-            let with = outermost(after, path).map_or_else(Vec::new, |by| after.walk(&by));
+            let with = colocated_by(after, path).map_or_else(Vec::new, |by| after.walk(&by));
             let waits = |cluster: &Cluster, path: &Path| {
                 cluster.process(path).is_some_and(|process| matches!(process.phase, ProcessPhase::Pending(_)))
             };

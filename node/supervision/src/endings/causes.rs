@@ -31,16 +31,9 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &Over, s
                 Some(text) => evidence(text).to_owned(),
                 None => last_stderr(cluster, path, &run.node),
             };
-            match exit.how {
-                ExitHow::Code(code) => (Some(code), None, stderr),
-                ExitHow::Signal(signal) => (None, Some(signal), stderr),
-                ExitHow::StartFailed(_)
-                | ExitHow::Unready(_)
-                | ExitHow::ReaperLost
-                | ExitHow::Hung(_)
-                | ExitHow::Idle(_)
-                | ExitHow::Misbehaved(_) => (None, None, stderr),
-            }
+            let code = if let ExitHow::Code(code) = exit.how { Some(code) } else { None };
+            let signal = if let ExitHow::Signal(signal) = exit.how { Some(signal) } else { None };
+            (code, signal, stderr)
         }
     };
     let (incarnation, node) = (Some(run.incarnation), Some(run.node.clone()));
@@ -153,17 +146,11 @@ fn how(exit: &Exit) -> String {
 }
 
 fn rule_for(how: &ExitHow, spec: &ProcessSpec) -> Option<ExitAction> {
-    let ended = match how {
-        ExitHow::Code(code) => ExitMatch::Code(*code),
-        ExitHow::Signal(signal) => ExitMatch::Signal(*signal),
-        ExitHow::StartFailed(_)
-        | ExitHow::Unready(_)
-        | ExitHow::ReaperLost
-        | ExitHow::Hung(_)
-        | ExitHow::Idle(_)
-        | ExitHow::Misbehaved(_) => return None,
+    let applies = |when: &ExitMatch| match *when {
+        ExitMatch::Code(code) => *how == ExitHow::Code(code),
+        ExitMatch::Signal(signal) => *how == ExitHow::Signal(signal),
     };
-    spec.on_exit.iter().find(|rule| rule.when == ended).map(|rule| rule.action)
+    spec.on_exit.iter().find(|rule| applies(&rule.when)).map(|rule| rule.action)
 }
 
 /// What a rule of `on_exit` says about an ending; `None` where no rule does, or where it only makes the ending normal.

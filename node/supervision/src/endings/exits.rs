@@ -10,10 +10,14 @@ use pando_protocol::spec::{ExitAction, ProcessSpec, Restart};
 use crate::command::EventKind;
 use crate::endings::causes::{action_for, cause_of, is_service_stop};
 use crate::endings::intensity::{Budget, Crash, delay, dice};
-use crate::placement::choice::fits_elsewhere_alone;
-use crate::state::change::{Change, chain, escalated, human};
+use crate::nodes::drain::is_temporary;
+use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone};
+use crate::placement::colocation::is_drained;
+use crate::placement::reservations::has_place;
+use crate::state::change::{Change, budget, chain, escalated, human, when};
 use crate::state::cluster::{Cluster, DownReason, ProcessPhase, Refusal, Run, Stage, StopReason};
-use crate::tree::supervisors::Escalation;
+use crate::tree::strategies::{group_decision, is_group, is_paid_for, is_taken_down, is_taken_down_with};
+use crate::tree::supervisors::{Escalation, crashes_in};
 use crate::versions::RULES_4;
 
 /// Endings in a row that may go unpaid; the next is charged whatever it is, so that nothing restarts for ever for free.
@@ -103,9 +107,7 @@ impl Change<'_> {
     /// Frees what the run took of its node.
     fn take_off(&mut self, path: &Path, run: &Run) {
         if let Some(session) = self.session(&run.node, run.session) {
-            session.assigned.remove(path);
-            session.used -= run.slots;
-            session.revision += 1;
+            session.remove_run(path, run.slots);
             if session.silent && session.assigned.is_empty() {
                 self.node(&run.node).sessions.remove(&run.session); // It stood for this run alone.
             }
@@ -127,7 +129,7 @@ impl Change<'_> {
     /// Why a child that ended is not to run again now, whatever its ending was; `None` where its restart type decides.
     fn unwanted(&mut self, path: &Path, run: &Run) -> Option<&'static str> {
         // A temporary child that ends by itself has come to its own end, whatever its group is about.
-        let own_end = self.member(path).restart == Restart::Temporary && run.stopping.is_none();
+        let own_end = is_temporary(self.cluster, path) && run.stopping.is_none();
         let parent = path.parent().map(|parent| self.supervisor(&parent).is_up());
         let member = self.member(path);
         if member.handover.is_some() {
@@ -138,7 +140,7 @@ impl Change<'_> {
             Some("nobody: its supervisor stops")
         } else if member.is_held() {
             Some("nobody: an operator stopped it")
-        } else if self.is_taken_down(path) && !own_end {
+        } else if is_taken_down(self.cluster, path) && !own_end {
             Some("nobody: its group restarts")
         } else {
             None
@@ -146,9 +148,9 @@ impl Change<'_> {
     }
 
     fn stay_down(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, why: &str, brake: Duration) {
-        let unbegun = !self.has_begun(run);
+        let unbegun = !has_begun(run);
         let is_temporary = self.member(path).restart == Restart::Temporary;
-        let decision = match self.is_taken_down(path) {
+        let decision = match is_taken_down(self.cluster, path) {
             _ if self.member(path).handover.is_some() => "starts again with the new spec",
             true if is_temporary && !unbegun => "not restarted",
             true => "starts again with its group",
@@ -158,10 +160,10 @@ impl Change<'_> {
         if self.member(path).removed {
             return self.forget(path);
         }
-        self.delay_group(path, self.owed(run).max(brake)); // Before its group can go on.
-        if self.is_taken_down(path) && unbegun {
+        self.delay_group(path, owed(self.cluster, run).max(brake)); // Before its group can go on.
+        if is_taken_down(self.cluster, path) && unbegun {
             self.set_down(path, DownReason::Supervisor);
-        } else if self.is_taken_down(path) {
+        } else if is_taken_down(self.cluster, path) {
             self.down_with_group(path);
         } else {
             self.release_place(path);
@@ -181,9 +183,9 @@ impl Change<'_> {
         let refused = cause.innermost().is_some_and(|cause| cause.class == CauseClass::StartFailed);
         let has_finished = self.process(path).has_finished();
         let returns = !has_finished && !is_held_or_removed(self.cluster, path);
-        let with_group = self.is_taken_down_with(path);
+        let with_group = is_taken_down_with(self.cluster, path);
         let with_supervisor = path.parent().is_some_and(|parent| self.supervisor(&parent).is_stopping());
-        if returns && self.is_drained(&run.node) && (with_group || with_supervisor) {
+        if returns && is_drained(self.cluster, &run.node) && (with_group || with_supervisor) {
             self.keep_way_back(path, run);
         } else if returns && with_group && !refused {
             self.keep_place_of(path, run);
@@ -192,9 +194,9 @@ impl Change<'_> {
 
     /// Starts a child again whose ending nobody pays for: alone, or with the group that it belongs to.
     fn start_again_as_member(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str, after: Duration) {
-        match path.parent().filter(|parent| self.is_group(parent)) {
+        match path.parent().filter(|parent| is_group(self.cluster, parent)) {
             Some(group) => {
-                self.note(path, cause, false, payer.into(), self.group_decision(path, after));
+                self.note(path, cause, false, payer.into(), group_decision(path, after));
                 self.restart_group(&group, path, after, false);
                 self.keep_place_with_group(path, run, cause);
             }
@@ -206,12 +208,7 @@ impl Change<'_> {
     }
 
     fn start_again(&mut self, path: &Path, cause: &Arc<CauseChain>, payer: &str, after: Duration) {
-        let decision = if after.is_zero() {
-            "starts again at once".into()
-        } else {
-            format!("starts again after {}", human(after))
-        };
-        self.note(path, cause, false, payer.into(), decision);
+        self.note(path, cause, false, payer.into(), format!("starts again {}", when(after)));
         self.wait_for_place(path, after);
     }
 
@@ -220,15 +217,15 @@ impl Change<'_> {
         match run.stopping {
             // One that has never run has nothing behind it that must not be done again.
             Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move)
-                if self.member(path).restart == Restart::Temporary && self.has_begun(run) =>
+                if is_temporary(self.cluster, path) && has_begun(run) =>
             {
                 self.cut_short(path, cause);
             }
             Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move) => {
-                let owed = self.owed(run).max(brake);
+                let owed = owed(self.cluster, run).max(brake);
                 self.start_again_as_member(path, run, cause, "nobody: we asked for it", owed);
             }
-            Some(StopReason::Update) if self.cluster.follows(RULES_4) && self.has_place(path) => {
+            Some(StopReason::Update) if self.cluster.follows(RULES_4) && has_place(self.view(), path) => {
                 self.start_again(path, cause, "nobody: we asked for it", brake);
             }
             _ => self.start_again_in_place(path, run, cause, "nobody: we asked for it", brake),
@@ -238,7 +235,7 @@ impl Change<'_> {
     /// Starts a child again where it ran, as long as its node can take it: a working folder and warm caches are worth keeping.
     fn start_again_in_place(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str, after: Duration) {
         self.start_again(path, cause, payer, after);
-        if self.can_stay(path, run) {
+        if can_stay(self.view(), path, run) {
             self.stop_waiting(path);
             self.assign(path, run.node.clone(), run.session, Some(run.incarnation), after);
         } else {
@@ -248,27 +245,11 @@ impl Change<'_> {
 
     fn lost(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, brake: Duration) {
         let was_to_restart = matches!(run.stopping, Some(StopReason::Restart | StopReason::Update));
-        if self.member(path).restart == Restart::Temporary && !was_to_restart {
+        if is_temporary(self.cluster, path) && !was_to_restart {
             return self.cut_short(path, cause);
         }
-        let owed = if was_to_restart { Duration::ZERO } else { self.owed(run) };
+        let owed = if was_to_restart { Duration::ZERO } else { owed(self.cluster, run) };
         self.start_again_as_member(path, run, cause, "nobody: its node was lost", owed.max(brake));
-    }
-
-    /// Whether a run that is over was ever started.
-    fn has_begun(&self, run: &Run) -> bool {
-        !matches!(run.stage, Stage::Assigned)
-    }
-
-    /// What is left of the delay of a run that had not started yet: going to another node does not shorten it.
-    fn owed(&self, run: &Run) -> Duration {
-        let waited = self.now().saturating_sub(run.since);
-        let waits = matches!(run.stage, Stage::Assigned);
-        if waits { run.delay.saturating_sub(waited) } else { Duration::ZERO }
-    }
-
-    fn end_temporary(&mut self, path: &Path, cause: &Arc<CauseChain>) {
-        self.finish(path, cause, NEVER_RESTARTED);
     }
 
     /// A temporary child ended because its node was to be empty, or is lost. It is gone, but nothing says that its work is done: so its
@@ -278,25 +259,20 @@ impl Change<'_> {
     }
 
     fn reaper_lost(&mut self, path: &Path, run: &Run, cause: Arc<CauseChain>) {
-        if self.member(path).restart == Restart::Temporary {
-            return self.end_temporary(path, &cause);
+        if is_temporary(self.cluster, path) {
+            return self.finish(path, &cause, NEVER_RESTARTED);
         }
-        if !self.may_go_unpaid(path) {
+        if self.member(path).unpaid >= MAX_UNPAID {
             return self.pay_and_restart(path, run, cause);
         }
         let member = self.member(path);
         member.unpaid += 1;
         let wait = delay(&member.backoff, 0, dice(path, run.incarnation.0));
         let payer = "nobody: its reaper was killed";
-        match path.parent().filter(|parent| self.is_group(parent)) {
+        match path.parent().filter(|parent| is_group(self.cluster, parent)) {
             Some(_) => self.start_again_as_member(path, run, &cause, payer, wait),
             None => self.start_again_in_place(path, run, &cause, payer, wait),
         }
-    }
-
-    /// Whether one more ending of a child may go unpaid: nothing restarts for ever for free.
-    fn may_go_unpaid(&mut self, path: &Path) -> bool {
-        self.member(path).unpaid < MAX_UNPAID
     }
 
     /// The node pays until two nodes, or all that could take the child, refused it; then the budget.
@@ -304,16 +280,16 @@ impl Change<'_> {
         self.note_refusal(path, run, &cause);
         let refused = &self.process(path).refused_by;
         let enough = refused.len() >= REFUSALS_BEFORE_CHARGE;
-        if self.member(path).restart == Restart::Temporary {
+        if is_temporary(self.cluster, path) {
             return self.temporary_start_failed(path, run, &cause, enough);
         }
-        let another = self.could_start_elsewhere(path);
-        if enough || !another || !self.may_go_unpaid(path) {
+        let another = could_start_elsewhere(self.cluster, path);
+        if enough || !another || self.member(path).unpaid >= MAX_UNPAID {
             return self.pay_and_restart(path, run, cause);
         }
         self.member(path).unpaid += 1;
         self.note_another_try(path, run, &cause);
-        match path.parent().filter(|parent| self.is_group(parent)) {
+        match path.parent().filter(|parent| is_group(self.cluster, parent)) {
             Some(group) => {
                 self.restart_group(&group, path, Duration::ZERO, false);
                 self.keep_place_with_group(path, run, &cause);
@@ -328,8 +304,8 @@ impl Change<'_> {
     /// What was never started has not run, so a temporary child is tried elsewhere, too; but alone, since its end restarts nothing.
     fn temporary_start_failed(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, enough: bool) {
         let another = fits_elsewhere_alone(self.view(), path);
-        if enough || !another || self.is_taken_down(path) {
-            return self.end_temporary(path, cause);
+        if enough || !another || is_taken_down(self.cluster, path) {
+            return self.finish(path, cause, NEVER_RESTARTED);
         }
         self.note_another_try(path, run, cause);
         self.wait_for_place(path, Duration::ZERO);
@@ -367,24 +343,22 @@ impl Change<'_> {
                 self.escalate_at_once(path, cause);
             }
             (Some(ExitAction::Restart), _) | (_, Restart::Permanent) => self.pay_and_restart(path, run, cause),
-            (_, Restart::Transient) if !normal => {
-                self.pay_and_restart(path, run, cause);
-            }
+            (_, Restart::Transient) if !normal => self.pay_and_restart(path, run, cause),
             (_, Restart::Transient) => self.finish(path, &cause, "nobody: a normal ending of a transient child"),
-            (_, Restart::Temporary) => self.end_temporary(path, &cause),
+            (_, Restart::Temporary) => self.finish(path, &cause, NEVER_RESTARTED),
         }
     }
 
     /// A message that the worker had started pays, so the budget does not.
     fn message_pays(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str) {
-        if self.member(path).restart == Restart::Temporary {
+        if is_temporary(self.cluster, path) {
             return self.finish(path, cause, payer);
         }
         let stir = self.cluster.head.next_incarnation;
         let member = self.member(path);
         let wait = delay(&member.backoff, member.delays, dice(path, stir));
         member.delays = member.delays.saturating_add(1);
-        match path.parent().filter(|parent| self.is_group(parent)) {
+        match path.parent().filter(|parent| is_group(self.cluster, parent)) {
             Some(_) => self.start_again_as_member(path, run, cause, payer, wait),
             None => self.start_again_in_place(path, run, cause, payer, wait),
         }
@@ -414,10 +388,10 @@ impl Change<'_> {
     /// that budget.
     fn pay_and_restart(&mut self, path: &Path, run: &Run, cause: Arc<CauseChain>) {
         let Some(parent) = path.parent() else { return };
-        if self.is_paid_for(&parent) {
+        if is_paid_for(self.cluster, &parent) {
             let payer = "nobody: its group restarts already, and that is paid for".to_owned();
             let wait = self.unpaid_delay(path);
-            self.note(path, &cause, false, payer, self.group_decision(path, wait));
+            self.note(path, &cause, false, payer, group_decision(path, wait));
             self.restart_group(&parent, path, wait, true);
             return self.keep_place_with_group(path, run, &cause);
         }
@@ -443,13 +417,11 @@ impl Change<'_> {
         let Some(intensity) = process.spec.intensity else { return Own::Passed(cause.clone(), None) };
         let crash = Crash { at, child: path.clone(), cause: cause.clone() };
         match process.window.charge(intensity, crash) {
-            Budget::Pays { spent } => {
-                Own::Paid(format!("its own budget: {spent} of {} spent", crate::state::change::budget(intensity)))
-            }
+            Budget::Pays { spent } => Own::Paid(format!("its own budget: {spent} of {} spent", budget(intensity))),
             Budget::Unlimited => Own::Paid("its own budget: unlimited".into()),
             Budget::Spent { crashes, within } => {
                 process.window.crashes.clear();
-                let message = self.crashes_in(crashes, within);
+                let message = crashes_in(self.cluster, crashes, within);
                 let outer = cause.as_ref().clone().below(escalated(path, message));
                 Own::Passed(Arc::new(outer), Some("its own budget, which is spent".into()))
             }
@@ -459,14 +431,14 @@ impl Change<'_> {
     /// A crash restart stays on its node; placement decides only where that cannot take it.
     fn restart_process(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: String) {
         let wait = self.next_delay(path, cause);
-        if let Some(group) = path.parent().filter(|parent| self.is_group(parent)) {
-            self.note(path, cause, true, payer, self.group_decision(path, wait));
+        if let Some(group) = path.parent().filter(|parent| is_group(self.cluster, parent)) {
+            self.note(path, cause, true, payer, group_decision(path, wait));
             self.restart_group(&group, path, wait, true);
             return self.keep_place_with_group(path, run, cause);
         }
         self.note(path, cause, true, payer, format!("restarts after {}", human(wait)));
         let refused = matches!(cause.innermost(), Some(cause) if cause.class == CauseClass::StartFailed);
-        if !refused && self.can_stay(path, run) {
+        if !refused && can_stay(self.view(), path, run) {
             self.assign(path, run.node.clone(), run.session, Some(run.incarnation), wait);
         } else {
             self.wait_for_place(path, wait);
@@ -487,4 +459,16 @@ pub(super) enum Own {
     Paid(String),
     /// On to the supervisor's, with this cause; what the child's own account said, where it has one.
     Passed(Arc<CauseChain>, Option<String>),
+}
+
+/// What is left of the delay of a run that had not started yet: going to another node does not shorten it.
+fn owed(cluster: &Cluster, run: &Run) -> Duration {
+    let waited = cluster.head.now.saturating_sub(run.since);
+    let waits = matches!(run.stage, Stage::Assigned);
+    if waits { run.delay.saturating_sub(waited) } else { Duration::ZERO }
+}
+
+/// Whether a run that is over was ever started.
+fn has_begun(run: &Run) -> bool {
+    !matches!(run.stage, Stage::Assigned)
 }

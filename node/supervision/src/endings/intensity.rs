@@ -64,11 +64,7 @@ impl Window {
     }
 
     fn forget(&mut self, now: Duration, within: Duration) {
-        let counts = |then: Duration| {
-            let ago = now.saturating_sub(then);
-            ago < within
-        };
-        while self.crashes.front().is_some_and(|crash| !counts(crash.at)) {
+        while self.crashes.front().is_some_and(|crash| now.saturating_sub(crash.at) >= within) {
             self.crashes.pop_front();
         }
     }

@@ -16,25 +16,30 @@ use pando_protocol::spec::{Restart, Strategy};
 use crate::command::EventKind;
 use crate::endings::exits::is_held_or_removed;
 use crate::placement::choice::{choose, free, lacking_labels, nodes_that_fit, nothing_fits};
-use crate::placement::colocation::{colocation, has_its_last_run, is_to_run, kept_together_by};
+use crate::placement::colocation::{colocated_by, colocation, has_its_last_run, is_to_run, returns};
+use crate::placement::reservations::{has_place, keeps_way_back};
 use crate::placement::waiting::{Reasons, cooldown};
 use crate::state::change::Change;
-use crate::state::cluster::{Body, Cluster, Node, ProcessPhase, Run, Stage, StopReason, SupervisorPhase};
-use crate::state::index::{Turn, open_nodes};
+use crate::state::cluster::{Cluster, Node, ProcessPhase, Run, Stage, StopReason, Supervisor, SupervisorPhase};
+use crate::state::index::{Sought, Turn, open_nodes};
 use crate::state::steps::{CHILD, NEXT_STEP, is_large};
-
-use crate::tree::stopping::{GoingDown, going_down};
-use crate::tree::strategies::{is_startable, restarting_with};
+use crate::state::subtree::upwards;
+use crate::tree::stopping::going_down;
+use crate::tree::strategies::{is_group, is_startable, is_taken_down_with, restarting_with};
+use crate::versions::RULES_3;
 
 impl Change<'_> {
     /// A run has to end because its node goes or is drained, or has no room for all that it stays together with: alone, or with the group that it belongs to, in that one's order.
     pub fn take_away(&mut self, path: &Path, reason: StopReason) {
         // What is being stopped already, or by its group in its turn, needs no further word.
-        if self.cluster.run(path).is_none_or(|run| run.stopping.is_some()) || self.is_taken_down_with(path) {
+        if self.cluster.run(path).is_none_or(|run| run.stopping.is_some()) || is_taken_down_with(self.cluster, path) {
             return;
         }
         let is_temporary = self.member(path).restart == Restart::Temporary; // Its end restarts nothing.
-        match path.parent().filter(|parent| !is_temporary && self.is_group(parent) && self.supervisor(parent).is_up()) {
+        match path
+            .parent()
+            .filter(|parent| !is_temporary && is_group(self.cluster, parent) && self.supervisor(parent).is_up())
+        {
             Some(group) => self.restart_group_for(&group, path, "has to leave its node", Duration::ZERO, false),
             None => self.stop_run(path, reason),
         }
@@ -43,10 +48,11 @@ impl Change<'_> {
     /// Gives a node no more work and moves what runs there. Lists what is to move, what has its next run there for lack of another
     /// place, and what has left and is not ready again: the same when it is said again.
     pub fn drain(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
-        let known = self.known_node(name)?;
+        let known = known_node(self.cluster, name)?;
         let was_drained = known.drained;
         let mut moves: BTreeSet<Path> = runs_on(known).into_iter().collect();
-        moves.extend(goes_to(self.cluster, known));
+        let reserved = known.sessions.values().flat_map(|session| &session.kept);
+        moves.extend(reserved.filter(|path| !is_held_or_removed(self.cluster, path)).cloned());
         if !was_drained {
             self.unindexed.extend(runs_on(known));
             self.node(name).drained = true; // Places that are kept there are ways back from here on.
@@ -62,9 +68,9 @@ impl Change<'_> {
 
     /// Gives a drained node work again.
     pub fn undrain(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
-        if self.known_node(name)?.drained {
+        if known_node(self.cluster, name)?.drained {
             self.node(name).drained = false;
-            self.unindexed.extend(runs_on(self.known_node(name)?));
+            self.unindexed.extend(runs_on(known_node(self.cluster, name)?));
             self.event(EventKind::NodeUndrained, None, Some(name), format!("{name} takes work again"));
             self.room_changed = true;
         }
@@ -73,7 +79,7 @@ impl Change<'_> {
 
     /// Forgets a node that is gone for good.
     pub fn remove_node(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
-        let known = self.known_node(name)?;
+        let known = known_node(self.cluster, name)?;
         if !known.sessions.is_empty() {
             let why = match (known.current, runs_on(known).len()) {
                 (Some(_), 0) => format!("is up: stop its process first, and then remove {name}"),
@@ -96,7 +102,7 @@ impl Change<'_> {
 
     /// Forgets a node whose machine is gone, by the oath of an operator: what was kept there has ended, and starts elsewhere.
     pub fn remove_dead_node(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
-        let known = self.known_node(name)?;
+        let known = known_node(self.cluster, name)?;
         if known.leases() > 0 {
             let why = match known.current {
                 Some(_) => format!("is up: stop its process first, and then remove {name}"),
@@ -120,12 +126,11 @@ impl Change<'_> {
         Ok(Vec::new())
     }
 
-    fn known_node(&self, name: &NodeName) -> Result<&Node, Rejection> {
-        self.cluster.nodes.get(name).map(AsRef::as_ref).ok_or_else(|| Rejection::NoSuchNode(name.clone()))
-    }
-
     /// Moves runs off drained nodes, and tries only those for which another node has room.
     pub fn drain_into_free_room(&mut self) {
+        if !self.cluster.follows(RULES_3) {
+            return self.go_on_draining();
+        }
         self.update_index();
         let mut pass = self.cluster.index.leaving.pass(self.cluster);
         let (mut without_room, mut left_on, mut too_long) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
@@ -177,17 +182,13 @@ impl Change<'_> {
     /// and has nobody to wait for where it is on its own. `left_on` is where others were found to be already.
     fn end_with_its_group(&mut self, path: &Path, left_on: &mut BTreeMap<Path, BTreeSet<NodeName>>) {
         let Some(run) = self.cluster.run(path).filter(|run| is_staying(self.cluster, run)) else { return };
-        if !goes_on(self.cluster, path) || self.is_taken_down_with(path) {
+        if !goes_on(self.cluster, path) || is_taken_down_with(self.cluster, path) {
             return;
         }
         let beside = group_of(self.cluster, path);
         let left_on =
             beside.map(|group| &*left_on.entry(group.clone()).or_insert_with(|| left_of(self.cluster, &group)));
-        let ends = match left_on {
-            Some(nodes) => !nodes.contains(&run.node),
-            None => true,
-        };
-        if ends {
+        if left_on.is_none_or(|nodes| !nodes.contains(&run.node)) {
             self.take_away(path, StopReason::Drain);
         }
     }
@@ -196,21 +197,21 @@ impl Change<'_> {
     /// for all of them: [`what_a_move_waits_for`] says so, and what moves as one is tried once.
     fn move_away(&mut self, path: &Path, without_room: &mut BTreeSet<Path>) {
         let is_here = self.cluster.run(path).is_some_and(|run| is_staying(self.cluster, run));
-        if !is_here || !goes_on(self.cluster, path) || self.is_taken_down_with(path) {
+        if !is_here || !goes_on(self.cluster, path) || is_taken_down_with(self.cluster, path) {
             return;
         }
         let whole = moves_as_one(self.cluster, path);
         if whole.as_ref().is_some_and(|whole| without_room.contains(whole)) {
             return;
         }
-        if !self.has_place(path) && self.choose_node(path).is_err() {
-            self.to_gather.extend(kept_together_by(self.cluster, path)); // Where others of it have no room for this one.
+        if !has_place(self.view(), path) && choose(self.view(), path).is_err() {
+            self.to_gather.extend(colocated_by(self.cluster, path)); // Where others of it have no room for this one.
             without_room.extend(whole);
             return;
         }
         let Moving { leaving, needing } = moving_with(self.cluster, path);
-        let needing: Vec<Path> = needing.into_iter().filter(|path| !self.has_place(path)).collect();
-        let ways_back = needing.iter().any(|path| self.keeps_way_back(path));
+        let needing: Vec<Path> = needing.into_iter().filter(|path| !has_place(self.view(), path)).collect();
+        let ways_back = needing.iter().any(|path| keeps_way_back(self.cluster, path));
         if self.find_places(needing).is_err() {
             without_room.extend(whole);
             return;
@@ -226,7 +227,7 @@ impl Change<'_> {
 /// Whether a member of a `rest_for_one` group and the members after it need more slots than the whole cluster has free.
 /// `known` holds, for each group, the position of the last member for which that is so.
 fn takes_too_many_along(cluster: &Cluster, path: &Path, known: &mut BTreeMap<Path, Option<usize>>) -> bool {
-    let Some(group) = path.parent().filter(|_| kept_together_by(cluster, path).is_none()) else { return false };
+    let Some(group) = path.parent().filter(|_| colocated_by(cluster, path).is_none()) else { return false };
     let Some(supervisor) = cluster.supervisor(&group).filter(|above| above.strategy == Strategy::RestForOne) else {
         return false;
     };
@@ -252,13 +253,13 @@ pub(crate) struct Missing {
     together: BTreeMap<Path, BTreeMap<NodeName, String>>,
     /// What others miss where a run would have room on its own.
     others: BTreeMap<Path, String>,
-    /// What goes down below a supervisor.
-    going_down: BTreeMap<Path, Option<GoingDown>>,
+    /// The child that each supervisor is stopping now.
+    going_down: BTreeMap<Path, Option<Path>>,
 }
 
 impl Missing {
     fn of_those_it_stays_with(&mut self, cluster: &Cluster, path: &Path) -> BTreeMap<NodeName, String> {
-        let Some(by) = kept_together_by(cluster, path) else { return BTreeMap::new() };
+        let Some(by) = colocated_by(cluster, path) else { return BTreeMap::new() };
         let ask = || {
             let Some(together) = colocation(cluster.into(), path) else { return BTreeMap::new() };
             let nodes = cluster.nodes.iter();
@@ -270,17 +271,13 @@ impl Missing {
     /// Who has to be down before a member is asked to stop that is to go down, be it with a supervisor above it; `None` for one that
     /// is to run on.
     pub fn stops_before(&mut self, cluster: &Cluster, path: &Path) -> Option<Path> {
-        for at in std::iter::successors(Some(path.clone()), Path::parent) {
+        upwards(path).find_map(|at| {
             let above = at.parent()?;
-            let going_down = self.going_down.entry(above).or_insert_with_key(|above| going_down(cluster, above));
-            if let Some(GoingDown { first, all }) = going_down
-                && all.contains(&at)
-                && *first != at
-            {
-                return Some(first.clone());
-            }
-        }
-        None
+            cluster.supervisor(&above).filter(|above| above.is_stopping() || above.taken_down().contains(at.name()))?;
+            let first =
+                self.going_down.entry(above).or_insert_with_key(|above| cluster.peek_child(above, Sought::LastUp));
+            first.clone().filter(|first| *first != at)
+        })
     }
 }
 
@@ -311,7 +308,7 @@ fn what_others_miss(cluster: &Cluster, path: &Path) -> String {
     }
 }
 
-fn is_temporary(cluster: &Cluster, path: &Path) -> bool {
+pub(crate) fn is_temporary(cluster: &Cluster, path: &Path) -> bool {
     cluster.member(path).is_some_and(|member| member.restart == Restart::Temporary)
 }
 
@@ -332,25 +329,13 @@ fn group_of(cluster: &Cluster, path: &Path) -> Option<Path> {
 fn left_of(cluster: &Cluster, group: &Path) -> BTreeSet<NodeName> {
     let below = cluster.walk(group);
     let lasting = below.iter().filter(|path| !is_temporary(cluster, path) && !is_held_or_removed(cluster, path));
+    let may_restart_there = |run: &Run| returns(run.stopping) || run.stopping == Some(StopReason::Supervisor);
     let stays_on = |path: &Path| {
         let process = cluster.process(path)?;
         let (node, session) = match (&process.place, &process.phase) {
             (Some(place), _) => (&place.node, place.session),
-            (None, ProcessPhase::Assigned(run)) => match run.stopping {
-                Some(
-                    StopReason::Drain
-                    | StopReason::Move
-                    | StopReason::Shutdown
-                    | StopReason::Operator
-                    | StopReason::Removed,
-                ) => {
-                    return None;
-                }
-                Some(StopReason::Group | StopReason::Supervisor | StopReason::Restart | StopReason::Update) | None => {
-                    (&run.node, run.session)
-                }
-            },
-            (None, ProcessPhase::Pending(_) | ProcessPhase::Down(_)) => return None,
+            (None, ProcessPhase::Assigned(run)) if may_restart_there(run) => (&run.node, run.session),
+            (None, _) => return None,
         };
         let known = cluster.nodes.get(node)?;
         (known.drained && known.current == Some(session)).then(|| node.clone())
@@ -362,7 +347,7 @@ fn left_of(cluster: &Cluster, group: &Path) -> BTreeSet<NodeName> {
 /// all others along. `None` where others may move without it.
 pub(crate) fn moves_as_one(cluster: &Cluster, path: &Path) -> Option<Path> {
     let takes_all = |above: &Path| cluster.supervisor(above).is_some_and(|above| above.strategy == Strategy::OneForAll);
-    kept_together_by(cluster, path).or_else(|| path.parent().filter(takes_all))
+    colocated_by(cluster, path).or_else(|| path.parent().filter(takes_all))
 }
 
 /// What a move off a drained node takes.
@@ -388,7 +373,7 @@ fn moving_with(cluster: &Cluster, path: &Path) -> Moving {
             continue; // It is never started again, and takes nobody along.
         }
         needing.insert(path.clone());
-        if let Some(by) = kept_together_by(cluster, &path).filter(|by| together.insert(by.clone())) {
+        if let Some(by) = colocated_by(cluster, &path).filter(|by| together.insert(by.clone())) {
             let (leave, stay): (Vec<Path>, Vec<Path>) =
                 cluster.walk(&by).into_iter().partition(|below| is_to_leave(cluster, below));
             // The first is looked at first: its group takes along what those of the later ones do.
@@ -429,12 +414,7 @@ fn stays_or_has_place(cluster: &Cluster, path: &Path) -> bool {
 
 /// Whether a member is to run on: it and all supervisors above it are neither stopped nor stopping.
 pub(crate) fn goes_on(cluster: &Cluster, path: &Path) -> bool {
-    let Some(member) = cluster.member(path).filter(|member| !member.is_held() && !member.removed) else { return false };
-    let is_up = match &member.body {
-        Body::Process(_) => true,
-        Body::Supervisor(supervisor) => supervisor.is_up(),
-    };
-    is_up && path.parent().is_none_or(|parent| goes_on(cluster, &parent))
+    !is_held_or_removed(cluster, path) && upwards(path).all(|at| cluster.supervisor(&at).is_none_or(Supervisor::is_up))
 }
 
 /// Whether a child that is to run was last seen on a node, did not go down with it, and is not ready again. Not one that waits for
@@ -467,12 +447,10 @@ fn is_to_start(cluster: &Cluster, path: &Path) -> bool {
     is_to_run(cluster, path) && root.is_some_and(|root| !matches!(root.phase, SupervisorPhase::Failed(_)))
 }
 
-/// Those for whose next runs a node keeps room; also what had ended, and starts again with its group.
-fn goes_to(cluster: &Cluster, node: &Node) -> Vec<Path> {
-    let kept = node.sessions.values().flat_map(|session| session.kept.iter());
-    kept.filter(|path| !is_held_or_removed(cluster, path)).cloned().collect()
-}
-
 fn runs_on(node: &Node) -> Vec<Path> {
     node.sessions.values().flat_map(|session| session.assigned.iter().cloned()).collect()
+}
+
+fn known_node<'a>(cluster: &'a Cluster, name: &NodeName) -> Result<&'a Node, Rejection> {
+    cluster.nodes.get(name).map(AsRef::as_ref).ok_or_else(|| Rejection::NoSuchNode(name.clone()))
 }

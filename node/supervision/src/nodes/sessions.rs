@@ -4,18 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use imbl::OrdSet;
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{Observation, SessionRequest};
 
 use crate::command::{Done, EventKind, Outcome};
-use crate::nodes::loss::is_ending;
-
 use crate::endings::exits::Over;
-
-use crate::state::change::Change;
-use crate::state::cluster::{Node, ProcessPhase, Run, Session, Stage, StopReason};
+use crate::nodes::loss::is_ending;
+use crate::state::change::{Change, human};
+use crate::state::cluster::{Cluster, Node, ProcessPhase, Run, Session, Stage, StopReason};
 
 /// Nodes that a cluster can know.
 pub const MAX_NODES: usize = 10_000;
@@ -26,7 +23,7 @@ impl Change<'_> {
     /// A runner asks for a session: grants it, and ends those that it proves over.
     pub fn grant_session(&mut self, mut request: SessionRequest) -> Outcome {
         let name = request.node.clone();
-        if let Some(granted) = self.granted(&name, request.nonce) {
+        if let Some(granted) = granted(self.cluster, &name, request.nonce) {
             return Ok(Done::Granted(granted));
         }
         if !self.cluster.nodes.contains_key(&name) && self.cluster.nodes.len() >= MAX_NODES {
@@ -53,20 +50,7 @@ impl Change<'_> {
         let id = SessionId(self.cluster.head.next_session);
         self.cluster.head.next_session += 1;
         self.release_places_on(&name);
-        let (since, assigned, kept) = (self.now(), OrdSet::new(), OrdSet::new());
-        let session = Session {
-            nonce,
-            since,
-            observed: 0,
-            leaving: false,
-            assigned,
-            kept,
-            used: 0,
-            revision: 0,
-            silent: false,
-            deliveries: Default::default(),
-            last_delivery: 0,
-        };
+        let session = Session { nonce, since: self.now(), ..Session::default() };
         let known = self.cluster.nodes.get(&name);
         let (losses, drained) = known.map_or((0, false), |known| (known.losses, known.drained));
         let mut sessions = known.map_or_else(BTreeMap::new, |known| known.sessions.clone());
@@ -75,7 +59,7 @@ impl Change<'_> {
         let labels = labels.into_iter().collect();
         let node = Node { address, role, labels, slots, pid, current: Some(id), drained, sessions, losses, rules: 0 };
         self.counted.void();
-        let others_may_come = self.others_may_come(&name);
+        let others_may_come = others_may_come(self.cluster, &name);
         self.cluster.nodes.insert(name.clone(), Arc::new(node));
         self.room_changed = true;
         self.keep_room_for_braked(&name, self.cluster.timers.clone().iter().map(|(_, path)| path));
@@ -92,20 +76,6 @@ impl Change<'_> {
         Arc::make_mut(node.ok_or(Rejection::SessionOver(session))?).rules = rules;
         self.room_changed = true;
         Ok(Done::Rules(rules))
-    }
-
-    /// Whether no node is up, and others than this one are known that could take children.
-    fn others_may_come(&self, name: &NodeName) -> bool {
-        let mut nodes = self.cluster.nodes.iter();
-        let is_down = nodes.clone().all(|(_, node)| node.current.is_none());
-        is_down && nodes.any(|(other, node)| other != name && !node.drained)
-    }
-
-    /// The session that answered the request with this nonce, where it is not known to be over: a repeated request gets it
-    /// again, whatever came meanwhile.
-    fn granted(&self, name: &NodeName, nonce: u64) -> Option<SessionId> {
-        let node = self.cluster.nodes.get(name)?;
-        node.sessions.iter().find(|(_, session)| session.nonce == nonce).map(|(id, _)| *id)
     }
 
     /// A runner tells what happened. Numbers go up by one; what was applied already changes nothing.
@@ -133,13 +103,13 @@ impl Change<'_> {
             Observation::Exited { path, incarnation, exit, started } => {
                 // A run whose lease has expired ends as lost, even if its step has not come yet.
                 let counts = |run: &Run| run.keep || !self.cluster.is_unreachable(run);
-                if let Some(run) = self.run_of(&path, incarnation, node, id).filter(counts) {
+                if let Some(run) = run_of(self.cluster, &path, incarnation, node, id).filter(counts) {
                     self.run_over(&path, run, Over::Exited { exit, started });
                     self.stop_next_run(&path, node, id);
                 }
             }
             Observation::NeverStarted { path, incarnation } => {
-                let run = self.run_of(&path, incarnation, node, id).filter(|run| run.stopping.is_some());
+                let run = run_of(self.cluster, &path, incarnation, node, id).filter(|run| run.stopping.is_some());
                 if let Some(run) = run {
                     self.run_over(&path, run, Over::NeverStarted);
                     self.stop_next_run(&path, node, id);
@@ -147,7 +117,7 @@ impl Change<'_> {
             }
             Observation::Stopping { path, incarnation } => {
                 let leaves = self.cluster.session(node, id).is_some_and(|session| session.leaving);
-                if leaves && self.run_of(&path, incarnation, node, id).is_some() {
+                if leaves && run_of(self.cluster, &path, incarnation, node, id).is_some() {
                     self.stop_run(&path, StopReason::Shutdown);
                 }
             }
@@ -155,7 +125,7 @@ impl Change<'_> {
             Observation::Left => self.left(node, id),
             Observation::Kept { sessions, runs } => self.take_over(node, id, &sessions, &runs),
             Observation::WorkerReady { path, incarnation, readiness } => {
-                if let Some(run) = self.run_of(&path, incarnation, node, id) {
+                if let Some(run) = run_of(self.cluster, &path, incarnation, node, id) {
                     self.mail().worker_ready(&path, &run, readiness);
                 }
             }
@@ -164,15 +134,8 @@ impl Change<'_> {
         Ok(Done::Observed(number))
     }
 
-    /// The run that is meant, where it counts as running under this session. Words about any other are late.
-    pub fn run_of(&self, path: &Path, incarnation: Incarnation, node: &NodeName, session: SessionId) -> Option<Run> {
-        let run = self.cluster.run(path)?;
-        let is_meant = run.incarnation == incarnation && run.node == *node && run.session == session;
-        is_meant.then(|| run.clone())
-    }
-
     fn run_started(&mut self, path: &Path, incarnation: Incarnation, node: &NodeName, session: SessionId, pid: u32) {
-        let Some(run) = self.run_of(path, incarnation, node, session) else { return };
+        let Some(run) = run_of(self.cluster, path, incarnation, node, session) else { return };
         if run.stage != Stage::Assigned {
             return;
         }
@@ -183,13 +146,13 @@ impl Change<'_> {
         if let ProcessPhase::Assigned(run) = &mut self.process(path).phase {
             run.stage = Stage::Started { pid, at };
         }
-        let after = crate::state::change::human(at.saturating_sub(run.since));
+        let after = human(at.saturating_sub(run.since));
         let text = format!("{path} started on {node} as incarnation {incarnation}, {after} after it was assigned");
         self.event(EventKind::ChildStarted, Some(path), Some(node), text);
     }
 
     fn run_ready(&mut self, path: &Path, incarnation: Incarnation, node: &NodeName, session: SessionId) {
-        if self.run_of(path, incarnation, node, session).is_none() {
+        if run_of(self.cluster, path, incarnation, node, session).is_none() {
             return;
         }
         let ProcessPhase::Assigned(run) = &mut self.process(path).phase else { return };
@@ -199,4 +162,31 @@ impl Change<'_> {
         let text = format!("{path} is ready on {node} (incarnation {incarnation})");
         self.event(EventKind::ChildReady, Some(path), Some(node), text);
     }
+}
+
+/// Whether no node is up, and others than this one are known that could take children.
+fn others_may_come(cluster: &Cluster, name: &NodeName) -> bool {
+    let mut nodes = cluster.nodes.iter();
+    let is_down = nodes.clone().all(|(_, node)| node.current.is_none());
+    is_down && nodes.any(|(other, node)| other != name && !node.drained)
+}
+
+/// The session that answered the request with this nonce, where it is not known to be over: a repeated request gets it
+/// again, whatever came meanwhile.
+fn granted(cluster: &Cluster, name: &NodeName, nonce: u64) -> Option<SessionId> {
+    let node = cluster.nodes.get(name)?;
+    node.sessions.iter().find(|(_, session)| session.nonce == nonce).map(|(id, _)| *id)
+}
+
+/// The run that is meant, where it counts as running under this session. Words about any other are late.
+pub(crate) fn run_of(
+    cluster: &Cluster,
+    path: &Path,
+    incarnation: Incarnation,
+    node: &NodeName,
+    session: SessionId,
+) -> Option<Run> {
+    let run = cluster.run(path)?;
+    let is_meant = run.incarnation == incarnation && run.node == *node && run.session == session;
+    is_meant.then(|| run.clone())
 }

@@ -12,6 +12,7 @@ use crate::state::cluster::StopReason;
 use crate::state::deferred::{Departure, DepartureKind};
 use crate::state::steps::{CHILD, children_per_step};
 use crate::state::subtree::within;
+use crate::tree::stopping::stops_side_by_side;
 use crate::versions::RULES_3;
 
 impl Change<'_> {
@@ -76,7 +77,7 @@ impl Change<'_> {
         }
         let Some(session) = self.cluster.session(name, id).filter(|session| session.leaving) else { return };
         let runs = session.assigned.clone();
-        if let Some(pool) = ended.parent().filter(|pool| self.stops_side_by_side(pool))
+        if let Some(pool) = ended.parent().filter(|pool| stops_side_by_side(self.cluster, pool))
             && let Some(run) = within(&runs, &pool).next().and_then(|worker| self.cluster.run(worker))
             && run.stopping.is_some()
         {
@@ -91,7 +92,7 @@ impl Change<'_> {
 
     /// The last process or pool below `at` that runs under a session.
     fn next_to_stop(&mut self, mut at: Path, name: &NodeName, id: SessionId) -> Option<Path> {
-        while self.cluster.supervisor(&at).is_some() && !self.stops_side_by_side(&at) {
+        while self.cluster.supervisor(&at).is_some() && !stops_side_by_side(self.cluster, &at) {
             at = self.cluster.last_child_on(&at, name, id)?;
         }
         Some(at)

@@ -52,14 +52,10 @@ impl Change<'_> {
         let Run { node, session: older, slots, incarnation, .. } = run.clone();
         run.session = id;
         if let Some(session) = self.session(&node, older) {
-            session.assigned.remove(path);
-            session.used -= slots;
-            session.revision += 1;
+            session.remove_run(path, slots);
         }
         if let Some(session) = self.session(&node, id) {
-            session.assigned.insert(path.clone());
-            session.used = session.used.saturating_add(slots);
-            session.revision += 1;
+            session.add_run(path, slots);
         }
         if was_silent {
             let text = format!("{path} goes on on {node} as incarnation {incarnation}: {node} is back");

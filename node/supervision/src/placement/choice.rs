@@ -13,9 +13,10 @@ use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId, TreeName};
 use pando_protocol::spec::{Label, OnDisconnect, ProcessSpec};
 
 use crate::command::EventKind;
-use crate::placement::colocation::{colocation, kept_together_by, outermost};
+use crate::placement::colocation::{colocated_by, colocation, is_drained};
 use crate::placement::counted::View;
-use crate::state::change::Change;
+use crate::placement::reservations::{beside_those_that_wait_for_it, has_place, has_way_back, keeps_way_back};
+use crate::state::change::{Change, human};
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Node, Pending, Process, ProcessPhase, Refusal, Run, Stage, Supervisor,
     SupervisorPhase,
@@ -42,7 +43,7 @@ impl Kind {
             slots: spec.slots,
             require: spec.place.require.clone(),
             feature: codec::newest_demand(spec),
-            together: kept_together_by(cluster, path),
+            together: colocated_by(cluster, path),
         })
     }
 }
@@ -83,7 +84,9 @@ impl Change<'_> {
                 return;
             }
             self.without_room.clear();
-            self.offer_room();
+            if self.offer_room() {
+                self.drain_into_free_room();
+            }
         }
     }
 
@@ -172,8 +175,8 @@ impl Change<'_> {
     }
 
     fn place_process(&mut self, path: &Path) -> Result<(), String> {
-        let (has_place, has_way_back) = (self.has_place(path), self.has_way_back(path));
-        let keeps_way_back = self.keeps_way_back(path);
+        let (has_place, has_way_back) = (has_place(self.view(), path), has_way_back(self.view(), path));
+        let keeps_way_back = keeps_way_back(self.cluster, path);
         let kept = self.take_place(path);
         let (node, session) = match kept {
             Some(kept) if has_place => kept,
@@ -185,15 +188,16 @@ impl Change<'_> {
                 (chosen, kept) => {
                     // Room is free that was kept; and it may leave on its own where all of its group could not.
                     self.room_changed |= kept.is_some();
-                    let back = || kept.filter(|_| has_way_back).or_else(|| self.beside_those_that_wait_for_it(path));
+                    let back =
+                        || kept.filter(|_| has_way_back).or_else(|| beside_those_that_wait_for_it(self.view(), path));
                     chosen.or_else(|reason| back().ok_or(reason))?
                 }
             },
         };
-        self.room_changed |= self.is_drained(&node); // It may be free to leave already.
+        self.room_changed |= is_drained(self.cluster, &node); // It may be free to leave already.
         self.stop_waiting(path);
         self.assign(path, node, session, None, Duration::ZERO);
-        if let Some(by) = kept_together_by(self.cluster, path) {
+        if let Some(by) = colocated_by(self.cluster, path) {
             // Those that stay with it have somewhere to go from here on.
             self.without_room.retain(|kind, _| kind.together.as_ref() != Some(&by));
         }
@@ -202,42 +206,15 @@ impl Change<'_> {
 
     /// The node that should run a child, or what it waits for: of those that need the same, one is asked until room is freed.
     pub fn choose_node_once(&mut self, path: &Path) -> Result<(NodeName, SessionId), String> {
-        let Some(kind) = Kind::of(self.cluster, path) else { return self.choose_node(path) };
+        let Some(kind) = Kind::of(self.cluster, path) else { return choose(self.view(), path) };
         if let Some(reason) = self.without_room.get(&kind) {
             return Err(reason.clone());
         }
-        let chosen = self.choose_node(path);
+        let chosen = choose(self.view(), path);
         if let Err(reason) = &chosen {
             self.without_room.insert(kind, reason.clone());
         }
         chosen
-    }
-
-    /// Whether a node that did not refuse a child in this round could take it, and the group that would have to go along.
-    pub fn could_start_elsewhere(&self, path: &Path) -> bool {
-        could_start_elsewhere(self.cluster, path)
-    }
-
-    /// The node that should run a child, or what it waits for.
-    pub fn choose_node(&self, path: &Path) -> Result<(NodeName, SessionId), String> {
-        choose(self.view(), path)
-    }
-
-    /// Whether a child whose run ended can be restarted where it ran: on a drained node only where no other could take it. A
-    /// move may wait for room, a restart must not.
-    pub fn can_stay(&self, path: &Path, run: &Run) -> bool {
-        let could_leave = || self.has_place(path) || self.choose_node(path).is_ok();
-        self.can_return(path, run) && !(self.is_drained(&run.node) && could_leave())
-    }
-
-    /// Whether the node where a run ended can take the next one, drained or not.
-    pub fn can_return(&self, path: &Path, run: &Run) -> bool {
-        can_return(self.view(), path, &run.node, run.session)
-    }
-
-    /// Whether a node is drained.
-    pub fn is_drained(&self, name: &NodeName) -> bool {
-        self.cluster.nodes.get(name).is_some_and(|node| node.drained)
     }
 
     /// Gives a child its next incarnation on a node.
@@ -275,15 +252,9 @@ impl Change<'_> {
         self.process(path).phase = ProcessPhase::Assigned(run);
         self.cluster.update_spread(path);
         if let Some(session) = self.session(&node, session) {
-            session.assigned.insert(path.clone());
-            session.used = session.used.saturating_add(slots);
-            session.revision += 1;
+            session.add_run(path, slots);
         }
-        let when = if wait.is_zero() {
-            String::new()
-        } else {
-            format!(", starts after {}", crate::state::change::human(wait))
-        };
+        let when = if wait.is_zero() { String::new() } else { format!(", starts after {}", human(wait)) };
         let text = format!("{path} → {node} as incarnation {incarnation}{when}");
         self.event(EventKind::ChildAssigned, Some(path), Some(&node), text);
     }
@@ -378,7 +349,7 @@ pub(crate) fn can_return_alone(view: View<'_>, path: &Path, name: &NodeName, ses
 /// The supervisor that keeps a child, or all of a group, together with others; `None` where none does.
 pub(crate) fn stays_with(cluster: &Cluster, path: &Path) -> Option<Path> {
     let keeps_its_own = cluster.supervisor(path).is_some_and(|supervisor| supervisor.colocate);
-    outermost(cluster, path).or_else(|| keeps_its_own.then(|| path.clone()))
+    colocated_by(cluster, path).or_else(|| keeps_its_own.then(|| path.clone()))
 }
 
 /// How many nodes could take the child at `path` now.
@@ -432,7 +403,7 @@ pub(crate) fn free(node: &Node) -> u64 {
     u64::from(node.slots).saturating_sub(used(node))
 }
 
-fn could_start_elsewhere(cluster: &Cluster, path: &Path) -> bool {
+pub(crate) fn could_start_elsewhere(cluster: &Cluster, path: &Path) -> bool {
     let Some(process) = cluster.process(path) else { return false };
     let Some(moving) = moving_along(cluster, path) else { return false };
     let all = || moving.iter().filter_map(|path| cluster.process(path)).chain([process]);
@@ -449,7 +420,7 @@ fn could_start_elsewhere(cluster: &Cluster, path: &Path) -> bool {
 /// The other processes that go along when a child has to go to another node, because they stay together; `None` where some of
 /// those would go on where they are, so that the child cannot go either.
 fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
-    let Some(by) = outermost(cluster, path) else { return Some(Vec::new()) };
+    let Some(by) = colocated_by(cluster, path) else { return Some(Vec::new()) };
     let parent = path.parent()?;
     let supervisor = cluster.supervisor(&parent)?;
     let restarting = supervisor.strategy.restarts_with(supervisor.children.position(path.name())?);
@@ -494,4 +465,11 @@ pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Proc
     let children = node.sessions.values().map(|session| session.assigned.len() + session.kept.len()).sum();
     let refused = all.iter().any(|process| process.refused_by.contains(name));
     (refused, std::cmp::Reverse(preferred), penalty, crowd, children)
+}
+
+/// Whether a child whose run ended can be restarted where it ran: on a drained node only where no other could take it. A
+/// move may wait for room, a restart must not.
+pub(crate) fn can_stay(view: View<'_>, path: &Path, run: &Run) -> bool {
+    let could_leave = || has_place(view, path) || choose(view, path).is_ok();
+    can_return(view, path, &run.node, run.session) && !(is_drained(view.cluster, &run.node) && could_leave())
 }

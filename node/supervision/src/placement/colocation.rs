@@ -7,13 +7,14 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::spec::Restart;
 
+use crate::nodes::drain::is_temporary;
 use crate::placement::choice::{free, has_labels, lacking_labels};
 use crate::placement::counted::View;
 use crate::placement::gathering::Whole;
-use crate::state::cluster::{Body, Cluster, DownReason, Node, Process, ProcessPhase, Run, StopReason, Supervisor};
-use crate::state::subtree::within;
+use crate::state::cluster::{Cluster, DownReason, Node, Process, ProcessPhase, Run, StopReason, Supervisor};
+use crate::state::subtree::{upwards, within};
+use crate::tree::strategies::is_down_for;
 
 /// The others that a child stays together with.
 pub(crate) struct Colocation<'a> {
@@ -33,7 +34,7 @@ pub(crate) struct Colocation<'a> {
 
 /// What keeps the child at `path` together with others; `None` where nothing does.
 pub(crate) fn colocation<'a>(view: View<'a>, path: &Path) -> Option<Colocation<'a>> {
-    let by = kept_together_by(view.cluster, path)?;
+    let by = colocated_by(view.cluster, path)?;
     if let Some(node) = only_node(view.cluster, &by, path) {
         let (left_on, to_come, whole) = Default::default();
         return Some(Colocation { cluster: view.cluster, by, anchor: Some(node.clone()), left_on, to_come, whole });
@@ -105,16 +106,10 @@ impl Together {
     pub fn recount(&mut self, cluster: &Cluster, path: &Path) {
         let Some(&at) = self.at.get(path) else { return };
         let standing = standing(cluster, path, true);
-        for (those, is_one) in [
-            (&mut self.running, matches!(standing.anchor, Some(Anchor::Runs(_)))),
-            (&mut self.kept, matches!(standing.anchor, Some(Anchor::Kept(_)))),
-        ] {
-            if is_one {
-                those.insert(at)
-            } else {
-                those.remove(&at)
-            };
-        }
+        self.running.remove(&at);
+        self.kept.remove(&at);
+        self.running.extend(matches!(standing.anchor, Some(Anchor::Runs(_))).then_some(at));
+        self.kept.extend(matches!(standing.anchor, Some(Anchor::Kept(_))).then_some(at));
         self.processes[at].1 = standing;
     }
 
@@ -225,26 +220,13 @@ fn taken_on(name: &NodeName, process: &Process) -> u64 {
     u64::from(place) + u64::from(run)
 }
 
-/// The supervisor for whose sake the child at `path` stays together with others; `None` where it does not.
-pub(crate) fn kept_together_by(cluster: &Cluster, path: &Path) -> Option<Path> {
-    outermost(cluster, path)
-}
-
 /// The outermost supervisor above `path` that keeps everything below it on one node.
-pub(crate) fn outermost(cluster: &Cluster, path: &Path) -> Option<Path> {
-    let mut found = None;
-    let mut at = path.parent();
-    while let Some(above) = at {
-        if cluster.supervisor(&above)?.colocate {
-            found = Some(above.clone());
-        }
-        at = above.parent();
-    }
-    found
+pub(crate) fn colocated_by(cluster: &Cluster, path: &Path) -> Option<Path> {
+    upwards(path).skip(1).filter(|above| cluster.supervisor(above).is_some_and(|above| above.colocate)).last()
 }
 
 /// Whether a run goes on, or ends to start again where it is.
-fn returns(stopping: Option<StopReason>) -> bool {
+pub(crate) fn returns(stopping: Option<StopReason>) -> bool {
     match stopping {
         None | Some(StopReason::Group | StopReason::Restart | StopReason::Update) => true,
         Some(
@@ -260,12 +242,11 @@ fn returns(stopping: Option<StopReason>) -> bool {
 
 /// Whether a process has a run that no other follows: it is temporary, and nobody asked for it to run again.
 pub(crate) fn has_its_last_run(cluster: &Cluster, path: &Path) -> bool {
-    let is_temporary = cluster.member(path).is_some_and(|member| member.restart == Restart::Temporary);
     let runs_again = |run: &Run| matches!(run.stopping, Some(StopReason::Restart | StopReason::Update));
-    is_temporary && cluster.run(path).is_some_and(|run| !runs_again(run))
+    is_temporary(cluster, path) && cluster.run(path).is_some_and(|run| !runs_again(run))
 }
 
-fn is_drained(cluster: &Cluster, node: &NodeName) -> bool {
+pub(crate) fn is_drained(cluster: &Cluster, node: &NodeName) -> bool {
     cluster.nodes.get(node).is_some_and(|node| node.drained)
 }
 
@@ -277,12 +258,7 @@ fn parent_is_up(cluster: &Cluster, path: &Path) -> bool {
 /// good. One that ended starts again where the supervisor above it does.
 pub(crate) fn is_to_run(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return false };
-    let has_ended = match &member.body {
-        Body::Process(process) => {
-            matches!(process.phase, ProcessPhase::Down(DownReason::Finished | DownReason::Rule))
-        }
-        Body::Supervisor(supervisor) => supervisor.has_finished(),
-    };
+    let has_ended = is_down_for(member, DownReason::Finished) || is_down_for(member, DownReason::Rule);
     let is_over = has_ended && parent_is_up(cluster, path);
     !member.is_held() && !member.removed && !is_over && path.parent().is_none_or(|parent| is_to_run(cluster, &parent))
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pando_protocol::ids::Path;
 
-use crate::placement::colocation::{Together, outermost};
+use crate::placement::colocation::{Together, colocated_by};
 use crate::state::change::Change;
 use crate::state::cluster::Cluster;
 
@@ -83,7 +83,7 @@ impl Counted {
 impl Known {
     fn catch_up(&mut self, cluster: &Cluster) {
         while let Some(path) = self.changed.pop_first() {
-            if let Some(together) = outermost(cluster, &path).and_then(|by| self.together.get_mut(&by)) {
+            if let Some(together) = colocated_by(cluster, &path).and_then(|by| self.together.get_mut(&by)) {
                 together.recount(cluster, &path);
             }
         }

@@ -10,10 +10,10 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::nodes::drain::goes_on;
 use crate::placement::choice::{free, lacking_labels, rank};
-use crate::placement::colocation::{has_its_last_run, is_to_run, outermost};
+use crate::placement::colocation::{colocated_by, has_its_last_run, is_to_run};
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Group, Node, Process, Run, StopReason, Supervisor};
-use crate::tree::strategies::restarting_with;
+use crate::tree::strategies::{is_taken_down_with, restarting_with};
 use crate::versions::RULES_3;
 
 impl Change<'_> {
@@ -98,12 +98,7 @@ pub(crate) struct Whole<'a> {
 impl<'a> Whole<'a> {
     /// `None` where nothing of it runs, or it is to stop: then nothing has to move.
     pub fn of(cluster: &'a Cluster, by: &Path) -> Option<Self> {
-        let is_taken_down = |at: &Path| {
-            let above = at.parent().and_then(|parent| cluster.supervisor(&parent));
-            above.is_some_and(|above| above.taken_down().contains(at.name()))
-        };
-        let mut up = std::iter::successors(Some(by.clone()), Path::parent);
-        if !goes_on(cluster, by) || up.any(|at| is_taken_down(&at)) {
+        if !goes_on(cluster, by) || is_taken_down_with(cluster, by) {
             return None;
         }
         let all = cluster.walk(by);
@@ -194,7 +189,7 @@ fn what_is_awaited(cluster: &Cluster, path: &Path, run: &Run) -> Option<String> 
 
 /// Whether a supervisor keeps all below it together, and not all that runs there is on one node.
 pub(crate) fn is_apart(cluster: &Cluster, by: &Path) -> bool {
-    if !cluster.supervisor(by).is_some_and(|supervisor| supervisor.colocate) || outermost(cluster, by).is_some() {
+    if !cluster.supervisor(by).is_some_and(|supervisor| supervisor.colocate) || colocated_by(cluster, by).is_some() {
         return false;
     }
     let runs = cluster.walk(by).into_iter().filter(|path| !has_its_last_run(cluster, path));

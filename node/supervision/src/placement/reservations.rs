@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
-use crate::placement::choice::{can_return, can_return_alone, fitting, fitting_all};
-use crate::placement::colocation::{colocation, outermost};
+use crate::placement::choice::{can_return, can_return_alone, choose, fitting, fitting_all};
+use crate::placement::colocation::{colocated_by, colocation, is_drained};
 use crate::placement::counted::View;
 use crate::state::change::Change;
 use crate::state::cluster::{Body, Cluster, Group, Place, Run};
@@ -38,7 +38,7 @@ impl Change<'_> {
     /// Keeps the room that a run took which has just ended, where its node can take the next one too; on a drained node as a
     /// way back. One that has a place already goes there.
     pub fn keep_place_of(&mut self, path: &Path, run: &Run) {
-        if !self.has_place(path) && self.can_return(path, run) {
+        if !has_place(self.view(), path) && can_return(self.view(), path, &run.node, run.session) {
             self.keep_place(path, run.node.clone(), run.session);
         }
     }
@@ -46,7 +46,7 @@ impl Change<'_> {
     /// The same for a child on its own, which needs it on a drained node only: elsewhere it was placed already. Wherever those are
     /// that it stays together with: they may come back, too.
     pub fn keep_way_back(&mut self, path: &Path, run: &Run) {
-        let is_needed = self.is_drained(&run.node) && !self.has_place(path);
+        let is_needed = is_drained(self.cluster, &run.node) && !has_place(self.view(), path);
         if is_needed && can_return_alone(self.view(), path, &run.node, run.session) {
             self.keep_place(path, run.node.clone(), run.session);
         }
@@ -66,32 +66,23 @@ impl Change<'_> {
 
     /// Gives up the room that is kept for a child.
     pub fn release_place(&mut self, path: &Path) {
-        if self.cluster.process(path).is_some_and(|process| process.place.is_some()) {
-            self.take_place(path);
-            self.room_changed = true;
-        }
+        self.room_changed |= self.take_place(path).is_some();
     }
 
     /// Gives up the room that is kept for a member and all below it.
     pub fn release_places_below(&mut self, path: &Path) {
-        for below in self.with_place_below(path) {
+        for below in with_place_below(self.cluster, path) {
             self.release_place(&below);
         }
     }
 
     /// The same, but for ways back: who stops may start again.
     pub fn release_new_places_below(&mut self, path: &Path) {
-        for below in self.with_place_below(path) {
-            if !self.keeps_way_back(&below) {
+        for below in with_place_below(self.cluster, path) {
+            if !keeps_way_back(self.cluster, &below) {
                 self.release_place(&below);
             }
         }
-    }
-
-    /// Those at and below `path` for whom room is kept.
-    fn with_place_below(&self, path: &Path) -> Vec<Path> {
-        let sessions = self.cluster.nodes.values().flat_map(|node| node.sessions.values());
-        sessions.flat_map(|session| within(&session.kept, path)).cloned().collect()
     }
 
     /// Gives up the room that is kept under every session of a node.
@@ -110,16 +101,16 @@ impl Change<'_> {
         let starting = processes_to_start(self.cluster, group);
         let waiting = waiting_for(self.cluster, group);
         for path in &starting {
-            if !self.has_place(path) && !self.keeps_way_back(path) {
+            if !has_place(self.view(), path) && !keeps_way_back(self.cluster, path) {
                 self.release_place(path);
             }
         }
         let place = |path: &Path| Some((path.clone(), self.cluster.process(path)?.place.clone()?));
         let former: BTreeMap<Path, Place> = starting.iter().filter_map(place).collect();
-        let without = starting.iter().filter(|path| !self.has_place(path)).cloned().collect();
+        let without = starting.iter().filter(|path| !has_place(self.view(), path)).cloned().collect();
         let found = self.find_places(without).or_else(|reason| {
-            let goes_back =
-                waiting.iter().any(|path| self.keeps_way_back(path)) || !going_back(self.view(), &starting).is_empty();
+            let goes_back = waiting.iter().any(|path| keeps_way_back(self.cluster, path))
+                || !going_back(self.view(), &starting).is_empty();
             if goes_back { self.go_back(&starting, &waiting) } else { Err(reason) }
         });
         if found.is_ok() {
@@ -129,7 +120,7 @@ impl Change<'_> {
             for path in &starting {
                 let place = self.cluster.process(path).and_then(|process| process.place.clone());
                 match (place, former.get(path)) {
-                    (Some(place), Some(was)) if place == *was && self.keeps_way_back(path) => {}
+                    (Some(place), Some(was)) if place == *was && keeps_way_back(self.cluster, path) => {}
                     (Some(place), Some(was)) if place == *was => self.release_place(path),
                     (_, was) => self.give_back_place(path, was),
                 }
@@ -152,21 +143,21 @@ impl Change<'_> {
     /// # Errors
     /// What is missing. Then all is kept as before.
     pub fn find_places(&mut self, paths: Vec<Path>) -> Result<(), String> {
-        self.find_places_by(paths, Self::choose_node)
+        self.find_places_by(paths, |change, path| choose(change.view(), path))
     }
 
     fn find_places_by(
         &mut self,
         paths: Vec<Path>,
-        choose: impl Fn(&Self, &Path) -> Result<(NodeName, SessionId), String>,
+        pick: impl Fn(&Self, &Path) -> Result<(NodeName, SessionId), String>,
     ) -> Result<(), String> {
         let mut former = Vec::new();
         for path in &paths {
             former.extend(self.take_place(path).map(|(node, session)| (path.clone(), node, session)));
         }
         let mut kept = Vec::new();
-        for path in self.in_order_of_choice(paths) {
-            match choose(self, &path) {
+        for path in in_order_of_choice(self.view(), paths) {
+            match pick(self, &path) {
                 Ok((node, session)) => {
                     self.keep_place(&path, node, session);
                     kept.push(path);
@@ -188,70 +179,18 @@ impl Change<'_> {
         let back: Vec<Path> = starting.iter().chain(waiting).cloned().collect();
         let without = |change: &Self| {
             let going_back = going_back(change.view(), starting);
-            let without = starting.iter().filter(|path| !going_back.contains(path) && !change.has_place(path));
+            let without = starting.iter().filter(|path| !going_back.contains(path) && !has_place(change.view(), path));
             without.cloned().collect::<Vec<_>>()
         };
-        let choose = |change: &Self, path: &Path| {
+        let pick = |change: &Self, path: &Path| {
             let stays_with_others = beside_those_it_stays_with(change.view(), path);
             stays_with_others
-                .map_or_else(|| change.choose_node(path), Ok)
+                .map_or_else(|| choose(change.view(), path), Ok)
                 .or_else(|reason| beside_its_group(change.view(), path, &back).ok_or(reason))
         };
-        self.find_places_by(without(self), choose)?;
+        self.find_places_by(without(self), pick)?;
         // Where something had to go elsewhere, what stays together with it goes there too.
-        self.find_places_by(without(self), choose)
-    }
-
-    fn in_order_of_choice(&self, paths: Vec<Path>) -> Vec<Path> {
-        if paths.len() < 2 {
-            return paths;
-        }
-        let mut choosing: Vec<(usize, Path)> =
-            paths.into_iter().map(|path| (fitting(self.cluster, &path), path)).collect();
-        // What stays together is placed in one go, so that nobody takes the room that its first member saw for all of it.
-        let together = |path: &Path| outermost(self.cluster, path).unwrap_or_else(|| path.clone());
-        let mut wholes: BTreeMap<Path, (usize, Reverse<u64>)> = BTreeMap::new();
-        for (nodes, path) in &choosing {
-            let all = || (fitting_all(self.view(), path).unwrap_or(*nodes), Reverse(0));
-            let (fewest, Reverse(slots)) = wholes.entry(together(path)).or_insert_with(all);
-            *fewest = (*fewest).min(*nodes);
-            *slots += self.cluster.process(path).map_or(0, |process| u64::from(process.spec.slots));
-        }
-        choosing.sort_by_cached_key(|(nodes, path)| {
-            let with = together(path);
-            (wholes.get(&with).copied(), with, *nodes)
-        });
-        choosing.into_iter().map(|(_, path)| path).collect()
-    }
-
-    /// Whether room is kept for a child that can be used: its node takes work, and the others that it stays with are there.
-    pub fn has_place(&self, path: &Path) -> bool {
-        is_kept(self.view(), path, false)
-    }
-
-    /// Room for what starts in a group, however deep in it, beside those which go back to a drained node once it is their turn: they
-    /// would wait for it.
-    pub fn beside_those_that_wait_for_it(&self, path: &Path) -> Option<(NodeName, SessionId)> {
-        if !has_room_on_a_drained_node(self.cluster, path) {
-            return None;
-        }
-        let waiting = waiting_for(self.cluster, path);
-        let goes_back = waiting.iter().any(|other| goes_back_to(self.cluster, other).is_some());
-        if !goes_back {
-            return None;
-        }
-        beside_those_it_stays_with(self.view(), path).or_else(|| beside_its_group(self.view(), path, &waiting))
-    }
-
-    /// Whether the room that is kept for a child is on a drained node, and nothing but the drain is in the way: it goes there
-    /// where no other node can take it.
-    pub fn has_way_back(&self, path: &Path) -> bool {
-        is_kept(self.view(), path, true)
-    }
-
-    /// Whether room is kept for a child on a drained node, be it that others it stays with are elsewhere for now.
-    pub fn keeps_way_back(&self, path: &Path) -> bool {
-        kept_on(self.cluster, path, true).is_some()
+        self.find_places_by(without(self), pick)
     }
 }
 
@@ -291,7 +230,7 @@ fn going_back<'a>(view: View<'_>, starting: &'a [Path]) -> BTreeSet<&'a Path> {
     let mut anchors: BTreeMap<Path, Option<NodeName>> = BTreeMap::new();
     let goes_back = |path: &&Path| {
         let Some(place) = kept_on(cluster, path, true) else { return false };
-        let Some(by) = outermost(cluster, path) else { return true };
+        let Some(by) = colocated_by(cluster, path) else { return true };
         let anchor = anchors.entry(by).or_insert_with(|| colocation(view, path).and_then(|together| together.anchor));
         anchor.as_ref().is_none_or(|anchor| *anchor == place.node)
     };
@@ -381,4 +320,61 @@ pub(crate) fn collect(cluster: &Cluster, path: &Path, found: &mut Vec<Path>) {
             supervisor.children.iter().for_each(|id| collect(cluster, &path.child(id), found));
         }
     }
+}
+
+/// Whether room is kept for a child on a drained node, be it that others it stays with are elsewhere for now.
+pub(crate) fn keeps_way_back(cluster: &Cluster, path: &Path) -> bool {
+    kept_on(cluster, path, true).is_some()
+}
+
+/// Those at and below `path` for whom room is kept.
+fn with_place_below(cluster: &Cluster, path: &Path) -> Vec<Path> {
+    let sessions = cluster.nodes.values().flat_map(|node| node.sessions.values());
+    sessions.flat_map(|session| within(&session.kept, path)).cloned().collect()
+}
+
+/// Whether room is kept for a child that can be used: its node takes work, and the others that it stays with are there.
+pub(crate) fn has_place(view: View<'_>, path: &Path) -> bool {
+    is_kept(view, path, false)
+}
+
+/// Whether the room that is kept for a child is on a drained node, and nothing but the drain is in the way: it goes there
+/// where no other node can take it.
+pub(crate) fn has_way_back(view: View<'_>, path: &Path) -> bool {
+    is_kept(view, path, true)
+}
+
+fn in_order_of_choice(view: View<'_>, paths: Vec<Path>) -> Vec<Path> {
+    if paths.len() < 2 {
+        return paths;
+    }
+    let mut choosing: Vec<(usize, Path)> = paths.into_iter().map(|path| (fitting(view.cluster, &path), path)).collect();
+    // What stays together is placed in one go, so that nobody takes the room that its first member saw for all of it.
+    let together = |path: &Path| colocated_by(view.cluster, path).unwrap_or_else(|| path.clone());
+    let mut wholes: BTreeMap<Path, (usize, Reverse<u64>)> = BTreeMap::new();
+    for (nodes, path) in &choosing {
+        let all = || (fitting_all(view, path).unwrap_or(*nodes), Reverse(0));
+        let (fewest, Reverse(slots)) = wholes.entry(together(path)).or_insert_with(all);
+        *fewest = (*fewest).min(*nodes);
+        *slots += view.cluster.process(path).map_or(0, |process| u64::from(process.spec.slots));
+    }
+    choosing.sort_by_cached_key(|(nodes, path)| {
+        let with = together(path);
+        (wholes.get(&with).copied(), with, *nodes)
+    });
+    choosing.into_iter().map(|(_, path)| path).collect()
+}
+
+/// Room for what starts in a group, however deep in it, beside those which go back to a drained node once it is their turn: they
+/// would wait for it.
+pub(crate) fn beside_those_that_wait_for_it(view: View<'_>, path: &Path) -> Option<(NodeName, SessionId)> {
+    if !has_room_on_a_drained_node(view.cluster, path) {
+        return None;
+    }
+    let waiting = waiting_for(view.cluster, path);
+    let goes_back = waiting.iter().any(|other| goes_back_to(view.cluster, other).is_some());
+    if !goes_back {
+        return None;
+    }
+    beside_those_it_stays_with(view, path).or_else(|| beside_its_group(view, path, &waiting))
 }

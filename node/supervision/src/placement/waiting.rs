@@ -9,7 +9,7 @@ use std::time::Duration;
 use pando_protocol::ids::{NodeName, Path};
 
 use crate::placement::choice::{Kind, can_return, choose, stays_with};
-use crate::placement::colocation::kept_together_by;
+use crate::placement::colocation::{colocated_by, is_drained};
 use crate::placement::reservations::{no_place, processes_to_start, ways_back};
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Group, Supervisor};
@@ -57,12 +57,14 @@ impl Change<'_> {
     }
 
     /// Offers the free room to everything that waits for it.
-    pub fn offer_room(&mut self) {
+    /// Returns whether the step has work left for moves.
+    pub fn offer_room(&mut self) -> bool {
         if !self.cluster.follows(RULES_3) {
-            return self.try_each();
+            self.try_each();
+            return true;
         }
         if self.cluster.queue_resumes.is_some() {
-            return;
+            return false;
         }
         self.update_index();
         let mut pass = self.cluster.index.waiting.pass(self.cluster);
@@ -71,11 +73,12 @@ impl Change<'_> {
         }
         while let Some(entry) = pass.next(self.cluster) {
             if self.is_step_over() {
-                return self.pause_queue(NEXT_STEP);
+                self.pause_queue(NEXT_STEP);
+                return false;
             }
             self.offer_room_to(&entry);
         }
-        self.drain_into_free_room();
+        true
     }
 
     fn offer_room_to(&mut self, entry: &Path) {
@@ -109,15 +112,14 @@ impl Change<'_> {
     /// slots first, so the node keeps room for its own children.
     pub fn keep_room_for_braked<'a>(&mut self, node: &NodeName, braked: impl Iterator<Item = &'a Path>) {
         let Some(session) = self.cluster.nodes.get(node).and_then(|node| node.current) else { return };
-        if !self.cluster.follows(RULES_3) || self.cluster.head.brake <= self.now() || self.is_drained(node) {
+        if !self.cluster.follows(RULES_3) || self.cluster.head.brake <= self.now() || is_drained(self.cluster, node) {
             return;
         }
         if !self.cluster.pending.iter().any(|(order, path)| turn(self.cluster, path, *order).yields) {
             return;
         }
         for path in braked {
-            let is_its_own =
-                lost_node(self.cluster, path) == Some(node) && kept_together_by(self.cluster, path).is_none();
+            let is_its_own = lost_node(self.cluster, path) == Some(node) && colocated_by(self.cluster, path).is_none();
             let waits = self.cluster.pending_at(path).is_some();
             let has_no_place = self.cluster.process(path).is_some_and(|process| process.place.is_none());
             if is_its_own && waits && has_no_place && can_return(self.view(), path, node, session) {
@@ -133,7 +135,6 @@ impl Change<'_> {
                 self.place(&path);
             }
         }
-        self.go_on_draining();
     }
 
     /// Offers no room to the queue for this time.
@@ -159,7 +160,7 @@ fn starting_with_ways_back(cluster: &Cluster) -> BTreeSet<Path> {
 /// A process without whose place a group below a colocated supervisor cannot start. Each try of such a group counts everything
 /// below that supervisor, whereas the answer for one process is remembered for all of its kind.
 pub(crate) fn first_to_ask(cluster: &Cluster, group: &Path) -> Option<Path> {
-    kept_together_by(cluster, group).filter(|_| cluster.follows(RULES_3) && ways_back(cluster).next().is_none())?;
+    colocated_by(cluster, group).filter(|_| cluster.follows(RULES_3) && ways_back(cluster).next().is_none())?;
     let starting = processes_to_start(cluster, group);
     let has_place = |path: &Path| cluster.process(path).is_some_and(|process| process.place.is_some());
     starting.first().filter(|_| !starting.iter().any(has_place)).cloned()

@@ -248,12 +248,7 @@ fn is_looping(member: &Member, row: &TreeRow) -> bool {
 /// finished.
 fn is_meant_to_run(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return false };
-    let reason = match &member.body {
-        Body::Process(Process { phase: ProcessPhase::Down(reason), .. }) => Some(*reason),
-        Body::Supervisor(Supervisor { phase: SupervisorPhase::Down(reason), .. }) => Some(*reason),
-        Body::Process(_) | Body::Supervisor(_) => None,
-    };
-    let is_over = matches!(reason, Some(DownReason::Held | DownReason::Finished | DownReason::Rule));
+    let is_over = member.down_reason().is_some_and(|reason| reason != DownReason::Supervisor);
     let is_meant = !member.is_held() && !member.removed && !is_over;
     is_meant && path.parent().is_none_or(|parent| is_meant_to_run(cluster, &parent))
 }

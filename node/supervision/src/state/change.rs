@@ -63,22 +63,18 @@ pub(crate) struct Change<'a> {
 
 impl<'a> Change<'a> {
     pub fn new(cluster: &'a mut Cluster, wall: u64) -> Self {
-        let (to_place, begin_to_wait, to_gather) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-        let (unsettled, mail_effects) = (BTreeSet::new(), MailEffects::default());
-        let (events, room_changed) = (Vec::new(), false);
-        let (without_room, counted) = (BTreeMap::new(), Counted::default());
         Self {
             cluster,
-            events,
+            events: Default::default(),
             wall,
-            to_place,
-            begin_to_wait,
-            to_gather,
-            room_changed,
-            unsettled,
-            mail_effects,
-            without_room,
-            counted,
+            to_place: Default::default(),
+            begin_to_wait: Default::default(),
+            to_gather: Default::default(),
+            room_changed: Default::default(),
+            unsettled: Default::default(),
+            mail_effects: Default::default(),
+            without_room: Default::default(),
+            counted: Default::default(),
             to_gather_later: BTreeSet::new(),
             unindexed: BTreeSet::new(),
             unsearched: BTreeSet::new(),
@@ -154,10 +150,7 @@ impl<'a> Change<'a> {
         let member = self.member(path);
         match member.history.last_mut() {
             Some(last) if is_same(last, &entry) && (ignores_payer || last.payer == entry.payer) => {
-                let HistoryEntry { cause, charged, payer, decision, count, first: _, last: at, earlier } = entry;
-                let first = last.first;
-                let count = last.count + count;
-                *last = Arc::new(HistoryEntry { cause, charged, payer, decision, count, first, last: at, earlier });
+                *last = Arc::new(HistoryEntry { count: last.count + entry.count, first: last.first, ..entry });
             }
             _ => {
                 if member.history.len() == HISTORY_KEPT {
@@ -196,33 +189,9 @@ impl Cluster {
 }
 
 impl Change<'_> {
-    /// A list of members for a stored text. The older rules name all of them.
-    pub fn listed(&self, names: impl IntoIterator<Item = impl ToString>) -> String {
-        if self.cluster.follows(RULES_3) {
-            return first_few(names);
-        }
-        names.into_iter().map(|name| name.to_string()).collect::<Vec<_>>().join(", ")
-    }
-
-    /// A number with its noun, for a stored text. The older rules always use the plural.
-    pub fn quantity(&self, count: usize, one: &str, many: &str) -> String {
-        format!("{count} {}", if count == 1 && self.cluster.follows(RULES_4) { one } else { many })
-    }
-
     /// Records what was decided about an ending.
     pub fn note(&mut self, path: &Path, cause: &Arc<CauseChain>, charged: bool, payer: String, decision: String) {
-        let wall = self.wall;
-        let entry = HistoryEntry {
-            cause: cause.clone(),
-            charged,
-            payer,
-            decision,
-            count: 1,
-            first: wall,
-            last: wall,
-            earlier: Vec::new(),
-        };
-        self.record(path, entry);
+        self.record(path, history_entry(cause, charged, payer, decision, self.wall));
     }
 
     /// Completes the record of an ending of a supervisor: an escalation stands there since it began.
@@ -306,4 +275,33 @@ pub(crate) fn clipped(text: &str, limit: usize) -> &str {
 /// A chain of one level.
 pub(crate) fn chain(cause: Cause) -> Arc<CauseChain> {
     Arc::new(CauseChain::of(cause))
+}
+
+/// A list of members for a stored text. The older rules name all of them.
+pub(crate) fn listed(cluster: &Cluster, names: impl IntoIterator<Item = impl ToString>) -> String {
+    if cluster.follows(RULES_3) {
+        return first_few(names);
+    }
+    names.into_iter().map(|name| name.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// A number with its noun, for a stored text. The older rules always use the plural.
+pub(crate) fn quantity(cluster: &Cluster, count: usize, one: &str, many: &str) -> String {
+    format!("{count} {}", if count == 1 && cluster.follows(RULES_4) { one } else { many })
+}
+
+/// A single ending at the wall-clock time `at`.
+pub(crate) fn history_entry(
+    cause: &Arc<CauseChain>,
+    charged: bool,
+    payer: String,
+    decision: String,
+    at: u64,
+) -> HistoryEntry {
+    HistoryEntry { cause: cause.clone(), charged, payer, decision, count: 1, first: at, last: at, earlier: Vec::new() }
+}
+
+/// A delay in words.
+pub(crate) fn when(delay: Duration) -> String {
+    if delay.is_zero() { "at once".into() } else { format!("after {}", human(delay)) }
 }

@@ -145,8 +145,8 @@ pub struct Node {
     pub rules: u32,
 }
 
-/// A node's standing.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The time during which a node may run children under one lease.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
     /// The nonce of the request that it answered.
     pub nonce: u64,
@@ -184,6 +184,20 @@ pub struct ClientRecord {
     pub replies: Replies,
     /// What they weigh, in bytes.
     pub bytes: u64,
+}
+
+impl Session {
+    pub(crate) fn add_run(&mut self, path: &Path, slots: u32) {
+        self.assigned.insert(path.clone());
+        self.used = self.used.saturating_add(slots);
+        self.revision += 1;
+    }
+
+    pub(crate) fn remove_run(&mut self, path: &Path, slots: u32) {
+        self.assigned.remove(path);
+        self.used -= slots;
+        self.revision += 1;
+    }
 }
 
 impl Node {

@@ -118,7 +118,7 @@ pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, Stri
     let mut cluster = Cluster::default();
     match parts.next() {
         Some(Part::Head(head)) => cluster.head = head,
-        Some(other) => return Err(format!("the state begins with {} instead of its head", name(&other))),
+        Some(_) => return Err("the state begins with another part instead of its head".into()),
         None => return Err("the state is empty: its head is missing".into()),
     }
     let mut neighbour = None;
@@ -297,36 +297,6 @@ fn session<'c>(cluster: &'c mut Cluster, node: &NodeName, id: SessionId) -> Resu
 fn mailbox<'c>(cluster: &'c mut Cluster, path: &Path) -> Result<&'c mut Mailbox, String> {
     let mailbox = cluster.mail.get_mut(path).ok_or_else(|| format!("a message comes before its mailbox {path}"))?;
     Ok(Arc::make_mut(mailbox))
-}
-
-fn name(part: &Part) -> &'static str {
-    match part {
-        Part::Head(_) => "a head",
-        Part::Tree(..) => "a tree",
-        Part::Member(..) => "a member",
-        Part::Node(..) => "a node",
-        Part::Pending(..) => "a waiting child",
-        Part::Timer(..) => "a timer",
-        Part::Event(_) => "an event",
-        Part::Client(..) => "a client",
-        Part::Mailbox(..) => "a mailbox",
-        Part::Message(..) => "a message",
-        Part::DeadLetter(..) => "a dead letter",
-        Part::EndedId(..) => "the id of a message",
-        Part::Reply(..) => "a reply",
-        Part::Ended(..) => "an ending",
-        Part::Crash(..) => "a crash",
-        Part::Assigned(..) => "an assigned run",
-        Part::RoomKept(..) => "kept room",
-        Part::Hand(..) => "a message that is held",
-        Part::Worker(..) => "a worker",
-        Part::Accusation(..) => "an accusation",
-        Part::Risky(..) => "a message accused of a loss",
-        Part::Apart(..) => "a supervisor whose children are apart",
-        Part::QueueResumes(_) => "a pause of the queue",
-        Part::Departure(_) => "a session that ends",
-        Part::Cooldown(_) => "a cooldown",
-    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,9 @@ use pando_protocol::rejection::Rejection;
 
 use crate::command::EventKind;
 use crate::state::change::Change;
-use crate::state::cluster::{Body, DownReason, Hold, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then};
+use crate::state::cluster::{
+    Body, Cluster, DownReason, Hold, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then,
+};
 use crate::state::subtree::upwards;
 use crate::tree::diff::nearest;
 use crate::tree::supervisors::is_finished;
@@ -17,9 +19,9 @@ use crate::versions::RULES_4;
 impl Change<'_> {
     /// Lets a member run again: one that was stopped, one that ended, one that a rule stopped.
     pub fn operator_start(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
-        self.known(path)?;
+        known(self.cluster, path)?;
         self.reindex_below(path);
-        if self.has_failed(path) {
+        if has_failed(self.cluster, path) {
             let why = format!(
                 "has failed: `pando explain {path}` says why; `pando restart {path}` clears it and starts it afresh"
             );
@@ -36,7 +38,7 @@ impl Change<'_> {
             SupervisorPhase::Failed(_) | SupervisorPhase::Stopping { then: Then::Fail(_), .. }
         );
         if !parent_up && !was_held {
-            return Err(self.parent_down(path));
+            return Err(parent_down(path));
         }
         if fails && *path != root && self.cluster.follows(RULES_4) {
             let why = format!(
@@ -45,42 +47,22 @@ impl Change<'_> {
             );
             return Err(Rejection::WrongState { path: path.clone(), why });
         }
-        self.let_go(path);
+        self.member(path).hold = Hold::None;
+        self.member(path).let_run(|then| matches!(then, Then::Down(_)));
         if parent_up && self.member(path).is_down() {
             self.forgive(path);
             self.start_in_turn(path);
             self.end_delay_of_group(path);
         }
         self.event(EventKind::MemberStarted, Some(path), None, format!("{path} was started by an operator"));
-        Ok(vec![self.start_difference(path, DifferenceKind::Started)])
-    }
-
-    /// Ends the operator's hold on a member. One that is still stopping for it starts again once it is down.
-    fn let_go(&mut self, path: &Path) {
-        let member = self.member(path);
-        member.hold = Hold::None;
-        match &mut member.body {
-            Body::Process(process) => {
-                if let ProcessPhase::Down(reason) = &mut process.phase {
-                    *reason = DownReason::Supervisor;
-                }
-            }
-            Body::Supervisor(supervisor) => match &mut supervisor.phase {
-                SupervisorPhase::Down(reason) => *reason = DownReason::Supervisor,
-                SupervisorPhase::Stopping { then, .. } if matches!(then, Then::Down(_)) => *then = Then::Restart,
-                SupervisorPhase::Stopping { .. }
-                | SupervisorPhase::Delayed { .. }
-                | SupervisorPhase::Up { .. }
-                | SupervisorPhase::Failed(_) => {}
-            },
-        }
+        Ok(vec![start_difference(self.cluster, path, DifferenceKind::Started)])
     }
 
     /// Stops a member until it is started again.
     pub fn operator_stop(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
-        self.known(path)?;
+        known(self.cluster, path)?;
         self.reindex_below(path);
-        if self.has_failed(path) {
+        if has_failed(self.cluster, path) {
             let why = format!(
                 "has failed and runs nothing: `pando restart {path}` starts it afresh, `pando delete {path}` removes it"
             );
@@ -117,7 +99,7 @@ impl Change<'_> {
 
     /// Stops a member as [`Self::operator_stop`] does, and marks it as dangerous to start.
     pub fn quarantine(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
-        self.known(path)?;
+        known(self.cluster, path)?;
         let differences = self.operator_stop(path)?;
         if std::mem::replace(&mut self.member(path).hold, Hold::Quarantined) != Hold::Quarantined {
             self.event(
@@ -132,9 +114,9 @@ impl Change<'_> {
 
     /// Stops and starts a member, with an empty budget and base backoff.
     pub fn operator_restart(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
-        self.known(path)?;
+        known(self.cluster, path)?;
         if path.parent().is_some_and(|parent| !self.supervisor(&parent).is_up()) {
-            return Err(self.parent_down(path));
+            return Err(parent_down(path));
         }
         self.reindex_below(path);
         self.forgive(path);
@@ -164,44 +146,43 @@ impl Change<'_> {
             },
         }
         self.end_delay_of_group(path); // Last: what is stopped here gives its own delay to the group that takes it down.
-        Ok(vec![self.start_difference(path, DifferenceKind::Restarted)])
+        Ok(vec![start_difference(self.cluster, path, DifferenceKind::Restarted)])
     }
+}
 
-    /// The answer to `start` or `restart`. If the member cannot start yet, the answer says what it waits for.
-    fn start_difference(&self, path: &Path, what: DifferenceKind) -> Difference {
-        let stays_down =
-            |above: &Path| self.cluster.member(above).is_some_and(|above| above.is_held() || is_finished(above));
-        let (what, waits_for) = match upwards(path).skip(1).filter(stays_down).last() {
-            Some(above) if self.cluster.follows(RULES_4) => (DifferenceKind::Changed, Some(above)),
-            Some(_) | None => (what, self.cluster.awaited_removal(path)),
-        };
-        Difference { waits_for, ..Difference::new(path.clone(), what) }
-    }
+fn has_failed(cluster: &Cluster, path: &Path) -> bool {
+    let supervisor = cluster.supervisor(path);
+    matches!(supervisor, Some(Supervisor { phase: SupervisorPhase::Failed(_), .. }))
+}
 
-    fn has_failed(&self, path: &Path) -> bool {
-        let supervisor = self.cluster.supervisor(path);
-        matches!(supervisor, Some(Supervisor { phase: SupervisorPhase::Failed(_), .. }))
-    }
-
-    fn parent_down(&self, path: &Path) -> Rejection {
-        let parent = path.parent().unwrap_or_else(|| path.clone());
-        let why = format!("cannot run now: its supervisor {parent} is not up; `pando explain {parent}` says why");
-        Rejection::WrongState { path: path.clone(), why }
-    }
-
-    fn known(&self, path: &Path) -> Result<(), Rejection> {
-        match self.cluster.member(path) {
-            Some(member) if member.is_converting() => {
-                let why =
-                    "is stopping because its key count was added or removed: try again once it has stopped".to_owned();
-                Err(Rejection::WrongState { path: path.clone(), why })
-            }
-            Some(member) if member.removed => {
-                let why = "is being removed, and its last processes are stopping: wait until it is gone".to_owned();
-                Err(Rejection::WrongState { path: path.clone(), why })
-            }
-            Some(_) => Ok(()),
-            None => Err(Rejection::NoSuchPath { path: path.clone(), nearest: nearest(self.cluster, path) }),
+fn known(cluster: &Cluster, path: &Path) -> Result<(), Rejection> {
+    match cluster.member(path) {
+        Some(member) if member.is_converting() => {
+            let why =
+                "is stopping because its key count was added or removed: try again once it has stopped".to_owned();
+            Err(Rejection::WrongState { path: path.clone(), why })
         }
+        Some(member) if member.removed => {
+            let why = "is being removed, and its last processes are stopping: wait until it is gone".to_owned();
+            Err(Rejection::WrongState { path: path.clone(), why })
+        }
+        Some(_) => Ok(()),
+        None => Err(Rejection::NoSuchPath { path: path.clone(), nearest: nearest(cluster, path) }),
     }
+}
+
+/// The answer to `start` or `restart`. If the member cannot start yet, the answer says what it waits for.
+fn start_difference(cluster: &Cluster, path: &Path, what: DifferenceKind) -> Difference {
+    let stays_down = |above: &Path| cluster.member(above).is_some_and(|above| above.is_held() || is_finished(above));
+    let (what, waits_for) = match upwards(path).skip(1).filter(stays_down).last() {
+        Some(above) if cluster.follows(RULES_4) => (DifferenceKind::Changed, Some(above)),
+        Some(_) | None => (what, cluster.awaited_removal(path)),
+    };
+    Difference { waits_for, ..Difference::new(path.clone(), what) }
+}
+
+fn parent_down(path: &Path) -> Rejection {
+    let parent = path.parent().unwrap_or_else(|| path.clone());
+    let why = format!("cannot run now: its supervisor {parent} is not up; `pando explain {parent}` says why");
+    Rejection::WrongState { path: path.clone(), why }
 }

@@ -14,13 +14,16 @@ use crate::command::EventKind;
 use crate::endings::intensity::{Rate, Window};
 use crate::mail::MAIL_RULES;
 use crate::placement::choice::can_return_alone;
-use crate::state::change::Change;
+use crate::placement::reservations::keeps_way_back;
+use crate::state::change::{Change, quantity};
 use crate::state::cluster::{
     Body, Cluster, DownReason, Handover, Hold, Member, Process, ProcessPhase, StopReason, Supervisor, SupervisorPhase,
     Then,
 };
 use crate::state::sharing::share;
+use crate::state::subtree::upwards;
 use crate::tree::diff::{affects_placement, changes_kind, compare, needs_restart, own_keys};
+use crate::tree::strategies::is_down_for;
 use crate::versions::RULES_4;
 
 pub use crate::tree::diff::nearest;
@@ -88,7 +91,7 @@ impl Change<'_> {
 
     fn apply_spec(&mut self, mut spec: TreeSpec, leftover: Leftover) -> Result<Vec<Difference>, Rejection> {
         spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
-        self.refuse_before_its_rules(&spec)?;
+        refuse_before_its_rules(self.cluster, &spec)?;
         let mut differences = compare(self.cluster, &spec)?;
         let root = Path::root(&spec.name);
         if leftover == Leftover::Refuse {
@@ -106,8 +109,11 @@ impl Change<'_> {
         share(&mut spec, self.cluster);
         let spec = Arc::new(spec);
         self.cluster.trees.insert(spec.name.clone(), spec.clone());
-        let text =
-            format!("tree {} applied: {}", spec.name, self.quantity(differences.len(), "difference", "differences"));
+        let text = format!(
+            "tree {} applied: {}",
+            spec.name,
+            quantity(self.cluster, differences.len(), "difference", "differences")
+        );
         self.event(EventKind::TreeApplied, Some(&root), None, text);
         let before = self.cluster.follows(RULES_4).then(|| self.cluster.clone());
         self.to_postpone =
@@ -123,16 +129,6 @@ impl Change<'_> {
         self.end_delays(&differences);
         self.note_apart(&root);
         Ok(differences)
-    }
-
-    /// Refuses what the rules that the log goes by do not know, though this build does.
-    fn refuse_before_its_rules(&self, spec: &TreeSpec) -> Result<(), Rejection> {
-        let current = self.cluster.head.rules;
-        if current < MAIL_RULES && uses_mail(&spec.root) {
-            let what = format!("tree {} with its mailboxes and pools", spec.name);
-            return Err(Rejection::RulesTooOld { what, needed: MAIL_RULES, current, too_old: Vec::new() });
-        }
-        Ok(())
     }
 
     /// Gives a pool another number of workers.
@@ -187,7 +183,7 @@ impl Change<'_> {
             if *what == DifferenceKind::Added || keys == &["mailbox"] {
                 continue;
             }
-            for at in std::iter::successors(Some(path.clone()), Path::parent) {
+            for at in upwards(path) {
                 if self.cluster.member(&at).is_some_and(Member::is_held) {
                     break; // It waits for an operator.
                 }
@@ -221,7 +217,7 @@ impl Change<'_> {
         }
         for child in &spec.children {
             let below = path.child(&child.id);
-            if self.supervisor(path).is_up() && self.is_startable(&below) {
+            if self.supervisor(path).is_up() && is_down_for(self.member(&below), DownReason::Supervisor) {
                 self.start_in_turn(&below);
             }
         }
@@ -276,14 +272,6 @@ impl Change<'_> {
         }
     }
 
-    /// Whether a child is down only because it is new or its supervisor was not up.
-    fn is_startable(&mut self, path: &Path) -> bool {
-        match &self.member(path).body {
-            Body::Process(process) => matches!(process.phase, ProcessPhase::Down(DownReason::Supervisor)),
-            Body::Supervisor(supervisor) => matches!(supervisor.phase, SupervisorPhase::Down(DownReason::Supervisor)),
-        }
-    }
-
     fn put_process(&mut self, path: &Path, child: &ChildSpec, spec: &Arc<ProcessSpec>) {
         if self.cluster.member(path).is_none() {
             return self.add(path, Some(child), Body::Process(new_process(spec)));
@@ -313,7 +301,7 @@ impl Change<'_> {
     /// Runs a process afresh with a new spec, unless an operator has stopped it.
     pub fn restart_for_update(&mut self, path: &Path, spec: &Arc<ProcessSpec>) {
         self.mail().worker_replaced(path);
-        let way_back = self.keeps_way_back(path).then(|| self.take_place(path)).flatten();
+        let way_back = keeps_way_back(self.cluster, path).then(|| self.take_place(path)).flatten();
         self.release_place(path); // The new spec may need more room, or another node.
         self.process(path).spec = spec.clone();
         self.cluster.update_spread(path);
@@ -350,18 +338,7 @@ impl Change<'_> {
         if std::mem::replace(&mut member.handover, handover) != Some(Handover::Converting) {
             member.hold = Hold::None;
         }
-        match &mut member.body {
-            Body::Process(process) => {
-                if let ProcessPhase::Down(reason) = &mut process.phase {
-                    *reason = DownReason::Supervisor;
-                }
-            }
-            Body::Supervisor(supervisor) => match &mut supervisor.phase {
-                SupervisorPhase::Down(reason) => *reason = DownReason::Supervisor,
-                SupervisorPhase::Stopping { then, .. } => *then = Then::Restart,
-                SupervisorPhase::Delayed { .. } | SupervisorPhase::Up { .. } | SupervisorPhase::Failed(_) => {}
-            },
-        }
+        member.let_run(|_| true);
         true
     }
 
@@ -540,4 +517,14 @@ fn new_process(spec: &Arc<ProcessSpec>) -> Process {
         place: None,
         phase: ProcessPhase::Down(DownReason::Supervisor),
     }
+}
+
+/// Refuses what the rules that the log goes by do not know, though this build does.
+fn refuse_before_its_rules(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejection> {
+    let current = cluster.head.rules;
+    if current < MAIL_RULES && uses_mail(&spec.root) {
+        let what = format!("tree {} with its mailboxes and pools", spec.name);
+        return Err(Rejection::RulesTooOld { what, needed: MAIL_RULES, current, too_old: Vec::new() });
+    }
+    Ok(())
 }

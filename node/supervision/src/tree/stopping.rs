@@ -1,17 +1,17 @@
 //! Stopping: a run, a supervisor and all below it, the last started first.
 
-use std::collections::BTreeSet;
-
 use pando_protocol::ids::Path;
 use pando_protocol::spec::Restart;
 
 use crate::endings::exits::is_held_or_removed;
-use crate::placement::colocation::outermost;
+use crate::placement::colocation::{colocated_by, is_drained};
+use crate::placement::reservations::has_place;
 use crate::state::change::Change;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Pending, Process, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then,
 };
 use crate::state::index::Sought;
+use crate::tree::strategies::{is_taken_down, is_taken_down_with};
 use crate::versions::RULES_3;
 
 impl Change<'_> {
@@ -20,7 +20,7 @@ impl Change<'_> {
         let Some(run) = self.cluster.run(path).filter(|run| run.stopping.is_none()) else { return };
         let (node, session) = (run.node.clone(), run.session);
         let leaves = self.cluster.session(&node, session).is_some_and(|session| session.leaving);
-        let moves = self.is_drained(&node) && self.has_place(path);
+        let moves = is_drained(self.cluster, &node) && has_place(self.view(), path);
         let reason = match reason {
             StopReason::Group if leaves => StopReason::Shutdown,
             StopReason::Group if moves => StopReason::Drain,
@@ -32,7 +32,7 @@ impl Change<'_> {
         self.touch(&node, session);
         self.mail().worker_stops(path);
         // Who waited to be where this one runs may be free to go elsewhere.
-        self.room_changed |= outermost(self.cluster, path).is_some();
+        self.room_changed |= colocated_by(self.cluster, path).is_some();
     }
 
     /// Begins to stop everything below a supervisor; `then` follows.
@@ -56,7 +56,7 @@ impl Change<'_> {
         self.stop_waiting(path);
         if is_held_or_removed(self.cluster, path) {
             self.release_places_below(path);
-        } else if !self.is_taken_down_with(path) {
+        } else if !is_taken_down_with(self.cluster, path) {
             self.release_new_places_below(path); // With its group it starts again.
         }
         let supervisor = self.supervisor(path);
@@ -68,7 +68,7 @@ impl Change<'_> {
             }
         };
         supervisor.phase = SupervisorPhase::Stopping { was_up, then };
-        let side_by_side = self.stops_side_by_side(path);
+        let side_by_side = stops_side_by_side(self.cluster, path);
         for id in self.supervisor(path).children.clone().iter() {
             let child = path.child(id);
             self.stand_down(&child);
@@ -76,11 +76,6 @@ impl Change<'_> {
                 self.stop_run(&child, StopReason::Supervisor);
             }
         }
-    }
-
-    /// Whether the children of a supervisor stop all at once. The workers of a pool do, because none depends on another.
-    pub fn stops_side_by_side(&self, path: &Path) -> bool {
-        self.cluster.follows(RULES_3) && self.cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool)
     }
 
     /// Takes a member down that waits for a place or a delay. Others are left as they are. Where its group does it, that waits out
@@ -181,7 +176,7 @@ impl Change<'_> {
         if held {
             return self.set_down(path, DownReason::Held);
         }
-        if self.is_taken_down(path) {
+        if is_taken_down(self.cluster, path) {
             return self.down_with_group(path); // Whatever was to follow: it starts again with its group.
         }
         // Taken down for a group that a new spec has put in another order, so that it does not take this one down any more.
@@ -202,7 +197,7 @@ impl Change<'_> {
         let reason = if member.is_held() { DownReason::Held } else { reason };
         if matches!(reason, DownReason::Held | DownReason::Finished) {
             self.release_places_below(path); // It does not start again by itself, so nothing of it goes back.
-            self.room_changed |= outermost(self.cluster, path).is_some(); // What stays together needs less as a whole.
+            self.room_changed |= colocated_by(self.cluster, path).is_some(); // What stays together needs less as a whole.
         }
         let member = self.member(path);
         match &mut member.body {
@@ -222,25 +217,7 @@ impl Change<'_> {
     }
 }
 
-/// Children that a supervisor takes down, the last started first.
-pub(crate) struct GoingDown {
-    /// Who stops now.
-    pub first: Path,
-    /// All of them.
-    pub all: BTreeSet<Path>,
-}
-
-/// What goes down below a supervisor, which stops or restarts its group; `None` where nothing does.
-pub(crate) fn going_down(cluster: &Cluster, path: &Path) -> Option<GoingDown> {
-    let supervisor = cluster.supervisor(path)?;
-    let all = supervisor.children.tail(supervisor.children.positions().next());
-    let children = if supervisor.is_stopping() { all } else { supervisor.taken_down() };
-    let first = last_up(cluster, path, supervisor).filter(|_| !children.is_empty())?;
-    Some(GoingDown { first, all: children.iter().map(|id| path.child(id)).collect() })
-}
-
-/// The child that a stop waits for: the last that is not down.
-pub(crate) fn last_up(cluster: &Cluster, path: &Path, supervisor: &Supervisor) -> Option<Path> {
-    let mut children = supervisor.children.iter().rev().map(|id| path.child(id));
-    children.find(|child| cluster.member(child).is_some_and(|member| !member.is_down()))
+/// Whether the children of a supervisor stop all at once. The workers of a pool do, because none depends on another.
+pub(crate) fn stops_side_by_side(cluster: &Cluster, path: &Path) -> bool {
+    cluster.follows(RULES_3) && cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool)
 }

@@ -19,12 +19,11 @@ use pando_protocol::spec::Restart;
 use crate::command::EventKind;
 use crate::endings::intensity::{delay, dice};
 use crate::placement::choice::stays_with;
-use crate::placement::reservations::{collect, no_place};
+use crate::placement::reservations::{collect, keeps_way_back, no_place};
 use crate::placement::waiting::first_to_ask;
-use crate::state::change::{Change, human};
+use crate::state::change::{Change, listed, when};
 use crate::state::cluster::{
-    Body, Cluster, DownReason, Group, Member, Pending, Process, ProcessPhase, Stage, StopReason, Supervisor,
-    SupervisorPhase,
+    Body, Cluster, DownReason, Group, Member, Process, ProcessPhase, Stage, StopReason, Supervisor, SupervisorPhase,
 };
 use crate::state::index::Sought;
 use crate::state::subtree::upwards;
@@ -68,7 +67,7 @@ impl Change<'_> {
             Some(Group::Starting | Group::Settled) | None => {}
         }
         let Some(from) = children.tail(Some(first)).iter().next().cloned() else { return };
-        let taken = self.listed(children.tail(Some(first)).iter());
+        let taken = listed(self.cluster, children.tail(Some(first)).iter());
         let text = format!("{path} restarts {taken}: {ended} {why}");
         self.stop_waiting(path);
         self.set_group(path, Group::TakingDown { from, not_before, charged });
@@ -82,7 +81,7 @@ impl Change<'_> {
             return;
         }
         let earliest = self.now().saturating_add(owed);
-        let with = std::iter::successors(Some(child.clone()), Path::parent).find(|with| self.is_taken_down(with));
+        let with = upwards(child).find(|with| is_taken_down(self.cluster, with));
         let Some(parent) = with.and_then(|with| with.parent()) else { return };
         if let SupervisorPhase::Up { group: Group::TakingDown { not_before, .. }, .. } =
             &mut self.supervisor(&parent).phase
@@ -102,7 +101,7 @@ impl Change<'_> {
         let earliest = |until: Duration| until.min(brake).max(now);
         let is_down = self.cluster.member(member).is_none_or(Member::is_down);
         match self.cluster.supervisor(&group).and_then(Supervisor::group).cloned() {
-            Some(Group::TakingDown { from, not_before, charged }) if is_down || self.is_taken_down(member) => {
+            Some(Group::TakingDown { from, not_before, charged }) if is_down || is_taken_down(self.cluster, member) => {
                 let not_before = earliest(not_before);
                 self.set_group(&group, Group::TakingDown { from, not_before, charged });
             }
@@ -111,30 +110,6 @@ impl Change<'_> {
                 self.await_generation(&group, earliest(pending.not_before), charged);
             }
             Some(Group::TakingDown { .. } | Group::Pending { .. } | Group::Starting | Group::Settled) | None => {}
-        }
-    }
-
-    /// Whether a group restart that is under way takes a child down.
-    pub fn is_taken_down(&self, child: &Path) -> bool {
-        is_taken_down(self.cluster, child)
-    }
-
-    /// Whether that is so of a child or of a supervisor above it.
-    pub fn is_taken_down_with(&self, child: &Path) -> bool {
-        is_taken_down_with(self.cluster, child)
-    }
-
-    /// Whether the children of a supervisor stand and fall together.
-    pub fn is_group(&self, path: &Path) -> bool {
-        self.cluster.supervisor(path).is_some_and(|supervisor| supervisor.strategy.is_group())
-    }
-
-    /// Whether a group restart that is under way was paid for: until the next generation begins another ending of the old one
-    /// costs nothing more.
-    pub fn is_paid_for(&self, path: &Path) -> bool {
-        match self.cluster.supervisor(path).and_then(Supervisor::group) {
-            Some(Group::TakingDown { charged, .. } | Group::Pending { charged, .. }) => *charged,
-            Some(Group::Settled | Group::Starting) | None => false,
         }
     }
 
@@ -147,7 +122,9 @@ impl Change<'_> {
 
     /// Starts a member that is down: at once, or in its turn where its supervisor starts its children in order.
     pub fn start_in_turn(&mut self, path: &Path) {
-        let Some(parent) = path.parent().filter(|parent| self.is_group(parent)) else { return self.start(path) };
+        let Some(parent) = path.parent().filter(|parent| is_group(self.cluster, parent)) else {
+            return self.start(path);
+        };
         if !self.member(path).is_down() || self.member(path).removed {
             return;
         }
@@ -172,24 +149,21 @@ impl Change<'_> {
 
     /// The next step of each group that a changed member belongs to.
     pub fn advance_groups(&mut self, changed: &Path) {
-        let mut at = Some(changed.clone());
-        while let Some(path) = at {
+        for path in upwards(changed) {
             match self.cluster.supervisor(&path).and_then(Supervisor::group) {
                 Some(Group::TakingDown { .. }) => self.take_down(&path),
                 Some(Group::Starting) => self.start_next(&path),
                 Some(Group::Settled | Group::Pending { .. }) | None => {}
             }
-            at = path.parent();
         }
     }
 
     /// Stops the last member that still runs; when there is none, the next generation may come.
     fn take_down(&mut self, path: &Path) {
-        while let Some(last) = self.find_child(path, Sought::LastUp).filter(|last| self.is_taken_down(last)) {
-            if self.stop_child(&last, StopReason::Group) {
-                continue;
+        while let Some(last) = self.find_child(path, Sought::LastUp).filter(|last| is_taken_down(self.cluster, last)) {
+            if !self.stop_child(&last, StopReason::Group) {
+                return;
             }
-            return;
         }
         let Some(Group::TakingDown { not_before, charged, .. }) = self.supervisor(path).group().cloned() else {
             return;
@@ -200,7 +174,7 @@ impl Change<'_> {
         for member in &members {
             self.revive(member);
         }
-        if self.is_group(path) {
+        if is_group(self.cluster, path) {
             return self.await_generation(path, not_before, charged);
         }
         self.set_group(path, Group::Settled);
@@ -218,7 +192,7 @@ impl Change<'_> {
         for path in members.iter().flat_map(|member| self.cluster.walk(member)).collect::<Vec<_>>() {
             let place = self.cluster.process(&path).and_then(|process| process.place.as_ref());
             // A way back is used only where no other node can take it.
-            if place.is_some_and(|place| refused.contains(&place.node)) && !self.keeps_way_back(&path) {
+            if place.is_some_and(|place| refused.contains(&place.node)) && !keeps_way_back(self.cluster, &path) {
                 self.release_place(&path);
             }
         }
@@ -286,19 +260,9 @@ impl Change<'_> {
         }
         self.unsettled.insert(path.clone());
     }
-
-    /// What is written into the history of a member whose group restarts for its sake.
-    pub fn group_decision(&self, path: &Path, after: Duration) -> String {
-        let group = path.parent().unwrap_or_else(|| path.clone());
-        if after.is_zero() {
-            format!("{group} restarts with it at once")
-        } else {
-            format!("{group} restarts with it after {}", human(after))
-        }
-    }
 }
 
-fn is_taken_down(cluster: &Cluster, child: &Path) -> bool {
+pub(crate) fn is_taken_down(cluster: &Cluster, child: &Path) -> bool {
     let above = child.parent().and_then(|parent| cluster.supervisor(&parent));
     above.is_some_and(|supervisor| supervisor.taken_down().contains(child.name()))
 }
@@ -328,13 +292,9 @@ pub(crate) fn restarting_with(cluster: &Cluster, path: &Path) -> Vec<Path> {
 pub(crate) fn returns_with_its_group(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return false };
     let is_waiting = match &member.body {
-        Body::Process(process) => {
-            matches!(process.phase, ProcessPhase::Pending(_) | ProcessPhase::Down(DownReason::Supervisor))
-        }
-        Body::Supervisor(supervisor) => {
-            matches!(supervisor.phase, SupervisorPhase::Delayed { .. } | SupervisorPhase::Down(DownReason::Supervisor))
-        }
-    };
+        Body::Process(process) => matches!(process.phase, ProcessPhase::Pending(_)),
+        Body::Supervisor(supervisor) => matches!(supervisor.phase, SupervisorPhase::Delayed { .. }),
+    } || is_down_for(member, DownReason::Supervisor);
     is_waiting || (member.restart != Restart::Temporary && !is_down_for(member, DownReason::Rule))
 }
 
@@ -345,11 +305,8 @@ pub(crate) fn is_startable(cluster: &Cluster, path: &Path) -> bool {
         .is_some_and(|member| !member.removed && !member.is_held() && is_down_for(member, DownReason::Supervisor))
 }
 
-fn is_down_for(member: &Member, reason: DownReason) -> bool {
-    match &member.body {
-        Body::Process(process) => process.phase == ProcessPhase::Down(reason),
-        Body::Supervisor(supervisor) => supervisor.phase == SupervisorPhase::Down(reason),
-    }
+pub(crate) fn is_down_for(member: &Member, reason: DownReason) -> bool {
+    member.down_reason() == Some(reason)
 }
 
 /// Whether the members after this one may start: it is ready, all below it is, or it is down on purpose.
@@ -357,21 +314,31 @@ pub(crate) fn is_settled(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return true };
     match &member.body {
         _ if member.removed => !member.is_converting(),
-        Body::Process(Process { phase, .. }) => match phase {
-            ProcessPhase::Down(DownReason::Supervisor) | ProcessPhase::Pending(Pending { .. }) => false,
-            ProcessPhase::Down(DownReason::Held | DownReason::Finished | DownReason::Rule) => true,
-            ProcessPhase::Assigned(run) => matches!(run.stage, Stage::Ready { .. }) && run.stopping.is_none(),
-        },
-        Body::Supervisor(Supervisor { phase, children, .. }) => match phase {
-            SupervisorPhase::Up { group: Group::Settled, .. } => {
-                children.iter().all(|id| is_settled(cluster, &path.child(id)))
-            }
-            SupervisorPhase::Down(DownReason::Held | DownReason::Finished | DownReason::Rule) => true,
-            SupervisorPhase::Down(DownReason::Supervisor)
-            | SupervisorPhase::Up { .. }
-            | SupervisorPhase::Delayed { .. }
-            | SupervisorPhase::Stopping { .. }
-            | SupervisorPhase::Failed(_) => false,
-        },
+        Body::Process(Process { phase: ProcessPhase::Assigned(run), .. }) => {
+            matches!(run.stage, Stage::Ready { .. }) && run.stopping.is_none()
+        }
+        Body::Supervisor(supervisor) if supervisor.group() == Some(&Group::Settled) => {
+            supervisor.children.iter().all(|id| is_settled(cluster, &path.child(id)))
+        }
+        Body::Process(_) | Body::Supervisor(_) => member.down_reason().is_some_and(|why| why != DownReason::Supervisor),
     }
+}
+
+/// Whether the children of a supervisor stand and fall together.
+pub(crate) fn is_group(cluster: &Cluster, path: &Path) -> bool {
+    cluster.supervisor(path).is_some_and(|supervisor| supervisor.strategy.is_group())
+}
+
+/// Whether a group restart that is under way was paid for: until the next generation begins another ending of the old one
+/// costs nothing more.
+pub(crate) fn is_paid_for(cluster: &Cluster, path: &Path) -> bool {
+    match cluster.supervisor(path).and_then(Supervisor::group) {
+        Some(Group::TakingDown { charged, .. } | Group::Pending { charged, .. }) => *charged,
+        Some(Group::Settled | Group::Starting) | None => false,
+    }
+}
+
+/// What is written into the history of a member whose group restarts for its sake.
+pub(crate) fn group_decision(path: &Path, after: Duration) -> String {
+    format!("{} restarts with it {}", path.parent().as_ref().unwrap_or(path), when(after))
 }

@@ -21,11 +21,12 @@ use pando_protocol::spec::{AutoShutdown, Restart};
 use crate::command::EventKind;
 use crate::endings::intensity::{Budget, Crash, Window, delay, dice};
 use crate::placement::brake::brakes_of_a_start;
-use crate::state::change::{Change, budget, chain, escalated, human};
+use crate::state::change::{Change, budget, chain, escalated, history_entry, human, listed, quantity};
 use crate::state::cluster::{
-    Body, DownReason, Group, HistoryEntry, Member, Pending, ProcessPhase, SupervisorPhase, Then,
+    Body, Cluster, DownReason, Group, HistoryEntry, Member, Pending, ProcessPhase, SupervisorPhase, Then,
 };
 use crate::state::index::Sought;
+use crate::tree::strategies::{group_decision, is_down_for, is_group, is_paid_for};
 
 /// Crashes that the record of an escalation keeps of those in the window before it, the newest. A budget may count a thousand,
 /// and a history keep a hundred such records.
@@ -73,7 +74,7 @@ impl Change<'_> {
         for id in children.iter() {
             self.forget_failures(&path.child(id));
         }
-        if self.is_group(path) {
+        if is_group(self.cluster, path) {
             return self.begin_group(path);
         }
         let brakes = brakes_of_a_start(&mut self.cluster.head, children.len());
@@ -88,12 +89,9 @@ impl Change<'_> {
         member.delays = 0;
         member.at_cap = 0;
         member.unpaid = 0;
-        match &mut member.body {
-            Body::Supervisor(_) => {}
-            Body::Process(process) => {
-                process.window = Window::default();
-                process.refused_by.clear();
-            }
+        if let Body::Process(process) = &mut member.body {
+            process.window = Window::default();
+            process.refused_by.clear();
         }
     }
 
@@ -162,16 +160,16 @@ impl Change<'_> {
             member.delays = 0;
             member.at_cap = 0;
         }
-        if self.is_paid_for(parent) {
+        if is_paid_for(self.cluster, parent) {
             let payer = "nobody: its group restarts already, and that is paid for".to_owned();
             let wait = self.unpaid_delay(path);
-            self.conclude(path, &cause, false, payer, self.group_decision(path, wait));
+            self.conclude(path, &cause, false, payer, group_decision(path, wait));
             return self.restart_group(parent, path, wait, true);
         }
         match self.charge(parent, path, cause.clone()) {
-            Ok(payer) if self.is_group(parent) => {
+            Ok(payer) if is_group(self.cluster, parent) => {
                 let wait = self.next_delay(path, &cause);
-                self.conclude(path, &cause, true, payer, self.group_decision(path, wait));
+                self.conclude(path, &cause, true, payer, group_decision(path, wait));
                 self.restart_group(parent, path, wait, true);
             }
             Ok(payer) => {
@@ -218,14 +216,9 @@ impl Change<'_> {
             Budget::Spent { crashes, within } => {
                 let mut earlier: Vec<_> = owner.window.crashes.iter().map(|crash| crash.cause.clone()).collect();
                 earlier.pop(); // The last is the cause itself.
-                Err(Escalation { message: self.crashes_in(crashes, within), cause, earlier })
+                Err(Escalation { message: crashes_in(self.cluster, crashes, within), cause, earlier })
             }
         }
-    }
-
-    /// The message of an escalation, such as `6 crashes in 10 s`.
-    pub fn crashes_in(&self, crashes: u32, within: Duration) -> String {
-        format!("{} in {}", self.quantity(crashes as usize, "crash", "crashes"), human(within))
     }
 
     /// A supervisor's budget is spent (or a rule says so): it stops its children and then fails.
@@ -241,19 +234,8 @@ impl Change<'_> {
         self.event(EventKind::Escalated, Some(path), None, text);
         // Here and not where it is restarted: a root is not, nor is one that is temporary.
         *self.member(path).endings.entry(CauseClass::Escalated).or_default() += 1;
-        let wall = self.wall;
         let payer = "its own budget is spent".to_owned();
-        let entry = HistoryEntry {
-            cause: outer.clone(),
-            charged: false,
-            payer,
-            decision,
-            count: 1,
-            first: wall,
-            last: wall,
-            earlier,
-        };
-        self.record(path, entry);
+        self.record(path, HistoryEntry { earlier, ..history_entry(&outer, false, payer, decision, self.wall) });
         self.stop_supervisor(path, Then::Fail(outer));
     }
 
@@ -276,7 +258,7 @@ impl Change<'_> {
         if is_over {
             let has_ended =
                 |child: &Path| self.cluster.member(child).is_some_and(|member| counts(member) && is_finished(member));
-            let names = self.listed(children.iter().map(|id| path.child(id)).filter(has_ended));
+            let names = listed(self.cluster, children.iter().map(|id| path.child(id)).filter(has_ended));
             let mut cause = escalated(&path, format!("significant children ended: {names}"));
             cause.class = CauseClass::AutoShutdown;
             self.stop_supervisor(&path, Then::End(chain(cause)));
@@ -285,10 +267,7 @@ impl Change<'_> {
 }
 
 pub(crate) fn is_finished(member: &Member) -> bool {
-    match &member.body {
-        Body::Process(process) => process.has_finished(),
-        Body::Supervisor(supervisor) => supervisor.has_finished(),
-    }
+    is_down_for(member, DownReason::Finished)
 }
 
 /// Why a supervisor fails.
@@ -299,4 +278,9 @@ pub(crate) struct Escalation {
     pub cause: Arc<CauseChain>,
     /// The ones before it.
     pub earlier: Vec<Arc<CauseChain>>,
+}
+
+/// The message of an escalation, such as `6 crashes in 10 s`.
+pub(crate) fn crashes_in(cluster: &Cluster, crashes: u32, within: Duration) -> String {
+    format!("{} in {}", quantity(cluster, crashes as usize, "crash", "crashes"), human(within))
 }

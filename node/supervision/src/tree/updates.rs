@@ -8,6 +8,7 @@ use crate::nodes::drain::goes_on;
 use crate::placement::choice::{better_spread, free, has_labels};
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, ProcessPhase, StopReason};
+use crate::tree::strategies::is_taken_down_with;
 
 impl Change<'_> {
     /// Moves a run if its node violates its new `place` or `slots`, and notes that in the difference.
@@ -31,7 +32,7 @@ impl Change<'_> {
         let may_move = matches!(run.stopping, None | Some(StopReason::Update))
             && self.member(path).restart != Restart::Temporary
             && goes_on(self.cluster, path)
-            && !self.is_taken_down_with(path)
+            && !is_taken_down_with(self.cluster, path)
             && !self.cluster.is_unreachable(&run);
         if may_move
             && old.spec.place.spread != spec.place.spread

@@ -378,13 +378,7 @@ impl Supervisor {
 
     /// What it does with its children together; `None` while it is not up.
     pub fn group(&self) -> Option<&Group> {
-        match &self.phase {
-            SupervisorPhase::Up { group, .. } => Some(group),
-            SupervisorPhase::Down(_)
-            | SupervisorPhase::Delayed { .. }
-            | SupervisorPhase::Stopping { .. }
-            | SupervisorPhase::Failed(_) => None,
-        }
+        if let SupervisorPhase::Up { group, .. } = &self.phase { Some(group) } else { None }
     }
 
     /// The children that a group restart takes down: none while there is no such restart.
@@ -420,6 +414,27 @@ impl Supervisor {
 }
 
 impl Member {
+    /// Why it is down; `None` if it is not, or if it is a failed root.
+    pub(crate) fn down_reason(&self) -> Option<DownReason> {
+        match self.body {
+            Body::Process(Process { phase: ProcessPhase::Down(reason), .. })
+            | Body::Supervisor(Supervisor { phase: SupervisorPhase::Down(reason), .. }) => Some(reason),
+            Body::Process(_) | Body::Supervisor(_) => None,
+        }
+    }
+
+    /// Lets it run again. If it is still stopping, a restart replaces the next step that `replaces` accepts.
+    pub(crate) fn let_run(&mut self, replaces: fn(&Then) -> bool) {
+        match &mut self.body {
+            Body::Process(Process { phase: ProcessPhase::Down(why), .. })
+            | Body::Supervisor(Supervisor { phase: SupervisorPhase::Down(why), .. }) => *why = DownReason::Supervisor,
+            Body::Supervisor(Supervisor { phase: SupervisorPhase::Stopping { then, .. }, .. }) if replaces(then) => {
+                *then = Then::Restart;
+            }
+            Body::Process(_) | Body::Supervisor(_) => {}
+        }
+    }
+
     /// Whether an operator has stopped or quarantined it.
     pub fn is_held(&self) -> bool {
         matches!(self.hold, Hold::Stopped | Hold::Quarantined)

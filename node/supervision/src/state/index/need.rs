@@ -12,7 +12,7 @@ use pando_protocol::spec::Label;
 
 use super::Turn;
 use crate::placement::choice::free;
-use crate::placement::colocation::{has_its_last_run, is_to_run, kept_together_by};
+use crate::placement::colocation::{colocated_by, has_its_last_run, is_to_run};
 use crate::placement::gathering::is_apart;
 use crate::placement::reservations::processes_to_start;
 use crate::probes::look;
@@ -51,7 +51,7 @@ impl Need {
         }
         let mut together: BTreeMap<Path, Vec<&Path>> = BTreeMap::new();
         for path in starting {
-            together.entry(kept_together_by(cluster, path).unwrap_or_else(|| path.clone())).or_default().push(path);
+            together.entry(colocated_by(cluster, path).unwrap_or_else(|| path.clone())).or_default().push(path);
         }
         let mut pieces = BTreeMap::new();
         for paths in together.into_values() {

@@ -12,7 +12,7 @@ use pando_protocol::spec::{
     AutoShutdown, Backoff, Intensity, MAX_ATTEMPTS, MAX_MAX_RESTARTS, MAX_MEMBERS, MAX_PREFETCH, Restart, Strategy,
 };
 
-use super::{name as name_of, *};
+use super::*;
 use crate::endings::causes::MAX_WHY;
 use crate::endings::intensity::Rate;
 use crate::mail::{
@@ -242,4 +242,9 @@ fn what_is_held_by_a_worker_that_no_mailbox_knows_is_refused() {
     cluster.mail.insert(path(0), Arc::default());
     let refused = from_parts(parts(&cluster)).unwrap_err();
     assert!(refused.contains("hand 0 is for run") && refused.contains("does not know"), "{refused}");
+}
+
+/// The index of its variant.
+fn name_of(part: &Part) -> String {
+    format!("{:?}", std::mem::discriminant(part))
 }
