@@ -1,35 +1,22 @@
 //! The only way to change replicated state.
 
-use std::sync::Arc;
+mod timers;
+
 use std::time::Duration;
 
-use pando_protocol::codec;
-use pando_protocol::codec::SECTION_LIMIT;
-use pando_protocol::ids::{ClientId, Path};
-use pando_protocol::message::{Changed, Difference, Write};
+use pando_protocol::ids::Path;
+use pando_protocol::mail::Leftover;
+use pando_protocol::message::{Change as Request, Changed, Difference, MailChanged, Write};
 use pando_protocol::rejection::Rejection;
 
 use crate::command::{Applied, Command, Done, EventKind, Outcome, Stamp};
 use crate::state::change::Change;
-use crate::state::cluster::{ClientRecord, Cluster, Supervisor, SupervisorPhase};
-use crate::state::steps::CHILD;
-use crate::timers;
+use crate::state::clients::{earlier_reply, remember};
+use crate::state::cluster::Cluster;
 use crate::versions::RULES_3;
 
-/// Replies kept of one client.
-pub const REPLIES_KEPT: usize = 1_024;
-/// Bytes of replies kept of one client, beside the newest: enough for seven requests whose every message was known.
-pub const REPLY_BYTES_KEPT: u64 = 1 << 20;
-/// Bytes of replies kept of all clients together. Beyond it all replies to those that were heard of longest ago are forgotten.
-pub const ALL_REPLY_BYTES_KEPT: u64 = 64 << 20;
-/// What a reply takes in memory beyond its own bytes.
-const REPLY_OVERHEAD: u64 = 128;
 /// Bytes of differences in one reply: what stands in it has to fit into a frame.
 pub const DIFFERENCE_BYTES: usize = 2 << 20;
-/// Clients whose replies are kept.
-pub const CLIENTS_KEPT: usize = 10_000;
-/// Cluster time after which a client that is not heard is forgotten.
-pub const CLIENT_FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 
 /// Runs everything that is due at `stamp`, then `command`. Deterministic to the byte. A panic in what is due is caught: the timer
 /// is dropped, with an event of [`EventKind::RulePanicked`].
@@ -61,18 +48,6 @@ pub fn next_deadline(cluster: &Cluster) -> Option<Duration> {
 }
 
 impl Change<'_> {
-    pub(crate) fn delay_is_over(&mut self, path: &Path) {
-        self.reindex(path);
-        self.work += CHILD;
-        if let Some(pending) = self.cluster.pending_at(path) {
-            let order = pending.order;
-            self.to_place.insert((order, path.clone()));
-        } else if let Some(Supervisor { phase: SupervisorPhase::Delayed { .. }, .. }) = self.cluster.supervisor(path) {
-            self.work += CHILD * self.cluster.walk(path).len();
-            self.start(path);
-        }
-    }
-
     /// Lets all follow that follows from what was done: places for who waits, the next step of each group, and messages for
     /// workers.
     pub(crate) fn settle(&mut self) {
@@ -126,24 +101,71 @@ impl Change<'_> {
         remember(self.cluster, client, sequence, lowest_unanswered, &outcome);
         outcome
     }
-}
 
-impl ClientRecord {
-    fn forget_oldest_reply(&mut self) {
-        let forgotten = self.replies.remove_first();
-        // Most clients have one, which needs not be weighed again.
-        self.bytes = if self.replies.is_empty() { 0 } else { self.bytes - forgotten.map_or(0, |reply| weight(&reply)) };
+    /// Does what an operator asks.
+    pub fn request(&mut self, request: Request) -> Result<Changed, Rejection> {
+        let mut mail = None;
+        let differences = match request {
+            Request::Apply(spec) => self.apply_spec(spec, Leftover::Refuse)?,
+            Request::Delete(tree) => self.delete(&tree, Leftover::Refuse)?,
+            Request::ApplyLeaving(spec, leftover) => self.apply_spec(spec, leftover)?,
+            Request::DeleteLeaving(tree, leftover) => self.delete(&tree, leftover)?,
+            Request::Scale { pool, count } => self.scale(&pool, count)?,
+            Request::Pause(path) => self.mail().pause(&path)?,
+            Request::Resume(path) => self.mail().resume(&path)?,
+            Request::Send { to, messages, asks } => {
+                mail = Some(MailChanged::Sent(self.mail().send(&to, messages, asks)?));
+                Vec::new()
+            }
+            Request::Redrive { from, letters, rate } => {
+                mail = Some(MailChanged::Moved(self.mail().redrive(&from, &letters, rate)?));
+                Vec::new()
+            }
+            Request::PurgeDead { from, letters } => {
+                mail = Some(MailChanged::Moved(self.mail().purge_dead(&from, &letters)?));
+                Vec::new()
+            }
+            Request::PurgeMessages { from, ids } => {
+                mail = Some(MailChanged::Moved(self.mail().purge_messages(&from, &ids)?));
+                Vec::new()
+            }
+            Request::PurgeWaiting(from) => {
+                mail = Some(MailChanged::Moved(self.mail().purge_waiting(&from)?));
+                Vec::new()
+            }
+            Request::Start(path) => self.operator_start(&path)?,
+            Request::Stop(path) => self.operator_stop(&path)?,
+            Request::Restart(path) => self.operator_restart(&path)?,
+            Request::Drain(node) => self.drain(&node)?,
+            Request::Undrain(node) => self.undrain(&node)?,
+            Request::RemoveNode(node) => self.remove_node(&node)?,
+            Request::RemoveDeadNode(node) => self.remove_dead_node(&node)?,
+            Request::Quarantine(path) => self.quarantine(&path)?,
+        };
+        self.room_changed |= mail.is_none(); // What waits may need less now, or more is to move.
+        Ok(Changed { differences, event: self.cluster.last_event(), mail })
     }
 
-    /// What its replies take of [`ALL_REPLY_BYTES_KEPT`].
-    pub(crate) fn weight(&self) -> u64 {
-        self.bytes + self.replies.len() as u64 * REPLY_OVERHEAD
+    /// Places every child that may be placed now: those that began to wait, and all that wait where room was freed.
+    pub fn place_waiting(&mut self) {
+        let nothing_waits = self.to_place.is_empty() && self.to_gather.is_empty() && self.cluster.apart.is_empty();
+        if nothing_waits && !self.room_changed {
+            return; // As after nearly every message.
+        }
+        loop {
+            self.without_room.clear();
+            self.place_newcomers();
+            self.go_on_gathering();
+            // A group that finds that one of its places is missing gives up the others, and so frees room.
+            if !std::mem::take(&mut self.room_changed) {
+                return;
+            }
+            self.without_room.clear();
+            if self.offer_room() {
+                self.drain_into_free_room();
+            }
+        }
     }
-}
-
-/// What a reply takes in a snapshot, where all that one client was answered stands in one part.
-pub(crate) fn weight(outcome: &Outcome) -> u64 {
-    codec::encoded_length(outcome).map_or(SECTION_LIMIT, |bytes| bytes.min(SECTION_LIMIT)) as u64
 }
 
 /// Leaves differences out that are too many for one reply: the longest paths of a large tree alone are.
@@ -157,125 +179,4 @@ fn within_bounds(mut changed: Changed) -> Changed {
     let fit = fit.count();
     changed.differences.truncate(fit);
     changed
-}
-
-/// The reply to a request that was applied before; `None` if the request is new.
-fn earlier_reply(cluster: &Cluster, client: ClientId, sequence: u64) -> Option<Outcome> {
-    let too_late = Err(Rejection::TooLateToTell);
-    // A client begins at 1, so an unknown client with a higher number has been forgotten.
-    let Some(record) = cluster.clients.get(&client) else { return (sequence > 1).then_some(too_late) };
-    let reply = record.replies.get(sequence).map(|reply| reply.as_ref().clone());
-    reply.or((sequence < record.forgotten_below).then_some(too_late))
-}
-
-fn take_client(cluster: &mut Cluster, client: ClientId) -> Option<Arc<ClientRecord>> {
-    let record = cluster.clients.remove(&client)?;
-    cluster.head.reply_bytes -= record.weight();
-    cluster.client_ages.remove(&(record.heard, client));
-    cluster.answered.remove(&(record.heard, client));
-    Some(record)
-}
-
-/// Changes what is known of a client, which may be nothing yet. The sorted sets follow only where it moves in them: a client that
-/// was heard in this second already stays where it is.
-fn change_client(cluster: &mut Cluster, client: ClientId, change: impl FnOnce(&mut ClientRecord)) {
-    let Cluster { head, clients, client_ages, answered, .. } = &mut *cluster;
-    let record = Arc::make_mut(clients.entry(client).or_default());
-    let before = (record.heard, !record.replies.is_empty());
-    let weight = record.weight();
-    change(record);
-    let after = (record.heard, !record.replies.is_empty());
-    head.reply_bytes = head.reply_bytes + record.weight() - weight;
-    // One that is new has no replies before, and one after.
-    if before != after {
-        client_ages.remove(&(before.0, client));
-        answered.remove(&(before.0, client));
-        client_ages.insert((after.0, client));
-        if after.1 {
-            answered.insert((after.0, client));
-        }
-    }
-}
-
-/// Those of the clients that were heard of longest ago. The clients stay known: whoever asks again is told that it is too late,
-/// where a change would be made twice otherwise.
-fn forget_replies_beyond(cluster: &mut Cluster, bytes: u64) {
-    while cluster.head.reply_bytes > bytes {
-        let Some((_, client)) = cluster.answered.get_min().copied() else { return };
-        change_client(cluster, client, |record| {
-            let newest = record.replies.last().unwrap_or(0);
-            let forgotten_below = record.forgotten_below.max(newest + 1);
-            *record = ClientRecord { heard: record.heard, forgotten_below, ..ClientRecord::default() };
-        });
-    }
-}
-
-fn remember(cluster: &mut Cluster, client: ClientId, sequence: u64, lowest: u64, outcome: &Outcome) {
-    // To the second: a client that makes thousands of changes moves once in the sets that go by this.
-    let heard = Duration::from_secs(cluster.head.now.as_secs());
-    let is_full = cluster.clients.len() >= CLIENTS_KEPT;
-    if is_full
-        && !cluster.clients.contains_key(&client)
-        && let Some((_, oldest)) = cluster.client_ages.get_min().copied()
-    {
-        take_client(cluster, oldest);
-    }
-    change_client(cluster, client, |record| {
-        record.heard = heard;
-        // A client never waits for a sequence above its newest one, whatever it claims.
-        record.forgotten_below = record.forgotten_below.max(lowest.min(sequence));
-        while record.replies.first().is_some_and(|oldest| oldest < record.forgotten_below) {
-            record.forget_oldest_reply();
-        }
-        record.bytes += weight(outcome);
-        record.replies.insert(sequence, Arc::new(outcome.clone()));
-        while (record.replies.len() > REPLIES_KEPT || record.bytes > REPLY_BYTES_KEPT)
-            && record.replies.len() > 1
-            && let Some(oldest) = record.replies.first()
-        {
-            record.forget_oldest_reply();
-            record.forgotten_below = record.forgotten_below.max(oldest + 1);
-        }
-    });
-    forget_replies_beyond(cluster, ALL_REPLY_BYTES_KEPT);
-}
-
-pub(crate) fn forget_silent_clients(cluster: &mut Cluster) {
-    while let Some(client) = silent_client(cluster) {
-        take_client(cluster, client);
-    }
-}
-
-/// A client that has been silent for so long that it is to be forgotten.
-pub(crate) fn silent_client(cluster: &Cluster) -> Option<ClientId> {
-    let (heard, client) = cluster.client_ages.get_min()?;
-    (cluster.head.now.saturating_sub(*heard) >= CLIENT_FORGOTTEN_AFTER).then_some(*client)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn replies_to_all_clients_are_bounded_and_who_was_heard_of_longest_ago_is_told_that_it_is_too_late() {
-        let mut cluster = Cluster::default();
-        let mut change = Change::new(&mut cluster, 0);
-        let long = || Err(Rejection::BadRequest("x".repeat(usize::try_from(REPLY_BYTES_KEPT).unwrap())));
-        let clients = u128::from(ALL_REPLY_BYTES_KEPT / REPLY_BYTES_KEPT) + 2;
-        for client in 0..clients {
-            change.cluster.head.now += Duration::from_secs(1);
-            remember(change.cluster, ClientId(client), 1, 1, &long());
-        }
-        let mut ask_again = |client| {
-            let pause = pando_protocol::message::Change::Pause("/t/a".parse().unwrap());
-            let write = Write { client: ClientId(client), sequence: 1, lowest_unanswered: 1, change: pause };
-            change.write_once(write)
-        };
-        assert_eq!(ask_again(0), Err(Rejection::TooLateToTell));
-        assert_eq!(ask_again(clients - 1), long());
-        assert_eq!((cluster.clients.len() as u128, cluster.client_ages.len() as u128), (clients, clients));
-        assert!(cluster.head.reply_bytes <= ALL_REPLY_BYTES_KEPT);
-        assert_eq!(crate::check::check(&cluster), Ok(()));
-        assert_eq!(crate::state::parts::from_parts(crate::state::parts::parts(&cluster)), Ok(cluster));
-    }
 }

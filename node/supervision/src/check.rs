@@ -9,13 +9,12 @@ use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::spec::Intensity;
 
 use crate::MAX_UNPAID;
-use crate::apply::{ALL_REPLY_BYTES_KEPT, CLIENTS_KEPT};
-use crate::nodes::drain::Missing;
-use crate::placement::choice::choose;
-use crate::placement::reservations::is_kept;
-use crate::report::views::waiting;
-use crate::state::change::{Change, EVENTS_KEPT, HISTORY_KEPT};
+use crate::placement::choice::{choose, is_kept};
+use crate::report::waiting::{Missing, waiting};
+use crate::state::change::{Change, EVENTS_KEPT};
+use crate::state::clients::{ALL_REPLY_BYTES_KEPT, CLIENTS_KEPT};
 use crate::state::cluster::{Body, Cluster, Group, Member, Process, ProcessPhase, Supervisor, SupervisorPhase};
+use crate::state::history::HISTORY_KEPT;
 
 mod drains;
 mod groups;

@@ -1,5 +1,6 @@
 //! What can be asked of the state, and what comes back.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
@@ -7,8 +8,6 @@ use pando_protocol::message::{Changed, Write};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{Observation, SessionRequest};
 use serde::{Deserialize, Serialize};
-
-use crate::state::leadership::Standing;
 
 /// When a batch was proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -233,4 +232,13 @@ event_kinds! {
     LeaderElected = "leader_elected",
     /// A node got a vote or lost it, or gets the log from now on or not any more.
     MemberChanged = "member_changed",
+}
+
+/// Who leads and who takes part in Raft.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standing {
+    /// The leader; `None` before any was told of.
+    pub leader: Option<NodeName>,
+    /// Everybody who gets the log, and whether it votes.
+    pub members: BTreeMap<NodeName, bool>,
 }

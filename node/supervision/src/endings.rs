@@ -2,5 +2,4 @@
 
 pub(crate) mod causes;
 pub(crate) mod exits;
-pub mod intensity;
 mod workers;

@@ -40,16 +40,15 @@ pub mod placement;
 pub mod probes;
 pub mod report;
 pub mod state;
-mod timers;
 pub mod tree;
 mod versions;
 
 pub use apply::{apply, next_deadline};
 pub use cluster::Cluster;
-pub use command::{Applied, Batch, Command, Done, EndProof, Event, EventKind, Outcome, Stamp};
+pub use command::{Applied, Batch, Command, Done, EndProof, Event, EventKind, Outcome, Stamp, Standing};
 pub use endings::exits::MAX_UNPAID;
 pub use nodes::desired;
-pub use state::leadership::Standing;
+
 pub use state::{cluster, parts};
 
 /// The version of the rules that this build knows. To be raised with the first change of them after a release.

@@ -22,8 +22,8 @@ use pando_protocol::mail::{AttemptEnd, DeathKind, Leftover, Payload, Readiness};
 use pando_protocol::spec::MailboxSpec;
 use serde::{Deserialize, Serialize};
 
-use crate::endings::intensity::Rate;
 use crate::state::cluster::{Cluster, Supervisor};
+use crate::state::intensity::Rate;
 use crate::state::numbered::{Numbered, Numbers};
 
 mod attempts;
@@ -48,13 +48,14 @@ mod sweeps;
 mod upkeep;
 mod workers;
 
+pub use crate::probes::SWEPT_AT_ONCE;
 pub use content::{Content, Label};
 pub use delivery::deliveries;
 pub use events::EventThrottle;
 pub use failures::Failures;
 pub(crate) use ids::id_weight;
 pub use pace::{MOST_AHEAD, Pace};
-pub use sweeps::{Chore, SWEPT_AT_ONCE, Sweep};
+pub use sweeps::{Chore, Sweep};
 
 /// The version of the rules that brought mailboxes and pools.
 pub const MAIL_RULES: u32 = 2;

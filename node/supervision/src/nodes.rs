@@ -2,7 +2,9 @@
 
 pub mod desired;
 pub(crate) mod drain;
+mod leadership;
 mod loss;
+pub(crate) mod moves;
 pub mod sessions;
 mod shutdown;
 pub(crate) mod unreachable;

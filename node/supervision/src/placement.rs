@@ -1,9 +1,12 @@
 //! On which node a child runs, and how it waits if no node has room.
 
+pub(crate) mod assignment;
 pub(crate) mod brake;
 pub mod choice;
 pub(crate) mod colocation;
-pub(crate) mod counted;
+pub(crate) mod drained;
+pub(crate) mod fit;
 pub(crate) mod gathering;
+mod queue;
 pub(crate) mod reservations;
 pub(crate) mod waiting;

@@ -2,8 +2,6 @@
 
 use std::cell::Cell;
 
-use crate::mail::SWEPT_AT_ONCE;
-
 thread_local! {
     static LOOKS: Cell<u64> = const { Cell::new(0) };
     static SWEPT: Cell<usize> = const { Cell::new(SWEPT_AT_ONCE) };
@@ -34,3 +32,6 @@ pub fn with_sweeps_of<T>(messages: usize, body: impl FnOnce() -> T) -> T {
     SWEPT.set(before);
     result
 }
+
+/// Messages that one entry of the log sweeps: some milliseconds of every voter. More wait for the next one.
+pub const SWEPT_AT_ONCE: usize = 1_000;

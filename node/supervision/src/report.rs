@@ -3,5 +3,7 @@
 pub(crate) mod explain;
 mod start_failures;
 pub mod views;
+pub(crate) mod waiting;
 
+pub use explain::explain;
 pub use views::*;

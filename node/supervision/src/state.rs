@@ -1,13 +1,20 @@
 //! The replicated state, its indexes and its snapshots.
 
 pub mod change;
+pub mod clients;
 pub mod cluster;
+pub(crate) mod colocated;
 pub mod deferred;
+pub(crate) mod groups;
+pub mod history;
 pub(crate) mod index;
-pub mod leadership;
+pub mod intensity;
+pub mod nearest;
 pub mod numbered;
 pub mod parts;
+pub(crate) mod queries;
 pub(crate) mod replies;
 pub(crate) mod sharing;
 pub(crate) mod steps;
 pub(crate) mod subtree;
+pub(crate) mod text;

@@ -10,7 +10,7 @@ use pando_protocol::spec::Intensity;
 use pando_supervision::cluster::{
     Body, Cluster, Group, HistoryEntry, Member, Process, ProcessPhase, Supervisor, SupervisorPhase,
 };
-use pando_supervision::state::change::HISTORY_KEPT;
+use pando_supervision::state::history::HISTORY_KEPT;
 use pando_supervision::{Applied, Command, Done, EventKind};
 
 use super::payers::{Expected, Payers, Step, late_charges};

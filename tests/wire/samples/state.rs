@@ -12,9 +12,9 @@ use pando_supervision::cluster::{
     Body, ClientRecord, DownReason, Group, Head, HistoryEntry, Member, Node, Pending, Place, Process, ProcessPhase,
     Refusal, Run, Session, Stage, StopReason, Supervisor, SupervisorPhase, Then,
 };
-use pando_supervision::endings::intensity::{Crash, Rate, Window};
 use pando_supervision::parts::{Part, from_parts};
 use pando_supervision::state::deferred::{Cooldown, Departure, DepartureKind};
+use pando_supervision::state::intensity::{Crash, Rate, Window};
 use pando_supervision::{Event, EventKind, Standing};
 
 #[path = "state/mail.rs"]

@@ -4,10 +4,10 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Restart;
 
 use super::{Broken, processes};
-use crate::endings::exits::is_held_or_removed;
-use crate::placement::colocation::colocated_by;
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, Stage, StopReason, SupervisorPhase};
+use crate::state::groups::colocated_by;
+use crate::state::queries::is_held_or_removed;
 
 /// Where nothing else of its group runs there, or is to, it is asked to end.
 pub(super) fn no_temporary_child_is_left_alone_on_a_drained_node(cluster: &Cluster) -> Result<(), Broken> {

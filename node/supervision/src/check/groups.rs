@@ -6,12 +6,11 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Restart;
 
 use super::{Broken, processes};
-use crate::placement::choice::{can_return, free, stays_with};
-use crate::placement::colocation::colocated_by;
-use crate::placement::reservations::{is_kept, processes_to_start};
+use crate::placement::choice::{can_return, is_kept};
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Group, Node, Place, Process, ProcessPhase, Supervisor, SupervisorPhase};
-use crate::tree::strategies::{is_settled, is_startable};
+use crate::state::groups::{colocated_by, processes_to_start, stays_with};
+use crate::state::queries::{free, is_settled, is_startable};
 
 /// Whether a member is down only until its turn.
 pub(super) fn waits_for_its_turn(cluster: &Cluster, path: &Path) -> bool {

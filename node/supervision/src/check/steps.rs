@@ -9,16 +9,15 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::spec::{AutoShutdown, Restart};
 
 use super::{Broken, drains, mail, processes};
-use crate::apply::{REPLY_BYTES_KEPT, weight};
-use crate::endings::exits::is_held_or_removed;
 use crate::placement::choice::{can_return, can_return_alone, choose};
-use crate::placement::colocation::colocated_by;
+use crate::state::clients::{REPLY_BYTES_KEPT, weight};
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Member, Pending, Process, ProcessPhase, Run, Stage, StopReason, Supervisor,
     SupervisorPhase, Then,
 };
+use crate::state::groups::{colocated_by, returns_with_its_group};
+use crate::state::queries::{is_held_or_removed, is_settled, is_startable};
 use crate::state::replies::Replies;
-use crate::tree::strategies::{is_settled, is_startable, returns_with_its_group};
 
 /// Checks what must hold between a state and the one after it.
 ///

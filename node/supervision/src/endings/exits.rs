@@ -8,16 +8,17 @@ use pando_protocol::ids::Path;
 use pando_protocol::spec::{ExitAction, ProcessSpec, Restart};
 
 use crate::command::EventKind;
-use crate::endings::causes::{action_for, cause_of, is_service_stop};
-use crate::endings::intensity::{Budget, Crash, delay, dice};
-use crate::nodes::drain::is_temporary;
-use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone};
-use crate::placement::colocation::is_drained;
-use crate::placement::reservations::has_place;
-use crate::state::change::{Change, budget, chain, escalated, human, when};
+use crate::endings::causes::{Over, action_for, cause_of, is_service_stop};
+use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone, has_place};
+use crate::state::change::Change;
 use crate::state::cluster::{Cluster, DownReason, ProcessPhase, Refusal, Run, Stage, StopReason};
-use crate::tree::strategies::{group_decision, is_group, is_paid_for, is_taken_down, is_taken_down_with};
-use crate::tree::supervisors::{Escalation, crashes_in};
+use crate::state::groups::{is_group, is_taken_down, is_taken_down_with};
+use crate::state::history::{chain, escalated};
+use crate::state::intensity::{Budget, Crash, delay, dice};
+use crate::state::queries::{is_drained, is_held_or_removed, is_temporary};
+use crate::state::text::{budget, crashes_in, human, when};
+use crate::tree::escalation::Escalation;
+use crate::tree::strategies::{group_decision, is_paid_for};
 use crate::versions::RULES_4;
 
 /// Endings in a row that may go unpaid; the next is charged whatever it is, so that nothing restarts for ever for free.
@@ -26,23 +27,6 @@ pub const MAX_UNPAID: u32 = 3;
 const REFUSALS_BEFORE_CHARGE: usize = 2;
 /// Who pays for the end of a temporary child.
 const NEVER_RESTARTED: &str = "nobody: a temporary child is never restarted";
-
-/// Why a run is over.
-pub(crate) enum Over {
-    /// Its runner reported the exit.
-    Exited {
-        /// How it ended.
-        exit: Exit,
-        /// The hands that a worker had started and not settled.
-        started: Vec<u64>,
-    },
-    /// Its runner promised that it never started and never will.
-    NeverStarted,
-    /// It was stopped with its node, which proves that later. The child is not placed again before `brake` from now.
-    Stopped { brake: Duration },
-    /// Its session is over. The child is not placed again before `brake` from now.
-    Lost { how: String, brake: Duration },
-}
 
 impl Change<'_> {
     /// A run is over: takes it off its node, records why, and decides what follows.
@@ -445,12 +429,6 @@ impl Change<'_> {
             self.keep_way_back(path, run);
         }
     }
-}
-
-/// Whether an operator stopped a member, or one above it, or it is being removed.
-pub(crate) fn is_held_or_removed(cluster: &Cluster, path: &Path) -> bool {
-    let is = |path: &Path| cluster.member(path).is_none_or(|member| member.is_held() || member.removed);
-    is(path) || path.parent().is_some_and(|parent| is_held_or_removed(cluster, &parent))
 }
 
 /// Where the charge for an ending went.

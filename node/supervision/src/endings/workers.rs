@@ -1,15 +1,16 @@
 //! The payer of a worker's crash may become known only later, from the results of messages.
 
+use std::sync::Arc;
+
 use pando_protocol::cause::CauseChain;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::Settlement;
 use pando_protocol::spec::Restart;
-use std::sync::Arc;
 
 use crate::endings::exits::Own;
 use crate::mail::context::Ruling;
 use crate::state::change::Change;
-use crate::tree::supervisors::Escalation;
+use crate::tree::escalation::Escalation;
 
 struct LateCharge {
     cause: Arc<CauseChain>,

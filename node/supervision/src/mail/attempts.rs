@@ -8,8 +8,8 @@ use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_FAILURE, MAX_MAIL_BYTES};
 
 use super::context::Mail;
 use super::{ATTEMPTS_KEPT, Attempt, Delivery, FIRST_KEPT, LIFE_KEPT, Payer, SHORT_WHY, Trouble};
-use crate::endings::intensity::dice;
-use crate::state::change::clipped;
+use crate::state::intensity::dice;
+use crate::state::text::clipped;
 
 impl Mail<'_> {
     /// An attempt that ended now.

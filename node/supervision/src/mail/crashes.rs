@@ -26,8 +26,8 @@ use pando_protocol::mail::{AttemptEnd, MAX_FAILURE};
 use super::context::{Mail, Ruling};
 use super::{ATTEMPT_STDERR, Accusation, Attempt, Delivery, Mailbox, Message, Payer, State, Strike, Trouble, Worker};
 use crate::command::EventKind;
-use crate::state::change::clipped;
 use crate::state::cluster::{Run, StopReason};
+use crate::state::text::clipped;
 
 /// What a trial of a suspect says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

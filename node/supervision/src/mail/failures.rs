@@ -15,7 +15,7 @@ use super::context::Mail;
 use super::results::{LONGEST_REST, rest_after};
 use super::{Delivery, Mailbox, Payer, Worker};
 use crate::command::EventKind;
-use crate::state::change::clipped;
+use crate::state::text::clipped;
 
 /// A sick worker remembers at most this many messages on which it failed.
 const MESSAGES_KEPT: usize = 1_000;

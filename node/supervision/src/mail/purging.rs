@@ -13,7 +13,7 @@ use super::ids::not_found;
 use super::sending::any_mailbox;
 use super::{Chore, State};
 use crate::command::EventKind;
-use crate::state::change::first_few;
+use crate::state::text::first_few;
 
 impl Mail<'_> {
     /// Forgets dead letters.

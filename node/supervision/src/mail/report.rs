@@ -11,8 +11,8 @@ use super::dead_letters::select;
 use super::ids::not_found;
 use super::sending::any_mailbox;
 use super::{Attempt, Content, DeadLetter, Mailbox, Message, Payer, State, Worker};
-use crate::state::change::{first_few, human};
 use crate::state::cluster::Cluster;
+use crate::state::text::{first_few, human};
 
 /// Most dead letters that one question is answered with.
 pub const LETTERS_SHOWN: usize = 1_000;

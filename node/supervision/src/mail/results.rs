@@ -8,7 +8,7 @@ use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_PAYLOAD, Payload, Settleme
 use super::context::Mail;
 use super::crashes::Finding;
 use super::{Delivery, Pace, Payer};
-use crate::state::change::clipped;
+use crate::state::text::clipped;
 use crate::versions::RULES_4;
 
 /// What was given back waits so long at first.

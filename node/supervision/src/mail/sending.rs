@@ -10,7 +10,7 @@ use pando_protocol::rejection::Rejection;
 use super::context::Mail;
 use super::{Content, Label, Mailbox, Message, State};
 use crate::state::cluster::Cluster;
-use crate::tree::diff::nearest;
+use crate::state::nearest::nearest;
 
 impl Mail<'_> {
     /// Puts messages into the mailbox at `to`.

@@ -19,9 +19,6 @@ use super::{Mailbox, Message, State};
 use crate::command::EventKind;
 use crate::probes::swept_at_once;
 
-/// Messages that one entry of the log sweeps: some milliseconds of every voter. More wait for the next one.
-pub const SWEPT_AT_ONCE: usize = 1_000;
-
 /// What a sweep does, in the order in which they are done where there are several.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Chore {

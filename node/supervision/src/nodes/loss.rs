@@ -6,13 +6,13 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::spec::Restart;
 
 use crate::command::{Done, EndProof, EventKind};
-use crate::endings::causes::MAX_WHY;
-use crate::endings::exits::Over;
+use crate::endings::causes::{MAX_WHY, Over};
 use crate::placement::brake::{brakes, further_brakes};
-use crate::state::change::{Change, clipped, first_few};
+use crate::state::change::Change;
 use crate::state::cluster::{Cluster, ProcessPhase, Stage, StopReason};
 use crate::state::deferred::{Departure, DepartureKind};
 use crate::state::steps::children_per_step;
+use crate::state::text::{clipped, first_few};
 
 const LEASE_EXPIRED: &str = "silent beyond its lease";
 

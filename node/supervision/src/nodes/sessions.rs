@@ -9,10 +9,11 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{Observation, SessionRequest};
 
 use crate::command::{Done, EventKind, Outcome};
-use crate::endings::exits::Over;
+use crate::endings::causes::Over;
 use crate::nodes::loss::is_ending;
-use crate::state::change::{Change, human};
+use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Node, ProcessPhase, Run, Session, Stage, StopReason};
+use crate::state::text::human;
 
 /// Nodes that a cluster can know.
 pub const MAX_NODES: usize = 10_000;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 
-use crate::endings::intensity::dice;
 use crate::state::cluster::Head;
+use crate::state::intensity::dice;
 
 /// Starts of one loss that are not delayed.
 const FREE_STARTS: usize = 50;

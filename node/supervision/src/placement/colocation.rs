@@ -4,17 +4,16 @@
 //! node that can take all of it, so that it moves as one. Where that one has no room for a member, all of it moves: `gathering.rs`.
 
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use pando_protocol::ids::{NodeName, Path};
 
-use crate::nodes::drain::is_temporary;
-use crate::placement::choice::{free, has_labels, lacking_labels};
-use crate::placement::counted::View;
+use crate::placement::fit::{has_labels, lacking_labels};
 use crate::placement::gathering::Whole;
-use crate::state::cluster::{Cluster, DownReason, Node, Process, ProcessPhase, Run, StopReason, Supervisor};
-use crate::state::subtree::{upwards, within};
-use crate::tree::strategies::is_down_for;
+use crate::state::cluster::{Cluster, Node, Process, ProcessPhase};
+use crate::state::colocated::{Anchor, Together, View, only_node, standing};
+use crate::state::groups::colocated_by;
+use crate::state::queries::free;
 
 /// The others that a child stays together with.
 pub(crate) struct Colocation<'a> {
@@ -40,119 +39,6 @@ pub(crate) fn colocation<'a>(view: View<'a>, path: &Path) -> Option<Colocation<'
         return Some(Colocation { cluster: view.cluster, by, anchor: Some(node.clone()), left_on, to_come, whole });
     }
     Some(view.together(&by, |together| together.seen_by(view.cluster, by.clone(), path)))
-}
-
-/// The anchor in the usual case that one node has all runs and places below `by`. It is found without a look at each member.
-/// `None` says nothing: the caller has to count.
-pub(crate) fn only_node<'a>(cluster: &'a Cluster, by: &Path, asking: &Path) -> Option<&'a NodeName> {
-    let mut found = None;
-    // A drained node is never an anchor.
-    for (name, node) in cluster.nodes.iter().filter(|(_, node)| !node.drained) {
-        for session in node.sessions.values() {
-            let mut placed =
-                within(&session.kept, by).filter(|path| *path != asking).chain(within(&session.assigned, by));
-            let Some(first) = placed.next() else { continue };
-            let is_anchor = first != asking && standing(cluster, first, true).anchor.is_some();
-            if !is_anchor || found.replace(name).is_some() {
-                return None;
-            }
-        }
-    }
-    found
-}
-
-/// How all processes stand below a supervisor that keeps them together.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Together {
-    /// In tree order.
-    processes: Vec<(Path, Standing)>,
-    /// Where each stands there.
-    at: BTreeMap<Path, usize>,
-    /// Those that run where they can stay.
-    running: BTreeSet<usize>,
-    /// Those that have places.
-    kept: BTreeSet<usize>,
-}
-
-/// How a process stands, for the others that stay together with it.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Standing {
-    /// Where it is, or has a place: a node that is not drained.
-    anchor: Option<Anchor>,
-    /// The drained nodes that it runs on, or goes back to.
-    left_on: BTreeSet<NodeName>,
-    /// It is to run and does not yet, or has to leave a drained node and starts again.
-    is_to_come: bool,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-enum Anchor {
-    Runs(NodeName),
-    Kept(NodeName),
-}
-
-impl Together {
-    pub fn of(cluster: &Cluster, by: &Path) -> Self {
-        let mut together = Self::default();
-        for path in cluster.walk(by).into_iter().filter(|path| cluster.process(path).is_some()) {
-            together.at.insert(path.clone(), together.processes.len());
-            together.processes.push((path.clone(), Standing::default()));
-            together.recount(cluster, &path);
-        }
-        together
-    }
-
-    /// Looks at a process again.
-    pub fn recount(&mut self, cluster: &Cluster, path: &Path) {
-        let Some(&at) = self.at.get(path) else { return };
-        let standing = standing(cluster, path, true);
-        self.running.remove(&at);
-        self.kept.remove(&at);
-        self.running.extend(matches!(standing.anchor, Some(Anchor::Runs(_))).then_some(at));
-        self.kept.extend(matches!(standing.anchor, Some(Anchor::Kept(_))).then_some(at));
-        self.processes[at].1 = standing;
-    }
-
-    fn seen_by<'a>(&self, cluster: &'a Cluster, by: Path, path: &Path) -> Colocation<'a> {
-        // Where something runs counts more than where room is kept: the two differ only while a new spec has begun to ask for this.
-        let kept = || self.kept.iter().find(|at| self.processes[**at].0 != *path);
-        let anchor = match self.running.first().or_else(kept).map(|at| &self.processes[*at].1.anchor) {
-            Some(Some(Anchor::Runs(node) | Anchor::Kept(node))) => Some(node.clone()),
-            Some(None) | None => None,
-        };
-        let (mut left_on, mut to_come) = (BTreeSet::new(), Vec::new());
-        for (of, standing) in self.processes.iter().filter(|_| anchor.is_none()) {
-            let itself = (of == path).then(|| self::standing(cluster, path, false));
-            let standing = itself.as_ref().unwrap_or(standing);
-            left_on.extend(standing.left_on.iter().cloned());
-            to_come.extend(cluster.process(of).filter(|_| standing.is_to_come));
-        }
-        Colocation { cluster, by, anchor, left_on, to_come, whole: OnceCell::new() }
-    }
-}
-
-/// How a process stands for the others; or, where it asks itself where it could go, without its own place.
-fn standing(cluster: &Cluster, path: &Path, is_other: bool) -> Standing {
-    let Some(process) = cluster.process(path) else { return Standing::default() };
-    let place = process.place.as_ref().map(|place| &place.node).filter(|_| is_other);
-    let (way_back, place) = match place {
-        Some(node) if is_drained(cluster, node) => (place, None),
-        Some(_) | None => (None, place),
-    };
-    let staying = cluster.run(path).filter(|run| is_other && returns(run.stopping)).map(|run| &run.node);
-    let left_on = way_back.into_iter().chain(staying.filter(|node| is_drained(cluster, node))).cloned().collect();
-    // One that has its place elsewhere already is to leave.
-    let is_staying = |run: &Run| place.is_none_or(|place| *place == run.node);
-    let anchor = match &process.phase {
-        ProcessPhase::Assigned(run) if returns(run.stopping) && !is_drained(cluster, &run.node) && is_staying(run) => {
-            Some(Anchor::Runs(run.node.clone()))
-        }
-        ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) | ProcessPhase::Down(_) => {
-            place.cloned().map(Anchor::Kept)
-        }
-    };
-    let is_to_come = anchor.is_none() && is_to_run(cluster, path) && !has_its_last_run(cluster, path);
-    Standing { anchor, left_on, is_to_come }
 }
 
 impl Colocation<'_> {
@@ -220,45 +106,21 @@ fn taken_on(name: &NodeName, process: &Process) -> u64 {
     u64::from(place) + u64::from(run)
 }
 
-/// The outermost supervisor above `path` that keeps everything below it on one node.
-pub(crate) fn colocated_by(cluster: &Cluster, path: &Path) -> Option<Path> {
-    upwards(path).skip(1).filter(|above| cluster.supervisor(above).is_some_and(|above| above.colocate)).last()
-}
-
-/// Whether a run goes on, or ends to start again where it is.
-pub(crate) fn returns(stopping: Option<StopReason>) -> bool {
-    match stopping {
-        None | Some(StopReason::Group | StopReason::Restart | StopReason::Update) => true,
-        Some(
-            StopReason::Operator
-            | StopReason::Removed
-            | StopReason::Supervisor
-            | StopReason::Shutdown
-            | StopReason::Drain
-            | StopReason::Move,
-        ) => false,
+impl Together {
+    fn seen_by<'a>(&self, cluster: &'a Cluster, by: Path, path: &Path) -> Colocation<'a> {
+        // Where something runs counts more than where room is kept: the two differ only while a new spec has begun to ask for this.
+        let kept = || self.kept.iter().find(|at| self.processes[**at].0 != *path);
+        let anchor = match self.running.first().or_else(kept).map(|at| &self.processes[*at].1.anchor) {
+            Some(Some(Anchor::Runs(node) | Anchor::Kept(node))) => Some(node.clone()),
+            Some(None) | None => None,
+        };
+        let (mut left_on, mut to_come) = (BTreeSet::new(), Vec::new());
+        for (of, known) in self.processes.iter().filter(|_| anchor.is_none()) {
+            let itself = (of == path).then(|| standing(cluster, path, false));
+            let known = itself.as_ref().unwrap_or(known);
+            left_on.extend(known.left_on.iter().cloned());
+            to_come.extend(cluster.process(of).filter(|_| known.is_to_come));
+        }
+        Colocation { cluster, by, anchor, left_on, to_come, whole: OnceCell::new() }
     }
-}
-
-/// Whether a process has a run that no other follows: it is temporary, and nobody asked for it to run again.
-pub(crate) fn has_its_last_run(cluster: &Cluster, path: &Path) -> bool {
-    let runs_again = |run: &Run| matches!(run.stopping, Some(StopReason::Restart | StopReason::Update));
-    is_temporary(cluster, path) && cluster.run(path).is_some_and(|run| !runs_again(run))
-}
-
-pub(crate) fn is_drained(cluster: &Cluster, node: &NodeName) -> bool {
-    cluster.nodes.get(node).is_some_and(|node| node.drained)
-}
-
-fn parent_is_up(cluster: &Cluster, path: &Path) -> bool {
-    path.parent().and_then(|parent| cluster.supervisor(&parent)).is_some_and(Supervisor::is_up)
-}
-
-/// Whether it runs, or will: neither it nor a supervisor above was stopped by an operator, is being removed, or has ended for
-/// good. One that ended starts again where the supervisor above it does.
-pub(crate) fn is_to_run(cluster: &Cluster, path: &Path) -> bool {
-    let Some(member) = cluster.member(path) else { return false };
-    let has_ended = is_down_for(member, DownReason::Finished) || is_down_for(member, DownReason::Rule);
-    let is_over = has_ended && parent_is_up(cluster, path);
-    !member.is_held() && !member.removed && !is_over && path.parent().is_none_or(|parent| is_to_run(cluster, &parent))
 }

@@ -1,51 +1,18 @@
-//! What stays together and has no room where it is: it moves as one, to a node that can take all of it.
+//! Finds a node for all children of a colocated supervisor, if they are apart or one has no room beside the others.
 //!
-//! That is so where a member is new, needs more or another label, or starts again and its room was taken meanwhile; and where a new
-//! spec asks for the first time that all be on one node. As in a drain, all have their places before the first is asked to stop, and
-//! nobody pays. Nothing that would not start again is ended for it: a temporary child that runs there is waited for.
+//! The move waits for a temporary child to end, because that child would not start again. See `nodes/moves.rs`.
 
 use std::collections::BTreeSet;
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
-use crate::nodes::drain::goes_on;
-use crate::placement::choice::{free, lacking_labels, rank};
-use crate::placement::colocation::{colocated_by, has_its_last_run, is_to_run};
+use crate::placement::fit::{lacking_labels, rank};
 use crate::state::change::Change;
-use crate::state::cluster::{Cluster, Group, Node, Process, Run, StopReason, Supervisor};
-use crate::tree::strategies::{is_taken_down_with, restarting_with};
-use crate::versions::RULES_3;
+use crate::state::cluster::{Cluster, Node, Process, Run};
+use crate::state::groups::{is_apart, is_taken_down_with, restarting_with};
+use crate::state::queries::{free, goes_on, has_its_last_run, is_to_run};
 
 impl Change<'_> {
-    /// Moves what waits for its sake, or is apart, and can go to one node. Called after each look for places.
-    pub fn go_on_gathering(&mut self) {
-        let waiting = std::mem::take(&mut self.to_gather);
-        let apart = self.apart_with_room();
-        for by in waiting.iter().chain(&apart) {
-            self.gather(by);
-        }
-        // The first of it may be placed later in this change, where the others have no room beside it.
-        let runs = |by: &Path| self.cluster.walk(by).iter().any(|path| self.cluster.run(path).is_some());
-        let to_begin: Vec<Path> = waiting.into_iter().filter(|by| !runs(by)).collect();
-        self.to_gather_later.extend(to_begin);
-        for by in apart {
-            if !is_apart(self.cluster, &by) {
-                self.cluster.apart.remove(&by);
-                self.reindex(&by);
-            }
-        }
-    }
-
-    /// The supervisors that were apart and may now be together, or have room to be.
-    fn apart_with_room(&mut self) -> Vec<Path> {
-        if self.cluster.apart.is_empty() || !self.cluster.follows(RULES_3) {
-            return self.cluster.apart.iter().cloned().collect();
-        }
-        self.update_index();
-        let mut pass = self.cluster.index.apart.pass(self.cluster);
-        std::iter::from_fn(|| pass.next(self.cluster)).collect()
-    }
-
     /// Notes what a new spec wants on one node and is not: it moves as soon as one can take all of it.
     pub fn note_apart(&mut self, root: &Path) {
         for by in self.cluster.walk(root) {
@@ -55,42 +22,15 @@ impl Change<'_> {
             }
         }
     }
-
-    fn gather(&mut self, by: &Path) {
-        let Some(whole) = Whole::of(self.cluster, by) else { return };
-        let Some((node, session)) = whole.destination() else { return };
-        let is_there = |run: &Run| run.node == node && run.session == session;
-        let leaving: Vec<Path> =
-            whole.running.iter().filter(|(_, run)| !is_there(run)).map(|(path, _)| path.clone()).collect();
-        let along = taken_along(self.cluster, leaving.iter());
-        let needs_room = |path: &Path| {
-            let starts = is_to_run(self.cluster, path) || along.contains(path);
-            starts && !self.cluster.run(path).is_some_and(is_there)
-        };
-        let needing: Vec<Path> =
-            whole.needing.iter().map(|(path, _)| path).filter(|path| needs_room(path)).cloned().collect();
-        let waits_in_turn: Vec<Path> =
-            needing.iter().filter(|path| is_placed_in_turn(self.cluster, path)).cloned().collect();
-        for path in &needing {
-            self.keep_place(path, node.clone(), session);
-        }
-        for path in &leaving {
-            self.take_away(path, StopReason::Move);
-        }
-        for path in &waits_in_turn {
-            self.stand_down(path); // What starts before it may just have been asked to move.
-        }
-        self.room_changed = true; // What waited has a place now.
-    }
 }
 
 /// All that a supervisor keeps together, as far as it runs or is to run.
 pub(crate) struct Whole<'a> {
     cluster: &'a Cluster,
     by: Path,
-    running: Vec<(Path, &'a Run)>,
+    pub running: Vec<(Path, &'a Run)>,
     /// The processes that need room where it goes: also those that had ended, and start again with their group.
-    needing: Vec<(Path, &'a Process)>,
+    pub needing: Vec<(Path, &'a Process)>,
     /// What has to end first, in words.
     awaits: Option<String>,
 }
@@ -121,7 +61,7 @@ impl<'a> Whole<'a> {
     }
 
     /// Where all of it goes; `None` where it is all there, or no node can take it now.
-    fn destination(&self) -> Option<(NodeName, SessionId)> {
+    pub fn destination(&self) -> Option<(NodeName, SessionId)> {
         if self.awaits.is_some() {
             return None;
         }
@@ -161,15 +101,8 @@ impl<'a> Whole<'a> {
     }
 }
 
-/// Whether a member has its turn in a group that starts, and waits for nothing but a place.
-fn is_placed_in_turn(cluster: &Cluster, path: &Path) -> bool {
-    let above = path.parent().and_then(|parent| cluster.supervisor(&parent));
-    let is_due = cluster.pending_at(path).is_some_and(|pending| pending.not_before <= cluster.head.now);
-    is_due && above.and_then(Supervisor::group) == Some(&Group::Starting)
-}
-
 /// What starts again with these, which are in start order: of a group the first takes along what the later ones do.
-fn taken_along<'p>(cluster: &Cluster, ending: impl Iterator<Item = &'p Path>) -> BTreeSet<Path> {
+pub(crate) fn taken_along<'p>(cluster: &Cluster, ending: impl Iterator<Item = &'p Path>) -> BTreeSet<Path> {
     let mut groups = BTreeSet::new();
     let first = ending.filter(|path| groups.insert(path.parent()));
     first.flat_map(|path| restarting_with(cluster, path)).collect()
@@ -185,32 +118,4 @@ fn what_is_awaited(cluster: &Cluster, path: &Path, run: &Run) -> Option<String> 
     } else {
         None
     }
-}
-
-/// Whether a supervisor keeps all below it together, and not all that runs there is on one node.
-pub(crate) fn is_apart(cluster: &Cluster, by: &Path) -> bool {
-    if !cluster.supervisor(by).is_some_and(|supervisor| supervisor.colocate) || colocated_by(cluster, by).is_some() {
-        return false;
-    }
-    let runs = cluster.walk(by).into_iter().filter(|path| !has_its_last_run(cluster, path));
-    let nodes: BTreeSet<&NodeName> = runs.filter_map(|path| Some(&cluster.run(&path)?.node)).collect();
-    nodes.len() > 1
-}
-
-/// What those that are to be on one node, and are not, wait for; `None` where there are no such.
-pub(crate) fn what_gathering_waits_for(cluster: &Cluster, by: &Path) -> Option<String> {
-    const SHOWN: usize = 5;
-    let whole = Whole::of(cluster, by).filter(|_| cluster.apart.contains(by))?;
-    if let Some(awaits) = whole.awaits() {
-        return Some(format!("all of it to be on one node, once {awaits}"));
-    }
-    let lacks = cluster
-        .nodes
-        .iter()
-        .take(SHOWN)
-        .filter_map(|(name, node)| Some(format!("{name} {}", whole.obstacle(name, node)?)));
-    Some(format!(
-        "a node that can take all of it, since it is to stay together: {}",
-        lacks.collect::<Vec<_>>().join(", ")
-    ))
 }

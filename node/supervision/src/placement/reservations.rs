@@ -1,25 +1,23 @@
-//! Room that is kept: for members of a group that start one after the other, and for a run that is moved.
+//! Reservations: slots for the members of a group that start in turn, and for a run that moves.
 //!
-//! A group starts when all of it has places. So that nobody else takes them meanwhile, they are kept in the sessions of their
-//! nodes; a child's next run takes its own. A group that does not find all of its places keeps none, so that two groups never
-//! wait for what the other holds.
-//!
-//! A place on a drained node is a *way back*. It is kept for what ran there, or was to run there before the drain, and is used
-//! where no other node has room: a drain costs nothing its life. Nobody else could take that room.
+//! A group that does not find places for all members reserves none, so that two groups never block each other.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
-use crate::placement::choice::{can_return, can_return_alone, choose, fitting, fitting_all};
-use crate::placement::colocation::{colocated_by, colocation, is_drained};
-use crate::placement::counted::View;
+use crate::placement::choice::{can_return, can_return_alone, choose, fitting, fitting_all, has_place};
+use crate::placement::drained::{
+    beside_its_group, beside_those_it_stays_with, going_back, keeps_way_back, waiting_for,
+};
 use crate::state::change::Change;
-use crate::state::cluster::{Body, Cluster, Group, Place, Run};
+use crate::state::cluster::{Cluster, Place, Run};
+use crate::state::colocated::View;
+use crate::state::groups::{colocated_by, processes_to_start};
+use crate::state::queries::is_drained;
 use crate::state::steps::CHILD;
 use crate::state::subtree::within;
-use crate::tree::strategies::is_startable;
 
 impl Change<'_> {
     /// Keeps room on a node for the next run of a child.
@@ -194,154 +192,15 @@ impl Change<'_> {
     }
 }
 
-/// Whether usable room is kept for a child: on a drained node, or on one that takes work.
-pub(crate) fn is_kept(view: View<'_>, path: &Path, on_drained: bool) -> bool {
-    let Some(place) = kept_on(view.cluster, path, on_drained) else { return false };
-    let anchor = colocation(view, path).and_then(|together| together.anchor);
-    anchor.is_none_or(|anchor| anchor == place.node)
-}
-
-/// The room that is kept for a child under the current session of a node: of one that is drained, or of one that takes work.
-fn kept_on<'a>(cluster: &'a Cluster, path: &Path, drained: bool) -> Option<&'a Place> {
-    let place = cluster.process(path)?.place.as_ref()?;
-    let node = cluster.nodes.get(&place.node)?;
-    (node.current == Some(place.session) && node.drained == drained).then_some(place)
-}
-
 /// Why a group waits if one of its processes has no place.
 pub(crate) fn no_place(path: &Path, reason: &str) -> String {
     format!("{path} has no place: {reason}")
-}
-
-/// The children for which a drained node keeps room.
-pub(crate) fn ways_back(cluster: &Cluster) -> impl Iterator<Item = &Path> {
-    let drained = cluster.nodes.values().filter(|node| node.drained);
-    drained.flat_map(|node| node.sessions.values()).flat_map(|session| &session.kept)
-}
-
-/// The drained node to which a child goes back.
-fn goes_back_to<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
-    kept_on(cluster, path, true).map(|place| &place.node)
-}
-
-/// Those of these that go back to their drained nodes, where nothing but the drain is in the way. What stays together is asked for once.
-fn going_back<'a>(view: View<'_>, starting: &'a [Path]) -> BTreeSet<&'a Path> {
-    let cluster = view.cluster;
-    let mut anchors: BTreeMap<Path, Option<NodeName>> = BTreeMap::new();
-    let goes_back = |path: &&Path| {
-        let Some(place) = kept_on(cluster, path, true) else { return false };
-        let Some(by) = colocated_by(cluster, path) else { return true };
-        let anchor = anchors.entry(by).or_insert_with(|| colocation(view, path).and_then(|together| together.anchor));
-        anchor.as_ref().is_none_or(|anchor| *anchor == place.node)
-    };
-    starting.iter().filter(goes_back).collect()
-}
-
-/// Room on a drained node to which others go back that a child stays together with.
-fn beside_those_it_stays_with(view: View<'_>, path: &Path) -> Option<(NodeName, SessionId)> {
-    has_room_on_a_drained_node(view.cluster, path).then_some(())?;
-    let colocation = colocation(view, path)?;
-    first_to_return_to(view, path, colocation.left_behind_on())
-}
-
-/// Room on a drained node to which others of its group go back: of use for a child that stays together with nobody, or with
-/// none that goes back elsewhere.
-fn beside_its_group(view: View<'_>, path: &Path, starting: &[Path]) -> Option<(NodeName, SessionId)> {
-    let cluster = view.cluster;
-    has_room_on_a_drained_node(cluster, path).then_some(())?;
-    let colocation = colocation(view, path);
-    if colocation.as_ref().is_some_and(|together| together.left_behind_on().next().is_some()) {
-        return None;
-    }
-    let takes_all = |name: &NodeName| {
-        let node = cluster.nodes.get(name);
-        node.is_some_and(|node| colocation.as_ref().is_none_or(|together| together.fits(name, node)))
-    };
-    let back: BTreeSet<&NodeName> = starting.iter().filter_map(|other| goes_back_to(cluster, other)).collect();
-    first_to_return_to(view, path, back.into_iter().filter(|name| takes_all(name)))
-}
-
-/// Asked first, since it takes no look at others: most of those that wait have none.
-fn has_room_on_a_drained_node(cluster: &Cluster, path: &Path) -> bool {
-    let mut drained = cluster.nodes.iter().filter(|(_, node)| node.drained);
-    drained
-        .any(|(name, node)| node.current.is_some_and(|session| can_return_alone(cluster.into(), path, name, session)))
-}
-
-fn first_to_return_to<'n>(
-    view: View<'_>,
-    path: &Path,
-    nodes: impl IntoIterator<Item = &'n NodeName>,
-) -> Option<(NodeName, SessionId)> {
-    nodes.into_iter().find_map(|name| {
-        let session = view.cluster.nodes.get(name)?.current?;
-        can_return(view, path, name, session).then(|| (name.clone(), session))
-    })
-}
-
-/// The processes that wait until what starts at `path` is ready: of each group above it that starts its members in turn, those of
-/// the members after it.
-fn waiting_for(cluster: &Cluster, path: &Path) -> Vec<Path> {
-    let (mut found, mut at) = (Vec::new(), path.clone());
-    // The callers only look for ways back among the result.
-    if ways_back(cluster).next().is_none() {
-        return found;
-    }
-    while let Some(above) = at.parent() {
-        let Some(supervisor) = cluster.supervisor(&above) else { break };
-        if supervisor.group() == Some(&Group::Starting) {
-            let after = supervisor.children.iter().map(|id| above.child(id)).skip_while(|member| *member != at).skip(1);
-            for member in after.filter(|member| is_startable(cluster, member)) {
-                collect(cluster, &member, &mut found);
-            }
-        }
-        at = above;
-    }
-    found
-}
-
-/// The processes that start with the next generation of a group, in start order.
-pub(crate) fn processes_to_start(cluster: &Cluster, group: &Path) -> Vec<Path> {
-    let Some(supervisor) = cluster.supervisor(group) else { return Vec::new() };
-    let members = supervisor.children.iter().map(|id| group.child(id));
-    let mut found = Vec::new();
-    for member in members.filter(|member| is_startable(cluster, member)) {
-        collect(cluster, &member, &mut found);
-    }
-    found
-}
-
-/// A process, or all processes below a supervisor that starts afresh: all but those that an operator stopped.
-pub(crate) fn collect(cluster: &Cluster, path: &Path, found: &mut Vec<Path>) {
-    let Some(member) = cluster.member(path).filter(|member| !member.is_held() && !member.removed) else { return };
-    match &member.body {
-        Body::Process(_) => found.push(path.clone()),
-        Body::Supervisor(supervisor) => {
-            supervisor.children.iter().for_each(|id| collect(cluster, &path.child(id), found));
-        }
-    }
-}
-
-/// Whether room is kept for a child on a drained node, be it that others it stays with are elsewhere for now.
-pub(crate) fn keeps_way_back(cluster: &Cluster, path: &Path) -> bool {
-    kept_on(cluster, path, true).is_some()
 }
 
 /// Those at and below `path` for whom room is kept.
 fn with_place_below(cluster: &Cluster, path: &Path) -> Vec<Path> {
     let sessions = cluster.nodes.values().flat_map(|node| node.sessions.values());
     sessions.flat_map(|session| within(&session.kept, path)).cloned().collect()
-}
-
-/// Whether room is kept for a child that can be used: its node takes work, and the others that it stays with are there.
-pub(crate) fn has_place(view: View<'_>, path: &Path) -> bool {
-    is_kept(view, path, false)
-}
-
-/// Whether the room that is kept for a child is on a drained node, and nothing but the drain is in the way: it goes there
-/// where no other node can take it.
-pub(crate) fn has_way_back(view: View<'_>, path: &Path) -> bool {
-    is_kept(view, path, true)
 }
 
 fn in_order_of_choice(view: View<'_>, paths: Vec<Path>) -> Vec<Path> {
@@ -363,18 +222,4 @@ fn in_order_of_choice(view: View<'_>, paths: Vec<Path>) -> Vec<Path> {
         (wholes.get(&with).copied(), with, *nodes)
     });
     choosing.into_iter().map(|(_, path)| path).collect()
-}
-
-/// Room for what starts in a group, however deep in it, beside those which go back to a drained node once it is their turn: they
-/// would wait for it.
-pub(crate) fn beside_those_that_wait_for_it(view: View<'_>, path: &Path) -> Option<(NodeName, SessionId)> {
-    if !has_room_on_a_drained_node(view.cluster, path) {
-        return None;
-    }
-    let waiting = waiting_for(view.cluster, path);
-    let goes_back = waiting.iter().any(|other| goes_back_to(view.cluster, other).is_some());
-    if !goes_back {
-        return None;
-    }
-    beside_those_it_stays_with(view, path).or_else(|| beside_its_group(view, path, &waiting))
 }

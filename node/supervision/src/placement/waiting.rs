@@ -3,24 +3,25 @@
 //! The revised rules try only the entries whose need is met (see `index.rs`). The reason that is stored with a waiting child is
 //! therefore not kept up to date, and reports compute the current one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path};
 
-use crate::placement::choice::{Kind, can_return, choose, stays_with};
-use crate::placement::colocation::{colocated_by, is_drained};
-use crate::placement::reservations::{no_place, processes_to_start, ways_back};
+use crate::placement::choice::can_return;
+use crate::placement::drained::ways_back;
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Group, Supervisor};
 use crate::state::deferred::Cooldown;
+use crate::state::groups::{colocated_by, stays_with};
 use crate::state::index::{Turn, lost_node, turn};
+use crate::state::queries::is_drained;
 use crate::state::steps::{NEXT_STEP, is_large};
 use crate::state::subtree::upwards;
 use crate::versions::{RULES_3, RULES_4};
 
 /// What a child waits for if it fits a node and the queue is paused.
-const ITS_TURN: &str = "its turn to be placed";
+pub(crate) const ITS_TURN: &str = "its turn to be placed";
 /// The longest time for which a large group does not look for room after a failed try.
 const COOLDOWN: Duration = Duration::from_secs(1);
 
@@ -136,11 +137,6 @@ impl Change<'_> {
             }
         }
     }
-
-    /// Offers no room to the queue for this time.
-    pub fn pause_queue(&mut self, time: Duration) {
-        self.cluster.queue_resumes = self.cluster.queue_resumes.max(Some(self.now().saturating_add(time)));
-    }
 }
 
 /// The cooldown of large groups. It begins now if none is running.
@@ -155,50 +151,4 @@ fn starting_with_ways_back(cluster: &Cluster) -> BTreeSet<Path> {
     let is_starting = |path: &Path| cluster.supervisor(path).and_then(Supervisor::group) == Some(&Group::Starting);
     let groups = ways_back(cluster).filter_map(|path| upwards(path).filter(is_starting).last());
     groups.map(|group| stays_with(cluster, &group).unwrap_or(group)).collect()
-}
-
-/// A process without whose place a group below a colocated supervisor cannot start. Each try of such a group counts everything
-/// below that supervisor, whereas the answer for one process is remembered for all of its kind.
-pub(crate) fn first_to_ask(cluster: &Cluster, group: &Path) -> Option<Path> {
-    colocated_by(cluster, group).filter(|_| cluster.follows(RULES_3) && ways_back(cluster).next().is_none())?;
-    let starting = processes_to_start(cluster, group);
-    let has_place = |path: &Path| cluster.process(path).is_some_and(|process| process.place.is_some());
-    starting.first().filter(|_| !starting.iter().any(has_place)).cloned()
-}
-
-/// The reasons that one report has computed so far.
-#[derive(Default)]
-pub(crate) struct Reasons {
-    of_processes: BTreeMap<Kind, Option<String>>,
-    of_groups: BTreeMap<Path, Option<String>>,
-}
-
-impl Reasons {
-    /// Why the member at `path`, or the group that it starts with, has no place now. `stored` is the reason in the state.
-    pub fn current(&mut self, cluster: &Cluster, path: &Path, stored: &str) -> String {
-        let waiter = upwards(path).find_map(|at| Some((cluster.pending_at(&at)?.not_before, at)));
-        let waiter = waiter.filter(|(not_before, _)| *not_before <= cluster.head.now && cluster.follows(RULES_3));
-        let Some((_, path)) = waiter else { return stored.to_owned() };
-        let reason = if cluster.process(&path).is_some() {
-            self.of_process(cluster, &path)
-        } else {
-            self.of_group(cluster, path)
-        };
-        reason.unwrap_or_else(|| ITS_TURN.into())
-    }
-
-    fn of_process(&mut self, cluster: &Cluster, path: &Path) -> Option<String> {
-        self.of_processes.entry(Kind::of(cluster, path)?).or_insert_with(|| choose(cluster.into(), path).err()).clone()
-    }
-
-    fn of_group(&mut self, cluster: &Cluster, group: Path) -> Option<String> {
-        if let Some(known) = self.of_groups.get(&group) {
-            return known.clone();
-        }
-        let of_first =
-            first_to_ask(cluster, &group).and_then(|first| Some(no_place(&first, &self.of_process(cluster, &first)?)));
-        let reason = of_first.or_else(|| Change::new(&mut cluster.clone(), 0).keep_places(&group).err());
-        self.of_groups.insert(group, reason.clone());
-        reason
-    }
 }

@@ -7,16 +7,16 @@ use pando_protocol::ids::Path;
 use pando_protocol::spec::{Intensity, Restart};
 use pando_protocol::view::{Explanation, State, TreeRow};
 
-use crate::endings::intensity::Window;
-use crate::nodes::drain::Missing;
 use crate::report::start_failures;
-use crate::report::views::{awaited, is_back, rows, state, waiting};
-use crate::state::change::{budget, human};
+use crate::report::views::{rows, state};
+use crate::report::waiting::{Missing, awaited, is_back, waiting};
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, StopReason, Supervisor, SupervisorPhase,
     Then,
 };
+use crate::state::intensity::Window;
 use crate::state::subtree::entries_within;
+use crate::state::text::{budget, human};
 
 /// Why a member is as it is, and what happens next.
 pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {

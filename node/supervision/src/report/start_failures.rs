@@ -7,8 +7,8 @@ use std::time::Duration;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::view::StartFailure;
 
-use crate::report::views::millis;
 use crate::state::cluster::{Body, Member};
+use crate::state::text::millis;
 
 /// The most reasons that are listed for one node, so that an answer stays small.
 const SHOWN: usize = 10;

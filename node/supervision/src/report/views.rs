@@ -12,19 +12,14 @@ use pando_protocol::view::{
 
 use crate::command::Event;
 use crate::mail::Mailbox;
-use crate::nodes::drain::{Missing, what_a_move_waits_for};
-use crate::placement::gathering::what_gathering_waits_for;
 use crate::report::start_failures::start_failures;
-use crate::state::change::human;
+use crate::report::waiting::{Missing, pending_for, turn, waiting};
 use crate::state::cluster::{
-    Body, Cluster, DownReason, Group, HistoryEntry, Hold, Member, Pending, Process, ProcessPhase, Run, Stage,
-    Supervisor, SupervisorPhase,
+    Body, Cluster, DownReason, HistoryEntry, Hold, Member, Process, ProcessPhase, Run, Stage, Supervisor,
+    SupervisorPhase,
 };
-use crate::state::index::Sought;
-use crate::tree::strategies::is_startable;
+use crate::state::text::millis;
 use crate::versions::RULES_3;
-
-pub use crate::report::explain::explain;
 
 /// Endings in a row at the cap that make a child *looping*.
 pub const LOOPING: u32 = 3;
@@ -246,7 +241,7 @@ fn is_looping(member: &Member, row: &TreeRow) -> bool {
 
 /// Whether a member should run: it does unless it, or a supervisor above it, is being removed, was stopped on purpose, or has
 /// finished.
-fn is_meant_to_run(cluster: &Cluster, path: &Path) -> bool {
+pub(crate) fn is_meant_to_run(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return false };
     let is_over = member.down_reason().is_some_and(|reason| reason != DownReason::Supervisor);
     let is_meant = !member.is_held() && !member.removed && !is_over;
@@ -282,111 +277,6 @@ pub(crate) fn state(cluster: &Cluster, path: &Path, member: &Member) -> State {
             SupervisorPhase::Failed(_) => State::Failed,
         },
     }
-}
-
-/// What waits for places at `path`: the member itself, or its group where the member comes with that.
-fn pending_for<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a Pending> {
-    let with_group = || path.parent().filter(|_| is_startable(cluster, path)).and_then(|at| cluster.pending_at(&at));
-    cluster.pending_at(path).or_else(with_group)
-}
-
-/// The removed process that an added member waits for, if nothing else keeps that member down.
-pub(super) fn awaited(cluster: &Cluster, path: &Path) -> Option<Path> {
-    cluster.awaited_removal(path).filter(|_| is_startable(cluster, path)).filter(|_| {
-        is_meant_to_run(cluster, path)
-            || path.parent().and_then(|at| cluster.supervisor(&at)).is_some_and(Supervisor::is_up)
-    })
-}
-
-/// What a member waits for if its turn to start has not come.
-fn turn(cluster: &Cluster, path: &Path) -> Option<String> {
-    if let Some(removed) = awaited(cluster, path) {
-        let run = cluster.run(&removed).filter(|run| cluster.is_unreachable(run));
-        let stuck = run.map(|run| format!(", and that waits: {}", return_of(cluster, run))).unwrap_or_default();
-        return Some(format!("the removed child {removed} must end first{stuck}"));
-    }
-    let parent = path.parent().filter(|_| is_startable(cluster, path))?;
-    let supervisor = cluster.supervisor(&parent)?;
-    match supervisor.group()? {
-        Group::Settled | Group::Pending { .. } => None,
-        Group::TakingDown { .. } => unfinished_stop(cluster, &parent),
-        Group::Starting => {
-            let position = |child: &Path| supervisor.children.position(child.name());
-            let first =
-                cluster.peek_child(&parent, Sought::FirstUnsettled).filter(|first| position(first) < position(path));
-            Some(first.map_or_else(|| "its turn".into(), |child| format!("{child} is ready, which starts before it")))
-        }
-    }
-}
-
-/// What a stop waits for.
-fn unfinished_stop(cluster: &Cluster, path: &Path) -> Option<String> {
-    cluster.peek_child(path, Sought::LastUp).map(|child| format!("{child} stops"))
-}
-
-/// What a member that is unfinished waits for. `missing` is what moves were found to wait for already.
-pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: &mut Missing) -> Option<String> {
-    let now = cluster.head.now;
-    if let Some(pending) = pending_for(cluster, path) {
-        return Some(match &pending.waits_for {
-            Some(stored) => missing.reasons.current(cluster, path, stored),
-            None => format!("its delay ends in {}", human(pending.not_before.saturating_sub(now))),
-        });
-    }
-    match &member.body {
-        Body::Process(Process { phase, .. }) => match phase {
-            ProcessPhase::Down(_) => turn(cluster, path),
-            ProcessPhase::Pending(_) => None, // Said above.
-            ProcessPhase::Assigned(run) if cluster.is_unreachable(run) => Some(return_of(cluster, run)),
-            ProcessPhase::Assigned(run) if run.stopping.is_some() => {
-                Some(format!("{} reports that it has ended", run.node))
-            }
-            ProcessPhase::Assigned(_) if let Some(first) = missing.stops_before(cluster, path) => {
-                Some(turn_to_stop(&first))
-            }
-            ProcessPhase::Assigned(run) => match run.stage {
-                Stage::Assigned if run.delay.is_zero() => Some(format!("{} reports its start", run.node)),
-                Stage::Assigned => Some(format!("{} starts it {} after the last exit", run.node, human(run.delay))),
-                Stage::Started { .. } => Some("it has not passed its readiness check yet".into()),
-                Stage::Ready { .. } => what_a_move_waits_for(cluster, path, missing),
-            },
-        },
-        Body::Supervisor(supervisor) => match &supervisor.phase {
-            SupervisorPhase::Down(_) => turn(cluster, path),
-            SupervisorPhase::Up { group: Group::TakingDown { .. }, .. } => unfinished_stop(cluster, path),
-            SupervisorPhase::Up { .. } => match missing.stops_before(cluster, path) {
-                Some(first) => Some(turn_to_stop(&first)),
-                None => what_gathering_waits_for(cluster, path),
-            },
-            SupervisorPhase::Delayed { until } => {
-                Some(format!("its delay ends in {}", human(until.saturating_sub(now))))
-            }
-            SupervisorPhase::Stopping { .. } => unfinished_stop(cluster, path),
-            SupervisorPhase::Failed(_) => Some("an operator".into()),
-        },
-    }
-}
-
-fn turn_to_stop(first: &Path) -> String {
-    format!("its turn to stop, after {first}")
-}
-
-fn return_of(cluster: &Cluster, run: &Run) -> String {
-    let Run { node, stopping, .. } = run;
-    if is_back(cluster, run) {
-        return format!(
-            "{node} came back without its data; if you know that the process is gone, stop {node}, run \
-             `pando node remove {node} --dead`, and start {node} again"
-        );
-    }
-    let then = if stopping.is_some() { " and stop it" } else { "" };
-    format!("{node} is silent and must come back{then}; if its machine is gone, run `pando node remove {node} --dead`")
-}
-
-/// Whether the node of a run that is unreachable has a newer session, under which it did not name it: its record of what it ran is
-/// lost, so that it cannot prove either that this is over.
-pub(crate) fn is_back(cluster: &Cluster, run: &Run) -> bool {
-    cluster.nodes.get(&run.node).is_some_and(|node| node.current.is_some_and(|current| current > run.session))
 }
 
 /// How a member's runs ended, the oldest first.
@@ -501,8 +391,4 @@ pub fn event_row(event: &Event) -> EventRow {
         node: node.clone(),
         text: text.clone(),
     }
-}
-
-pub(super) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -14,12 +14,12 @@ use pando_protocol::session::NodeRole;
 use pando_protocol::spec::{Label, TreeSpec};
 use serde::{Deserialize, Serialize};
 
-use crate::command::Event;
+use crate::command::{Event, Standing};
 use crate::mail::{Delivery, Mailbox};
 use crate::probes::look;
 use crate::state::deferred::{Cooldown, Departure};
 use crate::state::index::Index;
-use crate::state::leadership::Standing;
+
 pub use crate::state::replies::Replies;
 
 mod children;

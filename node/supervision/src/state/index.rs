@@ -12,15 +12,14 @@ use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::{Restart, Strategy};
 
-use crate::nodes::drain::moves_as_one;
-use crate::placement::choice::stays_with;
-use crate::placement::reservations::processes_to_start;
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Supervisor};
+use crate::state::groups::{is_taken_down_with, moves_as_one, processes_to_start, stays_with};
 use crate::state::steps::LARGE;
 use crate::state::subtree::{entries_within, upwards, within};
-use crate::tree::strategies::is_taken_down_with;
 use crate::versions::RULES_4;
+use need::Need;
+use queue::Queue;
 
 mod need;
 mod overflow;
@@ -28,9 +27,7 @@ mod queue;
 mod siblings;
 mod spread;
 
-use need::Need;
 pub(crate) use need::open_nodes;
-use queue::Queue;
 pub(crate) use queue::Turn;
 pub(crate) use siblings::Sought;
 

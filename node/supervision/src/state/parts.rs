@@ -11,11 +11,11 @@ use pando_protocol::spec::TreeSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::command::Event;
-use crate::endings::intensity::{Crash, Window};
 use crate::mail::{Accusation, DeadLetter, Delivery, Mailbox, Message, StoredReply, Worker};
 use crate::state::cluster::{Body, ClientRecord, Cluster, Head, HistoryEntry, Member, Node, Session};
 use crate::state::deferred::{Cooldown, Departure};
 use crate::state::index::Index;
+use crate::state::intensity::{Crash, Window};
 use crate::state::sharing::{share, share_with};
 
 /// A piece of the state. Variants are only ever appended.

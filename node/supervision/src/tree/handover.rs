@@ -8,9 +8,9 @@ use pando_protocol::spec::{ChildSpec, Work};
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, DownReason, Handover, Member, Supervisor};
 use crate::state::index::Sought;
+use crate::state::queries::is_startable;
 use crate::state::subtree::{upwards, within};
 use crate::tree::specs::new_body;
-use crate::tree::strategies::is_startable;
 
 impl Change<'_> {
     /// Starts the postponed members of each tree whose last removed member has ended.

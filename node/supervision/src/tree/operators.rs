@@ -11,9 +11,9 @@ use crate::state::change::Change;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Hold, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then,
 };
+use crate::state::nearest::nearest;
+use crate::state::queries::is_finished;
 use crate::state::subtree::upwards;
-use crate::tree::diff::nearest;
-use crate::tree::supervisors::is_finished;
 use crate::versions::RULES_4;
 
 impl Change<'_> {

@@ -6,27 +6,28 @@ use std::time::Duration;
 
 use pando_protocol::ids::{ChildId, Path, TreeName};
 use pando_protocol::mail::Leftover;
-use pando_protocol::message::{Change as Request, Changed, Difference, DifferenceKind, MailChanged};
+use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{Backoff, ChildSpec, Pool, ProcessSpec, Restart, SupervisorSpec, TreeSpec, Work};
 
 use crate::command::EventKind;
-use crate::endings::intensity::{Rate, Window};
 use crate::mail::MAIL_RULES;
 use crate::placement::choice::can_return_alone;
-use crate::placement::reservations::keeps_way_back;
-use crate::state::change::{Change, quantity};
+use crate::placement::drained::keeps_way_back;
+use crate::state::change::Change;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Handover, Hold, Member, Process, ProcessPhase, StopReason, Supervisor, SupervisorPhase,
     Then,
 };
+use crate::state::intensity::{Rate, Window};
+use crate::state::queries::is_down_for;
 use crate::state::sharing::share;
 use crate::state::subtree::upwards;
+use crate::state::text::quantity;
 use crate::tree::diff::{affects_placement, changes_kind, compare, needs_restart, own_keys};
-use crate::tree::strategies::is_down_for;
 use crate::versions::RULES_4;
 
-pub use crate::tree::diff::nearest;
+pub use crate::state::nearest::nearest;
 
 /// Paths that a cluster can hold.
 pub const MAX_PATHS: usize = 100_000;
@@ -45,51 +46,7 @@ pub fn differences(cluster: &Cluster, spec: &TreeSpec) -> Result<Vec<Difference>
 }
 
 impl Change<'_> {
-    /// Does what an operator asks.
-    pub fn request(&mut self, request: Request) -> Result<Changed, Rejection> {
-        let mut mail = None;
-        let differences = match request {
-            Request::Apply(spec) => self.apply_spec(spec, Leftover::Refuse)?,
-            Request::Delete(tree) => self.delete(&tree, Leftover::Refuse)?,
-            Request::ApplyLeaving(spec, leftover) => self.apply_spec(spec, leftover)?,
-            Request::DeleteLeaving(tree, leftover) => self.delete(&tree, leftover)?,
-            Request::Scale { pool, count } => self.scale(&pool, count)?,
-            Request::Pause(path) => self.mail().pause(&path)?,
-            Request::Resume(path) => self.mail().resume(&path)?,
-            Request::Send { to, messages, asks } => {
-                mail = Some(MailChanged::Sent(self.mail().send(&to, messages, asks)?));
-                Vec::new()
-            }
-            Request::Redrive { from, letters, rate } => {
-                mail = Some(MailChanged::Moved(self.mail().redrive(&from, &letters, rate)?));
-                Vec::new()
-            }
-            Request::PurgeDead { from, letters } => {
-                mail = Some(MailChanged::Moved(self.mail().purge_dead(&from, &letters)?));
-                Vec::new()
-            }
-            Request::PurgeMessages { from, ids } => {
-                mail = Some(MailChanged::Moved(self.mail().purge_messages(&from, &ids)?));
-                Vec::new()
-            }
-            Request::PurgeWaiting(from) => {
-                mail = Some(MailChanged::Moved(self.mail().purge_waiting(&from)?));
-                Vec::new()
-            }
-            Request::Start(path) => self.operator_start(&path)?,
-            Request::Stop(path) => self.operator_stop(&path)?,
-            Request::Restart(path) => self.operator_restart(&path)?,
-            Request::Drain(node) => self.drain(&node)?,
-            Request::Undrain(node) => self.undrain(&node)?,
-            Request::RemoveNode(node) => self.remove_node(&node)?,
-            Request::RemoveDeadNode(node) => self.remove_dead_node(&node)?,
-            Request::Quarantine(path) => self.quarantine(&path)?,
-        };
-        self.room_changed |= mail.is_none(); // What waits may need less now, or more is to move.
-        Ok(Changed { differences, event: self.cluster.last_event(), mail })
-    }
-
-    fn apply_spec(&mut self, mut spec: TreeSpec, leftover: Leftover) -> Result<Vec<Difference>, Rejection> {
+    pub fn apply_spec(&mut self, mut spec: TreeSpec, leftover: Leftover) -> Result<Vec<Difference>, Rejection> {
         spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
         refuse_before_its_rules(self.cluster, &spec)?;
         let mut differences = compare(self.cluster, &spec)?;
@@ -132,7 +89,7 @@ impl Change<'_> {
     }
 
     /// Gives a pool another number of workers.
-    fn scale(&mut self, pool: &Path, count: u32) -> Result<Vec<Difference>, Rejection> {
+    pub fn scale(&mut self, pool: &Path, count: u32) -> Result<Vec<Difference>, Rejection> {
         if self.cluster.member(pool).is_none() {
             return Err(Rejection::NoSuchPath { path: pool.clone(), nearest: nearest(self.cluster, pool) });
         }
@@ -399,7 +356,7 @@ impl Change<'_> {
         }
     }
 
-    fn delete(&mut self, tree: &TreeName, leftover: Leftover) -> Result<Vec<Difference>, Rejection> {
+    pub fn delete(&mut self, tree: &TreeName, leftover: Leftover) -> Result<Vec<Difference>, Rejection> {
         let root = Path::root(tree);
         let Some(member) = self.cluster.member(&root) else { return Err(Rejection::NoSuchTree(tree.clone())) };
         if member.removed {

@@ -3,15 +3,14 @@
 use pando_protocol::ids::Path;
 use pando_protocol::spec::Restart;
 
-use crate::endings::exits::is_held_or_removed;
-use crate::placement::colocation::{colocated_by, is_drained};
-use crate::placement::reservations::has_place;
+use crate::placement::choice::has_place;
 use crate::state::change::Change;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Pending, Process, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then,
 };
+use crate::state::groups::{colocated_by, is_taken_down, is_taken_down_with};
 use crate::state::index::Sought;
-use crate::tree::strategies::{is_taken_down, is_taken_down_with};
+use crate::state::queries::{is_drained, is_held_or_removed};
 use crate::versions::RULES_3;
 
 impl Change<'_> {

@@ -17,16 +17,15 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Restart;
 
 use crate::command::EventKind;
-use crate::endings::intensity::{delay, dice};
-use crate::placement::choice::stays_with;
-use crate::placement::reservations::{collect, keeps_way_back, no_place};
-use crate::placement::waiting::first_to_ask;
-use crate::state::change::{Change, listed, when};
-use crate::state::cluster::{
-    Body, Cluster, DownReason, Group, Member, Process, ProcessPhase, Stage, StopReason, Supervisor, SupervisorPhase,
-};
+use crate::placement::drained::keeps_way_back;
+use crate::state::change::Change;
+use crate::state::cluster::{Body, Cluster, DownReason, Group, Member, StopReason, Supervisor, SupervisorPhase};
+use crate::state::groups::{is_group, is_taken_down, stays_with};
 use crate::state::index::Sought;
+use crate::state::intensity::{delay, dice};
+use crate::state::queries::{is_down_for, is_startable};
 use crate::state::subtree::upwards;
+use crate::state::text::{listed, when};
 
 impl Change<'_> {
     /// Starts the first generation of a supervisor that has just come up.
@@ -225,18 +224,6 @@ impl Change<'_> {
         self.set_group(path, Group::Pending { pending, charged });
     }
 
-    /// Finds places for all members that are to start, and begins with the first; or says what is missing.
-    pub fn place_group(&mut self, path: &Path) -> Result<(), String> {
-        if let Some(first) = first_to_ask(self.cluster, path) {
-            self.choose_node_once(&first).map_err(|reason| no_place(&first, &reason))?;
-        }
-        self.keep_places(path)?;
-        self.room_changed = true; // What waits before these may go back with them, so that they need not wait for it.
-        self.stop_waiting(path);
-        self.set_group(path, Group::Starting);
-        Ok(())
-    }
-
     /// Starts the first member that waits for its turn, once all before it are settled.
     fn start_next(&mut self, path: &Path) {
         if let Some(next) = self.find_child(path, Sought::FirstUnsettled) {
@@ -249,84 +236,6 @@ impl Change<'_> {
         let text = format!("{path}: all of its group have started");
         self.event(EventKind::GroupStarted, Some(path), None, text);
     }
-
-    fn set_group(&mut self, path: &Path, group: Group) {
-        let before = self.supervisor(path).taken_down().iter().next().cloned();
-        if let SupervisorPhase::Up { group: known, .. } = &mut self.supervisor(path).phase {
-            *known = group;
-        }
-        if self.supervisor(path).taken_down().iter().next() != before.as_ref() {
-            self.reindex_leaving(path);
-        }
-        self.unsettled.insert(path.clone());
-    }
-}
-
-pub(crate) fn is_taken_down(cluster: &Cluster, child: &Path) -> bool {
-    let above = child.parent().and_then(|parent| cluster.supervisor(&parent));
-    above.is_some_and(|supervisor| supervisor.taken_down().contains(child.name()))
-}
-
-/// Whether a group restart takes down a child or a supervisor above it.
-pub(crate) fn is_taken_down_with(cluster: &Cluster, child: &Path) -> bool {
-    upwards(child).any(|path| is_taken_down(cluster, &path))
-}
-
-/// The processes that start again where a member has to end: it alone, or what its group takes down and starts with it.
-pub(crate) fn restarting_with(cluster: &Cluster, path: &Path) -> Vec<Path> {
-    let Some(parent) = path.parent() else { return Vec::new() };
-    let Some(supervisor) = cluster.supervisor(&parent) else { return Vec::new() };
-    if !supervisor.strategy.is_group() {
-        return vec![path.clone()];
-    }
-    let ended = supervisor.children.position(path.name()).unwrap_or(usize::MAX);
-    let taken = supervisor.children.range(supervisor.strategy.restarts_with(ended)).map(|id| parent.child(id));
-    let mut found = Vec::new();
-    for member in taken.filter(|member| returns_with_its_group(cluster, member)) {
-        collect(cluster, &member, &mut found);
-    }
-    found
-}
-
-/// Whether a member that its group takes down starts again with it: a temporary one only where it had not started yet.
-pub(crate) fn returns_with_its_group(cluster: &Cluster, path: &Path) -> bool {
-    let Some(member) = cluster.member(path) else { return false };
-    let is_waiting = match &member.body {
-        Body::Process(process) => matches!(process.phase, ProcessPhase::Pending(_)),
-        Body::Supervisor(supervisor) => matches!(supervisor.phase, SupervisorPhase::Delayed { .. }),
-    } || is_down_for(member, DownReason::Supervisor);
-    is_waiting || (member.restart != Restart::Temporary && !is_down_for(member, DownReason::Rule))
-}
-
-/// Whether a member waits for nothing but its turn.
-pub(crate) fn is_startable(cluster: &Cluster, path: &Path) -> bool {
-    cluster
-        .member(path)
-        .is_some_and(|member| !member.removed && !member.is_held() && is_down_for(member, DownReason::Supervisor))
-}
-
-pub(crate) fn is_down_for(member: &Member, reason: DownReason) -> bool {
-    member.down_reason() == Some(reason)
-}
-
-/// Whether the members after this one may start: it is ready, all below it is, or it is down on purpose.
-pub(crate) fn is_settled(cluster: &Cluster, path: &Path) -> bool {
-    let Some(member) = cluster.member(path) else { return true };
-    match &member.body {
-        _ if member.removed => !member.is_converting(),
-        Body::Process(Process { phase: ProcessPhase::Assigned(run), .. }) => {
-            matches!(run.stage, Stage::Ready { .. }) && run.stopping.is_none()
-        }
-        Body::Supervisor(supervisor) if supervisor.group() == Some(&Group::Settled) => {
-            supervisor.children.iter().all(|id| is_settled(cluster, &path.child(id)))
-        }
-        Body::Process(_) | Body::Supervisor(_) => member.down_reason().is_some_and(|why| why != DownReason::Supervisor),
-    }
-}
-
-/// Whether the children of a supervisor stand and fall together.
-pub(crate) fn is_group(cluster: &Cluster, path: &Path) -> bool {
-    cluster.supervisor(path).is_some_and(|supervisor| supervisor.strategy.is_group())
 }
 
 /// Whether a group restart that is under way was paid for: until the next generation begins another ending of the old one

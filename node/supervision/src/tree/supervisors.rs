@@ -1,4 +1,4 @@
-//! Supervisors: how they start and stop their children, fail, escalate and end.
+//! Supervisors: how they start. `stopping.rs` and `escalation.rs` have the other transitions.
 //!
 //! ```text
 //!            start                     crash beyond the budget             all children down
@@ -11,26 +11,16 @@
 //! Children start in parallel, or in order where they form a group; they stop one after the other, the last started first.
 //! The workers of a pool stop side by side.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::Path;
-use pando_protocol::spec::{AutoShutdown, Restart};
 
 use crate::command::EventKind;
-use crate::endings::intensity::{Budget, Crash, Window, delay, dice};
 use crate::placement::brake::brakes_of_a_start;
-use crate::state::change::{Change, budget, chain, escalated, history_entry, human, listed, quantity};
-use crate::state::cluster::{
-    Body, Cluster, DownReason, Group, HistoryEntry, Member, Pending, ProcessPhase, SupervisorPhase, Then,
-};
-use crate::state::index::Sought;
-use crate::tree::strategies::{group_decision, is_down_for, is_group, is_paid_for};
-
-/// Crashes that the record of an escalation keeps of those in the window before it, the newest. A budget may count a thousand,
-/// and a history keep a hundred such records.
-pub const EARLIER_KEPT: usize = 20;
+use crate::state::change::Change;
+use crate::state::cluster::{Body, DownReason, Group, ProcessPhase, SupervisorPhase};
+use crate::state::groups::is_group;
+use crate::state::intensity::Window;
 
 impl Change<'_> {
     /// Starts a member that is down, and all below it, unless an operator stopped it.
@@ -94,193 +84,4 @@ impl Change<'_> {
             process.refused_by.clear();
         }
     }
-
-    /// Puts a child into the queue for a place, not before `after` from now.
-    pub fn wait_for_place(&mut self, path: &Path, after: Duration) {
-        let not_before = self.now().saturating_add(after);
-        let pending = self.enqueue(path, not_before);
-        self.process(path).phase = ProcessPhase::Pending(pending);
-    }
-
-    /// The last place in the queue of those that wait for places, for a child or the next generation of a group.
-    pub fn enqueue(&mut self, path: &Path, not_before: Duration) -> Pending {
-        let order = self.cluster.head.next_order;
-        self.cluster.head.next_order += 1;
-        self.cluster.pending.insert((order, path.clone()));
-        if not_before <= self.now() {
-            self.to_place.insert((order, path.clone()));
-        } else {
-            self.cluster.timers.insert((not_before, path.clone()));
-        }
-        Pending { order, not_before, waits_for: None }
-    }
-
-    /// Takes a child, or the next generation of a group, out of the queue for places.
-    pub fn stop_waiting(&mut self, path: &Path) {
-        let Some(pending) = self.cluster.pending_at(path).cloned() else { return };
-        self.cluster.pending.remove(&(pending.order, path.clone()));
-        self.to_place.remove(&(pending.order, path.clone()));
-        self.cluster.timers.remove(&(pending.not_before, path.clone()));
-    }
-
-    /// A supervisor has failed and everything below it is down: its own supervisor decides.
-    pub fn failed(&mut self, path: &Path, cause: Arc<CauseChain>, was_up: Duration) {
-        let Some(parent) = path.parent() else {
-            self.release_places_below(path);
-            self.supervisor(path).phase = SupervisorPhase::Failed(cause.clone());
-            let text = format!("tree {} has failed and waits for an operator: {cause}", path.tree());
-            return self.event(EventKind::TreeFailed, Some(path), None, text);
-        };
-        if self.member(path).restart == Restart::Temporary {
-            let payer = "nobody: a temporary child is never restarted".to_owned();
-            self.conclude(path, &cause, false, payer, "not restarted".into());
-            self.set_down(path, DownReason::Finished);
-            return self.significant_ended(path);
-        }
-        self.restart_supervisor(path, &parent, cause, was_up);
-    }
-
-    /// A supervisor ended with its significant children: like a process that exited normally.
-    pub fn ended(&mut self, path: &Path, cause: Arc<CauseChain>, was_up: Duration) {
-        self.event(EventKind::SupervisorEnded, Some(path), None, format!("{path} ended: {cause}"));
-        match (path.parent(), self.member(path).restart) {
-            (Some(parent), Restart::Permanent) => self.restart_supervisor(path, &parent, cause, was_up),
-            (_, _) => {
-                let payer = "nobody: it ended by itself and is not restarted".to_owned();
-                self.conclude(path, &cause, false, payer, "not restarted".into());
-                self.set_down(path, DownReason::Finished);
-                self.significant_ended(path);
-            }
-        }
-    }
-
-    fn restart_supervisor(&mut self, path: &Path, parent: &Path, cause: Arc<CauseChain>, was_up: Duration) {
-        let member = self.member(path);
-        if was_up >= member.backoff.reset_after {
-            member.delays = 0;
-            member.at_cap = 0;
-        }
-        if is_paid_for(self.cluster, parent) {
-            let payer = "nobody: its group restarts already, and that is paid for".to_owned();
-            let wait = self.unpaid_delay(path);
-            self.conclude(path, &cause, false, payer, group_decision(path, wait));
-            return self.restart_group(parent, path, wait, true);
-        }
-        match self.charge(parent, path, cause.clone()) {
-            Ok(payer) if is_group(self.cluster, parent) => {
-                let wait = self.next_delay(path, &cause);
-                self.conclude(path, &cause, true, payer, group_decision(path, wait));
-                self.restart_group(parent, path, wait, true);
-            }
-            Ok(payer) => {
-                let wait = self.next_delay(path, &cause);
-                self.conclude(path, &cause, true, payer, format!("starts again after {}", human(wait)));
-                let until = self.now().saturating_add(wait);
-                self.supervisor(path).phase = SupervisorPhase::Delayed { until };
-                self.cluster.timers.insert((until, path.clone()));
-            }
-            Err(escalation) => {
-                let payer = format!("budget of {parent}, which is spent");
-                self.conclude(path, &cause, true, payer, format!("escalated to {parent}"));
-                self.escalate(parent, escalation);
-            }
-        }
-    }
-
-    /// Takes the delay before the next restart of a member, and counts that restart by what ended the member.
-    pub fn next_delay(&mut self, path: &Path, cause: &CauseChain) -> Duration {
-        let now = self.now();
-        let stir = self.cluster.head.next_incarnation;
-        let member = self.member(path);
-        let wait = delay(&member.backoff, member.delays, dice(path, stir));
-        member.at_cap = if member.backoff.is_at_cap(member.delays) { member.at_cap + 1 } else { 0 };
-        member.delays = member.delays.saturating_add(1);
-        member.unpaid = 0;
-        // Of several levels about itself (its own budget is spent, too) the innermost is the ending.
-        if let Some(own) = cause.levels.iter().rfind(|level| level.path == *path) {
-            *member.restarts.entry(own.class).or_default() += 1;
-        }
-        member.rate.count(now);
-        wait
-    }
-
-    /// Charges a crash of `child` to the budget of `supervisor`. `Ok` says who paid; `Err` is the cause of the escalation.
-    pub fn charge(&mut self, supervisor: &Path, child: &Path, cause: Arc<CauseChain>) -> Result<String, Escalation> {
-        let at = self.now();
-        let owner = self.supervisor(supervisor);
-        let intensity = owner.intensity;
-        let crash = Crash { at, child: child.clone(), cause: cause.clone() };
-        match owner.window.charge(intensity, crash) {
-            Budget::Pays { spent } => Ok(format!("budget of {supervisor}: {spent} of {} spent", budget(intensity))),
-            Budget::Unlimited => Ok(format!("budget of {supervisor}: unlimited")),
-            Budget::Spent { crashes, within } => {
-                let mut earlier: Vec<_> = owner.window.crashes.iter().map(|crash| crash.cause.clone()).collect();
-                earlier.pop(); // The last is the cause itself.
-                Err(Escalation { message: crashes_in(self.cluster, crashes, within), cause, earlier })
-            }
-        }
-    }
-
-    /// A supervisor's budget is spent (or a rule says so): it stops its children and then fails.
-    pub fn escalate(&mut self, path: &Path, escalation: Escalation) {
-        let Escalation { message, cause, mut earlier } = escalation;
-        earlier.drain(..earlier.len().saturating_sub(EARLIER_KEPT));
-        let outer = Arc::new(cause.as_ref().clone().below(escalated(path, message.clone())));
-        let decision = match path.parent() {
-            Some(parent) => format!("stops its children and fails; {parent} decides"),
-            None => "stops its children and fails; waits for an operator".to_owned(),
-        };
-        let text = format!("{path} escalates: {outer}");
-        self.event(EventKind::Escalated, Some(path), None, text);
-        // Here and not where it is restarted: a root is not, nor is one that is temporary.
-        *self.member(path).endings.entry(CauseClass::Escalated).or_default() += 1;
-        let payer = "its own budget is spent".to_owned();
-        self.record(path, HistoryEntry { earlier, ..history_entry(&outer, false, payer, decision, self.wall) });
-        self.stop_supervisor(path, Then::Fail(outer));
-    }
-
-    /// A child ended for good by itself: ends its supervisor with it where that one's `auto_shutdown` says so.
-    pub fn significant_ended(&mut self, child: &Path) {
-        let Some(path) = child.parent() else { return };
-        if !self.member(child).significant || !self.supervisor(&path).is_up() {
-            return;
-        }
-        let supervisor = self.supervisor(&path);
-        let (auto, children) = (supervisor.auto_shutdown, supervisor.children.clone());
-        // One that a new spec took out counts no more, though its process may still be stopping.
-        let counts = |member: &Member| member.significant && !member.removed;
-
-        let is_over = match auto {
-            AutoShutdown::Never => false,
-            AutoShutdown::AnySignificant => true,
-            AutoShutdown::AllSignificant => self.find_child(&path, Sought::Unfinished).is_none(),
-        };
-        if is_over {
-            let has_ended =
-                |child: &Path| self.cluster.member(child).is_some_and(|member| counts(member) && is_finished(member));
-            let names = listed(self.cluster, children.iter().map(|id| path.child(id)).filter(has_ended));
-            let mut cause = escalated(&path, format!("significant children ended: {names}"));
-            cause.class = CauseClass::AutoShutdown;
-            self.stop_supervisor(&path, Then::End(chain(cause)));
-        }
-    }
-}
-
-pub(crate) fn is_finished(member: &Member) -> bool {
-    is_down_for(member, DownReason::Finished)
-}
-
-/// Why a supervisor fails.
-pub(crate) struct Escalation {
-    /// `6 crashes in 10 s`.
-    pub message: String,
-    /// The last of them.
-    pub cause: Arc<CauseChain>,
-    /// The ones before it.
-    pub earlier: Vec<Arc<CauseChain>>,
-}
-
-/// The message of an escalation, such as `6 crashes in 10 s`.
-pub(crate) fn crashes_in(cluster: &Cluster, crashes: u32, within: Duration) -> String {
-    format!("{} in {}", quantity(cluster, crashes as usize, "crash", "crashes"), human(within))
 }

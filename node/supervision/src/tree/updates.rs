@@ -4,11 +4,12 @@ use pando_protocol::ids::Path;
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::spec::{Pool, ProcessSpec, Restart, SupervisorSpec, Work};
 
-use crate::nodes::drain::goes_on;
-use crate::placement::choice::{better_spread, free, has_labels};
+use crate::placement::choice::better_spread;
+use crate::placement::fit::has_labels;
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, ProcessPhase, StopReason};
-use crate::tree::strategies::is_taken_down_with;
+use crate::state::groups::is_taken_down_with;
+use crate::state::queries::{free, goes_on};
 
 impl Change<'_> {
     /// Moves a run if its node violates its new `place` or `slots`, and notes that in the difference.

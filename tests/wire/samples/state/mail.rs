@@ -7,12 +7,12 @@ use std::time::Duration;
 use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind, Leftover, Readiness};
-use pando_supervision::endings::intensity::Rate;
 use pando_supervision::mail::{
     Accusation, Attempt, Chore, Content, DeadLetter, Delivery, Label, Ledger, Mailbox, Message, Pace, Payer, State,
     StoredReply, Strike, Sweep, Trouble, Worker, WorkerRun,
 };
 use pando_supervision::parts::{Part, from_parts};
+use pando_supervision::state::intensity::Rate;
 
 use super::super::{mail, node, specs};
 use super::{chain, path};

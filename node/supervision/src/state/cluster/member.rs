@@ -11,7 +11,7 @@ use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, ProcessSpec, Restar
 use serde::{Deserialize, Serialize};
 
 use super::{Children, Tail};
-use crate::endings::intensity::{Rate, Window};
+use crate::state::intensity::{Rate, Window};
 
 /// A supervisor or child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,12 +11,10 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Label;
 
 use super::Turn;
-use crate::placement::choice::free;
-use crate::placement::colocation::{colocated_by, has_its_last_run, is_to_run};
-use crate::placement::gathering::is_apart;
-use crate::placement::reservations::processes_to_start;
 use crate::probes::look;
 use crate::state::cluster::{Cluster, Node};
+use crate::state::groups::{colocated_by, is_apart, processes_to_start};
+use crate::state::queries::{free, has_its_last_run, is_to_run};
 
 /// Pieces of room that must all be free, and how many of each. The piece with the most labels comes first.
 /// The default needs nothing and is always met.

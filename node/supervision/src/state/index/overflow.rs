@@ -8,9 +8,10 @@ use pando_protocol::ids::{NodeName, Path};
 
 use super::need::Need;
 use super::queue::{Pass, Queue, Turn};
-use crate::placement::choice::stays_with;
-use crate::placement::colocation::{has_its_last_run, is_to_run, only_node};
 use crate::state::cluster::Cluster;
+use crate::state::colocated::only_node;
+use crate::state::groups::stays_with;
+use crate::state::queries::{has_its_last_run, is_to_run};
 use crate::state::subtree::{upwards, within};
 
 /// The waiting children and groups of each colocated supervisor.

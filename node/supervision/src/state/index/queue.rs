@@ -9,8 +9,8 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Label;
 
 use super::need::{Need, open_nodes};
-use crate::placement::choice::free;
 use crate::state::cluster::{Cluster, Node};
+use crate::state::queries::free;
 use crate::state::subtree::entries_within;
 
 /// A position in a queue. The least turn goes first.

@@ -10,9 +10,8 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use crate::probes::look;
 use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Group};
+use crate::state::queries::{is_finished, is_settled};
 use crate::state::subtree::{name_below, within};
-use crate::tree::strategies::is_settled;
-use crate::tree::supervisors::is_finished;
 
 /// What a search looks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

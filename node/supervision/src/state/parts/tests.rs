@@ -14,13 +14,13 @@ use pando_protocol::spec::{
 
 use super::*;
 use crate::endings::causes::MAX_WHY;
-use crate::endings::intensity::Rate;
 use crate::mail::{
     ATTEMPT_STDERR, ATTEMPTS_KEPT, Attempt, Content, Label, Pace, Payer, State, Strike, Trouble, WorkerRun,
 };
-use crate::state::change::HISTORY_KEPT;
 use crate::state::cluster::{Group, Hold, Supervisor, SupervisorPhase};
-use crate::tree::supervisors::EARLIER_KEPT;
+use crate::state::history::HISTORY_KEPT;
+use crate::state::intensity::Rate;
+use crate::tree::escalation::EARLIER_KEPT;
 
 /// One of the longest paths that there are.
 fn path(number: u32) -> Path {

@@ -1,22 +1,10 @@
 //! Who leads, and who votes: in the state only so that events tell of it. Nothing is decided by it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use pando_protocol::ids::NodeName;
-use serde::{Deserialize, Serialize};
-
-use crate::command::{Done, EventKind};
+use crate::command::{Done, EventKind, Standing};
 use crate::state::change::Change;
-
-/// Who leads and who takes part in Raft.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
-    /// The leader; `None` before any was told of.
-    pub leader: Option<NodeName>,
-    /// Everybody who gets the log, and whether it votes.
-    pub members: BTreeMap<NodeName, bool>,
-}
 
 impl Change<'_> {
     /// Takes note of who leads and who votes, with an event for each change.

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 
-use crate::apply::{forget_silent_clients, silent_client};
 use crate::command::{Event, EventKind};
 use crate::state::change::Change;
-use crate::state::cluster::Cluster;
+use crate::state::clients::{forget_silent_clients, silent_client};
+use crate::state::cluster::{Cluster, Member, Supervisor, SupervisorPhase};
 use crate::state::deferred::Departure;
+use crate::state::steps::CHILD;
 
 /// Runs what is due at the time of the state. Timers that do not fit into one step stay due.
 pub(crate) fn run(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
@@ -123,4 +124,18 @@ fn first_timer(cluster: &Cluster) -> Option<Timer> {
     let member = due(&cluster.timers).map(|(at, path)| Timer::Member(at, path));
     let member = member.or_else(|| cluster.departures.first().cloned().map(Timer::Departure));
     member.or_else(|| due(&cluster.mail_timers).map(|(at, path)| Timer::Mailbox(at, path)))
+}
+
+impl Change<'_> {
+    pub(crate) fn delay_is_over(&mut self, path: &Path) {
+        self.reindex(path);
+        self.work += CHILD;
+        if let Some(pending) = self.cluster.pending_at(path) {
+            let order = pending.order;
+            self.to_place.insert((order, path.clone()));
+        } else if let Some(Supervisor { phase: SupervisorPhase::Delayed { .. }, .. }) = self.cluster.supervisor(path) {
+            self.work += CHILD * self.cluster.walk(path).len();
+            self.start(path);
+        }
+    }
 }

@@ -1,0 +1,310 @@
+//! Moves children that run: off a drained node, or onto one node with their colocated siblings.
+//!
+//! One rule holds: children that restart together or must stay together move together, as soon as there is room for all
+//! of them. So each move finds these children, reserves all their places, and only then stops the first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::spec::{Restart, Strategy};
+
+use crate::placement::choice::{choose, has_place};
+use crate::placement::drained::keeps_way_back;
+use crate::placement::gathering::{Whole, taken_along};
+use crate::placement::waiting::cooldown;
+use crate::state::change::Change;
+use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, StopReason, Supervisor};
+use crate::state::groups::{
+    colocated_by, group_of, is_apart, is_group, is_taken_down_with, moves_as_one, restarting_with,
+};
+use crate::state::index::{Turn, open_nodes};
+use crate::state::queries::{
+    free, goes_on, has_its_last_run, is_held_or_removed, is_temporary, is_to_run, returns, runs_on,
+};
+use crate::state::steps::{CHILD, NEXT_STEP, is_large};
+use crate::versions::RULES_3;
+
+impl Change<'_> {
+    /// Moves runs off drained nodes, and tries only those for which another node has room.
+    pub fn drain_into_free_room(&mut self) {
+        if !self.cluster.follows(RULES_3) {
+            return self.go_on_draining();
+        }
+        self.update_index();
+        let mut pass = self.cluster.index.leaving.pass(self.cluster);
+        let (mut without_room, mut left_on, mut too_long) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+        let mut stuck = BTreeSet::new();
+        let is_cooling = self.cluster.cooldown.as_ref().is_some_and(|cooldown| cooldown.drains);
+        while let Some(entry) = pass.next(self.cluster) {
+            if is_cooling {
+                cooldown(self.cluster).skipped = true;
+                return;
+            }
+            if self.is_step_over() {
+                return self.pause_queue(NEXT_STEP);
+            }
+            let before = self.work;
+            for Turn { path, .. } in self.cluster.index.leavers(self.cluster, &entry, usize::MAX) {
+                if is_temporary(self.cluster, &path) {
+                    self.end_with_its_group(&path, &mut left_on);
+                } else if !takes_too_many_along(self.cluster, &path, &mut too_long) {
+                    self.move_away(&path, &mut without_room);
+                }
+            }
+            if self.work == before {
+                stuck.insert(group_of(self.cluster, &entry).unwrap_or(entry));
+            }
+        }
+        if stuck.iter().any(|group| is_large(self.cluster, group)) {
+            cooldown(self.cluster).drains = true;
+        }
+    }
+
+    /// Moves runs off drained nodes, and tries each of them.
+    pub fn go_on_draining(&mut self) {
+        let drained = self.cluster.nodes.values().filter(|node| node.drained);
+        let mut runs: Vec<Path> = drained.flat_map(|node| runs_on(node)).collect();
+        runs.sort_by_key(Path::depth); // A group before what lies deeper in it.
+        let (temporary, lasting): (Vec<Path>, Vec<Path>) =
+            runs.into_iter().partition(|path| is_temporary(self.cluster, path));
+        let mut without_room = BTreeSet::new();
+        for path in lasting {
+            self.move_away(&path, &mut without_room);
+        }
+        let mut left_on = BTreeMap::new();
+        for path in temporary {
+            self.end_with_its_group(&path, &mut left_on);
+        }
+    }
+
+    /// Keeps places elsewhere for a run and for all that has to go along; then asks it to end. Does nothing where there is no room
+    /// for all of them: a report says so, and what moves as one is tried once.
+    fn move_away(&mut self, path: &Path, without_room: &mut BTreeSet<Path>) {
+        let is_here = self.cluster.run(path).is_some_and(|run| is_staying(self.cluster, run));
+        if !is_here || !goes_on(self.cluster, path) || is_taken_down_with(self.cluster, path) {
+            return;
+        }
+        let whole = moves_as_one(self.cluster, path);
+        if whole.as_ref().is_some_and(|whole| without_room.contains(whole)) {
+            return;
+        }
+        if !has_place(self.view(), path) && choose(self.view(), path).is_err() {
+            self.to_gather.extend(colocated_by(self.cluster, path)); // Where others of it have no room for this one.
+            without_room.extend(whole);
+            return;
+        }
+        let Moving { leaving, needing } = moving_with(self.cluster, path);
+        let needing: Vec<Path> = needing.into_iter().filter(|path| !has_place(self.view(), path)).collect();
+        let ways_back = needing.iter().any(|path| keeps_way_back(self.cluster, path));
+        if self.find_places(needing).is_err() {
+            without_room.extend(whole);
+            return;
+        }
+        self.work += leaving.len() * CHILD;
+        self.room_changed |= ways_back; // Who stays on the drained node may be waited for by one that fits there now.
+        for path in &leaving {
+            self.take_away(path, StopReason::Drain);
+        }
+    }
+
+    /// Asks a temporary run to end, once nothing of its group is to go on where it is: it is never started again, so it needs no place,
+    /// and has nobody to wait for where it is on its own. `left_on` is where others were found to be already.
+    fn end_with_its_group(&mut self, path: &Path, left_on: &mut BTreeMap<Path, BTreeSet<NodeName>>) {
+        let Some(run) = self.cluster.run(path).filter(|run| is_staying(self.cluster, run)) else { return };
+        if !goes_on(self.cluster, path) || is_taken_down_with(self.cluster, path) {
+            return;
+        }
+        let beside = group_of(self.cluster, path);
+        let left_on =
+            beside.map(|group| &*left_on.entry(group.clone()).or_insert_with(|| left_of(self.cluster, &group)));
+        if left_on.is_none_or(|nodes| !nodes.contains(&run.node)) {
+            self.take_away(path, StopReason::Drain);
+        }
+    }
+
+    /// Moves what waits for its sake, or is apart, and can go to one node. Called after each look for places.
+    pub fn go_on_gathering(&mut self) {
+        let waiting = std::mem::take(&mut self.to_gather);
+        let apart = self.apart_with_room();
+        for by in waiting.iter().chain(&apart) {
+            self.gather(by);
+        }
+        // The first of it may be placed later in this change, where the others have no room beside it.
+        let runs = |by: &Path| self.cluster.walk(by).iter().any(|path| self.cluster.run(path).is_some());
+        let to_begin: Vec<Path> = waiting.into_iter().filter(|by| !runs(by)).collect();
+        self.to_gather_later.extend(to_begin);
+        for by in apart {
+            if !is_apart(self.cluster, &by) {
+                self.cluster.apart.remove(&by);
+                self.reindex(&by);
+            }
+        }
+    }
+
+    /// The supervisors that were apart and may now be together, or have room to be.
+    fn apart_with_room(&mut self) -> Vec<Path> {
+        if self.cluster.apart.is_empty() || !self.cluster.follows(RULES_3) {
+            return self.cluster.apart.iter().cloned().collect();
+        }
+        self.update_index();
+        let mut pass = self.cluster.index.apart.pass(self.cluster);
+        std::iter::from_fn(|| pass.next(self.cluster)).collect()
+    }
+
+    fn gather(&mut self, by: &Path) {
+        let Some(whole) = Whole::of(self.cluster, by) else { return };
+        let Some((node, session)) = whole.destination() else { return };
+        let is_there = |run: &Run| run.node == node && run.session == session;
+        let leaving: Vec<Path> =
+            whole.running.iter().filter(|(_, run)| !is_there(run)).map(|(path, _)| path.clone()).collect();
+        let along = taken_along(self.cluster, leaving.iter());
+        let needs_room = |path: &Path| {
+            let starts = is_to_run(self.cluster, path) || along.contains(path);
+            starts && !self.cluster.run(path).is_some_and(is_there)
+        };
+        let needing: Vec<Path> =
+            whole.needing.iter().map(|(path, _)| path).filter(|path| needs_room(path)).cloned().collect();
+        let waits_in_turn: Vec<Path> =
+            needing.iter().filter(|path| is_placed_in_turn(self.cluster, path)).cloned().collect();
+        for path in &needing {
+            self.keep_place(path, node.clone(), session);
+        }
+        for path in &leaving {
+            self.take_away(path, StopReason::Move);
+        }
+        for path in &waits_in_turn {
+            self.stand_down(path); // What starts before it may just have been asked to move.
+        }
+        self.room_changed = true; // What waited has a place now.
+    }
+
+    /// A run has to end because its node goes or is drained, or has no room for all that it stays together with: alone, or with the group that it belongs to, in that one's order.
+    pub fn take_away(&mut self, path: &Path, reason: StopReason) {
+        // What is being stopped already, or by its group in its turn, needs no further word.
+        if self.cluster.run(path).is_none_or(|run| run.stopping.is_some()) || is_taken_down_with(self.cluster, path) {
+            return;
+        }
+        let is_temporary = self.member(path).restart == Restart::Temporary; // Its end restarts nothing.
+        match path
+            .parent()
+            .filter(|parent| !is_temporary && is_group(self.cluster, parent) && self.supervisor(parent).is_up())
+        {
+            Some(group) => self.restart_group_for(&group, path, "has to leave its node", Duration::ZERO, false),
+            None => self.stop_run(path, reason),
+        }
+    }
+}
+
+/// What a move off a drained node takes.
+pub(crate) struct Moving {
+    /// The runs that leave together.
+    pub leaving: BTreeSet<Path>,
+    /// The processes that need places first: these, and what their groups take down that cannot start again where it is.
+    pub needing: Vec<Path>,
+}
+
+/// The run at `path`, all on drained nodes that stays together with it, and all that the groups of these take along; and so on,
+/// for each that joins. What stays together and does not run yet needs its place there too.
+pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> Moving {
+    let (mut leaving, mut needing) = (BTreeSet::new(), BTreeSet::new());
+    // Whose others have joined: what stays together, and what a group takes along, is walked once and not for each of it.
+    let (mut together, mut taken_along) = (BTreeSet::new(), BTreeSet::new());
+    let mut joining = vec![path.clone()];
+    while let Some(path) = joining.pop() {
+        if !leaving.insert(path.clone()) {
+            continue;
+        }
+        if is_temporary(cluster, &path) {
+            continue; // It is never started again, and takes nobody along.
+        }
+        needing.insert(path.clone());
+        if let Some(by) = colocated_by(cluster, &path).filter(|by| together.insert(by.clone())) {
+            let (leave, stay): (Vec<Path>, Vec<Path>) =
+                cluster.walk(&by).into_iter().partition(|below| is_to_leave(cluster, below));
+            // The first is looked at first: its group takes along what those of the later ones do.
+            joining.extend(leave.into_iter().rev());
+            let starts = |below: &Path| is_to_run(cluster, below) && !has_its_last_run(cluster, below);
+            needing.extend(stay.into_iter().filter(|below| starts(below) && !stays_or_has_place(cluster, below)));
+        }
+        if taken_along.contains(&path) {
+            continue; // With one before it.
+        }
+        for with in restarting_with(cluster, &path) {
+            if !stays_or_has_place(cluster, &with) {
+                if is_to_leave(cluster, &with) {
+                    joining.push(with.clone());
+                }
+                needing.insert(with.clone());
+            }
+            taken_along.insert(with);
+        }
+    }
+    Moving { leaving, needing: needing.into_iter().collect() }
+}
+
+/// Whether a member of a `rest_for_one` group and the members after it need more slots than the whole cluster has free.
+/// `known` holds, for each group, the position of the last member for which that is so.
+fn takes_too_many_along(cluster: &Cluster, path: &Path, known: &mut BTreeMap<Path, Option<usize>>) -> bool {
+    let Some(group) = path.parent().filter(|_| colocated_by(cluster, path).is_none()) else { return false };
+    let Some(supervisor) = cluster.supervisor(&group).filter(|above| above.strategy == Strategy::RestForOne) else {
+        return false;
+    };
+    let last = known.entry(group).or_insert_with_key(|group| {
+        let (mut needed, room) = (0, open_nodes(cluster).map(|(_, node)| free(node)).sum());
+        let last = supervisor.children.iter().rev().map(|id| group.child(id)).find(|member| {
+            let moves =
+                is_to_leave(cluster, member) && !is_temporary(cluster, member) && !stays_or_has_place(cluster, member);
+            needed += cluster.process(member).filter(|_| moves).map_or(0, |process| u64::from(process.spec.slots));
+            needed > room
+        });
+        supervisor.children.position(last?.name())
+    });
+    supervisor.children.position(path.name()) <= *last
+}
+
+/// Whether a run goes on, on a node that is drained.
+fn is_to_leave(cluster: &Cluster, path: &Path) -> bool {
+    let run = cluster.run(path).filter(|run| run.stopping.is_none());
+    run.and_then(|run| cluster.nodes.get(&run.node)).is_some_and(|node| node.drained) && goes_on(cluster, path)
+}
+
+/// Whether the next run of a process has room without our doing: where it runs, or where it is kept.
+fn stays_or_has_place(cluster: &Cluster, path: &Path) -> bool {
+    let Some(process) = cluster.process(path) else { return true };
+    let takes_work =
+        |node, session| cluster.nodes.get(node).is_some_and(|node| !node.drained && node.current == Some(session));
+    let place = process.place.as_ref().is_some_and(|place| takes_work(&place.node, place.session));
+    place || cluster.run(path).is_some_and(|run| takes_work(&run.node, run.session))
+}
+
+/// Whether a run is not asked to end yet. What is unreachable moves once its node is back: till then a place would be kept for nobody.
+fn is_staying(cluster: &Cluster, run: &Run) -> bool {
+    run.stopping.is_none() && !cluster.is_unreachable(run)
+}
+
+/// The drained nodes on which something below a supervisor is to go on, for lack of a place elsewhere. What is temporary is there for
+/// its sake.
+fn left_of(cluster: &Cluster, group: &Path) -> BTreeSet<NodeName> {
+    let below = cluster.walk(group);
+    let lasting = below.iter().filter(|path| !is_temporary(cluster, path) && !is_held_or_removed(cluster, path));
+    let may_restart_there = |run: &Run| returns(run.stopping) || run.stopping == Some(StopReason::Supervisor);
+    let stays_on = |path: &Path| {
+        let process = cluster.process(path)?;
+        let (node, session) = match (&process.place, &process.phase) {
+            (Some(place), _) => (&place.node, place.session),
+            (None, ProcessPhase::Assigned(run)) if may_restart_there(run) => (&run.node, run.session),
+            (None, _) => return None,
+        };
+        let known = cluster.nodes.get(node)?;
+        (known.drained && known.current == Some(session)).then(|| node.clone())
+    };
+    lasting.filter_map(stays_on).collect()
+}
+
+/// Whether a member has its turn in a group that starts, and waits for nothing but a place.
+fn is_placed_in_turn(cluster: &Cluster, path: &Path) -> bool {
+    let above = path.parent().and_then(|parent| cluster.supervisor(&parent));
+    let is_due = cluster.pending_at(path).is_some_and(|pending| pending.not_before <= cluster.head.now);
+    is_due && above.and_then(Supervisor::group) == Some(&Group::Starting)
+}

@@ -1,0 +1,138 @@
+//! Gives a waiting child its node and its next incarnation, and a waiting group its reservations.
+
+use std::time::Duration;
+
+use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
+use pando_protocol::spec::OnDisconnect;
+
+use crate::command::EventKind;
+use crate::placement::choice::{choose, has_place};
+use crate::placement::drained::{beside_those_that_wait_for_it, has_way_back, keeps_way_back, ways_back};
+use crate::placement::reservations::no_place;
+use crate::state::change::Change;
+use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, Stage};
+use crate::state::groups::{Kind, colocated_by, processes_to_start, stays_with};
+use crate::state::queries::is_drained;
+use crate::state::steps::CHILD;
+use crate::state::subtree::upwards;
+use crate::state::text::human;
+use crate::versions::RULES_3;
+
+impl Change<'_> {
+    /// Places a child or group that waits, or notes why it has no place.
+    pub fn place(&mut self, path: &Path) {
+        let placed = match self.cluster.process(path) {
+            Some(_) => self.place_process(path),
+            None => self.place_group(path),
+        };
+        let Err(reason) = placed else { return };
+        self.to_gather.extend(stays_with(self.cluster, path));
+        self.note_reason(path, reason);
+    }
+
+    fn place_process(&mut self, path: &Path) -> Result<(), String> {
+        let (has_place, has_way_back) = (has_place(self.view(), path), has_way_back(self.view(), path));
+        let keeps_way_back = keeps_way_back(self.cluster, path);
+        let kept = self.take_place(path);
+        let (node, session) = match kept {
+            Some(kept) if has_place => kept,
+            kept => match (self.choose_node_once(path), kept) {
+                (Err(reason), Some((node, session))) if keeps_way_back && !has_way_back => {
+                    self.keep_place(path, node, session); // Others that it stays with are elsewhere, for now.
+                    return Err(reason);
+                }
+                (chosen, kept) => {
+                    // Room is free that was kept; and it may leave on its own where all of its group could not.
+                    self.room_changed |= kept.is_some();
+                    let back =
+                        || kept.filter(|_| has_way_back).or_else(|| beside_those_that_wait_for_it(self.view(), path));
+                    chosen.or_else(|reason| back().ok_or(reason))?
+                }
+            },
+        };
+        self.room_changed |= is_drained(self.cluster, &node); // It may be free to leave already.
+        self.stop_waiting(path);
+        self.assign(path, node, session, None, Duration::ZERO);
+        if let Some(by) = colocated_by(self.cluster, path) {
+            // Those that stay with it have somewhere to go from here on.
+            self.without_room.retain(|kind, _| kind.together.as_ref() != Some(&by));
+        }
+        Ok(())
+    }
+
+    /// Finds places for all members that are to start, and begins with the first; or says what is missing.
+    pub fn place_group(&mut self, path: &Path) -> Result<(), String> {
+        if let Some(first) = first_to_ask(self.cluster, path) {
+            self.choose_node_once(&first).map_err(|reason| no_place(&first, &reason))?;
+        }
+        self.keep_places(path)?;
+        self.room_changed = true; // What waits before these may go back with them, so that they need not wait for it.
+        self.stop_waiting(path);
+        self.set_group(path, Group::Starting);
+        Ok(())
+    }
+
+    /// The node that should run a child, or what it waits for: of those that need the same, one is asked until room is freed.
+    pub fn choose_node_once(&mut self, path: &Path) -> Result<(NodeName, SessionId), String> {
+        let Some(kind) = Kind::of(self.cluster, path) else { return choose(self.view(), path) };
+        if let Some(reason) = self.without_room.get(&kind) {
+            return Err(reason.clone());
+        }
+        let chosen = choose(self.view(), path);
+        if let Err(reason) = &chosen {
+            self.without_room.insert(kind, reason.clone());
+        }
+        chosen
+    }
+
+    /// Gives a child its next incarnation on a node.
+    pub fn assign(
+        &mut self,
+        path: &Path,
+        node: NodeName,
+        session: SessionId,
+        after: Option<Incarnation>,
+        wait: Duration,
+    ) {
+        let incarnation = Incarnation(self.cluster.head.next_incarnation);
+        self.cluster.head.next_incarnation += 1;
+        self.work += CHILD;
+        if !self.to_gather_later.is_empty() {
+            self.to_gather.extend(upwards(path).filter(|by| self.to_gather_later.remove(by)));
+        }
+        let since = self.now();
+        self.take_place(path);
+        let spec = &self.process(path).spec;
+        let (slots, keep) = (spec.slots, spec.on_disconnect == OnDisconnect::Keep);
+        let run = Run {
+            incarnation,
+            node: node.clone(),
+            session,
+            after,
+            delay: wait,
+            slots,
+            since,
+            stage: Stage::Assigned,
+            stopping: None,
+            keep,
+            stop: None,
+        };
+        self.process(path).phase = ProcessPhase::Assigned(run);
+        self.cluster.update_spread(path);
+        if let Some(session) = self.session(&node, session) {
+            session.add_run(path, slots);
+        }
+        let when = if wait.is_zero() { String::new() } else { format!(", starts after {}", human(wait)) };
+        let text = format!("{path} → {node} as incarnation {incarnation}{when}");
+        self.event(EventKind::ChildAssigned, Some(path), Some(&node), text);
+    }
+}
+
+/// A process without whose place a group below a colocated supervisor cannot start. Each try of such a group counts everything
+/// below that supervisor, whereas the answer for one process is remembered for all of its kind.
+pub(crate) fn first_to_ask(cluster: &Cluster, group: &Path) -> Option<Path> {
+    colocated_by(cluster, group).filter(|_| cluster.follows(RULES_3) && ways_back(cluster).next().is_none())?;
+    let starting = processes_to_start(cluster, group);
+    let has_place = |path: &Path| cluster.process(path).is_some_and(|process| process.place.is_some());
+    starting.first().filter(|_| !starting.iter().any(has_place)).cloned()
+}

@@ -1,0 +1,125 @@
+//! How children and groups enter and leave the queue for places.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pando_protocol::ids::{Path, TreeName};
+
+use crate::command::EventKind;
+use crate::state::change::Change;
+use crate::state::cluster::{Body, Group, Pending, Process, ProcessPhase, Supervisor, SupervisorPhase};
+use crate::versions::RULES_3;
+
+/// The longest queue whose entries get a timer each when they are held back. A longer queue is paused as a whole.
+const HELD_BACK_ONE_BY_ONE: usize = 1_000;
+
+/// Children of one tree that begin to wait together and have an event each; more have one for all of them.
+const WAITING_TOLD_ONE_BY_ONE: usize = 8;
+
+impl Change<'_> {
+    /// Puts a child into the queue for a place, not before `after` from now.
+    pub fn wait_for_place(&mut self, path: &Path, after: Duration) {
+        let not_before = self.now().saturating_add(after);
+        let pending = self.enqueue(path, not_before);
+        self.process(path).phase = ProcessPhase::Pending(pending);
+    }
+
+    /// The last place in the queue of those that wait for places, for a child or the next generation of a group.
+    pub fn enqueue(&mut self, path: &Path, not_before: Duration) -> Pending {
+        let order = self.cluster.head.next_order;
+        self.cluster.head.next_order += 1;
+        self.cluster.pending.insert((order, path.clone()));
+        if not_before <= self.now() {
+            self.to_place.insert((order, path.clone()));
+        } else {
+            self.cluster.timers.insert((not_before, path.clone()));
+        }
+        Pending { order, not_before, waits_for: None }
+    }
+
+    /// Takes a child, or the next generation of a group, out of the queue for places.
+    pub fn stop_waiting(&mut self, path: &Path) {
+        let Some(pending) = self.cluster.pending_at(path).cloned() else { return };
+        self.cluster.pending.remove(&(pending.order, path.clone()));
+        self.to_place.remove(&(pending.order, path.clone()));
+        self.cluster.timers.remove(&(pending.not_before, path.clone()));
+    }
+
+    /// Offers no room to the queue for this time.
+    pub fn pause_queue(&mut self, time: Duration) {
+        self.cluster.queue_resumes = self.cluster.queue_resumes.max(Some(self.now().saturating_add(time)));
+    }
+
+    /// Stores why a child or group waits.
+    pub(super) fn note_reason(&mut self, path: &Path, reason: String) {
+        let Some(pending) = self.cluster.pending_at(path) else { return };
+        if pending.waits_for.as_ref() == Some(&reason) {
+            return;
+        }
+        if pending.waits_for.is_none() {
+            self.begin_to_wait.insert(path.clone());
+        }
+        self.change_pending(path, |pending| pending.waits_for = Some(reason));
+    }
+
+    fn change_pending(&mut self, path: &Path, change: impl FnOnce(&mut Pending)) {
+        match &mut self.member(path).body {
+            Body::Process(Process { phase: ProcessPhase::Pending(pending), .. })
+            | Body::Supervisor(Supervisor {
+                phase: SupervisorPhase::Up { group: Group::Pending { pending, .. }, .. },
+                ..
+            }) => change(pending),
+            Body::Process(_) | Body::Supervisor(_) => {}
+        }
+    }
+
+    /// Places nothing that could be placed now before this time has passed.
+    pub fn hold_back_what_waits(&mut self, time: Duration) {
+        let (now, until) = (self.now(), self.now().saturating_add(time));
+        let mut held = self.cluster.pending.clone();
+        if held.len() > HELD_BACK_ONE_BY_ONE && self.cluster.follows(RULES_3) {
+            self.pause_queue(time);
+            held = self.to_place.iter().cloned().collect();
+        }
+        for (order, path) in held {
+            if self.cluster.pending_at(&path).is_none_or(|pending| pending.not_before > now) {
+                continue;
+            }
+            self.to_place.remove(&(order, path.clone()));
+            self.cluster.timers.insert((until, path.clone()));
+            if self.cluster.pending_at(&path).is_some_and(|pending| pending.waits_for.is_none()) {
+                self.begin_to_wait.insert(path.clone());
+            }
+            self.change_pending(&path, |pending| {
+                (pending.not_before, pending.waits_for) = (until, Some("other nodes, which may come back now".into()));
+            });
+        }
+    }
+
+    /// Tells who began to wait in this change. What waits for something else than before is no news: else each change of a node would
+    /// be one for each child that waits, and no room would be left among the events for any other story.
+    pub fn tell_who_waits(&mut self) {
+        if self.begin_to_wait.is_empty() {
+            return;
+        }
+        let mut of_trees: BTreeMap<TreeName, Vec<(Path, String)>> = BTreeMap::new();
+        for path in std::mem::take(&mut self.begin_to_wait) {
+            let reason = self.cluster.pending_at(&path).and_then(|pending| pending.waits_for.clone());
+            if let Some(reason) = reason {
+                of_trees.entry(path.tree()).or_default().push((path, reason));
+            }
+        }
+        for (tree, waiting) in of_trees {
+            if let [(first, reason), ..] = waiting.as_slice()
+                && waiting.len() > WAITING_TOLD_ONE_BY_ONE
+            {
+                let text = format!("{} children of tree {tree} wait; {first}: {reason}", waiting.len());
+                self.event(EventKind::ChildWaiting, Some(&Path::root(&tree)), None, text);
+                continue;
+            }
+            for (path, reason) in waiting {
+                self.event(EventKind::ChildWaiting, Some(&path), None, format!("{path} waits: {reason}"));
+            }
+        }
+    }
+}

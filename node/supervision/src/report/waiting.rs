@@ -1,0 +1,248 @@
+//! Why a member waits to start, to stop or to move.
+
+use std::collections::BTreeMap;
+
+use pando_protocol::ids::{NodeName, Path};
+
+use crate::nodes::moves::moving_with;
+use crate::placement::assignment::first_to_ask;
+use crate::placement::choice::{choose, nodes_that_fit, nothing_fits};
+use crate::placement::colocation::colocation;
+use crate::placement::gathering::Whole;
+use crate::placement::reservations::no_place;
+use crate::placement::waiting::ITS_TURN;
+use crate::report::views::is_meant_to_run;
+use crate::state::change::Change;
+use crate::state::cluster::{
+    Body, Cluster, Group, Member, Pending, Process, ProcessPhase, Run, Stage, Supervisor, SupervisorPhase,
+};
+use crate::state::groups::{Kind, colocated_by, group_of, moves_as_one};
+use crate::state::index::Sought;
+use crate::state::queries::{is_startable, is_temporary};
+use crate::state::subtree::upwards;
+use crate::state::text::human;
+use crate::versions::RULES_3;
+
+/// What wholes miss that move as one, by what makes them one, and what stops in order: asked for once, and not once for each run.
+#[derive(Default)]
+pub(crate) struct Missing {
+    /// Why children and groups have no place.
+    pub reasons: Reasons,
+    /// Why a node cannot take those that stay together.
+    together: BTreeMap<Path, BTreeMap<NodeName, String>>,
+    /// What others miss where a run would have room on its own.
+    others: BTreeMap<Path, String>,
+    /// The child that each supervisor is stopping now.
+    going_down: BTreeMap<Path, Option<Path>>,
+}
+
+impl Missing {
+    fn of_those_it_stays_with(&mut self, cluster: &Cluster, path: &Path) -> BTreeMap<NodeName, String> {
+        let Some(by) = colocated_by(cluster, path) else { return BTreeMap::new() };
+        let ask = || {
+            let Some(together) = colocation(cluster.into(), path) else { return BTreeMap::new() };
+            let nodes = cluster.nodes.iter();
+            nodes.filter_map(|(name, node)| Some((name.clone(), together.obstacle(name, node)?))).collect()
+        };
+        self.together.entry(by).or_insert_with(ask).clone()
+    }
+
+    /// Who has to be down before a member is asked to stop that is to go down, be it with a supervisor above it; `None` for one that
+    /// is to run on.
+    pub fn stops_before(&mut self, cluster: &Cluster, path: &Path) -> Option<Path> {
+        upwards(path).find_map(|at| {
+            let above = at.parent()?;
+            cluster.supervisor(&above).filter(|above| above.is_stopping() || above.taken_down().contains(at.name()))?;
+            let first =
+                self.going_down.entry(above).or_insert_with_key(|above| cluster.peek_child(above, Sought::LastUp));
+            first.clone().filter(|first| *first != at)
+        })
+    }
+}
+
+/// What a run on a drained node waits for; `None` where it waits for nothing.
+pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut Missing) -> Option<String> {
+    let run = cluster.run(path).filter(|run| run.stopping.is_none())?;
+    cluster.nodes.get(&run.node).filter(|node| node.drained)?;
+    if let Some(group) = group_of(cluster, path).filter(|_| is_temporary(cluster, path)) {
+        return Some(format!("the rest of {group} to leave {}, which is drained: it ends then", run.node));
+    }
+    let together = known.of_those_it_stays_with(cluster, path);
+    let process = cluster.process(path)?;
+    let fits = nodes_that_fit(cluster, process, |name, _| !together.contains_key(name));
+    let reason = match (fits, moves_as_one(cluster, path)) {
+        (None, _) => nothing_fits(cluster, process, |name, _| together.get(name).cloned()),
+        (Some(_), None) => what_others_miss(cluster, path),
+        (Some(_), Some(whole)) => known.others.entry(whole).or_insert_with(|| what_others_miss(cluster, path)).clone(),
+    };
+    Some(format!("room to leave {}, which is drained: {reason}", run.node))
+}
+
+/// What those miss that have to go along with a run which would have room on its own.
+fn what_others_miss(cluster: &Cluster, path: &Path) -> String {
+    let needing = moving_with(cluster, path).needing;
+    match needing.iter().find_map(|with| Some((with, choose(cluster.into(), with).err()?))) {
+        Some((with, reason)) => format!("{with} has to go along, and {reason}"),
+        None => format!("no room for all {} that have to move together", needing.len()),
+    }
+}
+
+/// What those that are to be on one node, and are not, wait for; `None` where there are no such.
+pub(crate) fn what_gathering_waits_for(cluster: &Cluster, by: &Path) -> Option<String> {
+    const SHOWN: usize = 5;
+    let whole = Whole::of(cluster, by).filter(|_| cluster.apart.contains(by))?;
+    if let Some(awaits) = whole.awaits() {
+        return Some(format!("all of it to be on one node, once {awaits}"));
+    }
+    let lacks = cluster
+        .nodes
+        .iter()
+        .take(SHOWN)
+        .filter_map(|(name, node)| Some(format!("{name} {}", whole.obstacle(name, node)?)));
+    Some(format!(
+        "a node that can take all of it, since it is to stay together: {}",
+        lacks.collect::<Vec<_>>().join(", ")
+    ))
+}
+
+/// The reasons that one report has computed so far.
+#[derive(Default)]
+pub(crate) struct Reasons {
+    of_processes: BTreeMap<Kind, Option<String>>,
+    of_groups: BTreeMap<Path, Option<String>>,
+}
+
+impl Reasons {
+    /// Why the member at `path`, or the group that it starts with, has no place now. `stored` is the reason in the state.
+    pub fn current(&mut self, cluster: &Cluster, path: &Path, stored: &str) -> String {
+        let waiter = upwards(path).find_map(|at| Some((cluster.pending_at(&at)?.not_before, at)));
+        let waiter = waiter.filter(|(not_before, _)| *not_before <= cluster.head.now && cluster.follows(RULES_3));
+        let Some((_, path)) = waiter else { return stored.to_owned() };
+        let reason = if cluster.process(&path).is_some() {
+            self.of_process(cluster, &path)
+        } else {
+            self.of_group(cluster, path)
+        };
+        reason.unwrap_or_else(|| ITS_TURN.into())
+    }
+
+    fn of_process(&mut self, cluster: &Cluster, path: &Path) -> Option<String> {
+        self.of_processes.entry(Kind::of(cluster, path)?).or_insert_with(|| choose(cluster.into(), path).err()).clone()
+    }
+
+    fn of_group(&mut self, cluster: &Cluster, group: Path) -> Option<String> {
+        if let Some(known) = self.of_groups.get(&group) {
+            return known.clone();
+        }
+        let of_first =
+            first_to_ask(cluster, &group).and_then(|first| Some(no_place(&first, &self.of_process(cluster, &first)?)));
+        let reason = of_first.or_else(|| Change::new(&mut cluster.clone(), 0).keep_places(&group).err());
+        self.of_groups.insert(group, reason.clone());
+        reason
+    }
+}
+
+/// What a member that is unfinished waits for. `missing` is what moves were found to wait for already.
+pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: &mut Missing) -> Option<String> {
+    let now = cluster.head.now;
+    if let Some(pending) = pending_for(cluster, path) {
+        return Some(match &pending.waits_for {
+            Some(stored) => missing.reasons.current(cluster, path, stored),
+            None => format!("its delay ends in {}", human(pending.not_before.saturating_sub(now))),
+        });
+    }
+    match &member.body {
+        Body::Process(Process { phase, .. }) => match phase {
+            ProcessPhase::Down(_) => turn(cluster, path),
+            ProcessPhase::Pending(_) => None, // Said above.
+            ProcessPhase::Assigned(run) if cluster.is_unreachable(run) => Some(return_of(cluster, run)),
+            ProcessPhase::Assigned(run) if run.stopping.is_some() => {
+                Some(format!("{} reports that it has ended", run.node))
+            }
+            ProcessPhase::Assigned(_) if let Some(first) = missing.stops_before(cluster, path) => {
+                Some(turn_to_stop(&first))
+            }
+            ProcessPhase::Assigned(run) => match run.stage {
+                Stage::Assigned if run.delay.is_zero() => Some(format!("{} reports its start", run.node)),
+                Stage::Assigned => Some(format!("{} starts it {} after the last exit", run.node, human(run.delay))),
+                Stage::Started { .. } => Some("it has not passed its readiness check yet".into()),
+                Stage::Ready { .. } => what_a_move_waits_for(cluster, path, missing),
+            },
+        },
+        Body::Supervisor(supervisor) => match &supervisor.phase {
+            SupervisorPhase::Down(_) => turn(cluster, path),
+            SupervisorPhase::Up { group: Group::TakingDown { .. }, .. } => unfinished_stop(cluster, path),
+            SupervisorPhase::Up { .. } => match missing.stops_before(cluster, path) {
+                Some(first) => Some(turn_to_stop(&first)),
+                None => what_gathering_waits_for(cluster, path),
+            },
+            SupervisorPhase::Delayed { until } => {
+                Some(format!("its delay ends in {}", human(until.saturating_sub(now))))
+            }
+            SupervisorPhase::Stopping { .. } => unfinished_stop(cluster, path),
+            SupervisorPhase::Failed(_) => Some("an operator".into()),
+        },
+    }
+}
+
+/// What waits for places at `path`: the member itself, or its group where the member comes with that.
+pub(crate) fn pending_for<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a Pending> {
+    let with_group = || path.parent().filter(|_| is_startable(cluster, path)).and_then(|at| cluster.pending_at(&at));
+    cluster.pending_at(path).or_else(with_group)
+}
+
+/// The removed process that an added member waits for, if nothing else keeps that member down.
+pub(super) fn awaited(cluster: &Cluster, path: &Path) -> Option<Path> {
+    cluster.awaited_removal(path).filter(|_| is_startable(cluster, path)).filter(|_| {
+        is_meant_to_run(cluster, path)
+            || path.parent().and_then(|at| cluster.supervisor(&at)).is_some_and(Supervisor::is_up)
+    })
+}
+
+/// What a member waits for if its turn to start has not come.
+pub(crate) fn turn(cluster: &Cluster, path: &Path) -> Option<String> {
+    if let Some(removed) = awaited(cluster, path) {
+        let run = cluster.run(&removed).filter(|run| cluster.is_unreachable(run));
+        let stuck = run.map(|run| format!(", and that waits: {}", return_of(cluster, run))).unwrap_or_default();
+        return Some(format!("the removed child {removed} must end first{stuck}"));
+    }
+    let parent = path.parent().filter(|_| is_startable(cluster, path))?;
+    let supervisor = cluster.supervisor(&parent)?;
+    match supervisor.group()? {
+        Group::Settled | Group::Pending { .. } => None,
+        Group::TakingDown { .. } => unfinished_stop(cluster, &parent),
+        Group::Starting => {
+            let position = |child: &Path| supervisor.children.position(child.name());
+            let first =
+                cluster.peek_child(&parent, Sought::FirstUnsettled).filter(|first| position(first) < position(path));
+            Some(first.map_or_else(|| "its turn".into(), |child| format!("{child} is ready, which starts before it")))
+        }
+    }
+}
+
+/// What a stop waits for.
+fn unfinished_stop(cluster: &Cluster, path: &Path) -> Option<String> {
+    cluster.peek_child(path, Sought::LastUp).map(|child| format!("{child} stops"))
+}
+
+fn turn_to_stop(first: &Path) -> String {
+    format!("its turn to stop, after {first}")
+}
+
+fn return_of(cluster: &Cluster, run: &Run) -> String {
+    let Run { node, stopping, .. } = run;
+    if is_back(cluster, run) {
+        return format!(
+            "{node} came back without its data; if you know that the process is gone, stop {node}, run \
+             `pando node remove {node} --dead`, and start {node} again"
+        );
+    }
+    let then = if stopping.is_some() { " and stop it" } else { "" };
+    format!("{node} is silent and must come back{then}; if its machine is gone, run `pando node remove {node} --dead`")
+}
+
+/// Whether the node of a run that is unreachable has a newer session, under which it did not name it: its record of what it ran is
+/// lost, so that it cannot prove either that this is over.
+pub(crate) fn is_back(cluster: &Cluster, run: &Run) -> bool {
+    cluster.nodes.get(&run.node).is_some_and(|node| node.current.is_some_and(|current| current > run.session))
+}

@@ -1,0 +1,133 @@
+//! Which children restart together, stay together and move together.
+
+use std::collections::BTreeSet;
+
+use pando_protocol::added::Feature;
+use pando_protocol::codec;
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::spec::{Label, Restart, Strategy};
+
+use crate::state::cluster::{Body, Cluster, DownReason, ProcessPhase, SupervisorPhase};
+use crate::state::queries::{has_its_last_run, is_down_for, is_startable};
+use crate::state::subtree::upwards;
+
+/// Whether the children of a supervisor stand and fall together.
+pub(crate) fn is_group(cluster: &Cluster, path: &Path) -> bool {
+    cluster.supervisor(path).is_some_and(|supervisor| supervisor.strategy.is_group())
+}
+
+/// The processes that start again where a member has to end: it alone, or what its group takes down and starts with it.
+pub(crate) fn restarting_with(cluster: &Cluster, path: &Path) -> Vec<Path> {
+    let Some(parent) = path.parent() else { return Vec::new() };
+    let Some(supervisor) = cluster.supervisor(&parent) else { return Vec::new() };
+    if !supervisor.strategy.is_group() {
+        return vec![path.clone()];
+    }
+    let ended = supervisor.children.position(path.name()).unwrap_or(usize::MAX);
+    let taken = supervisor.children.range(supervisor.strategy.restarts_with(ended)).map(|id| parent.child(id));
+    let mut found = Vec::new();
+    for member in taken.filter(|member| returns_with_its_group(cluster, member)) {
+        collect(cluster, &member, &mut found);
+    }
+    found
+}
+
+/// Whether a member that its group takes down starts again with it: a temporary one only where it had not started yet.
+pub(crate) fn returns_with_its_group(cluster: &Cluster, path: &Path) -> bool {
+    let Some(member) = cluster.member(path) else { return false };
+    let is_waiting = match &member.body {
+        Body::Process(process) => matches!(process.phase, ProcessPhase::Pending(_)),
+        Body::Supervisor(supervisor) => matches!(supervisor.phase, SupervisorPhase::Delayed { .. }),
+    } || is_down_for(member, DownReason::Supervisor);
+    is_waiting || (member.restart != Restart::Temporary && !is_down_for(member, DownReason::Rule))
+}
+
+pub(crate) fn is_taken_down(cluster: &Cluster, child: &Path) -> bool {
+    let above = child.parent().and_then(|parent| cluster.supervisor(&parent));
+    above.is_some_and(|supervisor| supervisor.taken_down().contains(child.name()))
+}
+
+/// Whether a group restart takes down a child or a supervisor above it.
+pub(crate) fn is_taken_down_with(cluster: &Cluster, child: &Path) -> bool {
+    upwards(child).any(|path| is_taken_down(cluster, &path))
+}
+
+/// The processes that start with the next generation of a group, in start order.
+pub(crate) fn processes_to_start(cluster: &Cluster, group: &Path) -> Vec<Path> {
+    let Some(supervisor) = cluster.supervisor(group) else { return Vec::new() };
+    let members = supervisor.children.iter().map(|id| group.child(id));
+    let mut found = Vec::new();
+    for member in members.filter(|member| is_startable(cluster, member)) {
+        collect(cluster, &member, &mut found);
+    }
+    found
+}
+
+/// A process, or all processes below a supervisor that starts afresh: all but those that an operator stopped.
+pub(crate) fn collect(cluster: &Cluster, path: &Path, found: &mut Vec<Path>) {
+    let Some(member) = cluster.member(path).filter(|member| !member.is_held() && !member.removed) else { return };
+    match &member.body {
+        Body::Process(_) => found.push(path.clone()),
+        Body::Supervisor(supervisor) => {
+            supervisor.children.iter().for_each(|id| collect(cluster, &path.child(id), found));
+        }
+    }
+}
+
+/// The outermost supervisor above `path` that keeps everything below it on one node.
+pub(crate) fn colocated_by(cluster: &Cluster, path: &Path) -> Option<Path> {
+    upwards(path).skip(1).filter(|above| cluster.supervisor(above).is_some_and(|above| above.colocate)).last()
+}
+
+/// The supervisor that keeps a child, or all of a group, together with others; `None` where none does.
+pub(crate) fn stays_with(cluster: &Cluster, path: &Path) -> Option<Path> {
+    let keeps_its_own = cluster.supervisor(path).is_some_and(|supervisor| supervisor.colocate);
+    colocated_by(cluster, path).or_else(|| keeps_its_own.then(|| path.clone()))
+}
+
+/// Whether a supervisor keeps all below it together, and not all that runs there is on one node.
+pub(crate) fn is_apart(cluster: &Cluster, by: &Path) -> bool {
+    if !cluster.supervisor(by).is_some_and(|supervisor| supervisor.colocate) || colocated_by(cluster, by).is_some() {
+        return false;
+    }
+    let runs = cluster.walk(by).into_iter().filter(|path| !has_its_last_run(cluster, path));
+    let nodes: BTreeSet<&NodeName> = runs.filter_map(|path| Some(&cluster.run(&path)?.node)).collect();
+    nodes.len() > 1
+}
+
+/// What makes a run move with others, whichever of those asks: what it stays together with, or its group where each member takes
+/// all others along. `None` where others may move without it.
+pub(crate) fn moves_as_one(cluster: &Cluster, path: &Path) -> Option<Path> {
+    let takes_all = |above: &Path| cluster.supervisor(above).is_some_and(|above| above.strategy == Strategy::OneForAll);
+    colocated_by(cluster, path).or_else(|| path.parent().filter(takes_all))
+}
+
+/// The outermost supervisor above a child that makes it stand and fall, or stay together, with others.
+pub(crate) fn group_of(cluster: &Cluster, path: &Path) -> Option<Path> {
+    let binds =
+        |above: &Path| cluster.supervisor(above).is_some_and(|above| above.strategy.is_group() || above.colocate);
+    std::iter::successors(path.parent(), Path::parent).filter(binds).last()
+}
+
+/// What decides whether a node can take a child, beside the node.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Kind {
+    slots: u32,
+    require: BTreeSet<Label>,
+    feature: Option<Feature>,
+    /// The supervisor for whose sake it stays together with others.
+    pub together: Option<Path>,
+}
+
+impl Kind {
+    /// The kind of the process at `path`.
+    pub fn of(cluster: &Cluster, path: &Path) -> Option<Self> {
+        let spec = &cluster.process(path)?.spec;
+        Some(Self {
+            slots: spec.slots,
+            require: spec.place.require.clone(),
+            feature: codec::newest_demand(spec),
+            together: colocated_by(cluster, path),
+        })
+    }
+}

@@ -1,0 +1,72 @@
+//! Pieces of the texts in events and histories. These texts are state, so a change needs a new version of the rules.
+
+use std::time::Duration;
+
+use pando_protocol::spec::Intensity;
+
+use crate::state::cluster::Cluster;
+use crate::versions::{RULES_3, RULES_4};
+
+/// A list of members for a stored text. The older rules name all of them.
+pub(crate) fn listed(cluster: &Cluster, names: impl IntoIterator<Item = impl ToString>) -> String {
+    if cluster.follows(RULES_3) {
+        return first_few(names);
+    }
+    names.into_iter().map(|name| name.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// A number with its noun, for a stored text. The older rules always use the plural.
+pub(crate) fn quantity(cluster: &Cluster, count: usize, one: &str, many: &str) -> String {
+    format!("{count} {}", if count == 1 && cluster.follows(RULES_4) { one } else { many })
+}
+
+/// A list for people: the first few names, and how many more there are.
+pub(crate) fn first_few(names: impl IntoIterator<Item = impl ToString>) -> String {
+    const SHOWN: usize = 8;
+    let mut names = names.into_iter();
+    let shown = names.by_ref().take(SHOWN).map(|name| name.to_string()).collect::<Vec<_>>().join(", ");
+    match names.count() {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}
+
+/// A duration as people say it: `10 s`, `1.5 s`, `182 ms`, `2 m`.
+pub(crate) fn human(duration: Duration) -> String {
+    let ms = duration.as_millis();
+    match ms {
+        0..1_000 => format!("{ms} ms"),
+        _ if ms.is_multiple_of(60_000) => format!("{} m", ms / 60_000),
+        _ if ms.is_multiple_of(1_000) => format!("{} s", ms / 1_000),
+        1_000..60_000 => format!("{}.{} s", ms / 1_000, ms % 1_000 / 100),
+        _ => format!("{} s", ms / 1_000),
+    }
+}
+
+/// A budget as people say it: `5 in 10 s`.
+pub(crate) fn budget(intensity: Intensity) -> String {
+    match intensity {
+        Intensity::Limited { max_restarts, within } => format!("{max_restarts} in {}", human(within)),
+        Intensity::Unlimited => "unlimited".into(),
+    }
+}
+
+/// The end of a text, at most `limit` bytes: what the world says must not grow the state.
+pub(crate) fn clipped(text: &str, limit: usize) -> &str {
+    let from = (text.len().saturating_sub(limit)..=text.len()).find(|at| text.is_char_boundary(*at));
+    &text[from.unwrap_or(text.len())..]
+}
+
+/// The message of an escalation, such as `6 crashes in 10 s`.
+pub(crate) fn crashes_in(cluster: &Cluster, crashes: u32, within: Duration) -> String {
+    format!("{} in {}", quantity(cluster, crashes as usize, "crash", "crashes"), human(within))
+}
+
+/// A delay in words.
+pub(crate) fn when(delay: Duration) -> String {
+    if delay.is_zero() { "at once".into() } else { format!("after {}", human(delay)) }
+}
+
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
