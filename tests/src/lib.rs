@@ -13,6 +13,7 @@ pub mod cluster;
 pub mod collector;
 #[cfg(feature = "fixtures")]
 pub mod disk;
+pub mod invariants;
 pub mod mail;
 #[cfg(feature = "fixtures")]
 pub mod namespace;

@@ -8,7 +8,8 @@ use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{MAX_PREFETCH, MailboxSpec, Strategy};
 use pando_supervision::parts::{from_parts, parts};
-use pando_supervision::{Command, RULES, check};
+use pando_supervision::{Command, RULES};
+use pando_tests::invariants;
 use pando_tests::rules::load::{Load, pool};
 use pando_tests::rules::sizes::{running, significant, wide, workers, workers_with};
 use pando_tests::rules::specs::{ms, path, permanent, process, tree};
@@ -21,7 +22,7 @@ fn finish(load: &mut Load) {
     load.advance(Duration::from_secs(2));
     restored.advance(Duration::from_secs(2));
     assert!(load.cluster == restored.cluster, "the snapshot made a difference");
-    assert_eq!(check::check(&load.cluster), Ok(()));
+    assert_eq!(invariants::check(&load.cluster), Ok(()));
 }
 
 fn stopping(load: &Load) -> Vec<&str> {
@@ -74,7 +75,7 @@ fn workers_of_a_pool_stop_side_by_side_and_declared_children_in_reverse_order() 
         {
             assert_eq!(stopping(&load), expected);
             load.step(load.exit(expected[0]));
-            assert_eq!(check::check(&load.cluster), Ok(()));
+            assert_eq!(invariants::check(&load.cluster), Ok(()));
         }
     }
 }

@@ -10,7 +10,8 @@ use pando_protocol::spec::{OnDisconnect, Strategy};
 use pando_supervision::mail::report::{self, Page};
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::probes::looks;
-use pando_supervision::{Command, EndProof, check};
+use pando_supervision::{Command, EndProof};
+use pando_tests::invariants;
 use pando_tests::rules::load::{Load, pool};
 use pando_tests::rules::sizes::{CONSTANT, Case, LINEAR, dead_letters, running, wide, workers};
 use pando_tests::rules::specs::{path, permanent, process, tree};
@@ -102,7 +103,7 @@ fn finished(mut load: Load) -> Load {
     load.advance(Duration::from_secs(1));
     restored.advance(Duration::from_secs(1));
     assert!(load.cluster == restored.cluster, "the snapshot made a difference");
-    assert_eq!(check::check(&load.cluster), Ok(()));
+    assert_eq!(invariants::check(&load.cluster), Ok(()));
     load
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use pando_protocol::mail::{AttemptEnd, DeathKind, Letters, Word};
 use pando_protocol::message::{Change, MailChanged};
 use pando_protocol::spec::Attempts;
-use pando_supervision::check;
 use pando_supervision::mail::report;
+use pando_tests::invariants;
 use pando_tests::mail::machines::{Health, Kind};
 use pando_tests::mail::sim::{MailSim, Wanted, at};
 use pando_tests::mail::story::Story;
@@ -40,7 +40,7 @@ fn wide_poison_run(max_attempts: u32) -> MailSim {
         }
         sim.advance(ms(5)).expect("it holds");
         if round % 100 == 0 {
-            check::check(&sim.cluster).expect("every invariant holds");
+            invariants::check(&sim.cluster).expect("every invariant holds");
         }
         if sim.mailbox().is_some_and(|mailbox| mailbox.messages.is_empty()) {
             return sim;

@@ -53,7 +53,7 @@ pub use content::{Content, Label};
 pub use delivery::deliveries;
 pub use events::EventThrottle;
 pub use failures::Failures;
-pub(crate) use ids::id_weight;
+pub use ids::id_weight;
 pub use pace::{MOST_AHEAD, Pace};
 pub use sweeps::{Chore, Sweep};
 

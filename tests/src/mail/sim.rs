@@ -17,10 +17,11 @@ use pando_supervision::desired::desired;
 use pando_supervision::mail::deliveries;
 use pando_supervision::mail::{DeadLetter, Mailbox};
 use pando_supervision::parts::{from_parts, parts};
-use pando_supervision::{Applied, Cluster, Command, Done, EndProof, EventKind, Stamp, apply, check, next_deadline};
+use pando_supervision::{Applied, Cluster, Command, Done, EndProof, EventKind, Stamp, apply, next_deadline};
 
 use super::books::Books;
 use super::machines::{Health, Kind, Machine, Worked};
+use crate::invariants;
 use crate::rules::copies::Copies;
 use crate::rules::dice::Dice;
 use crate::rules::payers::Step;
@@ -144,8 +145,8 @@ impl MailSim {
         let told = |why: String| format!("{why}\n  after {command:?}");
         let held = |broken: Result<(), Vec<String>>| broken.map_err(|broken| told(broken.join("; ")));
         if self.checks {
-            held(check::check(&self.cluster))?;
-            held(check::check_step(&before, &self.cluster))?;
+            held(invariants::check(&self.cluster))?;
+            held(invariants::check_step(&before, &self.cluster))?;
             let step = Step { before: &before, command: &command, after: &self.cluster };
             self.books.note(step, &applied).map_err(told)?;
         }

@@ -10,9 +10,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{Observation, SessionRequest};
 use pando_protocol::spec::Signal;
 use pando_supervision::desired::{Local, desired};
-use pando_supervision::{
-    Applied, Cluster, Command, Done, EndProof, Event, EventKind, Stamp, apply, check, next_deadline,
-};
+use pando_supervision::{Applied, Cluster, Command, Done, EndProof, Event, EventKind, Stamp, apply, next_deadline};
 
 use super::copies::Copies;
 use super::coverage::Coverage;
@@ -25,6 +23,7 @@ use super::picture::picture;
 use super::places;
 use super::runner::Runner;
 use super::unreachable;
+use crate::invariants;
 
 /// The wall clock of the first step, in milliseconds.
 const WALL: u64 = 1_700_000_000_000;
@@ -94,8 +93,8 @@ impl Sim {
             return Err(panicked.text.clone());
         }
         let held = |broken: Result<(), Vec<String>>| broken.map_err(|broken| broken.join("; "));
-        held(check::check(&self.cluster))?;
-        held(check::check_step(before, &self.cluster))?;
+        held(invariants::check(&self.cluster))?;
+        held(invariants::check_step(before, &self.cluster))?;
         let step = Step { before, command: &command, after: &self.cluster };
         self.ledger.check(step, &applied)?;
         self.handovers.check(step)?;

@@ -14,7 +14,7 @@ use pando_protocol::ids::Path;
 use crate::command::{Event, EventKind};
 use crate::state::change::Change;
 use crate::state::clients::{forget_silent_clients, silent_client};
-use crate::state::cluster::{Cluster, Member, Supervisor, SupervisorPhase};
+use crate::state::cluster::{Cluster, Supervisor, SupervisorPhase};
 use crate::state::deferred::Departure;
 use crate::state::steps::CHILD;
 

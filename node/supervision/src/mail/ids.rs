@@ -115,7 +115,7 @@ pub(super) fn not_found(at: &Path, mailbox: &Mailbox, id: &str, consequence: &st
 }
 
 /// What an id takes of [`IDS_BYTES`](super::IDS_BYTES).
-pub(crate) fn id_weight(id: &str) -> u64 {
+pub fn id_weight(id: &str) -> u64 {
     id.len() as u64 + ID_OVERHEAD
 }
 

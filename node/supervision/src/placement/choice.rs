@@ -89,13 +89,13 @@ pub(crate) fn nothing_fits(
 }
 
 /// Whether a node could take the child at `path` under this session, were it not drained.
-pub(crate) fn can_return(view: View<'_>, path: &Path, name: &NodeName, session: SessionId) -> bool {
+pub fn can_return(view: View<'_>, path: &Path, name: &NodeName, session: SessionId) -> bool {
     let lets = |node| colocation(view, path).is_none_or(|all| all.lets_return_to(name, node));
     can_return_alone(view, path, name, session) && view.cluster.nodes.get(name).is_some_and(|node| lets(node))
 }
 
 /// The same, wherever others are that the child stays together with: those may come back, too.
-pub(crate) fn can_return_alone(view: View<'_>, path: &Path, name: &NodeName, session: SessionId) -> bool {
+pub fn can_return_alone(view: View<'_>, path: &Path, name: &NodeName, session: SessionId) -> bool {
     let Some(node) = view.cluster.nodes.get(name).filter(|node| node.current == Some(session)) else { return false };
     let Some(process) = view.cluster.process(path) else { return false };
     has_labels(node, &process.spec) && has_room(node, &process.spec)
@@ -166,7 +166,7 @@ pub(crate) fn has_place(view: View<'_>, path: &Path) -> bool {
 }
 
 /// Whether usable room is kept for a child: on a drained node, or on one that takes work.
-pub(crate) fn is_kept(view: View<'_>, path: &Path, on_drained: bool) -> bool {
+pub fn is_kept(view: View<'_>, path: &Path, on_drained: bool) -> bool {
     let Some(place) = kept_on(view.cluster, path, on_drained) else { return false };
     let anchor = colocation(view, path).and_then(|together| together.anchor);
     anchor.is_none_or(|anchor| anchor == place.node)

@@ -130,13 +130,13 @@ impl ClientRecord {
     }
 
     /// What its replies take of [`ALL_REPLY_BYTES_KEPT`].
-    pub(crate) fn weight(&self) -> u64 {
+    pub fn weight(&self) -> u64 {
         self.bytes + self.replies.len() as u64 * REPLY_OVERHEAD
     }
 }
 
 /// What a reply takes in a snapshot, where all that one client was answered stands in one part.
-pub(crate) fn weight(outcome: &Outcome) -> u64 {
+pub fn weight(outcome: &Outcome) -> u64 {
     codec::encoded_length(outcome).map_or(SECTION_LIMIT, |bytes| bytes.min(SECTION_LIMIT)) as u64
 }
 

@@ -33,7 +33,7 @@ pub(crate) fn restarting_with(cluster: &Cluster, path: &Path) -> Vec<Path> {
 }
 
 /// Whether a member that its group takes down starts again with it: a temporary one only where it had not started yet.
-pub(crate) fn returns_with_its_group(cluster: &Cluster, path: &Path) -> bool {
+pub fn returns_with_its_group(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return false };
     let is_waiting = match &member.body {
         Body::Process(process) => matches!(process.phase, ProcessPhase::Pending(_)),
@@ -53,7 +53,7 @@ pub(crate) fn is_taken_down_with(cluster: &Cluster, child: &Path) -> bool {
 }
 
 /// The processes that start with the next generation of a group, in start order.
-pub(crate) fn processes_to_start(cluster: &Cluster, group: &Path) -> Vec<Path> {
+pub fn processes_to_start(cluster: &Cluster, group: &Path) -> Vec<Path> {
     let Some(supervisor) = cluster.supervisor(group) else { return Vec::new() };
     let members = supervisor.children.iter().map(|id| group.child(id));
     let mut found = Vec::new();
@@ -75,12 +75,12 @@ pub(crate) fn collect(cluster: &Cluster, path: &Path, found: &mut Vec<Path>) {
 }
 
 /// The outermost supervisor above `path` that keeps everything below it on one node.
-pub(crate) fn colocated_by(cluster: &Cluster, path: &Path) -> Option<Path> {
+pub fn colocated_by(cluster: &Cluster, path: &Path) -> Option<Path> {
     upwards(path).skip(1).filter(|above| cluster.supervisor(above).is_some_and(|above| above.colocate)).last()
 }
 
 /// The supervisor that keeps a child, or all of a group, together with others; `None` where none does.
-pub(crate) fn stays_with(cluster: &Cluster, path: &Path) -> Option<Path> {
+pub fn stays_with(cluster: &Cluster, path: &Path) -> Option<Path> {
     let keeps_its_own = cluster.supervisor(path).is_some_and(|supervisor| supervisor.colocate);
     colocated_by(cluster, path).or_else(|| keeps_its_own.then(|| path.clone()))
 }

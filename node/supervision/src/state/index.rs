@@ -219,7 +219,7 @@ impl Cluster {
 }
 
 /// The invariant that the indexes match the state.
-pub(crate) fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
+pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
     let (Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings, spread, removed }, built) =
         (&cluster.index, Index::of(cluster));
     let kept = (due, waiting, colocated, to_leave, leaving, apart, trials, spread, removed);

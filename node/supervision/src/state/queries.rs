@@ -52,7 +52,7 @@ pub(crate) fn is_temporary(cluster: &Cluster, path: &Path) -> bool {
 }
 
 /// Whether an operator stopped a member, or one above it, or it is being removed.
-pub(crate) fn is_held_or_removed(cluster: &Cluster, path: &Path) -> bool {
+pub fn is_held_or_removed(cluster: &Cluster, path: &Path) -> bool {
     let is = |path: &Path| cluster.member(path).is_none_or(|member| member.is_held() || member.removed);
     is(path) || path.parent().is_some_and(|parent| is_held_or_removed(cluster, &parent))
 }
@@ -62,7 +62,7 @@ pub(crate) fn is_finished(member: &Member) -> bool {
 }
 
 /// Whether a member waits for nothing but its turn.
-pub(crate) fn is_startable(cluster: &Cluster, path: &Path) -> bool {
+pub fn is_startable(cluster: &Cluster, path: &Path) -> bool {
     cluster
         .member(path)
         .is_some_and(|member| !member.removed && !member.is_held() && is_down_for(member, DownReason::Supervisor))
@@ -73,7 +73,7 @@ pub(crate) fn is_down_for(member: &Member, reason: DownReason) -> bool {
 }
 
 /// Whether the members after this one may start: it is ready, all below it is, or it is down on purpose.
-pub(crate) fn is_settled(cluster: &Cluster, path: &Path) -> bool {
+pub fn is_settled(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return true };
     match &member.body {
         _ if member.removed => !member.is_converting(),
@@ -92,7 +92,7 @@ pub(crate) fn is_drained(cluster: &Cluster, node: &NodeName) -> bool {
 }
 
 /// The slots that are neither taken nor kept for somebody.
-pub(crate) fn free(node: &Node) -> u64 {
+pub fn free(node: &Node) -> u64 {
     u64::from(node.slots).saturating_sub(used(node))
 }
 

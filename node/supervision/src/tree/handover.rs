@@ -44,7 +44,7 @@ impl Change<'_> {
 
 impl Cluster {
     /// A removed member that must end before the member at `path` can start.
-    pub(crate) fn awaited_removal(&self, path: &Path) -> Option<Path> {
+    pub fn awaited_removal(&self, path: &Path) -> Option<Path> {
         let is_postponed = |at: Path| self.member(&at).is_some_and(Member::is_postponed);
         let root =
             (!self.index.removed.is_empty() && upwards(path).any(is_postponed)).then(|| Path::root(&path.tree()))?;

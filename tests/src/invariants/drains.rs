@@ -1,13 +1,13 @@
 //! What must always hold of temporary children on drained nodes: they end with the last of their group there, and not before.
 
+use std::sync::Arc;
+
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Restart;
+use pando_supervision::check::{colocated_by, is_held_or_removed};
+use pando_supervision::cluster::{Body, Cluster, Group, ProcessPhase, Run, Stage, StopReason, SupervisorPhase};
 
 use super::{Broken, processes};
-use crate::state::change::Change;
-use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, Stage, StopReason, SupervisorPhase};
-use crate::state::groups::colocated_by;
-use crate::state::queries::is_held_or_removed;
 
 /// Where nothing else of its group runs there, or is to, it is asked to end.
 pub(super) fn no_temporary_child_is_left_alone_on_a_drained_node(cluster: &Cluster) -> Result<(), Broken> {
@@ -68,13 +68,15 @@ pub(super) fn as_it_was(before: &Cluster, after: &Cluster) -> Cluster {
     };
     let asked = |path: &Path| after.run(path).filter(|run| leaves(path, run)).is_some();
     for (path, ..) in processes(after).filter(|(path, ..)| asked(path)) {
-        let mut change = Change::new(&mut was, 0);
-        if let ProcessPhase::Assigned(run) = &mut change.process(path).phase {
+        if let Body::Process(process) = &mut Arc::make_mut(&mut was.members[path]).body
+            && let ProcessPhase::Assigned(run) = &mut process.phase
+        {
             run.stopping = None;
         }
         // Its group restarts with it.
         for above in std::iter::successors(path.parent(), Path::parent) {
-            if let SupervisorPhase::Up { group, .. } = &mut change.supervisor(&above).phase
+            if let Body::Supervisor(supervisor) = &mut Arc::make_mut(&mut was.members[&above]).body
+                && let SupervisorPhase::Up { group, .. } = &mut supervisor.phase
                 && matches!(group, Group::TakingDown { .. })
             {
                 *group = Group::Settled;

@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Restart;
+use pando_supervision::check::{
+    can_return, colocated_by, free, is_kept, is_settled, is_startable, processes_to_start, stays_with,
+};
+use pando_supervision::cluster::{Cluster, Group, Node, Place, Process, ProcessPhase, Supervisor, SupervisorPhase};
 
 use super::{Broken, processes};
-use crate::placement::choice::{can_return, is_kept};
-use crate::state::change::Change;
-use crate::state::cluster::{Cluster, Group, Node, Place, Process, ProcessPhase, Supervisor, SupervisorPhase};
-use crate::state::groups::{colocated_by, processes_to_start, stays_with};
-use crate::state::queries::{free, is_settled, is_startable};
 
 /// Whether a member is down only until its turn.
 pub(super) fn waits_for_its_turn(cluster: &Cluster, path: &Path) -> bool {
@@ -58,7 +57,7 @@ pub(super) fn a_group_that_is_not_settled_waits_for_a_member(cluster: &Cluster) 
         match supervisor.group() {
             Some(Group::TakingDown { .. }) => {
                 let mut members = supervisor.taken_down().iter().filter_map(|id| cluster.member(&path.child(id)));
-                if members.all(crate::state::cluster::Member::is_down) {
+                if members.all(pando_supervision::state::cluster::Member::is_down) {
                     return Err(format!("{path} takes its group down, and all of it is"));
                 }
             }
@@ -134,8 +133,7 @@ pub(super) fn no_group_is_pending_while_places_for_all_of_it_exist(cluster: &Clu
         if cluster.supervisor(path).is_none() || !is_due {
             continue;
         }
-        let mut trial = cluster.clone();
-        if Change::new(&mut trial, 0).keep_places(path).is_ok() {
+        if pando_supervision::check::group_fits(cluster, path) {
             return Err(format!("{path} waits while there are places for all of it"));
         }
     }

@@ -7,17 +7,17 @@ use imbl::ordmap::DiffItem;
 use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::spec::{AutoShutdown, Restart};
+use pando_supervision::check::{
+    can_return, can_return_alone, choose, colocated_by, is_held_or_removed, is_settled, is_startable,
+    returns_with_its_group, weight,
+};
+use pando_supervision::cluster::{
+    Body, Cluster, DownReason, Group, Member, Pending, Process, ProcessPhase, Replies, Run, Stage, StopReason,
+    Supervisor, SupervisorPhase, Then,
+};
+use pando_supervision::state::clients::REPLY_BYTES_KEPT;
 
 use super::{Broken, drains, mail, processes};
-use crate::placement::choice::{can_return, can_return_alone, choose};
-use crate::state::clients::{REPLY_BYTES_KEPT, weight};
-use crate::state::cluster::{
-    Body, Cluster, DownReason, Group, Member, Pending, Process, ProcessPhase, Run, Stage, StopReason, Supervisor,
-    SupervisorPhase, Then,
-};
-use crate::state::groups::{colocated_by, returns_with_its_group};
-use crate::state::queries::{is_held_or_removed, is_settled, is_startable};
-use crate::state::replies::Replies;
 
 /// Checks what must hold between a state and the one after it.
 ///

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use imbl::OrdSet;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{DeathKind, Leftover, MAX_FAILURE};
-
-use super::Broken;
-use crate::mail::{
+use pando_supervision::cluster::Cluster;
+use pando_supervision::mail::{
     ATTEMPT_STDERR, ATTEMPTS_KEPT, Chore, DeadLetter, IDS_BYTES, IDS_KEPT, LIFE_KEPT, MAIL_REPLIES_KEPT, Mailbox,
     Message, Payer, Queues, State, Worker, WorkerRun, id_weight,
 };
-use crate::probes::swept_at_once;
-use crate::state::cluster::Cluster;
+use pando_supervision::probes::swept_at_once;
+
+use super::Broken;
 
 fn each(cluster: &Cluster, holds: impl Fn(&Path, &Mailbox) -> Result<(), Broken>) -> Result<(), Broken> {
     cluster.mail.iter().try_for_each(|(path, mailbox)| holds(path, mailbox).map_err(|why| format!("{path}: {why}")))
