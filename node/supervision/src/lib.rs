@@ -36,6 +36,7 @@ pub mod command;
 pub mod endings;
 pub mod mail;
 pub mod nodes;
+pub mod parts;
 pub mod placement;
 pub mod probes;
 pub mod report;
@@ -49,7 +50,7 @@ pub use command::{Applied, Batch, Command, Done, EndProof, Event, EventKind, Out
 pub use endings::exits::MAX_UNPAID;
 pub use nodes::desired;
 
-pub use state::{cluster, parts};
+pub use state::cluster;
 
 /// The version of the rules that this build knows. To be raised with the first change of them after a release.
 pub const RULES: u32 = versions::RULES_4;

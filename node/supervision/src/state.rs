@@ -1,4 +1,4 @@
-//! The replicated state, its indexes and its snapshots.
+//! The replicated state, its indexes, and the questions that several subjects ask about it.
 
 pub mod change;
 pub mod clients;
@@ -9,9 +9,9 @@ pub(crate) mod groups;
 pub mod history;
 pub(crate) mod index;
 pub mod intensity;
+pub(crate) mod mailbox;
 pub mod nearest;
 pub mod numbered;
-pub mod parts;
 pub(crate) mod queries;
 pub(crate) mod replies;
 pub(crate) mod sharing;

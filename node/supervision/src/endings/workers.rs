@@ -8,8 +8,7 @@ use pando_protocol::mail::Settlement;
 use pando_protocol::spec::Restart;
 
 use crate::endings::exits::Own;
-use crate::mail::context::Ruling;
-use crate::state::change::Change;
+use crate::state::change::{Change, Ruling};
 use crate::tree::escalation::Escalation;
 
 struct LateCharge {

@@ -1,14 +1,13 @@
 //! The context in which the rules for mailboxes run. They never start, stop or charge a child themselves.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::cause::CauseChain;
 use pando_protocol::ids::Path;
 
 use super::Mailbox;
 use crate::command::{Event, EventKind};
+use crate::state::change::{Change, MailEffects};
 use crate::state::cluster::Cluster;
 use crate::versions::RULES_4;
 
@@ -19,26 +18,6 @@ pub(crate) struct Mail<'a> {
     pub events: &'a mut Vec<Event>,
     pub work: &'a mut usize,
     pub effects: &'a mut MailEffects,
-}
-
-/// What remains to be done before the command ends.
-#[derive(Default)]
-pub(crate) struct MailEffects {
-    /// Mailboxes that may have something to deliver.
-    pub(super) changed: BTreeSet<Path>,
-    /// Earlier crashes whose payer is known now.
-    pub rulings: Vec<Ruling>,
-    /// Before version 4 of the rules: earlier crashes for which a restart budget must pay.
-    pub late_charges: Vec<(Path, Arc<CauseChain>)>,
-}
-
-/// Says who pays for the endings in a worker's history that have `pending` as their payer.
-pub(crate) struct Ruling {
-    pub worker: Path,
-    pub pending: String,
-    /// Whether a restart budget pays. Then `text` is the reason; otherwise it names the payer.
-    pub is_for_budget: bool,
-    pub text: String,
 }
 
 impl Mail<'_> {
@@ -71,5 +50,13 @@ impl Mail<'_> {
 
     pub(super) fn is_step_over(&self) -> bool {
         crate::state::steps::is_over(*self.work, self.cluster)
+    }
+}
+
+impl Change<'_> {
+    /// The rules for mailboxes.
+    pub fn mail(&mut self) -> Mail<'_> {
+        let Self { cluster, wall, events, work, mail_effects: effects, .. } = self;
+        Mail { cluster, wall: *wall, events, work, effects }
     }
 }

@@ -23,9 +23,10 @@ use pando_protocol::cause::CauseChain;
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{AttemptEnd, MAX_FAILURE};
 
-use super::context::{Mail, Ruling};
+use super::context::Mail;
 use super::{ATTEMPT_STDERR, Accusation, Attempt, Delivery, Mailbox, Message, Payer, State, Strike, Trouble, Worker};
 use crate::command::EventKind;
+use crate::state::change::Ruling;
 use crate::state::cluster::{Run, StopReason};
 use crate::state::text::clipped;
 

@@ -3,31 +3,16 @@
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
-use serde::{Deserialize, Serialize};
 
 use super::context::Mail;
 use crate::command::EventKind;
+use crate::state::mailbox::EventThrottle;
 
 /// This many dead letters get an event each. Further ones are summed up, at intervals that double from one second.
 const SINGLE_EVENTS: u32 = 10;
 const LONGEST_INTERVAL: Duration = Duration::from_secs(60);
 /// After this long without such an event, dead letters get their own events again.
 const RESET_AFTER: Duration = Duration::from_secs(600);
-
-/// What a mailbox has reported lately.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EventThrottle {
-    /// The number of events about dead letters since the last reset.
-    pub events: u32,
-    /// The earliest time for the next one.
-    pub next: Duration,
-    /// Dead letters that no event has reported yet.
-    pub unreported: u64,
-    /// The description of the last of them.
-    pub last: String,
-    /// The earliest time for the next event about a worker that may be sick only for a moment.
-    pub next_sick: Duration,
-}
 
 impl EventThrottle {
     pub(super) fn due(&self) -> Option<Duration> {

@@ -3,39 +3,21 @@
 //! After failures on `suspect_after` different messages the worker is sick. It then gets single messages with pauses
 //! between them, until one succeeds. See `docs/failed-messages.md`.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::AttemptEnd;
-use serde::{Deserialize, Serialize};
 
 use super::context::Mail;
 use super::results::{LONGEST_REST, rest_after};
 use super::{Delivery, Mailbox, Payer, Worker};
 use crate::command::EventKind;
+use crate::state::mailbox::Failures;
 use crate::state::text::clipped;
 
 /// A sick worker remembers at most this many messages on which it failed.
 const MESSAGES_KEPT: usize = 1_000;
-
-/// The failures of a worker since its last success.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failures {
-    /// The messages that failed, except those that were already known to be bad.
-    pub messages: BTreeSet<u64>,
-    /// The message that failed last.
-    pub last: u64,
-    /// Whether they were so many that the worker is sick.
-    pub sick: bool,
-    /// Whether an event has said so.
-    pub announced: bool,
-    /// The number of pauses so far.
-    pub pauses: u32,
-    /// The end of the current pause.
-    pub paused_until: Option<Duration>,
-}
 
 impl Mail<'_> {
     pub(super) fn failed(&mut self, delivery: &Delivery, node: &NodeName, error: &str) {

@@ -9,9 +9,9 @@ use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{MailboxSpec, SupervisorSpec, Work};
 
+use super::Chore;
 use super::context::Mail;
 use super::sending::open_mailbox;
-use super::sweeps::Chore;
 use crate::command::EventKind;
 use crate::state::subtree::entries_within;
 

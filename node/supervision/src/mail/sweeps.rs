@@ -12,36 +12,12 @@
 
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{DeathKind, Leftover};
-use serde::{Deserialize, Serialize};
 
 use super::context::Mail;
 use super::{Mailbox, Message, State};
 use crate::command::EventKind;
 use crate::probes::swept_at_once;
-
-/// What a sweep does, in the order in which they are done where there are several.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Chore {
-    /// Messages that wait are purged.
-    PurgeWaiting,
-    /// A limit of attempts or losses is another one: messages that wait are looked at again.
-    Review,
-    /// The mailbox is closed, and what waits is kept as dead letters.
-    SetAside,
-    /// Dead letters are purged, with their mailbox.
-    PurgeDead,
-}
-
-/// How far a sweep is.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sweep {
-    /// Messages up to this number were looked at.
-    pub after: u64,
-    /// The last number that is looked at.
-    pub upto: u64,
-    /// Messages to which something was done.
-    pub count: u64,
-}
+use crate::state::mailbox::{Chore, Sweep};
 
 impl Mail<'_> {
     /// Goes on with the sweeps of a mailbox.

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_protocol::cause::CauseChain;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::command::{Event, EventKind};
-use crate::mail::context::{Mail, MailEffects};
 use crate::probes::look;
 use crate::state::cluster::{Body, Cluster, Group, Member, Node, Process, Session, Supervisor, SupervisorPhase};
 use crate::state::colocated::{Counted, View};
@@ -131,12 +131,6 @@ impl<'a> Change<'a> {
     pub fn event(&mut self, kind: EventKind, path: Option<&Path>, node: Option<&NodeName>, text: String) {
         self.events.push(self.cluster.add_event(kind, path, node, text, self.wall));
     }
-
-    /// The rules for mailboxes.
-    pub fn mail(&mut self) -> Mail<'_> {
-        let Self { cluster, wall, events, work, mail_effects: effects, .. } = self;
-        Mail { cluster, wall: *wall, events, work, effects }
-    }
 }
 
 impl Cluster {
@@ -181,4 +175,24 @@ impl Change<'_> {
     pub fn view(&self) -> View<'_> {
         View { cluster: self.cluster, counted: Some(&self.counted) }
     }
+}
+
+/// What remains to be done before the command ends.
+#[derive(Default)]
+pub(crate) struct MailEffects {
+    /// Mailboxes that may have something to deliver.
+    pub(crate) changed: BTreeSet<Path>,
+    /// Earlier crashes whose payer is known now.
+    pub rulings: Vec<Ruling>,
+    /// Before version 4 of the rules: earlier crashes for which a restart budget must pay.
+    pub late_charges: Vec<(Path, Arc<CauseChain>)>,
+}
+
+/// Says who pays for the endings in a worker's history that have `pending` as their payer.
+pub(crate) struct Ruling {
+    pub worker: Path,
+    pub pending: String,
+    /// Whether a restart budget pays. Then `text` is the reason; otherwise it names the payer.
+    pub is_for_budget: bool,
+    pub text: String,
 }

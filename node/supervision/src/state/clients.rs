@@ -160,6 +160,6 @@ mod tests {
         assert_eq!((cluster.clients.len() as u128, cluster.client_ages.len() as u128), (clients, clients));
         assert!(cluster.head.reply_bytes <= ALL_REPLY_BYTES_KEPT);
         assert_eq!(cluster.head.reply_bytes, cluster.clients.values().map(|record| record.weight()).sum::<u64>());
-        assert_eq!(crate::state::parts::from_parts(crate::state::parts::parts(&cluster)), Ok(cluster));
+        assert_eq!(crate::parts::from_parts(crate::parts::parts(&cluster)), Ok(cluster));
     }
 }

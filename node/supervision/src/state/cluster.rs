@@ -15,10 +15,10 @@ use pando_protocol::spec::{Label, TreeSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Event, Standing};
-use crate::mail::{Delivery, Mailbox};
 use crate::probes::look;
 use crate::state::deferred::{Cooldown, Departure};
 use crate::state::index::Index;
+use crate::state::mailbox::{Delivery, Mailbox};
 
 pub use crate::state::replies::Replies;
 
