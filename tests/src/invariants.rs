@@ -8,11 +8,11 @@ use pando_protocol::cause::{Cause, CauseClass};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::spec::Intensity;
 use pando_supervision::MAX_UNPAID;
-use pando_supervision::check::{choose, is_kept};
+use pando_supervision::check::{choose, is_reserved};
 use pando_supervision::cluster::{Body, Cluster, Group, Member, Process, ProcessPhase, Supervisor, SupervisorPhase};
-use pando_supervision::state::change::EVENTS_KEPT;
 use pando_supervision::state::clients::{ALL_REPLY_BYTES_KEPT, CLIENTS_KEPT};
 use pando_supervision::state::history::HISTORY_KEPT;
+use pando_supervision::state::transition::EVENTS_KEPT;
 
 mod drains;
 mod groups;
@@ -210,7 +210,7 @@ fn no_child_is_pending_while_a_node_fits_it(cluster: &Cluster) -> Result<(), Bro
         {
             return Err(format!("{path} waits while {node} fits it"));
         }
-        if pending.not_before <= cluster.head.now && is_kept(cluster.into(), path, true) {
+        if pending.not_before <= cluster.head.now && is_reserved(cluster.into(), path, true) {
             return Err(format!("{path} waits while it has a way back"));
         }
         if pending.not_before <= cluster.head.now

@@ -2,7 +2,7 @@
 
 use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
-use pando_supervision::{Command, Standing};
+use pando_supervision::{Command, Leadership};
 use tokio_util::sync::CancellationToken;
 
 use super::Raft;
@@ -15,7 +15,7 @@ pub async fn tell<R: AsyncRuntime>(raft: Raft<R>, control: Control<R>, stop: Can
         let stored = metrics.borrow_and_update().committed_membership_config.clone();
         let leads = leadership.borrow_and_update().leads;
         if let Some(members) = members_of(&stored).filter(|_| leads) {
-            let mut now = Standing { leader: Some(control.own.clone()), ..Standing::default() };
+            let mut now = Leadership { leader: Some(control.own.clone()), ..Leadership::default() };
             for member in members.members {
                 // Two have one name while a lost voter is replaced.
                 *now.members.entry(member.name).or_default() |= member.votes;

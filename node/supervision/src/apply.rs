@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 use pando_protocol::mail::Leftover;
-use pando_protocol::message::{Change as Request, Changed, Difference, MailChanged, Write};
+use pando_protocol::message::{Change, Changed, Difference, MailChanged, Write};
 use pando_protocol::rejection::Rejection;
 
 use crate::command::{Applied, Command, Done, EventKind, Outcome, Stamp};
-use crate::state::change::Change;
 use crate::state::clients::{earlier_reply, remember};
 use crate::state::cluster::Cluster;
+use crate::state::transition::Transition;
 use crate::versions::RULES_3;
 
 /// Bytes of differences in one reply: what stands in it has to fit into a frame.
@@ -29,7 +29,7 @@ pub fn apply(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
     // A stamp from a leader whose clock lags never turns time back.
     cluster.head.now = cluster.head.now.max(stamp.at);
     let mut events = if takes_step { timers::run(cluster, stamp.wall) } else { Vec::new() };
-    let mut change = Change::new(cluster, stamp.wall);
+    let mut change = Transition::new(cluster, stamp.wall);
     let outcome = change.command(command);
     change.settle();
     events.extend(change.events);
@@ -47,7 +47,7 @@ pub fn next_deadline(cluster: &Cluster) -> Option<Duration> {
         .min()
 }
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Lets all follow that follows from what was done: places for who waits, the next step of each group, and messages for
     /// workers.
     pub(crate) fn settle(&mut self) {
@@ -58,7 +58,7 @@ impl Change<'_> {
             let Some(path) = self.unsettled.pop_last() else { break };
             self.advance_groups(&path);
         }
-        self.tell_who_waits();
+        self.announce_waiting();
         self.begin_step();
         self.mail().settle_mail();
         self.apply_rulings(); // None of these charges a budget: only results of workers do.
@@ -76,7 +76,7 @@ impl Change<'_> {
                 self.observe(&node, session, number, observation)
             }
             Command::RaiseRules(version) => Ok(self.raise_rules(version)),
-            Command::Stand(standing) => Ok(self.stand(standing)),
+            Command::Stand(standing) => Ok(self.note_leadership(standing)),
             Command::NodeKnows { node, session, rules } => self.node_knows(&node, session, rules),
         }
     }
@@ -103,44 +103,44 @@ impl Change<'_> {
     }
 
     /// Does what an operator asks.
-    pub fn request(&mut self, request: Request) -> Result<Changed, Rejection> {
+    pub fn request(&mut self, request: Change) -> Result<Changed, Rejection> {
         let mut mail = None;
         let differences = match request {
-            Request::Apply(spec) => self.apply_spec(spec, Leftover::Refuse)?,
-            Request::Delete(tree) => self.delete(&tree, Leftover::Refuse)?,
-            Request::ApplyLeaving(spec, leftover) => self.apply_spec(spec, leftover)?,
-            Request::DeleteLeaving(tree, leftover) => self.delete(&tree, leftover)?,
-            Request::Scale { pool, count } => self.scale(&pool, count)?,
-            Request::Pause(path) => self.mail().pause(&path)?,
-            Request::Resume(path) => self.mail().resume(&path)?,
-            Request::Send { to, messages, asks } => {
+            Change::Apply(spec) => self.apply_spec(spec, Leftover::Refuse)?,
+            Change::Delete(tree) => self.delete(&tree, Leftover::Refuse)?,
+            Change::ApplyLeaving(spec, leftover) => self.apply_spec(spec, leftover)?,
+            Change::DeleteLeaving(tree, leftover) => self.delete(&tree, leftover)?,
+            Change::Scale { pool, count } => self.scale(&pool, count)?,
+            Change::Pause(path) => self.mail().pause(&path)?,
+            Change::Resume(path) => self.mail().resume(&path)?,
+            Change::Send { to, messages, asks } => {
                 mail = Some(MailChanged::Sent(self.mail().send(&to, messages, asks)?));
                 Vec::new()
             }
-            Request::Redrive { from, letters, rate } => {
+            Change::Redrive { from, letters, rate } => {
                 mail = Some(MailChanged::Moved(self.mail().redrive(&from, &letters, rate)?));
                 Vec::new()
             }
-            Request::PurgeDead { from, letters } => {
+            Change::PurgeDead { from, letters } => {
                 mail = Some(MailChanged::Moved(self.mail().purge_dead(&from, &letters)?));
                 Vec::new()
             }
-            Request::PurgeMessages { from, ids } => {
+            Change::PurgeMessages { from, ids } => {
                 mail = Some(MailChanged::Moved(self.mail().purge_messages(&from, &ids)?));
                 Vec::new()
             }
-            Request::PurgeWaiting(from) => {
+            Change::PurgeWaiting(from) => {
                 mail = Some(MailChanged::Moved(self.mail().purge_waiting(&from)?));
                 Vec::new()
             }
-            Request::Start(path) => self.operator_start(&path)?,
-            Request::Stop(path) => self.operator_stop(&path)?,
-            Request::Restart(path) => self.operator_restart(&path)?,
-            Request::Drain(node) => self.drain(&node)?,
-            Request::Undrain(node) => self.undrain(&node)?,
-            Request::RemoveNode(node) => self.remove_node(&node)?,
-            Request::RemoveDeadNode(node) => self.remove_dead_node(&node)?,
-            Request::Quarantine(path) => self.quarantine(&path)?,
+            Change::Start(path) => self.operator_start(&path)?,
+            Change::Stop(path) => self.operator_stop(&path)?,
+            Change::Restart(path) => self.operator_restart(&path)?,
+            Change::Drain(node) => self.drain(&node)?,
+            Change::Undrain(node) => self.undrain(&node)?,
+            Change::RemoveNode(node) => self.remove_node(&node)?,
+            Change::RemoveDeadNode(node) => self.remove_dead_node(&node)?,
+            Change::Quarantine(path) => self.quarantine(&path)?,
         };
         self.room_changed |= mail.is_none(); // What waits may need less now, or more is to move.
         Ok(Changed { differences, event: self.cluster.last_event(), mail })
@@ -155,7 +155,7 @@ impl Change<'_> {
         loop {
             self.without_room.clear();
             self.place_newcomers();
-            self.go_on_gathering();
+            self.gather_colocated();
             // A group that finds that one of its places is missing gives up the others, and so frees room.
             if !std::mem::take(&mut self.room_changed) {
                 return;

@@ -2,29 +2,29 @@
 
 use pando_protocol::ids::Path;
 
-pub use crate::placement::choice::{can_return, can_return_alone, choose, is_kept};
-use crate::report::waiting::{Missing, waiting};
-use crate::state::change::Change;
+pub use crate::placement::choice::{can_return, can_return_alone, choose, is_reserved};
+use crate::report::waiting::{WaitReasons, waiting};
 pub use crate::state::clients::weight;
 use crate::state::cluster::{Cluster, Member};
 pub use crate::state::groups::{colocated_by, processes_to_start, returns_with_its_group, stays_with};
 pub use crate::state::index::the_indexes_match_the_state;
 pub use crate::state::queries::{free, is_held_or_removed, is_settled, is_startable};
+use crate::state::transition::Transition;
 
 /// The state after each run on a drained node has tried to move, without the help of an index.
 pub fn after_all_possible_moves(cluster: &Cluster) -> Cluster {
     let mut trial = cluster.clone();
-    Change::new(&mut trial, 0).go_on_draining();
+    Transition::new(&mut trial, 0).try_every_move();
     trial
 }
 
 /// Whether all members of a waiting group would find places.
 pub fn group_fits(cluster: &Cluster, group: &Path) -> bool {
-    Change::new(&mut cluster.clone(), 0).keep_places(group).is_ok()
+    Transition::new(&mut cluster.clone(), 0).reserve_for_group(group).is_ok()
 }
 
 /// A function that says what a member waits for.
 pub fn waiting_reasons(cluster: &Cluster) -> impl FnMut(&Path, &Member) -> Option<String> {
-    let mut known = Missing::default();
+    let mut known = WaitReasons::default();
     move |path, member| waiting(cluster, path, member, &mut known)
 }

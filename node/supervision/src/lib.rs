@@ -46,7 +46,7 @@ mod versions;
 
 pub use apply::{apply, next_deadline};
 pub use cluster::Cluster;
-pub use command::{Applied, Batch, Command, Done, EndProof, Event, EventKind, Outcome, Stamp, Standing};
+pub use command::{Applied, Batch, Command, Done, EndProof, Event, EventKind, Leadership, Outcome, Stamp};
 pub use endings::exits::MAX_UNPAID;
 pub use nodes::desired;
 

@@ -1,6 +1,5 @@
 //! The replicated state, its indexes, and the questions that several subjects ask about it.
 
-pub mod change;
 pub mod clients;
 pub mod cluster;
 pub(crate) mod colocated;
@@ -18,3 +17,4 @@ pub(crate) mod sharing;
 pub(crate) mod steps;
 pub(crate) mod subtree;
 pub(crate) mod text;
+pub mod transition;

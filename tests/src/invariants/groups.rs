@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Restart;
 use pando_supervision::check::{
-    can_return, colocated_by, free, is_kept, is_settled, is_startable, processes_to_start, stays_with,
+    can_return, colocated_by, free, is_reserved, is_settled, is_startable, processes_to_start, stays_with,
 };
-use pando_supervision::cluster::{Cluster, Group, Node, Place, Process, ProcessPhase, Supervisor, SupervisorPhase};
+use pando_supervision::cluster::{
+    Cluster, Group, Node, Process, ProcessPhase, Reservation, Supervisor, SupervisorPhase,
+};
 
 use super::{Broken, processes};
 
@@ -153,8 +155,8 @@ pub(super) fn no_group_is_pending_while_all_of_it_fits_a_drained_node_it_goes_ba
         let starting = processes_to_start(cluster, path);
         let (back, rest): (Vec<&Path>, Vec<&Path>) = starting
             .iter()
-            .filter(|path| !is_kept(cluster.into(), path, false))
-            .partition(|path| is_kept(cluster.into(), path, true));
+            .filter(|path| !is_reserved(cluster.into(), path, false))
+            .partition(|path| is_reserved(cluster.into(), path, true));
         let nodes: BTreeSet<&NodeName> =
             back.iter().filter_map(|path| cluster.process(path)?.place.as_ref()).map(|place| &place.node).collect();
         let together: Vec<Path> = rest.iter().filter_map(|path| colocated_by(cluster, path)).collect();
@@ -191,7 +193,7 @@ pub(super) fn waits_with_a_way_back_for(cluster: &Cluster, path: &Path) -> Optio
             let later =
                 members.skip_while(|member| *member != at).skip(1).filter(|member| is_startable(cluster, member));
             let mut waiting =
-                later.flat_map(|member| cluster.walk(&member)).filter(|other| is_kept(cluster.into(), other, true));
+                later.flat_map(|member| cluster.walk(&member)).filter(|other| is_reserved(cluster.into(), other, true));
             let fits = |other: &Path| {
                 let place = cluster.process(other).and_then(|process| process.place.as_ref());
                 place.is_some_and(|place| all_fit_beside(cluster, &starting, place))
@@ -206,7 +208,7 @@ pub(super) fn waits_with_a_way_back_for(cluster: &Cluster, path: &Path) -> Optio
 }
 
 /// Whether all of these, and all that stays together with one of them, are on a node or fit there, were it not drained.
-fn all_fit_beside(cluster: &Cluster, starting: &[Path], Place { node: name, .. }: &Place) -> bool {
+fn all_fit_beside(cluster: &Cluster, starting: &[Path], Reservation { node: name, .. }: &Reservation) -> bool {
     let Some(node) = cluster.nodes.get(name) else { return false };
     let together = starting.iter().filter_map(|path| colocated_by(cluster, path)).flat_map(|by| cluster.walk(&by));
     let all: BTreeSet<Path> = starting.iter().cloned().chain(together).collect();

@@ -12,7 +12,7 @@ use pando_supervision::check::{
     returns_with_its_group, weight,
 };
 use pando_supervision::cluster::{
-    Body, Cluster, DownReason, Group, Member, Pending, Process, ProcessPhase, Replies, Run, Stage, StopReason,
+    Body, ClientReplies, Cluster, DownReason, Group, Member, Pending, Process, ProcessPhase, Run, Stage, StopReason,
     Supervisor, SupervisorPhase, Then,
 };
 use pando_supervision::state::clients::REPLY_BYTES_KEPT;
@@ -59,14 +59,14 @@ const ALL: [(&str, StepInvariant); 21] = [
 
 /// By what came and went: to weigh all of it after each step would take most of a test's time.
 fn what_clients_were_answered_is_weighed(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
-    let none = Replies::default();
+    let none = ClientReplies::default();
     for change in before.clients.diff(&after.clients) {
         let (id, was, replies, now) = match change {
             DiffItem::Add(id, now) => (id, 0, &none, now),
             DiffItem::Update { old: (_, old), new: (id, now) } => (id, old.bytes, &old.replies, now),
             DiffItem::Remove(..) => continue,
         };
-        let weigh = |these: &Replies, others: &Replies| -> u64 {
+        let weigh = |these: &ClientReplies, others: &ClientReplies| -> u64 {
             these.iter().filter(|(sequence, _)| others.get(*sequence).is_none()).map(|(_, reply)| weight(reply)).sum()
         };
         let (came, went) = (weigh(&now.replies, replies), weigh(replies, &now.replies));

@@ -9,13 +9,13 @@ use pando_protocol::ids::{ChildId, ClientId, Incarnation, NodeName, Path, Sessio
 use pando_protocol::session::NodeRole;
 use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, Restart, Strategy};
 use pando_supervision::cluster::{
-    Body, ClientRecord, DownReason, Group, Head, HistoryEntry, Member, Node, Pending, Place, Process, ProcessPhase,
-    Refusal, Run, Session, Stage, StopReason, Supervisor, SupervisorPhase, Then,
+    Body, ClientRecord, DownReason, Group, Head, HistoryEntry, Member, Node, Pending, Process, ProcessPhase, Refusal,
+    Reservation, Run, Session, Stage, StopReason, Supervisor, SupervisorPhase, Then,
 };
 use pando_supervision::parts::{Part, from_parts};
 use pando_supervision::state::deferred::{Cooldown, Departure, DepartureKind};
 use pando_supervision::state::intensity::{Crash, Rate, Window};
-use pando_supervision::{Event, EventKind, Standing};
+use pando_supervision::{Event, EventKind, Leadership};
 
 #[path = "state/mail.rs"]
 mod mail;
@@ -106,9 +106,9 @@ fn head() -> Head {
     }
 }
 
-pub fn standing() -> Standing {
+pub fn standing() -> Leadership {
     let members = [("n1", true), ("n4", false)].map(|(name, votes)| (name.parse().unwrap(), votes));
-    Standing { leader: Some(super::node()), members: members.into() }
+    Leadership { leader: Some(super::node()), members: members.into() }
 }
 
 /// Every value of what all members have, over as many members as there are.
@@ -192,7 +192,7 @@ fn process(phase: ProcessPhase) -> Process {
         window: Window::default(),
         refusals: BTreeMap::from([(super::node(), refusal)]),
         refused_by: BTreeSet::from([super::node()]),
-        place: Some(Place { node: super::node(), session: SessionId(3), slots: 2 }),
+        place: Some(Reservation { node: super::node(), session: SessionId(3), slots: 2 }),
         phase,
     }
 }

@@ -12,11 +12,11 @@ use std::time::Duration;
 use pando_protocol::ids::Path;
 
 use crate::command::{Event, EventKind};
-use crate::state::change::Change;
 use crate::state::clients::{forget_silent_clients, silent_client};
 use crate::state::cluster::{Cluster, Supervisor, SupervisorPhase};
 use crate::state::deferred::Departure;
 use crate::state::steps::CHILD;
+use crate::state::transition::Transition;
 
 /// Runs what is due at the time of the state. Timers that do not fit into one step stay due.
 pub(crate) fn run(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
@@ -26,7 +26,7 @@ pub(crate) fn run(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
     if !resumes && first_timer(cluster).is_none() && silent_client(cluster).is_none() {
         return Vec::new();
     }
-    let all = |change: &mut Change<'_>| {
+    let all = |change: &mut Transition<'_>| {
         change.room_changed = resumes;
         while !change.is_step_over()
             && let Some(timer) = first_timer(change.cluster)
@@ -58,11 +58,11 @@ fn one_by_one(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
     events
 }
 
-fn give_up(cluster: &mut Cluster, wall: u64, timer: &Timer) -> Vec<Event> {
-    let mut change = Change::new(cluster, wall);
+fn give_up(cluster: &mut Cluster, wall: u64, timer: &DueTimer) -> Vec<Event> {
+    let mut change = Transition::new(cluster, wall);
     let path = match timer {
-        Timer::Member(_, path) | Timer::Mailbox(_, path) => path,
-        Timer::Departure(Departure { node, .. }) => {
+        DueTimer::Member(_, path) | DueTimer::Mailbox(_, path) => path,
+        DueTimer::Departure(Departure { node, .. }) => {
             let text = format!("a rule panicked while the children of {node} ended: please report this bug");
             change.event(EventKind::RulePanicked, None, Some(node), text);
             return change.events;
@@ -79,11 +79,11 @@ fn give_up(cluster: &mut Cluster, wall: u64, timer: &Timer) -> Vec<Event> {
 }
 
 /// What `step` made happen. `None`: it panicked, and the state is as before.
-fn attempt(cluster: &mut Cluster, wall: u64, step: impl FnOnce(&mut Change<'_>)) -> Option<Vec<Event>> {
+fn attempt(cluster: &mut Cluster, wall: u64, step: impl FnOnce(&mut Transition<'_>)) -> Option<Vec<Event>> {
     let kept = cluster.clone();
     // The state is thrown away after a panic, so nobody sees what it broke.
     let attempted = catch_unwind(AssertUnwindSafe(|| {
-        let mut change = Change::new(cluster, wall);
+        let mut change = Transition::new(cluster, wall);
         step(&mut change);
         change.events
     }));
@@ -91,7 +91,7 @@ fn attempt(cluster: &mut Cluster, wall: u64, step: impl FnOnce(&mut Change<'_>))
 }
 
 /// What is due.
-enum Timer {
+enum DueTimer {
     /// A delay of a member is over.
     Member(Duration, Path),
     /// Something of a mailbox.
@@ -100,7 +100,7 @@ enum Timer {
     Departure(Departure),
 }
 
-impl Timer {
+impl DueTimer {
     fn stop(&self, cluster: &mut Cluster) {
         match self {
             Self::Member(at, path) => _ = cluster.timers.remove(&(*at, path.clone())),
@@ -109,7 +109,7 @@ impl Timer {
         }
     }
 
-    fn run(&self, change: &mut Change<'_>) {
+    fn run(&self, change: &mut Transition<'_>) {
         match self {
             Self::Departure(departure) => change.continue_departure(departure.clone()),
             Self::Member(_, path) => change.delay_is_over(path),
@@ -118,15 +118,15 @@ impl Timer {
     }
 }
 
-fn first_timer(cluster: &Cluster) -> Option<Timer> {
+fn first_timer(cluster: &Cluster) -> Option<DueTimer> {
     let due =
         |timers: &imbl::OrdSet<(Duration, Path)>| timers.get_min().filter(|(at, _)| *at <= cluster.head.now).cloned();
-    let member = due(&cluster.timers).map(|(at, path)| Timer::Member(at, path));
-    let member = member.or_else(|| cluster.departures.first().cloned().map(Timer::Departure));
-    member.or_else(|| due(&cluster.mail_timers).map(|(at, path)| Timer::Mailbox(at, path)))
+    let member = due(&cluster.timers).map(|(at, path)| DueTimer::Member(at, path));
+    let member = member.or_else(|| cluster.departures.first().cloned().map(DueTimer::Departure));
+    member.or_else(|| due(&cluster.mail_timers).map(|(at, path)| DueTimer::Mailbox(at, path)))
 }
 
-impl Change<'_> {
+impl Transition<'_> {
     pub(crate) fn delay_is_over(&mut self, path: &Path) {
         self.reindex(path);
         self.work += CHILD;

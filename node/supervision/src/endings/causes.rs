@@ -14,7 +14,7 @@ use crate::versions::RULES_4;
 pub(crate) const MAX_WHY: usize = 512;
 
 /// Why a run is over.
-pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &Over, spec: &ProcessSpec) -> Cause {
+pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd, spec: &ProcessSpec) -> Cause {
     let stopped = run.stopping.map(|reason| match reason {
         StopReason::Operator if cluster.member(path).is_some_and(|member| member.hold == Hold::Quarantined) => {
             "quarantined by operator"
@@ -23,8 +23,8 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &Over, s
     });
     let (class, mut message) = classify(run, stopped, over, spec);
     let (code, signal, stderr) = match over {
-        Over::NeverStarted | Over::Stopped { .. } | Over::Lost { .. } => (None, None, String::new()),
-        Over::Exited { exit, .. } => {
+        RunEnd::NeverStarted | RunEnd::Stopped { .. } | RunEnd::Lost { .. } => (None, None, String::new()),
+        RunEnd::Exited { exit, .. } => {
             message.extend(remark(exit, class));
             let refused = exit.refused_line.iter().filter(|_| class != CauseClass::Stopped);
             message.extend(refused.map(|line| format!("; {}", clipped(line, MAX_WHY))));
@@ -95,14 +95,14 @@ fn evidence(text: &str) -> &str {
 }
 
 /// `stopped`: why it was told to end, where it was.
-fn classify(run: &Run, stopped: Option<&str>, over: &Over, spec: &ProcessSpec) -> (CauseClass, String) {
+fn classify(run: &Run, stopped: Option<&str>, over: &RunEnd, spec: &ProcessSpec) -> (CauseClass, String) {
     let exit = match over {
-        Over::Lost { how, .. } => return (CauseClass::NodeLost, format!("node {} lost: {how}", run.node)),
-        Over::NeverStarted => {
+        RunEnd::Lost { how, .. } => return (CauseClass::NodeLost, format!("node {} lost: {how}", run.node)),
+        RunEnd::NeverStarted => {
             return (CauseClass::Stopped, format!("{} before it started", stopped.unwrap_or("stopped")));
         }
-        Over::Stopped { .. } => return (CauseClass::Stopped, stopped.unwrap_or("stopped").into()),
-        Over::Exited { exit, .. } => exit,
+        RunEnd::Stopped { .. } => return (CauseClass::Stopped, stopped.unwrap_or("stopped").into()),
+        RunEnd::Exited { exit, .. } => exit,
     };
     let after = human(exit.ran);
     if let Some(why) = stopped {
@@ -165,7 +165,7 @@ pub(crate) fn action_for(cause: &Cause, spec: &ProcessSpec) -> Option<ExitAction
 }
 
 /// Why a run is over.
-pub(crate) enum Over {
+pub(crate) enum RunEnd {
     /// Its runner reported the exit.
     Exited {
         /// How it ended.

@@ -8,15 +8,15 @@ use pando_protocol::ids::Path;
 use pando_protocol::spec::{ExitAction, ProcessSpec, Restart};
 
 use crate::command::EventKind;
-use crate::endings::causes::{Over, action_for, cause_of, is_service_stop};
+use crate::endings::causes::{RunEnd, action_for, cause_of, is_service_stop};
 use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone, has_place};
-use crate::state::change::Change;
 use crate::state::cluster::{Cluster, DownReason, ProcessPhase, Refusal, Run, Stage, StopReason};
 use crate::state::groups::{is_group, is_taken_down, is_taken_down_with};
 use crate::state::history::{chain, escalated};
 use crate::state::intensity::{Budget, Crash, delay, dice};
 use crate::state::queries::{is_drained, is_held_or_removed, is_temporary};
 use crate::state::text::{budget, crashes_in, human, when};
+use crate::state::transition::Transition;
 use crate::tree::escalation::Escalation;
 use crate::tree::strategies::{group_decision, is_paid_for};
 use crate::versions::RULES_4;
@@ -28,10 +28,10 @@ const REFUSALS_BEFORE_CHARGE: usize = 2;
 /// Who pays for the end of a temporary child.
 const NEVER_RESTARTED: &str = "nobody: a temporary child is never restarted";
 
-impl Change<'_> {
+impl Transition<'_> {
     /// A run is over: takes it off its node, records why, and decides what follows.
-    pub fn run_over(&mut self, path: &Path, mut run: Run, over: Over) {
-        if matches!(&over, Over::Exited { exit, .. } if is_service_stop(self.cluster, path, &run, exit)) {
+    pub fn run_over(&mut self, path: &Path, mut run: Run, over: RunEnd) {
+        if matches!(&over, RunEnd::Exited { exit, .. } if is_service_stop(self.cluster, path, &run, exit)) {
             run.stopping.get_or_insert(StopReason::Shutdown);
         }
         self.take_off(path, &run);
@@ -40,9 +40,9 @@ impl Change<'_> {
         self.cluster.update_spread(path);
         self.unsettled.insert(path.clone());
         match &over {
-            Over::Exited { exit, .. } => self.settle_backoff(path, exit),
-            Over::NeverStarted | Over::Stopped { .. } => {}
-            Over::Lost { .. } => *self.member(path).node_losses.entry(run.node.clone()).or_default() += 1,
+            RunEnd::Exited { exit, .. } => self.settle_backoff(path, exit),
+            RunEnd::NeverStarted | RunEnd::Stopped { .. } => {}
+            RunEnd::Lost { .. } => *self.member(path).node_losses.entry(run.node.clone()).or_default() += 1,
         }
         let cause = cause_of(self.cluster, path, &run, &over, &spec);
         let text = format!("{path} ended on {}: {}", run.node, cause.message);
@@ -53,16 +53,16 @@ impl Change<'_> {
         let is_ruled = matches!(rule, Some(ExitAction::Stop | ExitAction::Escalate));
         *self.member(path).endings.entry(class).or_default() += 1;
         let cause = chain(cause);
-        let started = if let Over::Exited { started, .. } = &over { started.as_slice() } else { &[] };
+        let started = if let RunEnd::Exited { started, .. } = &over { started.as_slice() } else { &[] };
         if self.mail().has_succeeded(path, &run) {
             self.member(path).delays = 0; // A worker that was of use begins with the base delay again.
         }
         let message = self.mail().worker_over(path, &run, started, &cause, is_ruled);
         let (kind, brake) = match over {
-            Over::Exited { exit, .. } => (ExitKind::of(&exit, class, message.is_some()), Duration::ZERO),
-            Over::NeverStarted => (ExitKind::Stopped, Duration::ZERO),
-            Over::Stopped { brake } => (ExitKind::Stopped, brake),
-            Over::Lost { brake, .. } => (ExitKind::NodeLost, brake),
+            RunEnd::Exited { exit, .. } => (ExitKind::of(&exit, class, message.is_some()), Duration::ZERO),
+            RunEnd::NeverStarted => (ExitKind::Stopped, Duration::ZERO),
+            RunEnd::Stopped { brake } => (ExitKind::Stopped, brake),
+            RunEnd::Lost { brake, .. } => (ExitKind::NodeLost, brake),
         };
         if self.cluster.follows(RULES_4) {
             *self.member(path).exits.entry(kind).or_default() += 1;
@@ -153,7 +153,7 @@ impl Change<'_> {
             self.release_place(path);
             self.set_down(path, DownReason::Supervisor);
         }
-        self.keep_place_with_group(path, run, cause);
+        self.reserve_with_group(path, run, cause);
         if let Some(parent) = path.parent()
             && self.supervisor(&parent).is_stopping()
         {
@@ -163,16 +163,16 @@ impl Change<'_> {
 
     /// What a group takes down starts again where it ran, unless its node could not start it. On a drained node it has a way back
     /// even then, since others are tried first anyway; and also where a supervisor stops that may start again.
-    fn keep_place_with_group(&mut self, path: &Path, run: &Run, cause: &CauseChain) {
+    fn reserve_with_group(&mut self, path: &Path, run: &Run, cause: &CauseChain) {
         let refused = cause.innermost().is_some_and(|cause| cause.class == CauseClass::StartFailed);
         let has_finished = self.process(path).has_finished();
         let returns = !has_finished && !is_held_or_removed(self.cluster, path);
         let with_group = is_taken_down_with(self.cluster, path);
         let with_supervisor = path.parent().is_some_and(|parent| self.supervisor(&parent).is_stopping());
         if returns && is_drained(self.cluster, &run.node) && (with_group || with_supervisor) {
-            self.keep_way_back(path, run);
+            self.reserve_way_back(path, run);
         } else if returns && with_group && !refused {
-            self.keep_place_of(path, run);
+            self.reserve_same_node(path, run);
         }
     }
 
@@ -182,11 +182,11 @@ impl Change<'_> {
             Some(group) => {
                 self.note(path, cause, false, payer.into(), group_decision(path, after));
                 self.restart_group(&group, path, after, false);
-                self.keep_place_with_group(path, run, cause);
+                self.reserve_with_group(path, run, cause);
             }
             None => {
                 self.start_again(path, cause, payer, after);
-                self.keep_way_back(path, run);
+                self.reserve_way_back(path, run);
             }
         }
     }
@@ -223,7 +223,7 @@ impl Change<'_> {
             self.stop_waiting(path);
             self.assign(path, run.node.clone(), run.session, Some(run.incarnation), after);
         } else {
-            self.keep_way_back(path, run);
+            self.reserve_way_back(path, run);
         }
     }
 
@@ -276,11 +276,11 @@ impl Change<'_> {
         match path.parent().filter(|parent| is_group(self.cluster, parent)) {
             Some(group) => {
                 self.restart_group(&group, path, Duration::ZERO, false);
-                self.keep_place_with_group(path, run, &cause);
+                self.reserve_with_group(path, run, &cause);
             }
             None => {
                 self.wait_for_place(path, Duration::ZERO);
-                self.keep_way_back(path, run);
+                self.reserve_way_back(path, run);
             }
         }
     }
@@ -323,7 +323,7 @@ impl Change<'_> {
                 self.process(path).phase = ProcessPhase::Down(DownReason::Rule);
             }
             (Some(ExitAction::Escalate), _) => {
-                self.keep_way_back(path, run); // Its supervisor may start it again.
+                self.reserve_way_back(path, run); // Its supervisor may start it again.
                 self.escalate_at_once(path, cause);
             }
             (Some(ExitAction::Restart), _) | (_, Restart::Permanent) => self.pay_and_restart(path, run, cause),
@@ -377,7 +377,7 @@ impl Change<'_> {
             let wait = self.unpaid_delay(path);
             self.note(path, &cause, false, payer, group_decision(path, wait));
             self.restart_group(&parent, path, wait, true);
-            return self.keep_place_with_group(path, run, &cause);
+            return self.reserve_with_group(path, run, &cause);
         }
         match self.charge_own(path, &cause) {
             Own::Paid(payer) => self.restart_process(path, run, &cause, payer),
@@ -388,7 +388,7 @@ impl Change<'_> {
                 Err(escalation) => {
                     let payer = format!("budget of {parent}, which is spent");
                     self.note(path, &cause, true, payer, format!("escalated to {parent}"));
-                    self.keep_way_back(path, run); // Its supervisor may be started again, and it with it.
+                    self.reserve_way_back(path, run); // Its supervisor may be started again, and it with it.
                     self.escalate(&parent, escalation);
                 }
             },
@@ -418,7 +418,7 @@ impl Change<'_> {
         if let Some(group) = path.parent().filter(|parent| is_group(self.cluster, parent)) {
             self.note(path, cause, true, payer, group_decision(path, wait));
             self.restart_group(&group, path, wait, true);
-            return self.keep_place_with_group(path, run, cause);
+            return self.reserve_with_group(path, run, cause);
         }
         self.note(path, cause, true, payer, format!("restarts after {}", human(wait)));
         let refused = matches!(cause.innermost(), Some(cause) if cause.class == CauseClass::StartFailed);
@@ -426,7 +426,7 @@ impl Change<'_> {
             self.assign(path, run.node.clone(), run.session, Some(run.incarnation), wait);
         } else {
             self.wait_for_place(path, wait);
-            self.keep_way_back(path, run);
+            self.reserve_way_back(path, run);
         }
     }
 }

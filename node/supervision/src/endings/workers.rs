@@ -8,7 +8,7 @@ use pando_protocol::mail::Settlement;
 use pando_protocol::spec::Restart;
 
 use crate::endings::exits::Own;
-use crate::state::change::{Change, Ruling};
+use crate::state::transition::{Ruling, Transition};
 use crate::tree::escalation::Escalation;
 
 struct LateCharge {
@@ -18,7 +18,7 @@ struct LateCharge {
     escalation: Option<(Path, Escalation)>,
 }
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Applies results of workers, and what these results say about earlier crashes.
     pub fn settled(&mut self, node: &NodeName, session: SessionId, results: Vec<Settlement>) {
         for result in results {

@@ -7,8 +7,8 @@ use pando_protocol::ids::Path;
 
 use super::Mailbox;
 use crate::command::{Event, EventKind};
-use crate::state::change::{Change, MailEffects};
 use crate::state::cluster::Cluster;
+use crate::state::transition::{MailEffects, Transition};
 use crate::versions::RULES_4;
 
 /// Access to the mailboxes during one command.
@@ -53,7 +53,7 @@ impl Mail<'_> {
     }
 }
 
-impl Change<'_> {
+impl Transition<'_> {
     /// The rules for mailboxes.
     pub fn mail(&mut self) -> Mail<'_> {
         let Self { cluster, wall, events, work, mail_effects: effects, .. } = self;

@@ -26,9 +26,9 @@ use pando_protocol::mail::{AttemptEnd, MAX_FAILURE};
 use super::context::Mail;
 use super::{ATTEMPT_STDERR, Accusation, Attempt, Delivery, Mailbox, Message, Payer, State, Strike, Trouble, Worker};
 use crate::command::EventKind;
-use crate::state::change::Ruling;
 use crate::state::cluster::{Run, StopReason};
 use crate::state::text::clipped;
+use crate::state::transition::Ruling;
 
 /// What a trial of a suspect says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,11 +9,11 @@ use pando_protocol::rejection::Rejection;
 
 use crate::command::EventKind;
 use crate::placement::fit::lacking_labels;
-use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Node, ProcessPhase, Stage, SupervisorPhase};
 use crate::state::queries::{is_held_or_removed, is_startable, is_to_run, runs_on};
+use crate::state::transition::Transition;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Gives a node no more work and moves what runs there. Lists what is to move, what has its next run there for lack of another
     /// place, and what has left and is not ready again: the same when it is said again.
     pub fn drain(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
@@ -63,13 +63,13 @@ impl Change<'_> {
             };
             return Err(Rejection::WrongNodeState { node: name.clone(), why });
         }
-        self.counted.void();
+        self.counted.clear();
         self.cluster.nodes.remove(name);
         self.event(EventKind::NodeRemoved, None, Some(name), format!("{name} was removed by an operator"));
         Ok(Vec::new())
     }
 
-    /// Forgets a node whose machine is gone, by the oath of an operator: what was kept there has ended, and starts elsewhere.
+    /// Forgets a node whose machine is gone, as an operator has confirmed: what was kept there has ended, and starts elsewhere.
     pub fn remove_dead_node(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
         let known = known_node(self.cluster, name)?;
         if known.leases() > 0 {
@@ -89,7 +89,7 @@ impl Change<'_> {
         while let Some(departure) = self.cluster.departures.iter().find(|departure| departure.node == *name) {
             self.continue_departure(departure.clone());
         }
-        self.counted.void();
+        self.counted.clear();
         self.cluster.nodes.remove(name);
         self.event(EventKind::NodeRemoved, None, Some(name), format!("{name} was removed by an operator, as dead"));
         Ok(Vec::new())

@@ -6,17 +6,17 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::spec::Restart;
 
 use crate::command::{Done, EndProof, EventKind};
-use crate::endings::causes::{MAX_WHY, Over};
+use crate::endings::causes::{MAX_WHY, RunEnd};
 use crate::placement::brake::{brakes, further_brakes};
-use crate::state::change::Change;
 use crate::state::cluster::{Cluster, ProcessPhase, Stage, StopReason};
 use crate::state::deferred::{Departure, DepartureKind};
 use crate::state::steps::children_per_step;
 use crate::state::text::{clipped, first_few};
+use crate::state::transition::Transition;
 
 const LEASE_EXPIRED: &str = "silent beyond its lease";
 
-impl Change<'_> {
+impl Transition<'_> {
     /// The leader has proof that a session is over.
     pub fn session_over(&mut self, node: &NodeName, id: SessionId, proof: EndProof) -> Done {
         match proof {
@@ -125,16 +125,16 @@ impl Change<'_> {
         }
         for path in &ended {
             let over = match (how, delays.next()) {
-                (Some(how), Some(brake)) => Over::Lost { how: how.to_owned(), brake },
-                (None, Some(brake)) => Over::Stopped { brake },
-                (_, None) => Over::NeverStarted,
+                (Some(how), Some(brake)) => RunEnd::Lost { how: how.to_owned(), brake },
+                (None, Some(brake)) => RunEnd::Stopped { brake },
+                (_, None) => RunEnd::NeverStarted,
             };
             if let Some(run) = self.cluster.run(path).cloned() {
                 self.run_over(path, run, over);
             }
         }
         if after.is_some() {
-            self.keep_room_for_braked(name, ended.into_iter()); // The node may be back already.
+            self.reserve_for_braked(name, ended.into_iter()); // The node may be back already.
         }
     }
 

@@ -11,25 +11,25 @@ use pando_protocol::spec::{Restart, Strategy};
 
 use crate::placement::choice::{choose, has_place};
 use crate::placement::drained::keeps_way_back;
-use crate::placement::gathering::{Whole, taken_along};
+use crate::placement::gathering::{ColocatedSet, taken_along};
 use crate::placement::waiting::cooldown;
-use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, StopReason, Supervisor};
 use crate::state::groups::{
     colocated_by, group_of, is_apart, is_group, is_taken_down_with, moves_as_one, restarting_with,
 };
-use crate::state::index::{Turn, open_nodes};
+use crate::state::index::{Ticket, open_nodes};
 use crate::state::queries::{
     free, goes_on, has_its_last_run, is_held_or_removed, is_temporary, is_to_run, returns, runs_on,
 };
 use crate::state::steps::{CHILD, NEXT_STEP, is_large};
+use crate::state::transition::Transition;
 use crate::versions::RULES_3;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Moves runs off drained nodes, and tries only those for which another node has room.
     pub fn drain_into_free_room(&mut self) {
         if !self.cluster.follows(RULES_3) {
-            return self.go_on_draining();
+            return self.try_every_move();
         }
         self.update_index();
         let mut pass = self.cluster.index.leaving.pass(self.cluster);
@@ -45,7 +45,7 @@ impl Change<'_> {
                 return self.pause_queue(NEXT_STEP);
             }
             let before = self.work;
-            for Turn { path, .. } in self.cluster.index.leavers(self.cluster, &entry, usize::MAX) {
+            for Ticket { path, .. } in self.cluster.index.leavers(self.cluster, &entry, usize::MAX) {
                 if is_temporary(self.cluster, &path) {
                     self.end_with_its_group(&path, &mut left_on);
                 } else if !takes_too_many_along(self.cluster, &path, &mut too_long) {
@@ -62,7 +62,7 @@ impl Change<'_> {
     }
 
     /// Moves runs off drained nodes, and tries each of them.
-    pub fn go_on_draining(&mut self) {
+    pub fn try_every_move(&mut self) {
         let drained = self.cluster.nodes.values().filter(|node| node.drained);
         let mut runs: Vec<Path> = drained.flat_map(|node| runs_on(node)).collect();
         runs.sort_by_key(Path::depth); // A group before what lies deeper in it.
@@ -94,7 +94,7 @@ impl Change<'_> {
             without_room.extend(whole);
             return;
         }
-        let Moving { leaving, needing } = moving_with(self.cluster, path);
+        let MovePlan { leaving, needing } = moving_with(self.cluster, path);
         let needing: Vec<Path> = needing.into_iter().filter(|path| !has_place(self.view(), path)).collect();
         let ways_back = needing.iter().any(|path| keeps_way_back(self.cluster, path));
         if self.find_places(needing).is_err() {
@@ -104,7 +104,7 @@ impl Change<'_> {
         self.work += leaving.len() * CHILD;
         self.room_changed |= ways_back; // Who stays on the drained node may be waited for by one that fits there now.
         for path in &leaving {
-            self.take_away(path, StopReason::Drain);
+            self.evict(path, StopReason::Drain);
         }
     }
 
@@ -119,12 +119,12 @@ impl Change<'_> {
         let left_on =
             beside.map(|group| &*left_on.entry(group.clone()).or_insert_with(|| left_of(self.cluster, &group)));
         if left_on.is_none_or(|nodes| !nodes.contains(&run.node)) {
-            self.take_away(path, StopReason::Drain);
+            self.evict(path, StopReason::Drain);
         }
     }
 
     /// Moves what waits for its sake, or is apart, and can go to one node. Called after each look for places.
-    pub fn go_on_gathering(&mut self) {
+    pub fn gather_colocated(&mut self) {
         let waiting = std::mem::take(&mut self.to_gather);
         let apart = self.apart_with_room();
         for by in waiting.iter().chain(&apart) {
@@ -153,7 +153,7 @@ impl Change<'_> {
     }
 
     fn gather(&mut self, by: &Path) {
-        let Some(whole) = Whole::of(self.cluster, by) else { return };
+        let Some(whole) = ColocatedSet::of(self.cluster, by) else { return };
         let Some((node, session)) = whole.destination() else { return };
         let is_there = |run: &Run| run.node == node && run.session == session;
         let leaving: Vec<Path> =
@@ -168,10 +168,10 @@ impl Change<'_> {
         let waits_in_turn: Vec<Path> =
             needing.iter().filter(|path| is_placed_in_turn(self.cluster, path)).cloned().collect();
         for path in &needing {
-            self.keep_place(path, node.clone(), session);
+            self.reserve(path, node.clone(), session);
         }
         for path in &leaving {
-            self.take_away(path, StopReason::Move);
+            self.evict(path, StopReason::Move);
         }
         for path in &waits_in_turn {
             self.stand_down(path); // What starts before it may just have been asked to move.
@@ -180,7 +180,7 @@ impl Change<'_> {
     }
 
     /// A run has to end because its node goes or is drained, or has no room for all that it stays together with: alone, or with the group that it belongs to, in that one's order.
-    pub fn take_away(&mut self, path: &Path, reason: StopReason) {
+    pub fn evict(&mut self, path: &Path, reason: StopReason) {
         // What is being stopped already, or by its group in its turn, needs no further word.
         if self.cluster.run(path).is_none_or(|run| run.stopping.is_some()) || is_taken_down_with(self.cluster, path) {
             return;
@@ -197,7 +197,7 @@ impl Change<'_> {
 }
 
 /// What a move off a drained node takes.
-pub(crate) struct Moving {
+pub(crate) struct MovePlan {
     /// The runs that leave together.
     pub leaving: BTreeSet<Path>,
     /// The processes that need places first: these, and what their groups take down that cannot start again where it is.
@@ -206,7 +206,7 @@ pub(crate) struct Moving {
 
 /// The run at `path`, all on drained nodes that stays together with it, and all that the groups of these take along; and so on,
 /// for each that joins. What stays together and does not run yet needs its place there too.
-pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> Moving {
+pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
     let (mut leaving, mut needing) = (BTreeSet::new(), BTreeSet::new());
     // Whose others have joined: what stays together, and what a group takes along, is walked once and not for each of it.
     let (mut together, mut taken_along) = (BTreeSet::new(), BTreeSet::new());
@@ -240,7 +240,7 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> Moving {
             taken_along.insert(with);
         }
     }
-    Moving { leaving, needing: needing.into_iter().collect() }
+    MovePlan { leaving, needing: needing.into_iter().collect() }
 }
 
 /// Whether a member of a `rest_for_one` group and the members after it need more slots than the whole cluster has free.

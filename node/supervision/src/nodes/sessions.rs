@@ -9,18 +9,18 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{Observation, SessionRequest};
 
 use crate::command::{Done, EventKind, Outcome};
-use crate::endings::causes::Over;
+use crate::endings::causes::RunEnd;
 use crate::nodes::loss::is_ending;
-use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Node, ProcessPhase, Run, Session, Stage, StopReason};
 use crate::state::text::human;
+use crate::state::transition::Transition;
 
 /// Nodes that a cluster can know.
 pub const MAX_NODES: usize = 10_000;
 /// Where no node was up, what waits is placed so much after the first one came back, so that it is spread over those that come with it.
 const RETURN_TOGETHER: Duration = Duration::from_secs(1);
 
-impl Change<'_> {
+impl Transition<'_> {
     /// A runner asks for a session: grants it, and ends those that it proves over.
     pub fn grant_session(&mut self, mut request: SessionRequest) -> Outcome {
         let name = request.node.clone();
@@ -59,11 +59,11 @@ impl Change<'_> {
         sessions.insert(id, session);
         let labels = labels.into_iter().collect();
         let node = Node { address, role, labels, slots, pid, current: Some(id), drained, sessions, losses, rules: 0 };
-        self.counted.void();
+        self.counted.clear();
         let others_may_come = others_may_come(self.cluster, &name);
         self.cluster.nodes.insert(name.clone(), Arc::new(node));
         self.room_changed = true;
-        self.keep_room_for_braked(&name, self.cluster.timers.clone().iter().map(|(_, path)| path));
+        self.reserve_for_braked(&name, self.cluster.timers.clone().iter().map(|(_, path)| path));
         if others_may_come {
             self.hold_back_what_waits(RETURN_TOGETHER);
         }
@@ -105,14 +105,14 @@ impl Change<'_> {
                 // A run whose lease has expired ends as lost, even if its step has not come yet.
                 let counts = |run: &Run| run.keep || !self.cluster.is_unreachable(run);
                 if let Some(run) = run_of(self.cluster, &path, incarnation, node, id).filter(counts) {
-                    self.run_over(&path, run, Over::Exited { exit, started });
+                    self.run_over(&path, run, RunEnd::Exited { exit, started });
                     self.stop_next_run(&path, node, id);
                 }
             }
             Observation::NeverStarted { path, incarnation } => {
                 let run = run_of(self.cluster, &path, incarnation, node, id).filter(|run| run.stopping.is_some());
                 if let Some(run) = run {
-                    self.run_over(&path, run, Over::NeverStarted);
+                    self.run_over(&path, run, RunEnd::NeverStarted);
                     self.stop_next_run(&path, node, id);
                 }
             }

@@ -7,15 +7,15 @@ use imbl::OrdSet;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::command::EventKind;
-use crate::state::change::Change;
 use crate::state::cluster::StopReason;
 use crate::state::deferred::{Departure, DepartureKind};
 use crate::state::steps::{CHILD, children_per_step};
 use crate::state::subtree::within;
+use crate::state::transition::Transition;
 use crate::tree::stopping::stops_side_by_side;
 use crate::versions::RULES_3;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// A node announces its shutdown.
     pub(super) fn leaving(&mut self, name: &NodeName, id: SessionId) {
         let Some(session) = self.session(name, id) else { return };
@@ -53,7 +53,7 @@ impl Change<'_> {
         }
         for tree in runs.iter().map(Path::tree).collect::<BTreeSet<_>>() {
             let Some(next) = self.next_to_stop(Path::root(&tree), &departure.node, departure.session) else { continue };
-            within(&runs, &next).for_each(|run| self.take_away(run, StopReason::Shutdown));
+            within(&runs, &next).for_each(|run| self.evict(run, StopReason::Shutdown));
         }
     }
 
@@ -87,7 +87,7 @@ impl Change<'_> {
         if within(&runs, &next).nth(children_per_step(self.cluster)).is_some() {
             return self.stop_last_runs(name, id);
         }
-        within(&runs, &next).for_each(|run| self.take_away(run, StopReason::Shutdown));
+        within(&runs, &next).for_each(|run| self.evict(run, StopReason::Shutdown));
     }
 
     /// The last process or pool below `at` that runs under a session.

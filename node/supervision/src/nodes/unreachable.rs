@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   s1 ── its lease ends ──► s1 is silent ── Kept, said under s2 ──► the same run, under s2
-//!                              └── its report, an obituary, a proof by its node, an operator's oath ──► ended
+//!                              └── its report, an obituary, a proof by its node, `node remove --dead` ──► ended
 //! ```
 //!
 //! *What may run is state* holds as ever: the run stays assigned until an entry ends it, and nothing is started in its place
@@ -19,10 +19,10 @@ use pando_protocol::session::Ending;
 use crate::command::EventKind;
 
 use crate::nodes::loss::is_ending;
-use crate::state::change::Change;
 use crate::state::cluster::{ProcessPhase, Run};
+use crate::state::transition::Transition;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// A runner says under its session what is left of its older ones: that goes on under this one, all else is over.
     pub fn take_over(&mut self, name: &NodeName, id: SessionId, former: &[SessionId], left: &[Ending]) {
         let left: BTreeSet<&Ending> = left.iter().collect();

@@ -9,16 +9,16 @@ use crate::command::EventKind;
 use crate::placement::choice::{choose, has_place};
 use crate::placement::drained::{beside_those_that_wait_for_it, has_way_back, keeps_way_back, ways_back};
 use crate::placement::reservations::no_place;
-use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, Stage};
-use crate::state::groups::{Kind, colocated_by, processes_to_start, stays_with};
+use crate::state::groups::{Requirements, colocated_by, processes_to_start, stays_with};
 use crate::state::queries::is_drained;
 use crate::state::steps::CHILD;
 use crate::state::subtree::upwards;
 use crate::state::text::human;
+use crate::state::transition::Transition;
 use crate::versions::RULES_3;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Places a child or group that waits, or notes why it has no place.
     pub fn place(&mut self, path: &Path) {
         let placed = match self.cluster.process(path) {
@@ -38,7 +38,7 @@ impl Change<'_> {
             Some(kept) if has_place => kept,
             kept => match (self.choose_node_once(path), kept) {
                 (Err(reason), Some((node, session))) if keeps_way_back && !has_way_back => {
-                    self.keep_place(path, node, session); // Others that it stays with are elsewhere, for now.
+                    self.reserve(path, node, session); // Others that it stays with are elsewhere, for now.
                     return Err(reason);
                 }
                 (chosen, kept) => {
@@ -65,7 +65,7 @@ impl Change<'_> {
         if let Some(first) = first_to_ask(self.cluster, path) {
             self.choose_node_once(&first).map_err(|reason| no_place(&first, &reason))?;
         }
-        self.keep_places(path)?;
+        self.reserve_for_group(path)?;
         self.room_changed = true; // What waits before these may go back with them, so that they need not wait for it.
         self.stop_waiting(path);
         self.set_group(path, Group::Starting);
@@ -74,7 +74,7 @@ impl Change<'_> {
 
     /// The node that should run a child, or what it waits for: of those that need the same, one is asked until room is freed.
     pub fn choose_node_once(&mut self, path: &Path) -> Result<(NodeName, SessionId), String> {
-        let Some(kind) = Kind::of(self.cluster, path) else { return choose(self.view(), path) };
+        let Some(kind) = Requirements::of(self.cluster, path) else { return choose(self.view(), path) };
         if let Some(reason) = self.without_room.get(&kind) {
             return Err(reason.clone());
         }

@@ -9,15 +9,15 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::placement::colocation::colocation;
 use crate::placement::fit::{has_labels, has_room, obstacle, rank, takes};
-use crate::state::cluster::{Cluster, DownReason, Node, Place, Process, ProcessPhase, Run};
-use crate::state::colocated::View;
+use crate::state::cluster::{Cluster, DownReason, Node, Process, ProcessPhase, Reservation, Run};
+use crate::state::colocated::CachedView;
 use crate::state::groups::colocated_by;
 use crate::state::queries::{free, is_drained};
 use crate::state::subtree::name_below;
 
 /// The node that should run the child at `path`, with its session; or what the child waits for, in a sentence that names the
 /// nodes and what each lacks. Room that is kept for others is taken.
-pub fn choose(view: View<'_>, path: &Path) -> Result<(NodeName, SessionId), String> {
+pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId), String> {
     let cluster = view.cluster;
     let Some(process) = cluster.process(path) else { return Err("it is no process".into()) };
     let colocation = LazyCell::new(|| colocation(view, path)); // Where no node has room, none needs to be asked about others.
@@ -43,7 +43,7 @@ pub fn choose(view: View<'_>, path: &Path) -> Result<(NodeName, SessionId), Stri
 }
 
 /// The best node for a running child, if the child is spread better there than on `here` and loses no preferred label.
-pub(crate) fn better_spread(view: View<'_>, path: &Path, here: &NodeName) -> Option<(NodeName, SessionId)> {
+pub(crate) fn better_spread(view: CachedView<'_>, path: &Path, here: &NodeName) -> Option<(NodeName, SessionId)> {
     let (spec, best) = (&view.cluster.process(path)?.spec, choose(view, path).ok()?);
     let nodes = [here, &best.0].map(|name| (name, view.cluster.nodes[name].as_ref()));
     let preferred = nodes.map(|(_, node)| spec.place.prefer.intersection(&node.labels).count());
@@ -52,7 +52,7 @@ pub(crate) fn better_spread(view: View<'_>, path: &Path, here: &NodeName) -> Opt
 }
 
 /// Whether a node that did not refuse a child in this round can take it now, and nobody has to go along.
-pub(crate) fn fits_elsewhere_alone(view: View<'_>, path: &Path) -> bool {
+pub(crate) fn fits_elsewhere_alone(view: CachedView<'_>, path: &Path) -> bool {
     let Some(process) = view.cluster.process(path) else { return false };
     let colocation = colocation(view, path);
     let together = |name: &NodeName, node: &Node| colocation.as_ref().is_none_or(|all| all.fits(name, node));
@@ -89,13 +89,13 @@ pub(crate) fn nothing_fits(
 }
 
 /// Whether a node could take the child at `path` under this session, were it not drained.
-pub fn can_return(view: View<'_>, path: &Path, name: &NodeName, session: SessionId) -> bool {
+pub fn can_return(view: CachedView<'_>, path: &Path, name: &NodeName, session: SessionId) -> bool {
     let lets = |node| colocation(view, path).is_none_or(|all| all.lets_return_to(name, node));
     can_return_alone(view, path, name, session) && view.cluster.nodes.get(name).is_some_and(|node| lets(node))
 }
 
 /// The same, wherever others are that the child stays together with: those may come back, too.
-pub fn can_return_alone(view: View<'_>, path: &Path, name: &NodeName, session: SessionId) -> bool {
+pub fn can_return_alone(view: CachedView<'_>, path: &Path, name: &NodeName, session: SessionId) -> bool {
     let Some(node) = view.cluster.nodes.get(name).filter(|node| node.current == Some(session)) else { return false };
     let Some(process) = view.cluster.process(path) else { return false };
     has_labels(node, &process.spec) && has_room(node, &process.spec)
@@ -108,7 +108,7 @@ pub(crate) fn fitting(cluster: &Cluster, path: &Path) -> usize {
 }
 
 /// How many nodes could take all that the child at `path` stays together with; `None` where it does not.
-pub(crate) fn fitting_all(view: View<'_>, path: &Path) -> Option<usize> {
+pub(crate) fn fitting_all(view: CachedView<'_>, path: &Path) -> Option<usize> {
     let colocation = colocation(view, path)?;
     let fits = nodes_that_fit(view.cluster, view.cluster.process(path)?, |name, node| colocation.fits(name, node));
     Some(fits.map_or(0, |nodes| nodes.len()))
@@ -155,25 +155,25 @@ fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
 
 /// Whether a child whose run ended can be restarted where it ran: on a drained node only where no other could take it. A
 /// move may wait for room, a restart must not.
-pub(crate) fn can_stay(view: View<'_>, path: &Path, run: &Run) -> bool {
+pub(crate) fn can_stay(view: CachedView<'_>, path: &Path, run: &Run) -> bool {
     let could_leave = || has_place(view, path) || choose(view, path).is_ok();
     can_return(view, path, &run.node, run.session) && !(is_drained(view.cluster, &run.node) && could_leave())
 }
 
 /// Whether room is kept for a child that can be used: its node takes work, and the others that it stays with are there.
-pub(crate) fn has_place(view: View<'_>, path: &Path) -> bool {
-    is_kept(view, path, false)
+pub(crate) fn has_place(view: CachedView<'_>, path: &Path) -> bool {
+    is_reserved(view, path, false)
 }
 
 /// Whether usable room is kept for a child: on a drained node, or on one that takes work.
-pub fn is_kept(view: View<'_>, path: &Path, on_drained: bool) -> bool {
-    let Some(place) = kept_on(view.cluster, path, on_drained) else { return false };
+pub fn is_reserved(view: CachedView<'_>, path: &Path, on_drained: bool) -> bool {
+    let Some(place) = reserved_on(view.cluster, path, on_drained) else { return false };
     let anchor = colocation(view, path).and_then(|together| together.anchor);
     anchor.is_none_or(|anchor| anchor == place.node)
 }
 
 /// The room that is kept for a child under the current session of a node: of one that is drained, or of one that takes work.
-pub(crate) fn kept_on<'a>(cluster: &'a Cluster, path: &Path, drained: bool) -> Option<&'a Place> {
+pub(crate) fn reserved_on<'a>(cluster: &'a Cluster, path: &Path, drained: bool) -> Option<&'a Reservation> {
     let place = cluster.process(path)?.place.as_ref()?;
     let node = cluster.nodes.get(&place.node)?;
     (node.current == Some(place.session) && node.drained == drained).then_some(place)

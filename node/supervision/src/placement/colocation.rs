@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use pando_protocol::ids::{NodeName, Path};
 
 use crate::placement::fit::{has_labels, lacking_labels};
-use crate::placement::gathering::Whole;
+use crate::placement::gathering::ColocatedSet;
 use crate::state::cluster::{Cluster, Node, Process, ProcessPhase};
-use crate::state::colocated::{Anchor, Together, View, only_node, standing};
+use crate::state::colocated::{Anchor, CachedView, Together, only_node, whereabouts};
 use crate::state::groups::colocated_by;
 use crate::state::queries::free;
 
@@ -28,11 +28,11 @@ pub(crate) struct Colocation<'a> {
     /// where it is open.
     pub to_come: Vec<&'a Process>,
     /// All of it, where it runs already and may have to move: looked at once, for whoever asks what each node lacks.
-    whole: OnceCell<Option<Whole<'a>>>,
+    whole: OnceCell<Option<ColocatedSet<'a>>>,
 }
 
 /// What keeps the child at `path` together with others; `None` where nothing does.
-pub(crate) fn colocation<'a>(view: View<'a>, path: &Path) -> Option<Colocation<'a>> {
+pub(crate) fn colocation<'a>(view: CachedView<'a>, path: &Path) -> Option<Colocation<'a>> {
     let by = colocated_by(view.cluster, path)?;
     if let Some(node) = only_node(view.cluster, &by, path) {
         let (left_on, to_come, whole) = Default::default();
@@ -54,7 +54,7 @@ impl Colocation<'_> {
         }
         let by = &self.by;
         if let Some(anchor) = &self.anchor {
-            let whole = self.whole.get_or_init(|| Whole::of(self.cluster, by)).as_ref();
+            let whole = self.whole.get_or_init(|| ColocatedSet::of(self.cluster, by)).as_ref();
             return Some(match whole.map(|whole| (whole.obstacle(name, node), whole.awaits())) {
                 Some((Some(obstacle), _)) => obstacle,
                 Some((None, Some(awaits))) => format!("can take all of {by} once {awaits}"),
@@ -116,7 +116,7 @@ impl Together {
         };
         let (mut left_on, mut to_come) = (BTreeSet::new(), Vec::new());
         for (of, known) in self.processes.iter().filter(|_| anchor.is_none()) {
-            let itself = (of == path).then(|| standing(cluster, path, false));
+            let itself = (of == path).then(|| whereabouts(cluster, path, false));
             let known = itself.as_ref().unwrap_or(known);
             left_on.extend(known.left_on.iter().cloned());
             to_come.extend(cluster.process(of).filter(|_| known.is_to_come));

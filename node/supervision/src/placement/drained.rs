@@ -7,22 +7,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
-use crate::placement::choice::{can_return, can_return_alone, is_kept, kept_on};
+use crate::placement::choice::{can_return, can_return_alone, is_reserved, reserved_on};
 use crate::placement::colocation::colocation;
 use crate::state::cluster::{Cluster, Group};
-use crate::state::colocated::View;
+use crate::state::colocated::CachedView;
 use crate::state::groups::{collect, colocated_by};
 use crate::state::queries::is_startable;
 
 /// Whether the room that is kept for a child is on a drained node, and nothing but the drain is in the way: it goes there
 /// where no other node can take it.
-pub(crate) fn has_way_back(view: View<'_>, path: &Path) -> bool {
-    is_kept(view, path, true)
+pub(crate) fn has_way_back(view: CachedView<'_>, path: &Path) -> bool {
+    is_reserved(view, path, true)
 }
 
 /// Whether room is kept for a child on a drained node, be it that others it stays with are elsewhere for now.
 pub(crate) fn keeps_way_back(cluster: &Cluster, path: &Path) -> bool {
-    kept_on(cluster, path, true).is_some()
+    reserved_on(cluster, path, true).is_some()
 }
 
 /// The children for which a drained node keeps room.
@@ -33,15 +33,15 @@ pub(crate) fn ways_back(cluster: &Cluster) -> impl Iterator<Item = &Path> {
 
 /// The drained node to which a child goes back.
 fn goes_back_to<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a NodeName> {
-    kept_on(cluster, path, true).map(|place| &place.node)
+    reserved_on(cluster, path, true).map(|place| &place.node)
 }
 
 /// Those of these that go back to their drained nodes, where nothing but the drain is in the way. What stays together is asked for once.
-pub(crate) fn going_back<'a>(view: View<'_>, starting: &'a [Path]) -> BTreeSet<&'a Path> {
+pub(crate) fn going_back<'a>(view: CachedView<'_>, starting: &'a [Path]) -> BTreeSet<&'a Path> {
     let cluster = view.cluster;
     let mut anchors: BTreeMap<Path, Option<NodeName>> = BTreeMap::new();
     let goes_back = |path: &&Path| {
-        let Some(place) = kept_on(cluster, path, true) else { return false };
+        let Some(place) = reserved_on(cluster, path, true) else { return false };
         let Some(by) = colocated_by(cluster, path) else { return true };
         let anchor = anchors.entry(by).or_insert_with(|| colocation(view, path).and_then(|together| together.anchor));
         anchor.as_ref().is_none_or(|anchor| *anchor == place.node)
@@ -51,7 +51,7 @@ pub(crate) fn going_back<'a>(view: View<'_>, starting: &'a [Path]) -> BTreeSet<&
 
 /// Room for what starts in a group, however deep in it, beside those which go back to a drained node once it is their turn: they
 /// would wait for it.
-pub(crate) fn beside_those_that_wait_for_it(view: View<'_>, path: &Path) -> Option<(NodeName, SessionId)> {
+pub(crate) fn beside_those_that_wait_for_it(view: CachedView<'_>, path: &Path) -> Option<(NodeName, SessionId)> {
     if !has_room_on_a_drained_node(view.cluster, path) {
         return None;
     }
@@ -64,7 +64,7 @@ pub(crate) fn beside_those_that_wait_for_it(view: View<'_>, path: &Path) -> Opti
 }
 
 /// Room on a drained node to which others go back that a child stays together with.
-pub(crate) fn beside_those_it_stays_with(view: View<'_>, path: &Path) -> Option<(NodeName, SessionId)> {
+pub(crate) fn beside_those_it_stays_with(view: CachedView<'_>, path: &Path) -> Option<(NodeName, SessionId)> {
     has_room_on_a_drained_node(view.cluster, path).then_some(())?;
     let colocation = colocation(view, path)?;
     first_to_return_to(view, path, colocation.left_behind_on())
@@ -72,7 +72,7 @@ pub(crate) fn beside_those_it_stays_with(view: View<'_>, path: &Path) -> Option<
 
 /// Room on a drained node to which others of its group go back: of use for a child that stays together with nobody, or with
 /// none that goes back elsewhere.
-pub(crate) fn beside_its_group(view: View<'_>, path: &Path, starting: &[Path]) -> Option<(NodeName, SessionId)> {
+pub(crate) fn beside_its_group(view: CachedView<'_>, path: &Path, starting: &[Path]) -> Option<(NodeName, SessionId)> {
     let cluster = view.cluster;
     has_room_on_a_drained_node(cluster, path).then_some(())?;
     let colocation = colocation(view, path);
@@ -95,7 +95,7 @@ fn has_room_on_a_drained_node(cluster: &Cluster, path: &Path) -> bool {
 }
 
 fn first_to_return_to<'n>(
-    view: View<'_>,
+    view: CachedView<'_>,
     path: &Path,
     nodes: impl IntoIterator<Item = &'n NodeName>,
 ) -> Option<(NodeName, SessionId)> {

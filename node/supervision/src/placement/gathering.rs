@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::placement::fit::{lacking_labels, rank};
-use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Node, Process, Run};
 use crate::state::groups::{is_apart, is_taken_down_with, restarting_with};
 use crate::state::queries::{free, goes_on, has_its_last_run, is_to_run};
+use crate::state::transition::Transition;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Notes what a new spec wants on one node and is not: it moves as soon as one can take all of it.
     pub fn note_apart(&mut self, root: &Path) {
         for by in self.cluster.walk(root) {
@@ -25,7 +25,7 @@ impl Change<'_> {
 }
 
 /// All that a supervisor keeps together, as far as it runs or is to run.
-pub(crate) struct Whole<'a> {
+pub(crate) struct ColocatedSet<'a> {
     cluster: &'a Cluster,
     by: Path,
     pub running: Vec<(Path, &'a Run)>,
@@ -35,7 +35,7 @@ pub(crate) struct Whole<'a> {
     awaits: Option<String>,
 }
 
-impl<'a> Whole<'a> {
+impl<'a> ColocatedSet<'a> {
     /// `None` where nothing of it runs, or it is to stop: then nothing has to move.
     pub fn of(cluster: &'a Cluster, by: &Path) -> Option<Self> {
         if !goes_on(cluster, by) || is_taken_down_with(cluster, by) {

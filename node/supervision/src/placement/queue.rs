@@ -6,17 +6,17 @@ use std::time::Duration;
 use pando_protocol::ids::{Path, TreeName};
 
 use crate::command::EventKind;
-use crate::state::change::Change;
 use crate::state::cluster::{Body, Group, Pending, Process, ProcessPhase, Supervisor, SupervisorPhase};
+use crate::state::transition::Transition;
 use crate::versions::RULES_3;
 
 /// The longest queue whose entries get a timer each when they are held back. A longer queue is paused as a whole.
 const HELD_BACK_ONE_BY_ONE: usize = 1_000;
 
 /// Children of one tree that begin to wait together and have an event each; more have one for all of them.
-const WAITING_TOLD_ONE_BY_ONE: usize = 8;
+const ANNOUNCED_ONE_BY_ONE: usize = 8;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Puts a child into the queue for a place, not before `after` from now.
     pub fn wait_for_place(&mut self, path: &Path, after: Duration) {
         let not_before = self.now().saturating_add(after);
@@ -98,7 +98,7 @@ impl Change<'_> {
 
     /// Tells who began to wait in this change. What waits for something else than before is no news: else each change of a node would
     /// be one for each child that waits, and no room would be left among the events for any other story.
-    pub fn tell_who_waits(&mut self) {
+    pub fn announce_waiting(&mut self) {
         if self.begin_to_wait.is_empty() {
             return;
         }
@@ -111,7 +111,7 @@ impl Change<'_> {
         }
         for (tree, waiting) in of_trees {
             if let [(first, reason), ..] = waiting.as_slice()
-                && waiting.len() > WAITING_TOLD_ONE_BY_ONE
+                && waiting.len() > ANNOUNCED_ONE_BY_ONE
             {
                 let text = format!("{} children of tree {tree} wait; {first}: {reason}", waiting.len());
                 self.event(EventKind::ChildWaiting, Some(&Path::root(&tree)), None, text);

@@ -11,21 +11,21 @@ use crate::placement::choice::{can_return, can_return_alone, choose, fitting, fi
 use crate::placement::drained::{
     beside_its_group, beside_those_it_stays_with, going_back, keeps_way_back, waiting_for,
 };
-use crate::state::change::Change;
-use crate::state::cluster::{Cluster, Place, Run};
-use crate::state::colocated::View;
+use crate::state::cluster::{Cluster, Reservation, Run};
+use crate::state::colocated::CachedView;
 use crate::state::groups::{colocated_by, processes_to_start};
 use crate::state::queries::is_drained;
 use crate::state::steps::CHILD;
 use crate::state::subtree::within;
+use crate::state::transition::Transition;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Keeps room on a node for the next run of a child.
-    pub fn keep_place(&mut self, path: &Path, node: NodeName, session: SessionId) {
+    pub fn reserve(&mut self, path: &Path, node: NodeName, session: SessionId) {
         self.take_place(path);
         let process = self.process(path);
         let slots = process.spec.slots;
-        process.place = Some(Place { node: node.clone(), session, slots });
+        process.place = Some(Reservation { node: node.clone(), session, slots });
         self.cluster.update_spread(path);
         if let Some(session) = self.session(&node, session) {
             session.kept.insert(path.clone());
@@ -35,29 +35,29 @@ impl Change<'_> {
 
     /// Keeps the room that a run took which has just ended, where its node can take the next one too; on a drained node as a
     /// way back. One that has a place already goes there.
-    pub fn keep_place_of(&mut self, path: &Path, run: &Run) {
+    pub fn reserve_same_node(&mut self, path: &Path, run: &Run) {
         if !has_place(self.view(), path) && can_return(self.view(), path, &run.node, run.session) {
-            self.keep_place(path, run.node.clone(), run.session);
+            self.reserve(path, run.node.clone(), run.session);
         }
     }
 
     /// The same for a child on its own, which needs it on a drained node only: elsewhere it was placed already. Wherever those are
     /// that it stays together with: they may come back, too.
-    pub fn keep_way_back(&mut self, path: &Path, run: &Run) {
+    pub fn reserve_way_back(&mut self, path: &Path, run: &Run) {
         let is_needed = is_drained(self.cluster, &run.node) && !has_place(self.view(), path);
         if is_needed && can_return_alone(self.view(), path, &run.node, run.session) {
-            self.keep_place(path, run.node.clone(), run.session);
+            self.reserve(path, run.node.clone(), run.session);
         }
     }
 
     /// The room that was kept for a child. From here on it is not kept any more.
     pub fn take_place(&mut self, path: &Path) -> Option<(NodeName, SessionId)> {
         self.cluster.process(path)?.place.as_ref()?;
-        let Place { node, session, slots } = self.process(path).place.take()?;
+        let Reservation { node, session, slots } = self.process(path).place.take()?;
         self.cluster.update_spread(path);
-        if let Some(standing) = self.session(&node, session) {
-            standing.kept.remove(path);
-            standing.used -= slots;
+        if let Some(session) = self.session(&node, session) {
+            session.kept.remove(path);
+            session.used -= slots;
         }
         Some((node, session))
     }
@@ -95,7 +95,7 @@ impl Change<'_> {
     ///
     /// # Errors
     /// What is missing. Then no room is kept for the group but ways back, which are of no use to others.
-    pub fn keep_places(&mut self, group: &Path) -> Result<(), String> {
+    pub fn reserve_for_group(&mut self, group: &Path) -> Result<(), String> {
         let starting = processes_to_start(self.cluster, group);
         let waiting = waiting_for(self.cluster, group);
         for path in &starting {
@@ -104,7 +104,7 @@ impl Change<'_> {
             }
         }
         let place = |path: &Path| Some((path.clone(), self.cluster.process(path)?.place.clone()?));
-        let former: BTreeMap<Path, Place> = starting.iter().filter_map(place).collect();
+        let former: BTreeMap<Path, Reservation> = starting.iter().filter_map(place).collect();
         let without = starting.iter().filter(|path| !has_place(self.view(), path)).cloned().collect();
         let found = self.find_places(without).or_else(|reason| {
             let goes_back = waiting.iter().any(|path| keeps_way_back(self.cluster, path))
@@ -128,10 +128,10 @@ impl Change<'_> {
     }
 
     /// Gives up what a child was found a moment ago, without a word: nobody was refused for its sake. What it had before it has again.
-    fn give_back_place(&mut self, path: &Path, former: Option<&Place>) {
+    fn give_back_place(&mut self, path: &Path, former: Option<&Reservation>) {
         self.take_place(path);
-        if let Some(Place { node, session, .. }) = former {
-            self.keep_place(path, node.clone(), *session);
+        if let Some(Reservation { node, session, .. }) = former {
+            self.reserve(path, node.clone(), *session);
         }
     }
 
@@ -157,13 +157,13 @@ impl Change<'_> {
         for path in in_order_of_choice(self.view(), paths) {
             match pick(self, &path) {
                 Ok((node, session)) => {
-                    self.keep_place(&path, node, session);
+                    self.reserve(&path, node, session);
                     kept.push(path);
                 }
                 Err(reason) => {
                     // Those of a moment ago are given up without a word: nobody was refused for their sake.
                     kept.iter().for_each(|path| drop(self.take_place(path)));
-                    former.into_iter().for_each(|(path, node, session)| self.keep_place(&path, node, session));
+                    former.into_iter().for_each(|(path, node, session)| self.reserve(&path, node, session));
                     return Err(no_place(&path, &reason));
                 }
             }
@@ -203,7 +203,7 @@ fn with_place_below(cluster: &Cluster, path: &Path) -> Vec<Path> {
     sessions.flat_map(|session| within(&session.kept, path)).cloned().collect()
 }
 
-fn in_order_of_choice(view: View<'_>, paths: Vec<Path>) -> Vec<Path> {
+fn in_order_of_choice(view: CachedView<'_>, paths: Vec<Path>) -> Vec<Path> {
     if paths.len() < 2 {
         return paths;
     }

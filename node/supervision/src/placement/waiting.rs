@@ -10,14 +10,14 @@ use pando_protocol::ids::{NodeName, Path};
 
 use crate::placement::choice::can_return;
 use crate::placement::drained::ways_back;
-use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Group, Supervisor};
 use crate::state::deferred::Cooldown;
 use crate::state::groups::{colocated_by, stays_with};
-use crate::state::index::{Turn, lost_node, turn};
+use crate::state::index::{Ticket, lost_node, turn};
 use crate::state::queries::is_drained;
 use crate::state::steps::{NEXT_STEP, is_large};
 use crate::state::subtree::upwards;
+use crate::state::transition::Transition;
 use crate::versions::{RULES_3, RULES_4};
 
 /// What a child waits for if it fits a node and the queue is paused.
@@ -25,12 +25,12 @@ pub(crate) const ITS_TURN: &str = "its turn to be placed";
 /// The longest time for which a large group does not look for room after a failed try.
 const COOLDOWN: Duration = Duration::from_secs(1);
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Places the children and groups that began to wait, or whose delay ended.
     pub fn place_newcomers(&mut self) {
         if self.cluster.follows(RULES_3) && self.to_place.len() > 1 {
             let turns = self.to_place.iter().map(|(order, path)| turn(self.cluster, path, *order));
-            for Turn { order, path, .. } in turns.filter(|turn| !turn.yields).collect::<Vec<_>>() {
+            for Ticket { order, path, .. } in turns.filter(|turn| !turn.yields).collect::<Vec<_>>() {
                 self.to_place.remove(&(order, path.clone()));
                 self.place_newcomer(&path);
             }
@@ -111,7 +111,7 @@ impl Change<'_> {
 
     /// A lost node is back while the brake still holds some of its children. If other children wait too, they would take all its
     /// slots first, so the node keeps room for its own children.
-    pub fn keep_room_for_braked<'a>(&mut self, node: &NodeName, braked: impl Iterator<Item = &'a Path>) {
+    pub fn reserve_for_braked<'a>(&mut self, node: &NodeName, braked: impl Iterator<Item = &'a Path>) {
         let Some(session) = self.cluster.nodes.get(node).and_then(|node| node.current) else { return };
         if !self.cluster.follows(RULES_3) || self.cluster.head.brake <= self.now() || is_drained(self.cluster, node) {
             return;
@@ -124,7 +124,7 @@ impl Change<'_> {
             let waits = self.cluster.pending_at(path).is_some();
             let has_no_place = self.cluster.process(path).is_some_and(|process| process.place.is_none());
             if is_its_own && waits && has_no_place && can_return(self.view(), path, node, session) {
-                self.keep_place(path, node.clone(), session);
+                self.reserve(path, node.clone(), session);
             }
         }
     }

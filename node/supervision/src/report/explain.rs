@@ -9,7 +9,7 @@ use pando_protocol::view::{Explanation, State, TreeRow};
 
 use crate::report::start_failures;
 use crate::report::views::{rows, state};
-use crate::report::waiting::{Missing, awaited, is_back, waiting};
+use crate::report::waiting::{WaitReasons, awaited, is_back, waiting};
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, StopReason, Supervisor, SupervisorPhase,
     Then,
@@ -198,7 +198,7 @@ fn down_sentence(cluster: &Cluster, path: &Path, reason: DownReason) -> String {
 }
 
 fn next_sentence(cluster: &Cluster, path: &Path, member: &Member, row: &TreeRow, below: &[TreeRow]) -> String {
-    if let Some(waiting) = waiting(cluster, path, member, &mut Missing::default()) {
+    if let Some(waiting) = waiting(cluster, path, member, &mut WaitReasons::default()) {
         return match &member.body {
             Body::Supervisor(Supervisor { phase: SupervisorPhase::Failed(_), .. }) => {
                 format!("nothing, until an operator acts: `pando restart {path}`, or apply a new spec")
@@ -275,7 +275,7 @@ fn next_delay(member: &Member) -> String {
 }
 
 fn gives_up(cluster: &Cluster, path: &Path, member: &Member) -> String {
-    if member.is_down() || Missing::default().stops_before(cluster, path).is_some() {
+    if member.is_down() || WaitReasons::default().stops_before(cluster, path).is_some() {
         return String::new(); // It has, or nothing of it can crash at anybody's charge.
     }
     let Some(parent) = path.parent() else {

@@ -13,7 +13,7 @@ use pando_protocol::view::{
 use crate::command::Event;
 use crate::mail::Mailbox;
 use crate::report::start_failures::start_failures;
-use crate::report::waiting::{Missing, pending_for, turn, waiting};
+use crate::report::waiting::{WaitReasons, pending_for, turn, waiting};
 use crate::state::cluster::{
     Body, Cluster, DownReason, HistoryEntry, Hold, Member, Process, ProcessPhase, Run, Stage, Supervisor,
     SupervisorPhase,
@@ -46,7 +46,7 @@ fn root_paths(cluster: &Cluster) -> impl Iterator<Item = &Path> {
 pub(crate) fn rows(cluster: &Cluster, root: &Path) -> Vec<TreeRow> {
     let mut rows = Vec::new();
     if let Some(member) = cluster.member(root) {
-        let mut missing = Missing::default();
+        let mut missing = WaitReasons::default();
         rows.push(row(cluster, root, member, &mut missing));
         add_below(cluster, member, &mut rows, &mut missing);
     }
@@ -54,7 +54,7 @@ pub(crate) fn rows(cluster: &Cluster, root: &Path) -> Vec<TreeRow> {
 }
 
 /// Adds the rows below the member whose row is the last one, and puts their sums into that row.
-fn add_below(cluster: &Cluster, member: &Member, rows: &mut Vec<TreeRow>, missing: &mut Missing) {
+fn add_below(cluster: &Cluster, member: &Member, rows: &mut Vec<TreeRow>, missing: &mut WaitReasons) {
     let Body::Supervisor(supervisor) = &member.body else { return };
     let (own, mut sums) = (rows.len() - 1, Sums::default());
     rows.reserve(supervisor.children.len());
@@ -179,7 +179,7 @@ fn supervisor_verdict(row: &TreeRow, below: &Sums) -> Verdict {
     }
 }
 
-fn row(cluster: &Cluster, path: &Path, member: &Member, missing: &mut Missing) -> TreeRow {
+fn row(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReasons) -> TreeRow {
     let now = cluster.head.now;
     let run = cluster.run(path);
     let (pid, started) = run.map_or((None, None), |run| match run.stage {

@@ -8,24 +8,24 @@ use crate::nodes::moves::moving_with;
 use crate::placement::assignment::first_to_ask;
 use crate::placement::choice::{choose, nodes_that_fit, nothing_fits};
 use crate::placement::colocation::colocation;
-use crate::placement::gathering::Whole;
+use crate::placement::gathering::ColocatedSet;
 use crate::placement::reservations::no_place;
 use crate::placement::waiting::ITS_TURN;
 use crate::report::views::is_meant_to_run;
-use crate::state::change::Change;
 use crate::state::cluster::{
     Body, Cluster, Group, Member, Pending, Process, ProcessPhase, Run, Stage, Supervisor, SupervisorPhase,
 };
-use crate::state::groups::{Kind, colocated_by, group_of, moves_as_one};
+use crate::state::groups::{Requirements, colocated_by, group_of, moves_as_one};
 use crate::state::index::Sought;
 use crate::state::queries::{is_startable, is_temporary};
 use crate::state::subtree::upwards;
 use crate::state::text::human;
+use crate::state::transition::Transition;
 use crate::versions::RULES_3;
 
 /// What wholes miss that move as one, by what makes them one, and what stops in order: asked for once, and not once for each run.
 #[derive(Default)]
-pub(crate) struct Missing {
+pub(crate) struct WaitReasons {
     /// Why children and groups have no place.
     pub reasons: Reasons,
     /// Why a node cannot take those that stay together.
@@ -36,7 +36,7 @@ pub(crate) struct Missing {
     going_down: BTreeMap<Path, Option<Path>>,
 }
 
-impl Missing {
+impl WaitReasons {
     fn of_those_it_stays_with(&mut self, cluster: &Cluster, path: &Path) -> BTreeMap<NodeName, String> {
         let Some(by) = colocated_by(cluster, path) else { return BTreeMap::new() };
         let ask = || {
@@ -61,7 +61,7 @@ impl Missing {
 }
 
 /// What a run on a drained node waits for; `None` where it waits for nothing.
-pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut Missing) -> Option<String> {
+pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut WaitReasons) -> Option<String> {
     let run = cluster.run(path).filter(|run| run.stopping.is_none())?;
     cluster.nodes.get(&run.node).filter(|node| node.drained)?;
     if let Some(group) = group_of(cluster, path).filter(|_| is_temporary(cluster, path)) {
@@ -90,7 +90,7 @@ fn what_others_miss(cluster: &Cluster, path: &Path) -> String {
 /// What those that are to be on one node, and are not, wait for; `None` where there are no such.
 pub(crate) fn what_gathering_waits_for(cluster: &Cluster, by: &Path) -> Option<String> {
     const SHOWN: usize = 5;
-    let whole = Whole::of(cluster, by).filter(|_| cluster.apart.contains(by))?;
+    let whole = ColocatedSet::of(cluster, by).filter(|_| cluster.apart.contains(by))?;
     if let Some(awaits) = whole.awaits() {
         return Some(format!("all of it to be on one node, once {awaits}"));
     }
@@ -108,7 +108,7 @@ pub(crate) fn what_gathering_waits_for(cluster: &Cluster, by: &Path) -> Option<S
 /// The reasons that one report has computed so far.
 #[derive(Default)]
 pub(crate) struct Reasons {
-    of_processes: BTreeMap<Kind, Option<String>>,
+    of_processes: BTreeMap<Requirements, Option<String>>,
     of_groups: BTreeMap<Path, Option<String>>,
 }
 
@@ -127,7 +127,10 @@ impl Reasons {
     }
 
     fn of_process(&mut self, cluster: &Cluster, path: &Path) -> Option<String> {
-        self.of_processes.entry(Kind::of(cluster, path)?).or_insert_with(|| choose(cluster.into(), path).err()).clone()
+        self.of_processes
+            .entry(Requirements::of(cluster, path)?)
+            .or_insert_with(|| choose(cluster.into(), path).err())
+            .clone()
     }
 
     fn of_group(&mut self, cluster: &Cluster, group: Path) -> Option<String> {
@@ -136,14 +139,14 @@ impl Reasons {
         }
         let of_first =
             first_to_ask(cluster, &group).and_then(|first| Some(no_place(&first, &self.of_process(cluster, &first)?)));
-        let reason = of_first.or_else(|| Change::new(&mut cluster.clone(), 0).keep_places(&group).err());
+        let reason = of_first.or_else(|| Transition::new(&mut cluster.clone(), 0).reserve_for_group(&group).err());
         self.of_groups.insert(group, reason.clone());
         reason
     }
 }
 
 /// What a member that is unfinished waits for. `missing` is what moves were found to wait for already.
-pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: &mut Missing) -> Option<String> {
+pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReasons) -> Option<String> {
     let now = cluster.head.now;
     if let Some(pending) = pending_for(cluster, path) {
         return Some(match &pending.waits_for {

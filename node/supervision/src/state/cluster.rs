@@ -14,21 +14,21 @@ use pando_protocol::session::NodeRole;
 use pando_protocol::spec::{Label, TreeSpec};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Event, Standing};
+use crate::command::{Event, Leadership};
 use crate::probes::look;
 use crate::state::deferred::{Cooldown, Departure};
 use crate::state::index::Index;
 use crate::state::mailbox::{Delivery, Mailbox};
 
-pub use crate::state::replies::Replies;
+pub use crate::state::replies::ClientReplies;
 
 mod children;
 mod member;
 
 pub use children::{Children, Tail};
 pub use member::{
-    Body, DownReason, Group, Handover, HistoryEntry, Hold, Member, Pending, Place, Process, ProcessPhase, Refusal, Run,
-    Stage, StopReason, Supervisor, SupervisorPhase, Then,
+    Body, DownReason, Group, Handover, HistoryEntry, Hold, Member, Pending, Process, ProcessPhase, Refusal,
+    Reservation, Run, Stage, StopReason, Supervisor, SupervisorPhase, Then,
 };
 
 /// The replicated state.
@@ -97,7 +97,7 @@ pub struct Head {
     #[serde(default, with = "pando_protocol::added::MessageNumbers")]
     pub message_numbers: u64,
     /// Who leads and who votes, as it was told last.
-    pub standing: Arc<Standing>,
+    pub standing: Arc<Leadership>,
 }
 
 impl Default for Head {
@@ -181,7 +181,7 @@ pub struct ClientRecord {
     /// Every sequence below this one is forgotten.
     pub forgotten_below: u64,
     /// The replies, by sequence.
-    pub replies: Replies,
+    pub replies: ClientReplies,
     /// What they weigh, in bytes.
     pub bytes: u64,
 }

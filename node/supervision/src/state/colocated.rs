@@ -15,18 +15,18 @@ use crate::state::subtree::within;
 
 /// The state, and what was counted of it where that is known.
 #[derive(Clone, Copy)]
-pub struct View<'a> {
+pub struct CachedView<'a> {
     pub(crate) cluster: &'a Cluster,
-    pub(super) counted: Option<&'a Counted>,
+    pub(super) counted: Option<&'a ColocationCache>,
 }
 
-impl<'a> From<&'a Cluster> for View<'a> {
+impl<'a> From<&'a Cluster> for CachedView<'a> {
     fn from(cluster: &'a Cluster) -> Self {
         Self { cluster, counted: None }
     }
 }
 
-impl View<'_> {
+impl CachedView<'_> {
     /// Asks how those stand that a supervisor keeps together.
     pub(crate) fn together<T>(self, by: &Path, ask: impl FnOnce(&Together) -> T) -> T {
         let Some(counted) = self.counted else { return ask(&Together::of(self.cluster, by)) };
@@ -38,17 +38,17 @@ impl View<'_> {
 
 /// What was counted in a change.
 #[derive(Default)]
-pub(crate) struct Counted(RefCell<Known>);
+pub(crate) struct ColocationCache(RefCell<CachedCounts>);
 
 #[derive(Default)]
-struct Known {
+struct CachedCounts {
     /// By the supervisor that asks for it.
     together: BTreeMap<Path, Together>,
     /// Processes that changed since.
     changed: BTreeSet<Path>,
 }
 
-impl Counted {
+impl ColocationCache {
     /// A process changed.
     pub fn note(&mut self, process: &Path) {
         let known = self.0.get_mut();
@@ -58,10 +58,10 @@ impl Counted {
     }
 
     /// So much changed that all is to be counted again.
-    pub fn void(&mut self) {
+    pub fn clear(&mut self) {
         let known = self.0.get_mut();
         if !known.together.is_empty() {
-            *known = Known::default();
+            *known = CachedCounts::default();
         }
     }
 
@@ -73,7 +73,7 @@ impl Counted {
     }
 }
 
-impl Known {
+impl CachedCounts {
     fn catch_up(&mut self, cluster: &Cluster) {
         while let Some(path) = self.changed.pop_first() {
             if let Some(together) = colocated_by(cluster, &path).and_then(|by| self.together.get_mut(&by)) {
@@ -93,7 +93,7 @@ pub(crate) fn only_node<'a>(cluster: &'a Cluster, by: &Path, asking: &Path) -> O
             let mut placed =
                 within(&session.kept, by).filter(|path| *path != asking).chain(within(&session.assigned, by));
             let Some(first) = placed.next() else { continue };
-            let is_anchor = first != asking && standing(cluster, first, true).anchor.is_some();
+            let is_anchor = first != asking && whereabouts(cluster, first, true).anchor.is_some();
             if !is_anchor || found.replace(name).is_some() {
                 return None;
             }
@@ -106,7 +106,7 @@ pub(crate) fn only_node<'a>(cluster: &'a Cluster, by: &Path, asking: &Path) -> O
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Together {
     /// In tree order.
-    pub processes: Vec<(Path, Standing)>,
+    pub processes: Vec<(Path, Whereabouts)>,
     /// Where each stands there.
     pub at: BTreeMap<Path, usize>,
     /// Those that run where they can stay.
@@ -117,7 +117,7 @@ pub(crate) struct Together {
 
 /// How a process stands, for the others that stay together with it.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct Whereabouts {
     /// Where it is, or has a place: a node that is not drained.
     pub anchor: Option<Anchor>,
     /// The drained nodes that it runs on, or goes back to.
@@ -137,7 +137,7 @@ impl Together {
         let mut together = Self::default();
         for path in cluster.walk(by).into_iter().filter(|path| cluster.process(path).is_some()) {
             together.at.insert(path.clone(), together.processes.len());
-            together.processes.push((path.clone(), Standing::default()));
+            together.processes.push((path.clone(), Whereabouts::default()));
             together.recount(cluster, &path);
         }
         together
@@ -146,18 +146,18 @@ impl Together {
     /// Looks at a process again.
     pub fn recount(&mut self, cluster: &Cluster, path: &Path) {
         let Some(&at) = self.at.get(path) else { return };
-        let standing = standing(cluster, path, true);
+        let whereabouts = whereabouts(cluster, path, true);
         self.running.remove(&at);
         self.kept.remove(&at);
-        self.running.extend(matches!(standing.anchor, Some(Anchor::Runs(_))).then_some(at));
-        self.kept.extend(matches!(standing.anchor, Some(Anchor::Kept(_))).then_some(at));
-        self.processes[at].1 = standing;
+        self.running.extend(matches!(whereabouts.anchor, Some(Anchor::Runs(_))).then_some(at));
+        self.kept.extend(matches!(whereabouts.anchor, Some(Anchor::Kept(_))).then_some(at));
+        self.processes[at].1 = whereabouts;
     }
 }
 
 /// How a process stands for the others; or, where it asks itself where it could go, without its own place.
-pub(crate) fn standing(cluster: &Cluster, path: &Path, is_other: bool) -> Standing {
-    let Some(process) = cluster.process(path) else { return Standing::default() };
+pub(crate) fn whereabouts(cluster: &Cluster, path: &Path, is_other: bool) -> Whereabouts {
+    let Some(process) = cluster.process(path) else { return Whereabouts::default() };
     let place = process.place.as_ref().map(|place| &place.node).filter(|_| is_other);
     let (way_back, place) = match place {
         Some(node) if is_drained(cluster, node) => (place, None),
@@ -176,5 +176,5 @@ pub(crate) fn standing(cluster: &Cluster, path: &Path, is_other: bool) -> Standi
         }
     };
     let is_to_come = anchor.is_none() && is_to_run(cluster, path) && !has_its_last_run(cluster, path);
-    Standing { anchor, left_on, is_to_come }
+    Whereabouts { anchor, left_on, is_to_come }
 }

@@ -111,7 +111,7 @@ pub(crate) fn group_of(cluster: &Cluster, path: &Path) -> Option<Path> {
 
 /// What decides whether a node can take a child, beside the node.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Kind {
+pub(crate) struct Requirements {
     slots: u32,
     require: BTreeSet<Label>,
     feature: Option<Feature>,
@@ -119,7 +119,7 @@ pub(crate) struct Kind {
     pub together: Option<Path>,
 }
 
-impl Kind {
+impl Requirements {
     /// The kind of the process at `path`.
     pub fn of(cluster: &Cluster, path: &Path) -> Option<Self> {
         let spec = &cluster.process(path)?.spec;

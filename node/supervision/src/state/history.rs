@@ -5,14 +5,14 @@ use std::sync::Arc;
 use pando_protocol::cause::{Cause, CauseChain, CauseClass};
 use pando_protocol::ids::Path;
 
-use crate::state::change::Change;
 use crate::state::cluster::HistoryEntry;
+use crate::state::transition::Transition;
 use crate::versions::RULES_4;
 
 /// Folded endings that are kept of each member.
 pub const HISTORY_KEPT: usize = 100;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Records what was decided about an ending.
     pub fn note(&mut self, path: &Path, cause: &Arc<CauseChain>, charged: bool, payer: String, decision: String) {
         self.record(path, history_entry(cause, charged, payer, decision, self.wall));

@@ -1,6 +1,6 @@
 //! Indexes that keep the cost of an event independent of the number of members.
 //!
-//! No snapshot stores them. [`Change::member`] notes each member that changes, and the entries that depend on that member are
+//! No snapshot stores them. [`Transition::member`] notes each member that changes, and the entries that depend on that member are
 //! computed again before the next use. The queues are a function of the state, so a voter that loads a snapshot builds the same
 //! queues as a voter that applied the whole log.
 
@@ -12,14 +12,14 @@ use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::{Restart, Strategy};
 
-use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Supervisor};
 use crate::state::groups::{is_taken_down_with, moves_as_one, processes_to_start, stays_with};
 use crate::state::steps::LARGE;
 use crate::state::subtree::{entries_within, upwards, within};
+use crate::state::transition::Transition;
 use crate::versions::RULES_4;
-use need::Need;
-use queue::Queue;
+use need::RoomNeed;
+use queue::NeedQueue;
 
 mod need;
 mod overflow;
@@ -28,23 +28,23 @@ mod siblings;
 mod spread;
 
 pub(crate) use need::open_nodes;
-pub(crate) use queue::Turn;
+pub(crate) use queue::Ticket;
 pub(crate) use siblings::Sought;
 
 /// The indexes of a cluster. They are no part of its state, so comparisons ignore them.
 #[derive(Clone, Default)]
 pub(crate) struct Index {
     /// The children and groups that wait for room and for no timer.
-    due: OrdMap<Path, Turn>,
+    due: OrdMap<Path, Ticket>,
     /// The same by what they need. A colocated supervisor has one entry for everything below it.
-    pub waiting: Queue,
+    pub waiting: NeedQueue,
     pub colocated: overflow::Colocated,
     /// The runs that still have to leave a drained node.
-    to_leave: OrdMap<Path, Turn>,
+    to_leave: OrdMap<Path, Ticket>,
     /// The same by what they need. Runs that move as one have one entry, at their supervisor.
-    pub leaving: Queue,
+    pub leaving: NeedQueue,
     /// The supervisors of [`Cluster::apart`].
-    pub apart: Queue,
+    pub apart: NeedQueue,
     /// The mailboxes that try a message alone on a node, or wait to do so.
     pub trials: OrdSet<Path>,
     /// The members that are being removed.
@@ -66,7 +66,7 @@ impl Index {
     }
 
     /// The children and groups that an entry of [`Self::waiting`] stands for, in the order of their turns.
-    pub fn waiters(&self, cluster: &Cluster, entry: &Path) -> BTreeSet<Turn> {
+    pub fn waiters(&self, cluster: &Cluster, entry: &Path) -> BTreeSet<Ticket> {
         if cluster.supervisor(entry).is_some_and(|supervisor| supervisor.colocate) {
             return self.due_within(entry).cloned().collect();
         }
@@ -74,19 +74,19 @@ impl Index {
     }
 
     /// The runs that an entry of [`Self::leaving`] stands for, in the order of their turns.
-    pub fn leavers(&self, cluster: &Cluster, entry: &Path, most: usize) -> BTreeSet<Turn> {
+    pub fn leavers(&self, cluster: &Cluster, entry: &Path, most: usize) -> BTreeSet<Ticket> {
         let moves_nothing = |above: &Supervisor| !above.colocate && above.strategy != Strategy::OneForAll;
         if self.to_leave.is_empty() || cluster.supervisor(entry).is_some_and(moves_nothing) {
             return BTreeSet::new();
         }
-        let belongs = |turn: &&Turn| {
+        let belongs = |turn: &&Ticket| {
             moves_as_one(cluster, &turn.path).filter(|_| !turn.yields).as_ref().unwrap_or(&turn.path) == entry
         };
         entries_within(&self.to_leave, entry).map(|(_, turn)| turn).filter(belongs).take(most).cloned().collect()
     }
 
     /// The children and groups at and below `top` that wait for room.
-    fn due_within<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Turn> {
+    fn due_within<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Ticket> {
         entries_within(&self.due, top).map(|(_, turn)| turn)
     }
 
@@ -109,35 +109,35 @@ impl Index {
             self.leaving.set(path, self.leaving_entry(cluster, path));
 
             self.waiting.set(path, self.waiting_entry(cluster, path));
-            let turn = Turn { yields: false, order: 0, path: path.clone() };
-            self.apart.set(path, cluster.apart.contains(path).then(|| (turn, Need::to_gather(cluster, path))));
+            let turn = Ticket { yields: false, order: 0, path: path.clone() };
+            self.apart.set(path, cluster.apart.contains(path).then(|| (turn, RoomNeed::to_gather(cluster, path))));
         }
     }
 
-    fn waiting_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Turn, Vec<Need>)> {
+    fn waiting_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Ticket, Vec<RoomNeed>)> {
         if let Some(overflow) = self.colocated.overflow(cluster, path) {
             return overflow.entry(path);
         }
         let waiters = self.waiters(cluster, path);
-        let turn = Turn { path: path.clone(), ..*waiters.first()? };
+        let turn = Ticket { path: path.clone(), ..*waiters.first()? };
         match stays_with(cluster, path) {
-            None => Some((turn, vec![Need::to_start(cluster, path)])),
-            Some(by) if by == *path => Some((turn, Need::to_start_together(cluster, path, &waiters))),
+            None => Some((turn, vec![RoomNeed::to_start(cluster, path)])),
+            Some(by) if by == *path => Some((turn, RoomNeed::to_start_together(cluster, path, &waiters))),
             Some(_) => None,
         }
     }
 
-    fn leaving_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Turn, Vec<Need>)> {
+    fn leaving_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Ticket, Vec<RoomNeed>)> {
         // A need may ask for too little, so a part of a large group stands for all of it.
         let leavers = self.leavers(cluster, path, if cluster.follows(RULES_4) { LARGE } else { usize::MAX });
-        let turn = Turn { path: path.clone(), ..*leavers.first()? };
+        let turn = Ticket { path: path.clone(), ..*leavers.first()? };
         // A run that is temporary, or whose supervisor stops, needs no room elsewhere.
         let goes_on = |run: &Path| {
             upwards(run).take_while(|at| at != path).all(|at| cluster.supervisor(&at).is_none_or(Supervisor::is_up))
         };
         let moving: Vec<Path> =
             leavers.into_iter().filter(|turn| !turn.yields).map(|turn| turn.path).filter(goes_on).collect();
-        Some((turn, vec![Need::of_all(cluster, &moving)]))
+        Some((turn, vec![RoomNeed::of_all(cluster, &moving)]))
     }
 
     fn update_trials(&mut self, cluster: &Cluster, path: &Path) {
@@ -150,10 +150,10 @@ impl Index {
 }
 
 /// The turn of a child or group that waits. If its node was lost, it goes before all others.
-pub(crate) fn turn(cluster: &Cluster, path: &Path, order: u64) -> Turn {
+pub(crate) fn turn(cluster: &Cluster, path: &Path, order: u64) -> Ticket {
     let was_lost = |path: &Path| lost_node(cluster, path).is_some();
     let goes_first = was_lost(path) || processes_to_start(cluster, path).iter().any(was_lost);
-    Turn { yields: !goes_first, order, path: path.clone() }
+    Ticket { yields: !goes_first, order, path: path.clone() }
 }
 
 /// The node whose loss ended the last run of a child; `None` if that run ended in another way.
@@ -163,17 +163,17 @@ pub(crate) fn lost_node<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a Nod
 }
 
 /// A group moves before the runs that lie deeper in it. Temporary runs come last, because they end with the others.
-fn turn_to_leave(cluster: &Cluster, path: &Path) -> Option<Turn> {
+fn turn_to_leave(cluster: &Cluster, path: &Path) -> Option<Ticket> {
     let run = cluster.run(path).filter(|run| run.stopping.is_none())?;
     cluster.nodes.get(&run.node).filter(|node| node.drained)?;
     if is_taken_down_with(cluster, path) {
         return None;
     }
     let is_temporary = cluster.member(path)?.restart == Restart::Temporary;
-    Some(Turn { yields: is_temporary, order: path.depth() as u64, path: path.clone() })
+    Some(Ticket { yields: is_temporary, order: path.depth() as u64, path: path.clone() })
 }
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Notes that the indexes have to look at a member again.
     pub fn reindex(&mut self, path: &Path) {
         self.unindexed.insert(path.clone());

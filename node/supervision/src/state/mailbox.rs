@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::cluster::{Cluster, Supervisor};
 use crate::state::intensity::Rate;
-use crate::state::numbered::{Numbered, Numbers};
+use crate::state::numbered::{NumberMap, NumberSet};
 
 mod content;
 mod pace;
@@ -70,7 +70,7 @@ pub struct Mailbox {
     /// What of that is in the sum of the cluster; between two commands, all of it.
     pub summed: u64,
     /// Messages that wait or are held, by number.
-    pub messages: Numbered<Message>,
+    pub messages: NumberMap<Message>,
     /// Where those that wait stand.
     pub queues: Queues,
     /// Dead letters, by number.
@@ -151,17 +151,17 @@ pub struct Ledger {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Queues {
     /// Never accused of anything.
-    pub fresh: Numbers,
+    pub fresh: NumberSet,
     /// Accused before, or redriven.
-    pub again: Numbers,
+    pub again: NumberSet,
     /// One more node loss would reach `max_node_losses`: each is tried alone on a node.
-    pub risky: Numbers,
+    pub risky: NumberSet,
     /// Accused of a crash together with others: delivered alone.
-    pub suspects: Numbers,
+    pub suspects: NumberSet,
     /// In a retry delay, or waiting for a redrive's turn.
     pub delayed: OrdSet<(Duration, u64)>,
     /// With as many attempts as are allowed if the undecided ones are charged: waits for what decides that.
-    pub undecided: Numbers,
+    pub undecided: NumberSet,
 }
 
 /// A message that waits or is held.

@@ -16,13 +16,13 @@ const BLOCK: usize = 16;
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<u64, T>", into = "BTreeMap<u64, T>")]
 #[serde(bound(serialize = "T: Clone + Serialize", deserialize = "T: Clone + Deserialize<'de>"))]
-pub struct Numbered<T> {
+pub struct NumberMap<T> {
     /// None of them is empty.
     blocks: OrdMap<u64, Arc<[Option<T>; BLOCK]>>,
     len: usize,
 }
 
-impl<T> Numbered<T> {
+impl<T> NumberMap<T> {
     /// How many there are.
     pub fn len(&self) -> usize {
         self.len
@@ -72,7 +72,7 @@ impl<T> Numbered<T> {
     }
 }
 
-impl<T: Clone> Numbered<T> {
+impl<T: Clone> NumberMap<T> {
     /// What has this number, to be changed.
     pub fn get_mut(&mut self, number: u64) -> Option<&mut T> {
         let (block, at) = place(number);
@@ -120,19 +120,19 @@ fn of_block<T>(block: u64, values: &[Option<T>; BLOCK]) -> impl Iterator<Item = 
     numbers.zip(values).filter_map(|(number, value)| Some((number, value.as_ref()?)))
 }
 
-impl<T> Default for Numbered<T> {
+impl<T> Default for NumberMap<T> {
     fn default() -> Self {
         Self { blocks: OrdMap::new(), len: 0 }
     }
 }
 
-impl<T: fmt::Debug> fmt::Debug for Numbered<T> {
+impl<T: fmt::Debug> fmt::Debug for NumberMap<T> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_map().entries(self.iter()).finish()
     }
 }
 
-impl<T> Index<u64> for Numbered<T> {
+impl<T> Index<u64> for NumberMap<T> {
     type Output = T;
 
     /// # Panics
@@ -142,7 +142,7 @@ impl<T> Index<u64> for Numbered<T> {
     }
 }
 
-impl<T: Clone> From<BTreeMap<u64, T>> for Numbered<T> {
+impl<T: Clone> From<BTreeMap<u64, T>> for NumberMap<T> {
     fn from(values: BTreeMap<u64, T>) -> Self {
         let mut numbered = Self::default();
         for (number, value) in values {
@@ -152,8 +152,8 @@ impl<T: Clone> From<BTreeMap<u64, T>> for Numbered<T> {
     }
 }
 
-impl<T: Clone> From<Numbered<T>> for BTreeMap<u64, T> {
-    fn from(numbered: Numbered<T>) -> Self {
+impl<T: Clone> From<NumberMap<T>> for BTreeMap<u64, T> {
+    fn from(numbered: NumberMap<T>) -> Self {
         numbered.into_each().collect()
     }
 }
@@ -161,13 +161,13 @@ impl<T: Clone> From<Numbered<T>> for BTreeMap<u64, T> {
 /// A set of such numbers: of those that follow each other only the first and the last are kept.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<u64>", into = "Vec<u64>")]
-pub struct Numbers {
+pub struct NumberSet {
     /// The last number of each row without a gap, by its first.
     rows: OrdMap<u64, u64>,
     len: usize,
 }
 
-impl Numbers {
+impl NumberSet {
     /// How many there are.
     pub fn len(&self) -> usize {
         self.len
@@ -229,13 +229,13 @@ impl Numbers {
     }
 }
 
-impl fmt::Debug for Numbers {
+impl fmt::Debug for NumberSet {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_set().entries(self.rows.iter().map(|(first, last)| *first..=*last)).finish()
     }
 }
 
-impl FromIterator<u64> for Numbers {
+impl FromIterator<u64> for NumberSet {
     fn from_iter<I: IntoIterator<Item = u64>>(all: I) -> Self {
         let mut numbers = Self::default();
         for number in all {
@@ -245,14 +245,14 @@ impl FromIterator<u64> for Numbers {
     }
 }
 
-impl From<Vec<u64>> for Numbers {
+impl From<Vec<u64>> for NumberSet {
     fn from(all: Vec<u64>) -> Self {
         all.into_iter().collect()
     }
 }
 
-impl From<Numbers> for Vec<u64> {
-    fn from(numbers: Numbers) -> Self {
+impl From<NumberSet> for Vec<u64> {
+    fn from(numbers: NumberSet) -> Self {
         numbers.iter().collect()
     }
 }
@@ -276,7 +276,7 @@ mod tests {
     #[test]
     fn numbers_are_a_set() {
         for seed in 0..8 {
-            let (mut numbers, mut model) = (Numbers::default(), BTreeSet::new());
+            let (mut numbers, mut model) = (NumberSet::default(), BTreeSet::new());
             for (number, what) in steps(seed) {
                 if what < 3 {
                     assert_eq!(numbers.insert(number), model.insert(number));
@@ -289,7 +289,7 @@ mod tests {
             assert!(numbers.iter().eq(model.iter().copied()));
             assert_eq!(numbers, model.iter().rev().copied().collect(), "however it came about");
         }
-        let mut ends = Numbers::from(vec![0, u64::MAX]);
+        let mut ends = NumberSet::from(vec![0, u64::MAX]);
         assert!(ends.insert(u64::MAX - 1) && ends.insert(1) && ends.remove(u64::MAX));
         assert_eq!(Vec::from(ends), [0, 1, u64::MAX - 1]);
     }
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn what_is_numbered_is_a_map_and_a_clone_stays_as_it_was() {
         for seed in 0..8 {
-            let (mut numbered, mut model) = (Numbered::default(), BTreeMap::new());
+            let (mut numbered, mut model) = (NumberMap::default(), BTreeMap::new());
             let mut earlier = (numbered.clone(), model.clone());
             for (step, (number, what)) in steps(seed).enumerate() {
                 match what {

@@ -9,9 +9,9 @@ use crate::command::Outcome;
 
 /// Replies by the numbers of their requests, in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replies(VecDeque<(u64, Arc<Outcome>)>);
+pub struct ClientReplies(VecDeque<(u64, Arc<Outcome>)>);
 
-impl Replies {
+impl ClientReplies {
     /// How many there are.
     pub fn len(&self) -> usize {
         self.0.len()
@@ -65,7 +65,7 @@ impl Replies {
     }
 }
 
-impl FromIterator<(u64, Arc<Outcome>)> for Replies {
+impl FromIterator<(u64, Arc<Outcome>)> for ClientReplies {
     fn from_iter<I: IntoIterator<Item = (u64, Arc<Outcome>)>>(all: I) -> Self {
         let mut replies = Self::default();
         all.into_iter().for_each(|(sequence, reply)| replies.insert(sequence, reply));
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn replies_are_found_by_number_and_go_in_order_however_they_came() {
         let reply = |event| Arc::new(Ok(Done::Observed(event)));
-        let mut replies: Replies = [3, 1, 7, 5, 7].map(|number| (number, reply(number))).into_iter().collect();
+        let mut replies: ClientReplies = [3, 1, 7, 5, 7].map(|number| (number, reply(number))).into_iter().collect();
         assert_eq!((replies.len(), replies.first(), replies.last()), (4, Some(1), Some(7)));
         assert_eq!((replies.get(5), replies.get(4), replies.get(9)), (Some(&reply(5)), None, None));
         assert!(replies.iter().map(|(number, _)| number).eq([1, 3, 5, 7]));

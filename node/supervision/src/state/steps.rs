@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 
-use crate::state::change::Change;
 use crate::state::cluster::Cluster;
 use crate::state::subtree::entries_within;
+use crate::state::transition::Transition;
 use crate::versions::{RULES_3, RULES_4};
 
 /// The work after which a step ends. The largest batch of messages is still handed out in one step.
@@ -31,7 +31,7 @@ pub(crate) fn is_large(cluster: &Cluster, path: &Path) -> bool {
     cluster.follows(RULES_4) && entries_within(&cluster.members, path).nth(LARGE).is_some()
 }
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Begins to count again. Timers, placement and handing out each get a step, so that none of them starves another.
     pub fn begin_step(&mut self) {
         self.work = 0;

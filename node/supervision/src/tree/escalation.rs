@@ -8,7 +8,6 @@ use pando_protocol::ids::Path;
 use pando_protocol::spec::{AutoShutdown, Restart};
 
 use crate::command::EventKind;
-use crate::state::change::Change;
 use crate::state::cluster::{DownReason, HistoryEntry, Member, SupervisorPhase, Then};
 use crate::state::groups::is_group;
 use crate::state::history::{chain, escalated, history_entry};
@@ -16,6 +15,7 @@ use crate::state::index::Sought;
 use crate::state::intensity::{Budget, Crash, delay, dice};
 use crate::state::queries::is_finished;
 use crate::state::text::{budget, crashes_in, human, listed};
+use crate::state::transition::Transition;
 use crate::tree::strategies::{group_decision, is_paid_for};
 
 /// Crashes that the record of an escalation keeps of those in the window before it, the newest. A budget may count a thousand,
@@ -32,7 +32,7 @@ pub(crate) struct Escalation {
     pub earlier: Vec<Arc<CauseChain>>,
 }
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Charges a crash of `child` to the budget of `supervisor`. `Ok` says who paid; `Err` is the cause of the escalation.
     pub fn charge(&mut self, supervisor: &Path, child: &Path, cause: Arc<CauseChain>) -> Result<String, Escalation> {
         let at = self.now();

@@ -5,14 +5,14 @@
 use pando_protocol::ids::Path;
 use pando_protocol::spec::{ChildSpec, Work};
 
-use crate::state::change::Change;
 use crate::state::cluster::{Cluster, DownReason, Handover, Member, Supervisor};
 use crate::state::index::Sought;
 use crate::state::queries::is_startable;
 use crate::state::subtree::{upwards, within};
+use crate::state::transition::Transition;
 use crate::tree::specs::new_body;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Starts the postponed members of each tree whose last removed member has ended.
     pub fn start_postponed(&mut self) {
         while let Some(root) = self.to_hand_over.pop_first() {

@@ -7,16 +7,16 @@ use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
 
 use crate::command::EventKind;
-use crate::state::change::Change;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Hold, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then,
 };
 use crate::state::nearest::nearest;
 use crate::state::queries::is_finished;
 use crate::state::subtree::upwards;
+use crate::state::transition::Transition;
 use crate::versions::RULES_4;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Lets a member run again: one that was stopped, one that ended, one that a rule stopped.
     pub fn operator_start(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         known(self.cluster, path)?;

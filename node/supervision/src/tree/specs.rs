@@ -14,7 +14,6 @@ use crate::command::EventKind;
 use crate::mail::MAIL_RULES;
 use crate::placement::choice::can_return_alone;
 use crate::placement::drained::keeps_way_back;
-use crate::state::change::Change;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Handover, Hold, Member, Process, ProcessPhase, StopReason, Supervisor, SupervisorPhase,
     Then,
@@ -24,6 +23,7 @@ use crate::state::queries::is_down_for;
 use crate::state::sharing::share;
 use crate::state::subtree::upwards;
 use crate::state::text::quantity;
+use crate::state::transition::Transition;
 use crate::tree::diff::{affects_placement, changes_kind, compare, needs_restart, own_keys};
 use crate::versions::RULES_4;
 
@@ -42,10 +42,10 @@ pub fn differences(cluster: &Cluster, spec: &TreeSpec) -> Result<Vec<Difference>
         return Ok(found);
     }
     // Which children move depends on all the others, so a copy of the state tries it out.
-    Change::new(&mut cluster.clone(), 0).apply_spec(spec.clone(), Leftover::DeadLetter)
+    Transition::new(&mut cluster.clone(), 0).apply_spec(spec.clone(), Leftover::DeadLetter)
 }
 
-impl Change<'_> {
+impl Transition<'_> {
     pub fn apply_spec(&mut self, mut spec: TreeSpec, leftover: Leftover) -> Result<Vec<Difference>, Rejection> {
         spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
         refuse_before_its_rules(self.cluster, &spec)?;
@@ -265,7 +265,7 @@ impl Change<'_> {
         if let Some((node, session)) =
             way_back.filter(|(node, session)| can_return_alone(self.view(), path, node, *session))
         {
-            self.keep_place(path, node, session);
+            self.reserve(path, node, session);
         }
         let process = self.process(path);
         process.refusals.clear(); // The nodes refused what it was.
@@ -331,7 +331,7 @@ impl Change<'_> {
             handover: self.to_postpone.contains(path).then_some(Handover::Postponed),
             exits: Default::default(),
         };
-        self.counted.void();
+        self.counted.clear();
         self.reindex(path);
         self.cluster.members.insert(path.clone(), Arc::new(member));
     }
@@ -379,7 +379,7 @@ impl Change<'_> {
         let converting = self.cluster.member(path).filter(|member| member.is_converting()).cloned();
         for gone in self.cluster.walk(path) {
             self.mail().worker_gone(&gone);
-            self.counted.void();
+            self.counted.clear();
             self.cluster.members.remove(&gone);
             self.cluster.index.removed.remove(&gone);
             self.cluster.index.siblings.forget(&gone);

@@ -4,16 +4,16 @@ use pando_protocol::ids::Path;
 use pando_protocol::spec::Restart;
 
 use crate::placement::choice::has_place;
-use crate::state::change::Change;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Pending, Process, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then,
 };
 use crate::state::groups::{colocated_by, is_taken_down, is_taken_down_with};
 use crate::state::index::Sought;
 use crate::state::queries::{is_drained, is_held_or_removed};
+use crate::state::transition::Transition;
 use crate::versions::RULES_3;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Asks the run of a process to end. Says nothing twice.
     pub fn stop_run(&mut self, path: &Path, reason: StopReason) {
         let Some(run) = self.cluster.run(path).filter(|run| run.stopping.is_none()) else { return };

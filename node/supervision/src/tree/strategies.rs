@@ -18,7 +18,6 @@ use pando_protocol::spec::Restart;
 
 use crate::command::EventKind;
 use crate::placement::drained::keeps_way_back;
-use crate::state::change::Change;
 use crate::state::cluster::{Body, Cluster, DownReason, Group, Member, StopReason, Supervisor, SupervisorPhase};
 use crate::state::groups::{is_group, is_taken_down, stays_with};
 use crate::state::index::Sought;
@@ -26,8 +25,9 @@ use crate::state::intensity::{delay, dice};
 use crate::state::queries::{is_down_for, is_startable};
 use crate::state::subtree::upwards;
 use crate::state::text::{listed, when};
+use crate::state::transition::Transition;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Starts the first generation of a supervisor that has just come up.
     pub fn begin_group(&mut self, path: &Path) {
         for id in self.supervisor(path).children.clone().iter() {

@@ -17,12 +17,12 @@ use pando_protocol::ids::Path;
 
 use crate::command::EventKind;
 use crate::placement::brake::brakes_of_a_start;
-use crate::state::change::Change;
 use crate::state::cluster::{Body, DownReason, Group, ProcessPhase, SupervisorPhase};
 use crate::state::groups::is_group;
 use crate::state::intensity::Window;
+use crate::state::transition::Transition;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Starts a member that is down, and all below it, unless an operator stopped it.
     pub fn start(&mut self, path: &Path) {
         self.start_after(path, Duration::ZERO);

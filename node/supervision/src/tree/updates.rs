@@ -6,12 +6,12 @@ use pando_protocol::spec::{Pool, ProcessSpec, Restart, SupervisorSpec, Work};
 
 use crate::placement::choice::better_spread;
 use crate::placement::fit::has_labels;
-use crate::state::change::Change;
 use crate::state::cluster::{Cluster, ProcessPhase, StopReason};
 use crate::state::groups::is_taken_down_with;
 use crate::state::queries::{free, goes_on};
+use crate::state::transition::Transition;
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Moves a run if its node violates its new `place` or `slots`, and notes that in the difference.
     pub fn refit(&mut self, Difference { path, what, .. }: &mut Difference, before: &Cluster) {
         let Some((old, new)) = before.process(path).zip(self.cluster.process(path)) else { return };
@@ -40,7 +40,7 @@ impl Change<'_> {
             && let Some((node, session)) = better_spread(self.view(), path, &run.node)
         {
             *what = if *what == DifferenceKind::Changed { DifferenceKind::Moved } else { *what };
-            self.keep_place(path, node, session);
+            self.reserve(path, node, session);
             self.stop_run(path, StopReason::Update);
         }
     }

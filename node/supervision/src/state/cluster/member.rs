@@ -113,14 +113,14 @@ pub struct Process {
     /// Nodes that refused it since it was last started: tried last, and each at the node's charge only once.
     pub refused_by: BTreeSet<NodeName>,
     /// Room that is kept for its next run, while its group starts in order or it is moved.
-    pub place: Option<Place>,
+    pub place: Option<Reservation>,
     /// What it does.
     pub phase: ProcessPhase,
 }
 
 /// Room on a node, kept for a child that has no run there yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct Reservation {
     /// Where.
     pub node: NodeName,
     /// Under which session of that node.

@@ -10,7 +10,7 @@ use pando_protocol::codec;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Label;
 
-use super::Turn;
+use super::Ticket;
 use crate::probes::look;
 use crate::state::cluster::{Cluster, Node};
 use crate::state::groups::{colocated_by, is_apart, processes_to_start};
@@ -19,7 +19,7 @@ use crate::state::queries::{free, has_its_last_run, is_to_run};
 /// Pieces of room that must all be free, and how many of each. The piece with the most labels comes first.
 /// The default needs nothing and is always met.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Need(Vec<(Piece, u64)>);
+pub(super) struct RoomNeed(Vec<(Piece, u64)>);
 
 /// Room on one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +33,7 @@ pub(super) struct Piece {
     feature: Option<Feature>,
 }
 
-impl Need {
+impl RoomNeed {
     /// What the next run of a process needs, or the next generation of a group that is not colocated.
     pub fn to_start(cluster: &Cluster, path: &Path) -> Self {
         if let Some(process) = cluster.process(path) {
@@ -61,15 +61,15 @@ impl Need {
     }
 
     /// The alternatives below a colocated supervisor: room for everything, or room for one waiter beside the running children.
-    pub fn to_start_together(cluster: &Cluster, by: &Path, waiters: &BTreeSet<Turn>) -> Vec<Self> {
-        let starts_nothing = |Turn { path, .. }: &Turn| {
+    pub fn to_start_together(cluster: &Cluster, by: &Path, waiters: &BTreeSet<Ticket>) -> Vec<Self> {
+        let starts_nothing = |Ticket { path, .. }: &Ticket| {
             cluster.supervisor(path).is_some() && processes_to_start(cluster, path).is_empty()
         };
         if waiters.iter().any(starts_nothing) {
             return vec![Self::default()];
         }
         Self::together(cluster, by, |node, _| {
-            let beside = |Turn { path, .. }: &Turn| match cluster.process(path) {
+            let beside = |Ticket { path, .. }: &Ticket| match cluster.process(path) {
                 Some(_) => Piece::of(cluster, [path], Some(node)),
                 None => Piece::of(cluster, &processes_to_start(cluster, path), Some(node)),
             };
@@ -147,7 +147,7 @@ impl Need {
     }
 }
 
-impl From<Piece> for Need {
+impl From<Piece> for RoomNeed {
     fn from(piece: Piece) -> Self {
         Self(vec![(piece, 1)])
     }

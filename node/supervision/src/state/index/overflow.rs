@@ -6,8 +6,8 @@
 use imbl::OrdMap;
 use pando_protocol::ids::{NodeName, Path};
 
-use super::need::Need;
-use super::queue::{Pass, Queue, Turn};
+use super::need::RoomNeed;
+use super::queue::{NeedQueue, Pass, Ticket};
 use crate::state::cluster::Cluster;
 use crate::state::colocated::only_node;
 use crate::state::groups::stays_with;
@@ -16,11 +16,11 @@ use crate::state::subtree::{upwards, within};
 
 /// The waiting children and groups of each colocated supervisor.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Colocated(OrdMap<Path, Queue>);
+pub(crate) struct Colocated(OrdMap<Path, NeedQueue>);
 
 impl Colocated {
     /// Replaces the entry of a member; `None` if it does not wait.
-    pub(super) fn set(&mut self, cluster: &Cluster, path: &Path, turn: Option<&Turn>) {
+    pub(super) fn set(&mut self, cluster: &Cluster, path: &Path, turn: Option<&Ticket>) {
         let holds = |by: &Path| self.0.get(by).is_some_and(|queue| queue.contains(path));
         if !self.0.is_empty()
             && let Some(by) = upwards(path).find(holds)
@@ -35,7 +35,7 @@ impl Colocated {
             && let Some(by) = stays_with(cluster, path)
         {
             let is_plain = cluster.process(path).is_some() && is_to_run(cluster, path);
-            let need = if is_plain { Need::to_start(cluster, path) } else { Need::default() };
+            let need = if is_plain { RoomNeed::to_start(cluster, path) } else { RoomNeed::default() };
             self.0.entry(by).or_default().set(path, Some((turn.clone(), vec![need])));
         }
     }
@@ -50,26 +50,26 @@ impl Colocated {
         let node = only_node(cluster, by, by)?.clone();
         let running = sessions().flat_map(|session| within(&session.assigned, by));
         let lasting = running.filter(|path| is_to_run(cluster, path) && !has_its_last_run(cluster, path));
-        let to_move = Need::on_one_node(cluster, lasting, queue.lines().map(|(need, line)| (need, line.len())));
+        let to_move = RoomNeed::on_one_node(cluster, lasting, queue.lines().map(|(need, line)| (need, line.len())));
         Some(Overflow { queue: queue.clone(), node, to_move })
     }
 }
 
 /// The children that wait for room beside the running ones.
 pub(crate) struct Overflow {
-    queue: Queue,
+    queue: NeedQueue,
     /// The node of the running children.
     node: NodeName,
     /// The least that another node needs to take all children.
-    to_move: Need,
+    to_move: RoomNeed,
 }
 
 impl Overflow {
     /// The entry of the supervisor in the queue of the cluster.
-    pub(super) fn entry(self, by: &Path) -> Option<(Turn, Vec<Need>)> {
+    pub(super) fn entry(self, by: &Path) -> Option<(Ticket, Vec<RoomNeed>)> {
         let first = self.queue.lines().filter_map(|(_, line)| line.get_min()).min()?;
         let needs = self.queue.lines().map(|(need, _)| need.only_on(&self.node)).chain([self.to_move]);
-        Some((Turn { path: by.clone(), ..*first }, needs.collect()))
+        Some((Ticket { path: by.clone(), ..*first }, needs.collect()))
     }
 
     /// A pass over the children that fit beside the running ones. `None` if all children may be able to move instead.

@@ -8,14 +8,14 @@ use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Label;
 
-use super::need::{Need, open_nodes};
+use super::need::{RoomNeed, open_nodes};
 use crate::state::cluster::{Cluster, Node};
 use crate::state::queries::free;
 use crate::state::subtree::entries_within;
 
 /// A position in a queue. The least turn goes first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Turn {
+pub(crate) struct Ticket {
     /// Whether it comes after all turns that do not yield.
     pub yields: bool,
     pub order: u64,
@@ -24,14 +24,14 @@ pub(crate) struct Turn {
 
 /// Members that wait for room. A member with alternative needs stands in several lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Queue {
-    lines: OrdMap<Arc<Need>, OrdSet<Turn>>,
-    entries: OrdMap<Path, (Turn, Vec<Arc<Need>>)>,
+pub(crate) struct NeedQueue {
+    lines: OrdMap<Arc<RoomNeed>, OrdSet<Ticket>>,
+    entries: OrdMap<Path, (Ticket, Vec<Arc<RoomNeed>>)>,
 }
 
-impl Queue {
+impl NeedQueue {
     /// Replaces the entry of a member; `None` removes it.
-    pub(super) fn set(&mut self, path: &Path, entry: Option<(Turn, Vec<Need>)>) {
+    pub(super) fn set(&mut self, path: &Path, entry: Option<(Ticket, Vec<RoomNeed>)>) {
         self.remove(path);
         let Some((turn, needs)) = entry else { return };
         let mut shared = Vec::with_capacity(needs.len());
@@ -60,12 +60,12 @@ impl Queue {
         self.entries.contains_key(path)
     }
 
-    pub(super) fn lines(&self) -> impl Iterator<Item = (&Need, &OrdSet<Turn>)> {
+    pub(super) fn lines(&self) -> impl Iterator<Item = (&RoomNeed, &OrdSet<Ticket>)> {
         self.lines.iter().map(|(need, line)| (need.as_ref(), line))
     }
 
     /// The entries at and below `top`.
-    pub fn within<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Turn> {
+    pub fn within<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Ticket> {
         entries_within(&self.entries, top).map(|(_, (turn, _))| turn)
     }
 
@@ -76,14 +76,14 @@ impl Queue {
             needs.insert(least); // The line that needs nothing sorts first, and it is met even if no node is up.
             open_nodes(cluster).for_each(|(_, node)| self.find_needs(node, &mut Vec::new(), &mut needs));
         }
-        let head = |need: &Arc<Need>| Some((self.lines.get(need)?.get_min()?.clone(), Some(need.clone())));
+        let head = |need: &Arc<RoomNeed>| Some((self.lines.get(need)?.get_min()?.clone(), Some(need.clone())));
         Pass { heads: needs.into_iter().filter_map(head).collect(), lines: self.lines.clone(), last: None, node: None }
     }
 
     /// Finds the needs whose first piece fits `node` and has a list of labels that begins with `labels`. The search follows the
     /// labels of the node, so it never visits the needs for other labels.
-    fn find_needs<'a>(&'a self, node: &Node, labels: &mut Vec<Label>, found: &mut BTreeSet<&'a Arc<Need>>) {
-        let from = self.lines.range(Arc::new(Need::least_with(labels))..);
+    fn find_needs<'a>(&'a self, node: &Node, labels: &mut Vec<Label>, found: &mut BTreeSet<&'a Arc<RoomNeed>>) {
+        let from = self.lines.range(Arc::new(RoomNeed::least_with(labels))..);
         let mut from = from.filter_map(|(need, _)| Some((need, need.first()?))).peekable();
         if from.peek().is_none_or(|(_, piece)| !piece.labels.starts_with(labels)) {
             return;
@@ -103,10 +103,10 @@ impl Queue {
 
 /// One pass over a queue, in the order of the turns.
 pub(crate) struct Pass {
-    lines: OrdMap<Arc<Need>, OrdSet<Turn>>,
+    lines: OrdMap<Arc<RoomNeed>, OrdSet<Ticket>>,
     /// The next turn of each line that is still open.
-    heads: BTreeSet<(Turn, Option<Arc<Need>>)>,
-    last: Option<Turn>,
+    heads: BTreeSet<(Ticket, Option<Arc<RoomNeed>>)>,
+    last: Option<Ticket>,
     /// The only node whose room counts; `None` for all nodes.
     node: Option<NodeName>,
 }
@@ -117,7 +117,7 @@ impl Pass {
     }
 
     /// Visits an entry even if its need is not met.
-    pub fn include(&mut self, turn: &Turn) {
+    pub fn include(&mut self, turn: &Ticket) {
         self.heads.insert((turn.clone(), None));
     }
 

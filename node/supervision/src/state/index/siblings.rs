@@ -8,10 +8,10 @@ use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::probes::look;
-use crate::state::change::Change;
 use crate::state::cluster::{Cluster, Group};
 use crate::state::queries::{is_finished, is_settled};
 use crate::state::subtree::{name_below, within};
+use crate::state::transition::Transition;
 
 /// What a search looks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,7 +101,7 @@ impl Cluster {
     }
 }
 
-impl Change<'_> {
+impl Transition<'_> {
     /// Searches the children of the supervisor at `path`.
     pub fn find_child(&mut self, path: &Path, sought: Sought) -> Option<Path> {
         self.update_candidates();

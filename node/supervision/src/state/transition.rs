@@ -10,15 +10,15 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use crate::command::{Event, EventKind};
 use crate::probes::look;
 use crate::state::cluster::{Body, Cluster, Group, Member, Node, Process, Session, Supervisor, SupervisorPhase};
-use crate::state::colocated::{Counted, View};
-use crate::state::groups::Kind;
+use crate::state::colocated::{CachedView, ColocationCache};
+use crate::state::groups::Requirements;
 use crate::state::sharing::Compared;
 
 /// Events that the state keeps.
 pub const EVENTS_KEPT: usize = 4_096;
 
 /// The state being changed, and what happened on the way.
-pub(crate) struct Change<'a> {
+pub(crate) struct Transition<'a> {
     pub cluster: &'a mut Cluster,
     /// What happened.
     pub events: Vec<Event>,
@@ -37,9 +37,9 @@ pub(crate) struct Change<'a> {
     /// What the rules for mailboxes have left to do.
     pub mail_effects: MailEffects,
     /// What those wait for that no node can take, since room was last freed.
-    pub without_room: BTreeMap<Kind, String>,
+    pub without_room: BTreeMap<Requirements, String>,
     /// What was counted of the members.
-    pub counted: Counted,
+    pub counted: ColocationCache,
     /// Supervisors of `to_gather` below which nothing runs yet. They return there when their first child is assigned.
     pub to_gather_later: BTreeSet<Path>,
     /// Members that changed since the queues of the index were updated.
@@ -56,7 +56,7 @@ pub(crate) struct Change<'a> {
     pub work: usize,
 }
 
-impl<'a> Change<'a> {
+impl<'a> Transition<'a> {
     pub fn new(cluster: &'a mut Cluster, wall: u64) -> Self {
         Self {
             cluster,
@@ -92,7 +92,7 @@ impl<'a> Change<'a> {
         let member = self.cluster.members.get_mut(path).unwrap_or_else(|| panic!("no member {path}"));
         match &member.body {
             Body::Process(_) => self.counted.note(path),
-            Body::Supervisor(_) => self.counted.void(),
+            Body::Supervisor(_) => self.counted.clear(),
         }
         Arc::make_mut(member)
     }
@@ -112,7 +112,7 @@ impl<'a> Change<'a> {
     }
 
     pub fn node(&mut self, name: &NodeName) -> &mut Node {
-        self.counted.void();
+        self.counted.clear();
         let node = self.cluster.nodes.get_mut(name).unwrap_or_else(|| panic!("no node {name}"));
         Arc::make_mut(node)
     }
@@ -159,7 +159,7 @@ impl Cluster {
     }
 }
 
-impl Change<'_> {
+impl Transition<'_> {
     pub fn set_group(&mut self, path: &Path, group: Group) {
         let before = self.supervisor(path).taken_down().iter().next().cloned();
         if let SupervisorPhase::Up { group: known, .. } = &mut self.supervisor(path).phase {
@@ -172,8 +172,8 @@ impl Change<'_> {
     }
 
     /// The state as it is now.
-    pub fn view(&self) -> View<'_> {
-        View { cluster: self.cluster, counted: Some(&self.counted) }
+    pub fn view(&self) -> CachedView<'_> {
+        CachedView { cluster: self.cluster, counted: Some(&self.counted) }
     }
 }
 
