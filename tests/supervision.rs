@@ -4,6 +4,8 @@
 mod busy_clusters;
 #[path = "supervision/cases.rs"]
 mod cases;
+#[path = "supervision/client_replies.rs"]
+mod client_replies;
 #[path = "supervision/departures.rs"]
 mod departures;
 #[path = "supervision/determinism.rs"]
@@ -15,6 +17,8 @@ mod groups;
 #[cfg(feature = "probes")]
 #[path = "supervision/growth.rs"]
 mod growth;
+#[path = "supervision/intensity.rs"]
+mod intensity;
 #[cfg(feature = "probes")]
 #[path = "supervision/large_groups.rs"]
 mod large_groups;
@@ -37,6 +41,8 @@ mod mailboxes;
 mod many_children;
 #[path = "supervision/nodes.rs"]
 mod nodes;
+#[path = "supervision/number_maps.rs"]
+mod number_maps;
 #[path = "supervision/operators.rs"]
 mod operators;
 #[path = "supervision/placement.rs"]
@@ -47,6 +53,10 @@ mod properties;
 mod recorded_logs;
 #[path = "supervision/reports.rs"]
 mod reports;
+#[path = "supervision/runner_plans.rs"]
+mod runner_plans;
+#[path = "supervision/snapshot_parts.rs"]
+mod snapshot_parts;
 #[path = "supervision/specs.rs"]
 mod specs;
 #[path = "supervision/supervisors.rs"]

@@ -298,6 +298,3 @@ fn mailbox<'c>(cluster: &'c mut Cluster, path: &Path) -> Result<&'c mut Mailbox,
     let mailbox = cluster.mail.get_mut(path).ok_or_else(|| format!("a message comes before its mailbox {path}"))?;
     Ok(Arc::make_mut(mailbox))
 }
-
-#[cfg(test)]
-mod tests;

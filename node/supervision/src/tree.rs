@@ -1,7 +1,7 @@
 //! Supervision trees: specs, supervisors, restart strategies and the commands of operators.
 
 pub(crate) mod diff;
-pub(crate) mod escalation;
+pub mod escalation;
 mod handover;
 pub(crate) mod operators;
 pub mod specs;

@@ -11,7 +11,7 @@ use crate::state::text::{clipped, human};
 use crate::versions::RULES_4;
 
 /// Most bytes that are kept of why something could not be started or how a node was lost.
-pub(crate) const MAX_WHY: usize = 512;
+pub const MAX_WHY: usize = 512;
 
 /// Why a run is over.
 pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd, spec: &ProcessSpec) -> Cause {

@@ -42,7 +42,7 @@ impl Mailbox {
     }
 
     /// Takes back a message from a snapshot, which counted it already.
-    pub(crate) fn take_back(&mut self, number: u64, message: Message) {
+    pub fn take_back(&mut self, number: u64, message: Message) {
         self.ids.extend(message.content.id().cloned().map(|id| (id, number)));
         self.queues.insert(number, message.state);
         self.messages.insert(number, message);

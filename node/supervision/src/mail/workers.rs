@@ -129,7 +129,7 @@ impl Mailbox {
     }
 
     /// Makes the list of free workers anew, after what they may hold has changed.
-    pub(crate) fn recount_free(&mut self) {
+    pub fn recount_free(&mut self) {
         let free = self.workers.iter().filter(|(_, worker)| self.is_free(worker));
         self.free = free.map(|(path, worker)| (worker.held(), path.clone())).collect();
     }

@@ -1,26 +1,29 @@
-//! A state at its bounds, in parts.
+//! The parts of a snapshot fit into their sections, even if the state is at its bounds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
 use imbl::OrdSet;
 use pando_protocol::cause::{Cause, CauseChain, CauseClass, MAX_STDERR};
 use pando_protocol::codec::{SECTION_LIMIT, decode, encode};
-use pando_protocol::ids::{ChildId, Incarnation, MAX_DEPTH, MAX_NAME};
+use pando_protocol::ids::{ChildId, Incarnation, MAX_DEPTH, MAX_NAME, NodeName, Path, SessionId};
 use pando_protocol::mail::{AttemptEnd, MAX_FAILURE, MAX_HEADERS, MAX_MESSAGE_ID, MAX_PAYLOAD, Readiness};
 use pando_protocol::session::NodeRole;
 use pando_protocol::spec::{
     AutoShutdown, Backoff, Intensity, MAX_ATTEMPTS, MAX_MAX_RESTARTS, MAX_MEMBERS, MAX_PREFETCH, Restart, Strategy,
 };
-
-use super::*;
-use crate::endings::causes::MAX_WHY;
-use crate::mail::{
-    ATTEMPT_STDERR, ATTEMPTS_KEPT, Attempt, Content, Label, Pace, Payer, State, Strike, Trouble, WorkerRun,
+use pando_supervision::cluster::{Body, Cluster, HistoryEntry, Member, Node, Session};
+use pando_supervision::endings::causes::MAX_WHY;
+use pando_supervision::mail::{
+    ATTEMPT_STDERR, ATTEMPTS_KEPT, Accusation, Attempt, Content, Delivery, Label, Mailbox, Message, Pace, Payer, State,
+    StoredReply, Strike, Trouble, Worker, WorkerRun,
 };
-use crate::state::cluster::{Group, Hold, Supervisor, SupervisorPhase};
-use crate::state::history::HISTORY_KEPT;
-use crate::state::intensity::Rate;
-use crate::tree::escalation::EARLIER_KEPT;
+use pando_supervision::parts::{Part, from_parts, parts};
+use pando_supervision::state::cluster::{Group, Hold, Supervisor, SupervisorPhase};
+use pando_supervision::state::history::HISTORY_KEPT;
+use pando_supervision::state::intensity::{Crash, Rate, Window};
+use pando_supervision::tree::escalation::EARLIER_KEPT;
 
 /// One of the longest paths that there are.
 fn path(number: u32) -> Path {
