@@ -1,4 +1,4 @@
-//! What follows when a child ends: the cause, the restart type, the restart intensity and the backoff.
+//! What follows when a process ends: its cause, who pays, and whether it restarts.
 
 pub mod causes;
 pub(crate) mod exits;

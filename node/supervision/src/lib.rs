@@ -6,14 +6,17 @@
 //!                                    ├─► desired(node)      what should run there; plan: what its runner does
 //!                                    ├─► next_deadline      when a tick is due
 //!                                    └─► report             what people see
+//! ```
 //!
-//!   apply ─┬─ due          delays that are over
-//!          ├─ trees        specs, and what changed ones change ┐
-//!          ├─ operators    start, stop, restart               │
-//!          ├─ nodes        sessions, reports, losses          ├──► supervisors, stopping ──► placement
-//!          ├─ endings      who pays for an ending             ┘   │    └── restarts: budgets and backoff
-//!          │     └──────────────┐                                 └── groups, places: one for all, rest for one
-//!          └─ mail         messages: sent, handed out, settled, blamed, set aside
+//! Each folder uses only those below it:
+//!
+//! ```text
+//!   apply, report      commands and timers; what people see
+//!   nodes              sessions, losses, shutdowns, drains and moves
+//!   endings            the cause of an exit, and what the restart type says
+//!   tree               specs, supervisors, strategies, escalation
+//!   placement, mail    a node for each child; a worker for each message
+//!   state              the data, its indexes and the questions about it
 //! ```
 //!
 //! No clock, dice, IO, async, logging, hash maps or floats: the same log gives the same state, to the byte, on every
