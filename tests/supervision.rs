@@ -6,6 +6,8 @@ mod busy_clusters;
 mod cases;
 #[path = "supervision/client_replies.rs"]
 mod client_replies;
+#[path = "supervision/damaged_states.rs"]
+mod damaged_states;
 #[path = "supervision/departures.rs"]
 mod departures;
 #[path = "supervision/determinism.rs"]

@@ -219,7 +219,7 @@ fn full() -> Cluster {
 
 #[test]
 fn no_part_of_a_state_at_its_bounds_outgrows_a_section() {
-    let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     for part in parts(&full()) {
         let bytes = encode::<SECTION_LIMIT>(&part).unwrap_or_else(|error| panic!("{}: {error}", name_of(&part)));
         let largest = kinds.entry(name_of(&part)).or_default();
