@@ -55,9 +55,18 @@ const CHANGING: [&str; 24] = [
 ];
 /// Every verb that puts messages into mailboxes.
 const PRODUCING: [&str; 3] = ["send /t/fed hello", "send /t/fed --lines t.toml", "ask /t/fed hello --timeout 0s"];
-/// Every verb that asks no cluster; and two that read, of which one needs a terminal, and one a dead letter.
-const OTHERS: [&str; 8] =
-    ["certs renew", "completions", "dev kill", "dev start", "man", "work", "top", "dead-letters show"];
+/// Every verb that asks no cluster, and those that read but need a terminal, a dead letter or a message.
+const OTHERS: [&str; 9] = [
+    "certs renew",
+    "completions",
+    "dev kill",
+    "dev start",
+    "man",
+    "work",
+    "top",
+    "dead-letters show",
+    "mailbox show-message",
+];
 /// A worker, to be added to [`TREE`].
 const FED: &str = r#"
 [[children]]

@@ -16,6 +16,7 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
             let text = fs::read_to_string(&file).unwrap();
             // The derived indexes of the state are neither written nor read, so no position shifts.
             let text = text.replace("#[serde(skip)]\n    pub(crate) index: Index,", "");
+            let text = text.replace("#[serde(skip)]\n    pub failing: OrdSet<Path>,", "");
             // The codec knows added fields. Their `default` is for JSON.
             let text = text.replace("serde(default, with = \"added::", "serde(with = \"added::");
             assert_eq!(forbidden(&text), [""; 0], "{}", file.display());

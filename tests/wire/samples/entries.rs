@@ -30,6 +30,8 @@ pub fn batches() -> Vec<Batch> {
         Command::Stand(standing()),
     ]);
     let alone = commands.iter().map(|command| batch(vec![command.clone()])).collect::<Vec<_>>();
+    // The recorded batch of several commands holds those of the first release.
+    commands.retain(|command| command.readable_under(2).is_ok());
     [alone, vec![batch(commands)]].concat()
 }
 

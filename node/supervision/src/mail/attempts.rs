@@ -63,6 +63,12 @@ impl Mail<'_> {
         });
     }
 
+    /// The reason for the death of a message that has had all its attempts.
+    pub(super) fn attempts_spent(&self, charged: u32) -> String {
+        let attempts = if charged == 1 && self.has_rules_4() { "attempt was" } else { "attempts were" };
+        format!("{charged} {attempts} charged to it, and max_attempts allows no more")
+    }
+
     /// A message pays for its newest attempt.
     pub(super) fn charge_message(&mut self, at: &Path, number: u64) {
         let mailbox = self.mailbox(at);
@@ -88,7 +94,7 @@ impl Mail<'_> {
         let Some(message) = mailbox.messages.get(number) else { return };
         let charged = message.charged();
         if mailbox.spec.max_attempts.are_spent(charged) {
-            let why = format!("{charged} attempts were charged to it, and max_attempts allows no more");
+            let why = self.attempts_spent(charged);
             return self.die(at, number, DeathKind::Attempts, why);
         }
         if mailbox.closed.is_some() {

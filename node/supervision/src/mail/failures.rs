@@ -59,8 +59,8 @@ impl Mail<'_> {
             failures.announced = true;
             let (count, error) = (failures.messages.len(), clipped(error, 200));
             let text = format!(
-                "{worker} is sick: it failed on {count} different messages of {at} in a row. Until it succeeds, it \
-                 gets one message at a time and its failures make no dead letters. The last error: {error}"
+                "{worker} is sick: it failed on {count} different messages of {at} in a row. These stay in the \
+                 queue or return to it, and it gets one at a time until it succeeds. The last error: {error}"
             );
             self.event(EventKind::WorkerSick, worker, text);
         }

@@ -88,7 +88,7 @@ impl Mail<'_> {
                     }
                     return false;
                 }
-                let why = format!("{charged} attempts were charged to it, and max_attempts allows no more");
+                let why = self.attempts_spent(charged);
                 self.set_aside(at, number, DeathKind::Attempts, why);
             }
             Chore::PurgeDead => {}

@@ -94,7 +94,7 @@ pub struct Head {
     /// What all replies to clients weigh that are kept.
     pub reply_bytes: u64,
     /// Mailboxes have reserved the message numbers up to this one.
-    #[serde(default, with = "pando_protocol::added::MessageNumbers")]
+    #[serde(default, with = "added::MessageNumbers")]
     pub message_numbers: u64,
     /// Who leads and who votes, as it was told last.
     pub standing: Arc<Leadership>,
