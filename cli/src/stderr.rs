@@ -14,3 +14,8 @@ pub fn say(what: impl fmt::Display) {
 pub fn say_lines(text: &str) {
     let _ = writeln!(io::stderr(), "{}", safe_text::lines(text, false));
 }
+
+/// Copies the output of a handler unchanged into the log of its worker. `pando logs` filters it later.
+pub fn pass_on(bytes: &[u8]) {
+    let _ = io::stderr().write_all(bytes);
+}

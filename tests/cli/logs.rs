@@ -133,6 +133,7 @@ async fn text_of_children_and_messages_neither_forges_lines_nor_controls_the_ter
     apply_with_mailboxes(&cluster, "m.toml").await.with_code(0);
     run("ask /m/w a\x1b]0;title\x07\rb\nforged\x1b[1A\u{202e}");
     printed(&cluster, "logs /m/w", "forged", 1);
+    printed(&cluster, "logs /m/w --output json", r"forged\u001b[1A\u202e", 1);
     let lost = child("a", "true") + r#"cwd = "/nowhere\nforged\u001b[1A\u202e""#;
     spec_file(&cluster, "t.toml", &format!("name = 't'\n{lost}"));
     for line in [

@@ -8,12 +8,12 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, ChildStdout};
 use tokio::sync::Semaphore;
 
-use crate::output;
+use crate::stderr;
 
 /// Last lines of standard error that become the error of a message.
 const ERROR_LINES: usize = 20;
 /// Most bytes of a line of standard error that are kept.
-const ERROR_LINE: u64 = 1 << 10;
+const ERROR_LINE: usize = 1 << 10;
 /// How long output still counts after the handler has exited. A filter such as `tee` ends a moment after its shell.
 const LATE_OUTPUT: Duration = Duration::from_millis(250);
 
@@ -57,6 +57,10 @@ impl HandlerPipes {
     /// Returns the reply and the last lines of standard error of a handler that has exited.
     pub async fn finish(mut self) -> (Vec<u8>, String) {
         let is_open = tokio::time::timeout(LATE_OUTPUT, self.read()).await.is_err();
+        if !self.stderr.unfinished.is_empty() {
+            // The next handler begins a line of its own.
+            stderr::pass_on(b"\n");
+        }
         self.stderr.end_line();
         let output = (std::mem::take(&mut self.reply), self.stderr.last.make_contiguous().join("\n"));
         // A background process would die of SIGPIPE if it wrote to a closed pipe.
@@ -73,19 +77,27 @@ impl HandlerPipes {
 
 impl ErrorLines {
     async fn read(&mut self) {
-        while let Ok(1..) = (&mut self.pipe).take(ERROR_LINE).read_until(b'\n', &mut self.unfinished).await {
-            self.end_line();
+        while let Ok(bytes @ [_, ..]) = self.pipe.fill_buf().await {
+            let bytes = bytes.to_vec();
+            self.pipe.consume(bytes.len());
+            stderr::pass_on(&bytes);
+            for byte in bytes {
+                self.unfinished.push(byte);
+                if byte == b'\n' || self.unfinished.len() == ERROR_LINE {
+                    self.end_line();
+                }
+            }
         }
     }
 
-    /// Passes the line on to the worker's log, and remembers it.
+    /// Remembers the line for the error of the message.
     fn end_line(&mut self) {
         if self.unfinished.is_empty() {
             return;
         }
         let text = String::from_utf8_lossy(&self.unfinished).trim_end().to_owned();
         self.unfinished.clear();
-        output::say(&text);
+
         if self.last.len() == ERROR_LINES {
             self.last.pop_front();
         }
