@@ -23,8 +23,13 @@ pub fn short(at: u64, now: u64) -> String {
 }
 
 /// Reads a date, a time of day, or both. The zone is UTC unless the text names another one. A time without a date is
-/// the last such time before `now`.
+/// the last such time before `now`. A number of 10 or 13 digits is a Unix time in seconds or milliseconds.
 pub fn parse(text: &str, now: u64) -> Option<u64> {
+    match (text.parse::<u64>(), text.len()) {
+        (Ok(seconds), 10) => return Some(seconds * 1000),
+        (Ok(millis), 13) => return Some(millis),
+        _ => {}
+    }
     let text = text.trim().to_ascii_uppercase();
     let text = text.trim_end_matches("UTC").trim_end_matches('Z').trim_end();
     let (date, time) = match text.split_once(['T', ' ']) {
@@ -100,6 +105,8 @@ mod tests {
     fn times_are_read_as_people_and_programs_write_them() {
         for (text, meant) in [
             ("2026-11-30T12:03:04.120Z", "2026-11-30T12:03:04.120Z"),
+            ("1796040184", "2026-11-30T12:03:04.000Z"),
+            ("1796040184120", "2026-11-30T12:03:04.120Z"),
             ("2024-02-29", "2024-02-29T00:00:00.000Z"),
             ("2026-01-01 01:00+02:00", "2025-12-31T23:00:00.000Z"),
             ("2026-01-01 01:00:00.123456 -0530", "2026-01-01T06:30:00.123Z"),

@@ -111,7 +111,7 @@ fn since(text: &str) -> Result<Duration, String> {
     let now = human::now();
     let by_age = human::parse_duration(text).ok().map(|age| Duration::from_millis(now).saturating_sub(age));
     let expected = "expected an age such as 10m or 2h, or a time such as 14:30, 2026-12-24 or 2026-12-24T14:30:00Z";
-    by_age.or_else(|| timestamp::parse(text, now).map(Duration::from_millis)).ok_or_else(|| expected.into())
+    timestamp::parse(text, now).map(Duration::from_millis).or(by_age).ok_or_else(|| expected.into())
 }
 
 fn lines(text: &str) -> Result<u32, String> {
