@@ -19,7 +19,7 @@ use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::mail::{Hand, Readiness, Settlement, Word};
 use pando_protocol::session::Observation;
-use pando_protocol::spec::{Command, MailboxSpec, OnDisconnect, Place, ProcessSpec, Ready, Shutdown, Signal};
+use pando_protocol::spec::{Command, MailboxSpec, ProcessSpec, Ready, Shutdown, Signal};
 use pando_protocol::worker::{FromWorker, ToWorker};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
@@ -729,21 +729,7 @@ fn shell(script: &str) -> Command {
 }
 
 fn sh(script: &str) -> ProcessSpec {
-    ProcessSpec {
-        command: shell(script),
-        env: [].into(),
-        cwd: None,
-        shutdown: Shutdown::Grace(Duration::from_secs(5)),
-        stop_signal: Signal::TERM,
-        normal_exit: [0].into(),
-        intensity: None,
-        slots: 1,
-        ready: Ready::Started,
-        place: Place::default(),
-        on_exit: Vec::new(),
-        on_disconnect: OnDisconnect::Stop,
-        mailbox: None,
-    }
+    ProcessSpec::new(shell(script))
 }
 
 fn parent(pid: u32) -> u32 {

@@ -113,21 +113,7 @@ mod tests {
     use super::*;
 
     fn process() -> ProcessSpec {
-        ProcessSpec {
-            command: pando_protocol::spec::Command { program: "true".into(), args: Vec::new() },
-            env: BTreeMap::new(),
-            cwd: None,
-            shutdown: pando_protocol::spec::Shutdown::BrutalKill,
-            stop_signal: pando_protocol::spec::Signal::TERM,
-            normal_exit: [0].into(),
-            intensity: None,
-            slots: 1,
-            ready: pando_protocol::spec::Ready::Started,
-            place: pando_protocol::spec::Place::default(),
-            on_exit: Vec::new(),
-            on_disconnect: pando_protocol::spec::OnDisconnect::Stop,
-            mailbox: None,
-        }
+        ProcessSpec::new(pando_protocol::spec::Command { program: "true".into(), args: Vec::new() })
     }
 
     #[test]
