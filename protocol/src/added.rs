@@ -53,6 +53,7 @@ fields! {
     82 LogLinePath: Detail since 4, "the child that wrote a log line";
     83 LogLineContinues: Detail since 4, "log lines in several parts";
     84 LogLinePosition: Detail since 4, "the position of a log line";
+    85 RedirectStderr: Demand since 4, "the spec key redirect_stderr";
 
     // Input: 100 to 109.
 

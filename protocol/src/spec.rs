@@ -143,6 +143,9 @@ pub struct ProcessSpec {
     pub on_disconnect: OnDisconnect,
     /// What it is fed from. `None`: it is no worker.
     pub mailbox: Option<MailboxSpec>,
+    /// Whether standard error goes into the pipe of standard output, which keeps their order. Default false.
+    #[serde(default, with = "crate::added::RedirectStderr")]
+    pub redirect_stderr: bool,
 }
 
 /// A program and its arguments.
@@ -385,6 +388,7 @@ impl ProcessSpec {
             on_exit: Vec::new(),
             on_disconnect: OnDisconnect::Stop,
             mailbox: None,
+            redirect_stderr: false,
         }
     }
 }

@@ -65,6 +65,17 @@ async fn logs_show_whole_trees_unfinished_and_long_lines_and_children_that_are_g
 }
 
 #[tokio::test]
+async fn redirect_stderr_keeps_the_order_of_both_streams() {
+    let cluster = one_node().await;
+    let spec = format!("name = 't'\n{}", child("a", "echo 1 >&2; echo 2; echo 3 >&2"));
+    cluster.bring_up(&spec).await;
+    cluster.apply_once_rules_are_raised(&(spec + "redirect_stderr = true")).await;
+    assert_eq!(texts(&printed(&cluster, "logs /t/a --tail 3", "|", 3)), ["1", "2", "3"]);
+    pando(&cluster, "kill /t/a SIGKILL").with_code(0);
+    printed(&cluster, "history /t/a", "│ 2", 1);
+}
+
+#[tokio::test]
 async fn a_reader_that_pauses_gets_every_line() {
     let cluster = one_node().await;
     cluster.bring_up(&format!("name = 't'\n{}", child("a", "seq -f %01000.0f 4000"))).await;

@@ -97,6 +97,7 @@ fn web() -> ChildSpec {
         ],
         on_disconnect: OnDisconnect::Stop,
         mailbox: None,
+        redirect_stderr: false,
     };
     let work = Work::Process(Arc::new(process));
     ChildSpec { id: "web".parse().unwrap(), restart: Restart::Transient, backoff, significant: true, work }

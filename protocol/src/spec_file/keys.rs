@@ -57,6 +57,7 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("on_exit" => process.on_exit = exit_rules())),
     (PROCESSES, key!("count" => count = integer(0..=u32::MAX))),
     (PROCESSES, key!("mailbox" => process.mailbox = mailbox())),
+    (PROCESSES, key!("redirect_stderr" => process.redirect_stderr = boolean())),
     (SUPERVISORS, key!("children" => children = children())),
 ];
 

@@ -145,7 +145,8 @@ impl RunTable {
             }
             Ready::Started | Ready::Exec { .. } => None,
         };
-        let (pipes, ends) = Pipes::make().map_err(|error| format!("cannot make pipes for its output: {error}"))?;
+        let (pipes, ends) =
+            Pipes::make(spec.redirect_stderr).map_err(|error| format!("cannot make pipes for its output: {error}"))?;
         let mail = spec.mailbox.as_ref().map(|mailbox| self.sockets.listen().map(|socket| (mailbox, socket)));
         let mail = mail.transpose().map_err(|error| format!("cannot make the socket for its messages: {error}"))?;
         let sockets = Sockets {

@@ -35,6 +35,8 @@ const PIPE_BYTES: usize = 64 << 10;
 pub struct Pipes {
     stdout: Receiver,
     stderr: Receiver,
+    /// The run writes both streams to `stdout`.
+    redirect_stderr: bool,
 }
 
 impl Pipes {
@@ -42,10 +44,11 @@ impl Pipes {
     ///
     /// # Errors
     /// The process has no descriptors left.
-    pub fn make() -> io::Result<(Self, Vec<OwnedFd>)> {
+    pub fn make(redirect_stderr: bool) -> io::Result<(Self, Vec<OwnedFd>)> {
         let (stdout, write_stdout) = pipe()?;
         let (stderr, write_stderr) = pipe()?;
-        Ok((Self { stdout, stderr }, vec![write_stdout, write_stderr]))
+        let write_stderr = if redirect_stderr { write_stdout.try_clone()? } else { write_stderr };
+        Ok((Self { stdout, stderr, redirect_stderr }, vec![write_stdout, write_stderr]))
     }
 }
 
@@ -96,9 +99,9 @@ impl RunOutput {
         self.report_lost().await;
     }
 
-    async fn read_to_the_end(&mut self, Pipes { mut stdout, mut stderr }: Pipes) {
+    async fn read_to_the_end(&mut self, Pipes { mut stdout, mut stderr, redirect_stderr }: Pipes) {
         let (mut from_stdout, mut from_stderr) = ([0; READ_BYTES], [0; READ_BYTES]);
-        let (mut stdout_open, mut stderr_open) = (true, true);
+        let (mut stdout_open, mut stderr_open) = (true, !redirect_stderr);
         let last_errors = self.last_errors.clone();
         let mut abandoned = pin!(async {
             last_errors.closed().await;
@@ -123,6 +126,9 @@ impl RunOutput {
                 length = stdout.read(&mut from_stdout), if stdout_open => {
                     let output = &from_stdout[..length.unwrap_or(0)];
                     stdout_open = !output.is_empty();
+                    if redirect_stderr {
+                        self.last_errors.send_modify(|last| last.push(output));
+                    }
                     self.take(false, output).await;
                 }
             }
@@ -189,7 +195,7 @@ mod tests {
         let (data, path) = (tempfile::tempdir().unwrap(), "/shop/web".parse().unwrap());
         let folder = log_folder(data.path(), &path);
         let (writer, _disk) = LogWriter::hung(data.path().into());
-        let (pipes, ends) = Pipes::make().unwrap();
+        let (pipes, ends) = Pipes::make(false).unwrap();
         rustix::io::write(&ends[0], b"out\n").unwrap();
         rustix::io::write(&ends[1], b"first\nlast, cut").unwrap();
         drop(ends);

@@ -217,6 +217,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         on_exit,
         on_disconnect,
         mailbox,
+        redirect_stderr,
     } = spec;
     push_if(keys, known.command != *command, "command");
     push_if(keys, known.env != *env, "env");
@@ -231,6 +232,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     push_if(keys, known.on_exit != *on_exit, "on_exit");
     push_if(keys, known.on_disconnect != *on_disconnect, "on_disconnect");
     push_if(keys, known.mailbox != *mailbox, "mailbox");
+    push_if(keys, known.redirect_stderr != *redirect_stderr, "redirect_stderr");
 }
 
 /// Whether a process must start afresh for a new spec. `keys` are the keys that differ.
@@ -238,7 +240,7 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
     keys.iter().any(|key| match (key.as_str(), &known.phase) {
         ("mailbox", _) => known.spec.mailbox.is_some() != spec.mailbox.is_some(),
         // The guard learns of `on_disconnect` only when it starts the process.
-        ("command" | "env" | "cwd" | "on_disconnect", _) => true,
+        ("command" | "env" | "cwd" | "redirect_stderr" | "on_disconnect", _) => true,
         _ if !cluster.follows(RULES_4) => true,
         // A child that waits to start has no process to spare, and it should not wait out its backoff.
         (_, ProcessPhase::Pending(_) | ProcessPhase::Down(DownReason::Supervisor)) => true,
