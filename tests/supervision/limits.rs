@@ -5,10 +5,11 @@ use std::time::Duration;
 use pando_protocol::ids::{ClientId, MAX_DEPTH, NodeName};
 use pando_protocol::mail::{
     Letters, MAX_BATCH, MAX_BATCH_BYTES, MAX_HEADERS, MAX_MAIL_BYTES, MAX_MESSAGE_ID, MAX_PAYLOAD, MESSAGE_OVERHEAD,
-    NewMessage,
+    NewMessage, Settlement, Word,
 };
 use pando_protocol::message::{Asked, Change, Write};
 use pando_protocol::rejection::Rejection;
+use pando_protocol::session::Observation;
 use pando_protocol::spec::{MAX_COMMAND_BYTES, MAX_MEMBERS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec};
 use pando_supervision::Command;
 use pando_supervision::mail::report::asked;
@@ -157,10 +158,14 @@ fn dead_letters_of_a_request() {
 
 #[test]
 fn time_for_which_an_id_is_remembered() {
-    let mut load = running(workers(1), 0);
+    let mut load = running(workers(1), 1);
+    load.step(load.ready("/t/p/0"));
+    load.step(load.worker_ready("/t/p/0"));
     let named = send(vec![NewMessage { id: Some("order-7".into()), ..of_size(1) }]);
     load.change(named.clone());
-    load.change(Change::PurgeWaiting(path("/t/p")));
+    let done = Settlement { hand: 1, word: Word::Done { reply: None } };
+    load.step(load.report("/t/p/0", Observation::Settled(vec![done])));
+    load.change(Change::Pause(path("/t/p")));
     for (time, taken_in) in [(IDS_KNOWN_FOR - ms(1), 0), (Duration::from_secs(1), 1)] {
         load.advance(time);
         load.change(named.clone());

@@ -60,12 +60,8 @@ pub fn parts() -> Vec<Part> {
         DepartureKind::Stopped,
         DepartureKind::NeverBegan,
     ] {
-        parts.push(Part::Departure(Departure {
-            node: "n1".parse().unwrap(),
-            session: SessionId(3),
-            kind,
-            after: Some(web.clone()),
-        }));
+        let after = (kind != DepartureKind::ShuttingDown).then(|| web.clone());
+        parts.push(Part::Departure(Departure { node: "n1".parse().unwrap(), session: SessionId(3), kind, after }));
     }
     parts.push(Part::Cooldown(Cooldown {
         until: Duration::from_secs(2),
