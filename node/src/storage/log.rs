@@ -173,6 +173,9 @@ impl LogStore {
     /// another process, or another handle of this one, has it open; [`StorageError::NewerFormat`].
     pub fn open(folder: &Path, options: &LogOptions) -> Result<Self, StorageError> {
         folder::make(folder).map_err(StorageError::io("create", folder))?;
+        for file in damage::log_files(folder)? {
+            forget_cached(&file).map_err(StorageError::io("sync", &file))?;
+        }
         let before = damage::sizes(folder)?;
         let log =
             RaftLog::open(Arc::new(configuration(folder, options)?)).map_err(|e| damage::why_refused(folder, e))?;
@@ -329,7 +332,15 @@ impl LogStore {
     /// The answer to a write for which the disk has no answer yet: it names the folder where the disk refuses.
     fn answer(&self, answer: impl FnOnce(io::Result<()>) + Send + 'static) -> Flushed {
         let folder = self.folder.clone();
-        Flushed(Box::new(move |result| answer(result.map_err(|error| unwritten(&folder, error)))))
+        let log = Arc::downgrade(&self.log);
+        Flushed::new(move |result| match result {
+            Some(result) => answer(result.map_err(|error| unwritten(&folder, error))),
+            // Asking for the reason waits for the lock and for the flush thread. The caller may hold the one or be the other.
+            None => drop(std::thread::spawn(move || {
+                let reason = log.upgrade().and_then(|log| log.lock().ok()?.wait_worker_idle().err());
+                answer(Err(unwritten(&folder, reason.unwrap_or_else(|| io::Error::other("the write was given up")))));
+            })),
+        })
     }
 
     /// Why the log took no more, in words that name the folder. Once the disk has refused, raft-log says of every later write
@@ -402,6 +413,16 @@ impl LogStore {
         }
         Ok(records)
     }
+}
+
+/// Makes the next read of a file come from the disk.
+///
+/// Linux reports a failed write-back only once. It then keeps the pages as if they were written, and a later fsync succeeds. A node
+/// that starts again after such an error would read entries from memory that its disk does not have.
+fn forget_cached(path: &Path) -> io::Result<()> {
+    let file = File::open(path)?;
+    file.sync_data()?; // Only clean pages are dropped.
+    Ok(rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?)
 }
 
 fn configuration(folder: &Path, options: &LogOptions) -> Result<raft_log::Config, StorageError> {
@@ -509,13 +530,7 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStore {
             let handed_over = log.save_vote(StoredVote::from(vote)).and_then(|_| log.flush(true, Some(answer)));
             handed_over.map_err(|error| self.refused(&log, error))?;
         }
-        match done.await {
-            Ok(result) => result,
-            Err(_) => {
-                let error = io::Error::other("the log's flush thread ended before the vote was on disk");
-                Err(self.refused(&*self.lock()?, error))
-            }
-        }
+        done.await.map_err(io::Error::other)?
     }
 
     // Not synced: it only spares a restarted node the wait for a leader, and the next append syncs it along.

@@ -54,11 +54,33 @@ pub(super) struct RecordedPayload(pub Bytes);
 pub(super) struct NoUserData;
 
 /// Called once the disk has what was written before it, or will never have it.
-pub(super) struct Flushed(pub Box<dyn FnOnce(io::Result<()>) + Send>);
+///
+/// raft-log drops the callbacks that still wait when its flush thread fails. Such a callback is called with `None`.
+pub(super) struct Flushed(Option<Box<OnFlush>>);
+
+type OnFlush = dyn FnOnce(Option<io::Result<()>>) + Send;
+
+impl Flushed {
+    pub(super) fn new(callback: impl FnOnce(Option<io::Result<()>>) + Send + 'static) -> Self {
+        Self(Some(Box::new(callback)))
+    }
+
+    fn call(&mut self, result: Option<io::Result<()>>) {
+        if let Some(callback) = self.0.take() {
+            callback(result);
+        }
+    }
+}
 
 impl raft_log::Callback for Flushed {
-    fn send(self, result: io::Result<()>) {
-        (self.0)(result);
+    fn send(mut self, result: io::Result<()>) {
+        self.call(Some(result));
+    }
+}
+
+impl Drop for Flushed {
+    fn drop(&mut self) {
+        self.call(None);
     }
 }
 

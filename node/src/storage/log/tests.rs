@@ -322,3 +322,32 @@ async fn a_log_whose_newest_entry_is_of_a_newer_format_is_refused_in_words_and_s
     assert!(refused.contains("nothing was changed. Start the newer version of pando-node that ran here"), "{refused}");
     assert_eq!(fs::read(&path).unwrap(), before);
 }
+
+#[tokio::test]
+async fn a_flush_that_is_given_up_is_answered_with_an_error() {
+    let folder = tempfile::tempdir().unwrap();
+    let log = open(folder.path()).unwrap();
+    let (answer, answered) = tokio::sync::oneshot::channel();
+    drop(log.answer(|result| drop(answer.send(result))));
+    let error = answered.await.expect("an answer").unwrap_err().to_string();
+    assert!(error.contains("write the log in") && error.contains("given up"), "{error}");
+}
+
+#[tokio::test]
+async fn a_log_is_read_from_the_disk_and_not_from_the_page_cache() {
+    let read_from_disk = || {
+        let counters = fs::read_to_string("/proc/thread-self/io").ok()?;
+        counters.lines().find_map(|line| line.strip_prefix("read_bytes: "))?.parse::<u64>().ok()
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let file = small_log(folder.path()).await;
+    drop(open(folder.path()).unwrap()); // The code itself is in memory now.
+    let before = read_from_disk();
+    drop(open(folder.path()).unwrap());
+    let opened = read_from_disk();
+    forget_cached(&file).unwrap();
+    fs::read(&file).unwrap();
+    // A file system in memory has no disk to read from.
+    let has_disk = read_from_disk() > opened;
+    assert!(opened > before || !has_disk, "{before:?} bytes before, and {opened:?} after");
+}
