@@ -22,3 +22,4 @@ pub use server::IncomingStream;
 
 #[cfg(test)]
 pub(crate) mod fixture;
+mod handshakes;

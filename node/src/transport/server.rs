@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, debug_span, info};
 
+use super::handshakes::{Handshake, Handshakes};
 use crate::threads::Pool;
 
 /// A stream that a peer opened, after its channel byte.
@@ -59,6 +60,7 @@ impl Streams for mpsc::Sender<IncomingStream> {
 /// Each stream is served in a task of its own, on the threads of its connection.
 pub async fn serve(endpoint: Endpoint, cluster: String, streams: impl Streams, stop: CancellationToken) {
     let tasks = TaskTracker::new();
+    let handshakes = Handshakes::default();
     loop {
         let incoming = tokio::select! {
             biased;
@@ -66,11 +68,12 @@ pub async fn serve(endpoint: Endpoint, cluster: String, streams: impl Streams, s
             incoming = endpoint.accept() => incoming,
         };
         let Some(incoming) = incoming else { break };
+        let Some((incoming, counted)) = handshakes.admit(incoming) else { continue };
         let peer = incoming.remote_address();
         // Quinn drives a connection on the runtime that accepts it.
         let is_urgent = Purpose::of(&incoming).is_some_and(Purpose::is_urgent);
         let threads = if is_urgent { Handle::current() } else { Pool::Work.handle() };
-        let connection = connection(incoming, cluster.clone(), streams.clone(), stop.clone(), tasks.clone());
+        let connection = connection(incoming, counted, cluster.clone(), streams.clone(), stop.clone(), tasks.clone());
         tasks.spawn_on(connection.instrument(debug_span!("connection", %peer)), &threads);
     }
     endpoint.close((CloseCode::Stopping as u32).into(), STOPPING.as_bytes());
@@ -82,6 +85,7 @@ pub async fn serve(endpoint: Endpoint, cluster: String, streams: impl Streams, s
 
 async fn connection(
     incoming: Incoming,
+    counted: Handshake,
     cluster: String,
     streams: impl Streams,
     stop: CancellationToken,
@@ -89,6 +93,7 @@ async fn connection(
 ) {
     let purpose = Purpose::of(&incoming);
     let Some(connection) = purpose.unwrap_or(Purpose::Requests).timing(handshake(incoming)).await else { return };
+    drop(counted);
     let Some(peer) = welcome(&connection, purpose, &cluster) else { return };
     if peer.node().is_none() {
         connection.set_send_window(CLIENT_SEND_WINDOW);

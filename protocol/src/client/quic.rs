@@ -159,7 +159,7 @@ pub fn dial_for(purpose: Purpose, endpoint: &mut Endpoint, identity: &Identity, 
 fn server_config(identity: &Identity, tuning: &Tuning) -> quinn::ServerConfig {
     let mut server = quinn::ServerConfig::with_crypto(identity.configurations().quic_server.clone());
     server.transport_config(tuning.transport(STREAM_WINDOW));
-    // Handshakes under way at once: one that floods them meets refusals, not a growing queue.
+
     server.max_incoming(MAX_INCOMING);
     server
 }
@@ -359,7 +359,7 @@ pub const BUFFER_ASKED: usize = 4 << 20;
 const SHORTEST_BETWEEN_RESETS: Duration = Duration::from_millis(1);
 /// Streams that one peer may have open at once; further ones wait at the peer.
 const MAX_STREAMS: u32 = 1024;
-/// Handshakes that may be under way at once.
+/// Callers that may wait to be accepted. The node limits the handshakes that follow.
 const MAX_INCOMING: usize = 256;
 /// Bytes under way on one stream: two frames of the largest size.
 const STREAM_WINDOW: u32 = 8 << 20;

@@ -1,0 +1,81 @@
+//! The limit on QUIC handshakes that are under way. Quinn limits only those that nobody has accepted yet.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use quinn::Incoming;
+
+/// From this many handshakes on, a caller must first show that it receives packets at its address. That costs one round trip.
+const UNPROVEN: usize = 128;
+/// One address may have this many, so that a single slow host cannot lock the others out.
+const PER_ADDRESS: usize = 256;
+/// All addresses together may have this many.
+const MOST: usize = 1_024;
+
+/// Counts the handshakes that are under way, by address.
+#[derive(Clone, Default)]
+pub(super) struct Handshakes(Arc<Mutex<HashMap<IpAddr, usize>>>);
+
+/// One handshake. It counts until this is dropped.
+pub(super) struct Handshake(Handshakes, IpAddr);
+
+#[derive(Debug, PartialEq)]
+enum Denial {
+    Retry,
+    Refuse,
+}
+
+impl Handshakes {
+    /// Lets a caller begin its handshake, or else answers it.
+    pub(super) fn admit(&self, incoming: Incoming) -> Option<(Incoming, Handshake)> {
+        match self.count(incoming.remote_address().ip(), incoming.remote_address_validated()) {
+            Ok(handshake) => return Some((incoming, handshake)),
+            Err(Denial::Retry) => drop(incoming.retry()),
+            Err(Denial::Refuse) => incoming.refuse(),
+        }
+        None
+    }
+
+    fn count(&self, address: IpAddr, is_proven: bool) -> Result<Handshake, Denial> {
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all: usize = counts.values().sum();
+        if all >= UNPROVEN && !is_proven {
+            return Err(Denial::Retry);
+        }
+        if all >= MOST || counts.get(&address) >= Some(&PER_ADDRESS) {
+            return Err(Denial::Refuse);
+        }
+        *counts.entry(address).or_default() += 1;
+        Ok(Handshake(self.clone(), address))
+    }
+}
+
+impl Drop for Handshake {
+    fn drop(&mut self) {
+        let mut counts = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count @ 2..) = counts.remove(&self.1) {
+            counts.insert(self.1, count - 1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_handshakes_are_limited_and_one_host_cannot_take_all_of_them() {
+        let handshakes = Handshakes::default();
+        let begin = |host: u8, is_proven| handshakes.count([127, 0, 0, host].into(), is_proven);
+        let fill = |host, is_proven| std::iter::from_fn(|| begin(host, is_proven).ok()).collect::<Vec<_>>();
+        let mut held = fill(1, false);
+        assert_eq!((held.len(), begin(2, false).err()), (UNPROVEN, Some(Denial::Retry)));
+        held.extend(fill(1, true));
+        assert_eq!((held.len(), begin(1, true).err()), (PER_ADDRESS, Some(Denial::Refuse)));
+        held.extend((2..10).flat_map(|host| fill(host, true)));
+        assert_eq!(held.len(), MOST);
+        drop(held);
+        assert!(handshakes.0.lock().unwrap().is_empty());
+    }
+}
