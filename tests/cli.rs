@@ -21,6 +21,8 @@ mod mail;
 mod node_flags;
 #[path = "cli/reading.rs"]
 mod reading;
+#[path = "cli/released.rs"]
+mod released;
 #[path = "cli/roles.rs"]
 mod roles;
 #[path = "cli/top.rs"]

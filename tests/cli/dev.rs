@@ -21,7 +21,7 @@ fn command(folder: &Path, line: &str) -> Command {
     command
 }
 
-fn run(folder: &Path, line: &str) -> Ran {
+pub fn run(folder: &Path, line: &str) -> Ran {
     Ran::of(&command(folder, line).output().expect("pando runs"))
 }
 
@@ -47,11 +47,11 @@ fn a_killed_dev_is_not_said_to_start_a_node() {
 }
 
 /// A `pando dev` that is stopped however the test ends.
-struct Dev(Child);
+pub struct Dev(Child);
 
 impl Dev {
     /// Starts it; what it says goes to `dev.log`. Waits until it says that the cluster is up.
-    fn start(folder: &Path, line: &str) -> Self {
+    pub fn start(folder: &Path, line: &str) -> Self {
         let log = folder.join("dev.log");
         let file = File::create(&log).expect("a log");
         let child = command(folder, line).stdout(file.try_clone().expect("a descriptor")).stderr(file).spawn();
@@ -62,7 +62,7 @@ impl Dev {
     }
 
     /// As Ctrl-C does; waits for its end.
-    fn interrupt(&mut self, folder: &Path) {
+    pub fn interrupt(&mut self, folder: &Path) {
         self.signal(Signal::INT);
         let ended = || self.0.try_wait().expect("a child to wait for");
         let status = wait_until_blocking("pando dev to end", SOON, ended, Option::is_some);

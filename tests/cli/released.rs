@@ -1,0 +1,118 @@
+//! Data that a released build wrote opens completely.
+
+use std::fs;
+use std::process::Command;
+
+use openraft::{EntryPayload, RaftLogReader};
+use pando_node::raft::types::NodeTypes;
+use pando_node::storage::log::{LogOptions, LogStore};
+use pando_node::storage::snapshot::SnapshotStore;
+use pando_protocol::mail::Letters;
+use pando_supervision::mail::report::{Page, dead_letters, mailboxes};
+use pando_supervision::{Cluster, RULES, apply, report};
+use pando_tests::cluster::{SOON, path};
+use pando_tests::namespace;
+use pando_tests::wait::wait_until_blocking;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::dev::{Dev, run};
+
+/// These fields depend on the moment of the question, and not only on what is stored.
+const MOMENTARY: [&str; 4] = ["uptime_ms", "oldest_ms", "blocked", "waiting"];
+
+#[tokio::test]
+async fn each_voter_holds_what_the_first_release_showed() {
+    let folder = unpacked();
+    let events = shown(&folder, "events.json");
+    for node in ["n1", "n2", "n3"] {
+        let state = state_until(&folder, node, events.len() as u64).await;
+        let rows: Vec<_> = state.events.iter().map(|event| report::event_row(event)).collect();
+        assert_holds("events", &json!(rows), &json!(events));
+        assert_holds("tree", &json!(report::tree(&state, None)), &shown(&folder, "tree.json")[0]);
+        assert_holds("mailboxes", &json!(mailboxes(&state, None).unwrap()), &shown(&folder, "mailbox.json")[0]);
+        for member in shown(&folder, "history.jsonl") {
+            let name = member["path"].as_str().unwrap();
+            assert_holds(name, &json!(report::history(&state, &path(name))), &member["history"]);
+        }
+        let page = Page { after: 0, limit: 100, whole: true };
+        let (letters, _) = dead_letters(&state, &path("/poison/thrice"), &Letters::default(), page).unwrap();
+        assert_eq!(letters.len(), shown(&folder, "dead-letters.json")[0].as_array().unwrap().len());
+    }
+}
+
+#[test]
+fn a_cluster_of_the_first_release_starts_and_keeps_working() {
+    // The data names fixed ports.
+    if !namespace::is_inside() {
+        return namespace::run_again("released::a_cluster_of_the_first_release_starts_and_keeps_working", &["--net"]);
+    }
+    namespace::raise_loopback();
+    let folder = unpacked();
+    let mut dev = Dev::start(folder.path(), "dev --data data");
+    let pando = |line: &str| run(folder.path(), line).with_code(0);
+    let version = || pando("cluster status --output json").json()["rules"].clone();
+    wait_until_blocking("the current rules", SOON, version, |version| *version == RULES);
+    let events = shown(&folder, "events.json");
+    assert_eq!(pando("events --after 0 --output json").json_lines()[..events.len()], events);
+    for letter in shown(&folder, "dead-letters.json")[0].as_array().unwrap() {
+        let line = format!("dead-letters show /poison/thrice {} --output json", letter["id"].as_str().unwrap());
+        assert_holds(&line, &pando(&line).json(), letter);
+    }
+    assert!(pando("logs /shop/web").stdout.contains("n1/1 answers on"));
+    pando("send /poison/once hello");
+    dev.interrupt(folder.path());
+}
+
+fn unpacked() -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/released/d9f8942.tar.gz");
+    assert!(Command::new("tar").args(["-xzf", archive]).current_dir(&folder).status().unwrap().success());
+    folder
+}
+
+/// The JSON values in a file of `said/`.
+fn shown(folder: &TempDir, name: &str) -> Vec<Value> {
+    let text = fs::read_to_string(folder.path().join("said").join(name)).unwrap();
+    serde_json::Deserializer::from_str(&text).into_iter().map(Result::unwrap).collect()
+}
+
+/// Loads the snapshot of a voter, and applies its log as long as no later event than this one happens.
+async fn state_until(folder: &TempDir, node: &str, event: u64) -> Cluster {
+    let data = folder.path().join("data").join(node).join("data");
+    let (header, mut state) = SnapshotStore::open(&data).unwrap().current().unwrap().read().unwrap();
+    let mut log = LogStore::open(&data.join("log"), &LogOptions::default()).unwrap();
+    let entries = RaftLogReader::<NodeTypes>::try_get_log_entries(&mut log, header.applied.unwrap().index + 1..);
+    for entry in entries.await.unwrap() {
+        let EntryPayload::Normal(sealed) = entry.payload else { continue };
+        let (batch, before) = (sealed.open().unwrap(), state.clone());
+        for command in batch.commands {
+            apply(&mut state, batch.stamp, command);
+        }
+        if state.last_event() > event {
+            return before;
+        }
+    }
+    state
+}
+
+/// Checks that `now` has everything that `then` had. It may have further fields.
+fn assert_holds(place: &str, now: &Value, then: &Value) {
+    match (now, then) {
+        (Value::Object(now), Value::Object(then)) => {
+            for (key, then) in then {
+                let is_count = key == "waiting" && then.is_number();
+                if is_count || !MOMENTARY.contains(&key.as_str()) {
+                    assert_holds(&format!("{place}.{key}"), &now[key], then);
+                }
+            }
+        }
+        (Value::Array(now), Value::Array(then)) => {
+            assert_eq!(now.len(), then.len(), "{place}");
+            for (at, (now, then)) in now.iter().zip(then).enumerate() {
+                assert_holds(&format!("{place}[{at}]"), now, then);
+            }
+        }
+        _ => assert_eq!(now, then, "{place}"),
+    }
+}
