@@ -16,7 +16,8 @@ mod field;
 pub(crate) use self::field::MARK;
 use self::field::fields;
 pub use self::field::{Feature, Field, Kind};
-use crate::message::Change;
+use crate::codec;
+use crate::message::{Call, Change, Query};
 use crate::session::Observation;
 
 fields! {
@@ -104,4 +105,23 @@ pub fn of_observation(observation: &Observation) -> Option<Feature> {
         Observation::WorkerReady { .. } | Observation::Settled(_) => (2, "a report about workers"),
     };
     Some(Feature { since, name })
+}
+
+/// The feature that brought this kind of query. It is `None` if nodes of every version can be asked.
+fn of_query(query: &Query) -> Option<Feature> {
+    let (since, name) = match query {
+        Query::Roots => (3, "a summary of all trees"),
+        _ => return None,
+    };
+    Some(Feature { since, name })
+}
+
+/// The newest feature of a call, if no node of protocol version 1 knows it.
+pub fn beyond_protocol_1(call: &Call) -> Option<Feature> {
+    const LAST_RULES_OF_PROTOCOL_1: u32 = 3;
+    let kind = match call {
+        Call::Read { query, .. } => of_query(query),
+        _ => call.writes().iter().filter_map(|write| of_change(&write.change)).max(),
+    };
+    kind.max(codec::newest_demand(call)).filter(|feature| feature.since > LAST_RULES_OF_PROTOCOL_1)
 }

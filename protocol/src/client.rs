@@ -36,6 +36,7 @@ use self::numbering::Numbering;
 pub use self::producer::{Pending, Producer, Receipt};
 use self::quic::{CloseCode, DialError, Tuning};
 use self::together::Outbox;
+use crate::added;
 use crate::ids::{ClientId, NodeName};
 use crate::message::{Answer, Call, Change, Channel, Reply, better};
 use crate::rejection::Rejection;
@@ -131,6 +132,7 @@ impl Client {
         let begun = Instant::now();
         let mut tried = Vec::new();
         let (mut asked, mut best) = (BTreeSet::new(), None);
+        let mut is_unknown = false;
         while tried.len() <= self.endpoints.len() {
             let failure = match self.attempt(&call, until, &asked).await {
                 Ok((index, answer)) if call.may_be_answered_better(&answer) => {
@@ -158,7 +160,8 @@ impl Client {
                 Err(failure) => failure,
             };
             match failure {
-                // Nobody else answers better than who did.
+                Failure::Late { .. } if call.has_effect() => return Err(Rejection::Unknown.into()),
+                // The answer so far is the best one to be had.
                 Failure::Unreachable(_) | Failure::Late { .. } if best.is_some() => break,
                 Failure::Unreachable(now) => {
                     tried.extend(now);
@@ -169,10 +172,14 @@ impl Client {
                 Failure::Lost { may_be_done, .. } if may_be_done && !may_repeat => {
                     return Err(Rejection::Unknown.into());
                 }
-                Failure::Lost { endpoint, why, .. } => tried.push((endpoint, why)),
+                Failure::Lost { endpoint, why, may_be_done } => {
+                    is_unknown |= may_be_done && call.has_effect();
+                    tried.push((endpoint, why));
+                }
             }
         }
         match best {
+            _ if is_unknown => Err(Rejection::Unknown.into()),
             Some(answer) => Ok(answer?),
             None => Err(ClientError::Unreachable { tried }),
         }
@@ -244,12 +251,15 @@ impl Client {
         let until = Instant::now() + self.dial_limit;
         let mut tried = Vec::new();
         for _ in 0..=self.endpoints.len() {
-            let (index, connection) = match self.connection(until, &BTreeSet::new()).await {
+            let (index, connection) = match self.connection_for(&call, until, &BTreeSet::new()).await {
                 Ok(found) => found,
                 Err(Failure::Unreachable(all)) => return Err(ClientError::Unreachable { tried: all }),
                 Err(_) => break,
             };
             let endpoint = self.endpoints[index].clone();
+            if let Some(refusal) = too_old(&connection, &call) {
+                return Err(refusal.into());
+            }
             match timeout_at(until, frames::ask(&connection, Channel::Client, &call)).await {
                 Ok(Ok(reader)) => return Ok(Items { reader, endpoint, over: false, _connection: connection }),
                 Ok(Err(FrameError::Codec(error))) => {
@@ -281,7 +291,10 @@ impl Client {
 
     /// Asks an endpoint that is not among those that were `asked`, and says which one.
     async fn attempt(&self, call: &Call, until: Instant, asked: &BTreeSet<usize>) -> Result<(usize, Answer), Failure> {
-        let (index, connection) = self.connection(until, asked).await?;
+        let (index, connection) = self.connection_for(call, until, asked).await?;
+        if let Some(refusal) = too_old(&connection, call) {
+            return Ok((index, Err(refusal)));
+        }
         let endpoint = self.endpoints[index].clone();
         let answered = timeout_at(until, async {
             let mut reader = frames::ask(&connection, Channel::Client, call).await?;
@@ -306,6 +319,23 @@ impl Client {
         if let Some((index, _)) = kept.connection.take() {
             kept.first = (index + 1) % self.endpoints.len();
         }
+    }
+
+    /// A connection to a node that can read `call`. If no such node answers, it is one to any node.
+    async fn connection_for(
+        &self,
+        call: &Call,
+        until: Instant,
+        asked: &BTreeSet<usize>,
+    ) -> Result<(usize, Connection), Failure> {
+        let mut found = self.connection(until, asked).await?;
+        let mut passed_over = asked.clone();
+        while too_old(&found.1, call).is_some() {
+            passed_over.insert(found.0);
+            let Ok(next) = self.connection(until, &passed_over).await else { break };
+            found = next;
+        }
+        Ok(found)
     }
 
     async fn connection(&self, until: Instant, asked: &BTreeSet<usize>) -> Result<(usize, Connection), Failure> {
@@ -376,6 +406,12 @@ impl Client {
 
 fn has_port(endpoint: &str) -> bool {
     endpoint.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+}
+
+/// The refusal of a call that the node at the other end could not read.
+fn too_old(connection: &Connection, call: &Call) -> Option<Rejection> {
+    let feature = quic::speaks_previous_version(connection).then(|| added::beyond_protocol_1(call))??;
+    Some(feature.refused_by(identity::PeerName::of(connection).ok()?.node()?))
 }
 
 fn random() -> Result<u128, ClientError> {

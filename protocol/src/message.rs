@@ -160,6 +160,20 @@ pub struct MembersChanged {
 }
 
 impl Call {
+    /// The writes of this call. Code that reads a call uses this, and need not tell one write from several.
+    pub fn writes(&self) -> &[Write] {
+        match self {
+            Self::Write(write) => std::slice::from_ref(write),
+            Self::Writes(writes) => writes,
+            _ => &[],
+        }
+    }
+
+    /// Whether the call does more than read. If its answer is lost, its outcome is unknown.
+    pub fn has_effect(&self) -> bool {
+        !matches!(self, Self::Read { .. } | Self::Events { .. } | Self::Logs { .. })
+    }
+
     /// Whether another node may know better than one that gave this answer: it found no leader, or nobody confirmed its view
     /// though that was asked for. Nothing was done then, so the other one may be asked the same.
     pub fn may_be_answered_better(&self, answer: &Answer) -> bool {

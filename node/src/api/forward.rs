@@ -8,7 +8,7 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Answer, Call, Reply};
 use pando_protocol::rejection::Rejection;
 
-use super::Api;
+use super::{Api, versions};
 use crate::control::{Control, Leader, Urgency};
 use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
 
@@ -100,6 +100,9 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     /// Asks another node as the leader, and gives up as soon as yet another one leads.
     async fn ask(&self, control: &Control<R>, leader: &Leader, call: &Call, end: R::Instant) -> Tried {
         let Leader { name, address } = leader;
+        if let Some(refusal) = versions::unreadable_for(control, name, call) {
+            return Tried::Answered(Err(refusal));
+        }
         let question = PeerCall::Lead(call.clone());
         let left = end.saturating_duration_since(R::Instant::now());
         let answer = self.peers.ask(name, address, &question, left);

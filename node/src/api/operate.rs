@@ -65,7 +65,9 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
                 Ok(PeerAnswer::Signalled { incarnation, pid }) => Ok((incarnation, pid)),
                 Ok(PeerAnswer::NotSignalled(why)) => Err(why),
                 Ok(other) => Err(format!("it answered {other:?}")),
-                Err(error) => Err(error.to_string()),
+                Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => Err(error.to_string()),
+                // The node may have got the request before the connection broke.
+                Err(_) => return Err(Rejection::Unknown),
             }
         };
         match sent {
@@ -82,7 +84,8 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
         let Some(control) = &self.control else { return Err(no_leader(OPERATION_SEARCH, "an agent holds no state")) };
         match self.to_leader(control, &Call::Transfer { to }, OPERATION_SEARCH, OPERATION_LIMIT).await {
             Forwarded::Answered(answer) => answer,
-            Forwarded::TimedOut { waited, last_seen, .. } => Err(no_leader(waited, &last_seen)),
+            Forwarded::TimedOut { was_sent: true, .. } => Err(Rejection::Unknown),
+            Forwarded::TimedOut { was_sent: false, waited, last_seen } => Err(no_leader(waited, &last_seen)),
         }
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use pando_protocol::added;
 use pando_protocol::client::frames::FrameWriter;
 use pando_protocol::codec::{self, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
@@ -37,10 +38,14 @@ enum Passed {
     Unsure(Poor),
     /// This voter is busy and did nothing.
     Busy(Rejection),
+    /// This voter could not read the call.
+    TooOld(Rejection),
     /// This voter does not know this node: another may be asked, which has applied more.
     Stranger,
-    /// This voter answered nothing: another may be asked.
+    /// This voter did not get the call, so another may be asked.
     Nothing,
+    /// This voter got the call and did not answer. It may have acted on it.
+    Lost,
 }
 
 /// What a voter that finds no leader says.
@@ -58,7 +63,7 @@ impl NodeApi {
         if let Some(None) = reserved {
             return refuse(&call, self.busy(Busy("its memory for answers is used up".into())), stream).await;
         }
-        let (mut busy, mut was_lost) = (None, false);
+        let (mut refused, mut was_lost) = (None, false);
         let (mut best, mut is_stranger): (Option<Poor>, bool) = (None, false);
         let voters = self.directory.voters();
         for (name, address) in voters.iter().filter(|(name, _)| **name != self.own) {
@@ -75,21 +80,23 @@ impl NodeApi {
                     }
                 }
                 Passed::Stranger => is_stranger = true,
-                Passed::Nothing => was_lost = true,
-                // The voter before this one may have applied it.
-                Passed::Busy(_) if was_lost && !may_be_long(&call) => {
-                    return refuse(&call, Rejection::Unknown, stream).await;
-                }
+                Passed::TooOld(refusal) => refused = Some(refusal),
+                Passed::Nothing => {}
+                Passed::Lost => was_lost = true,
                 Passed::Busy(refusal) => {
-                    busy = Some(refusal);
+                    refused = Some(refusal);
                     if !may_be_long(&call) || begun.elapsed() >= ELSEWHERE_IF_BUSY {
                         break;
                     }
                 }
             }
         }
-        if let Some(busy) = busy.filter(|_| best.is_none()) {
-            return refuse(&call, busy, stream).await;
+        // Each refusal below would say that nothing was changed.
+        if was_lost && call.has_effect() {
+            return refuse(&call, Rejection::Unknown, stream).await;
+        }
+        if let Some(refusal) = refused.filter(|_| best.is_none()) {
+            return refuse(&call, refusal, stream).await;
         }
         match (best, call) {
             (Some(poor), _) => say(&mut stream.writer, poor, begun.elapsed()).await,
@@ -115,6 +122,9 @@ impl NodeApi {
             .open(if may_be_long(call) { Lane::Bulk } else { Lane::Call }, Channel::Client, name, address, DIAL_LIMIT)
             .await;
         let Ok((mut writer, mut reader)) = opened else { return Passed::Nothing };
+        if let Some(feature) = writer.is_for_version_1().then(|| added::beyond_protocol_1(call)).flatten() {
+            return Passed::TooOld(feature.refused_by(name));
+        }
         if writer.send(call).await.is_err() {
             return Passed::Nothing;
         }
@@ -140,7 +150,7 @@ impl NodeApi {
                     Ok(Some(body)) => body,
                     // Nothing to tell is an answer of a stream: no such events, no lines.
                     Ok(None) if is_stream => return Passed::On,
-                    Ok(None) | Err(_) if is_first && may_ask_another => return Passed::Nothing,
+                    Ok(None) | Err(_) if is_first && may_ask_another => return Passed::Lost,
                     // An orderly end would tell the client that it has all items.
                     Err(_) if is_stream => {
                         stream.writer.abandon();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft::AsyncRuntime;
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::message::Change;
+use pando_protocol::message::{Call, Change};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{ProcessSpec, SupervisorSpec, Work};
 use pando_protocol::view::{BuildRow, ClusterRow};
@@ -52,7 +52,7 @@ async fn await_rules<R: AsyncRuntime>(control: &Control<R>, feature: added::Feat
         return Ok(());
     }
     let members = members_of(&membership).into_iter().flat_map(|all| all.members).map(|member| member.name);
-    let too_old: Vec<_> = members.filter(|name| is_older(control, name, needed)).collect();
+    let too_old = Vec::from_iter(members.filter(|name| is_older(control, name, needed)).collect::<BTreeSet<_>>());
     if !too_old.is_empty() {
         return Err(Rejection::RulesTooOld { what: feature.name.into(), needed, current, too_old });
     }
@@ -85,6 +85,17 @@ fn check_process<R: AsyncRuntime>(control: &Control<R>, path: Path, spec: &Proce
         nodes.join(" or ")
     );
     Err(Rejection::WrongState { path, why })
+}
+
+/// The refusal of a call that cannot be forwarded, because the leader could not read it.
+pub(super) fn unreadable_for<R: AsyncRuntime>(
+    control: &Control<R>,
+    leader: &NodeName,
+    call: &Call,
+) -> Option<Rejection> {
+    let is_upgrading = control.published.borrow().cluster.head.rules < RULES;
+    let feature = is_upgrading.then(|| added::beyond_protocol_1(call))??;
+    is_older(control, leader, feature.since).then(|| feature.refused_by(leader))
 }
 
 fn is_older<R: AsyncRuntime>(control: &Control<R>, node: &NodeName, version: u32) -> bool {

@@ -32,7 +32,7 @@ pub enum ClientError {
     /// The endpoints given are none, or no client can be made on this machine.
     #[error("{0}")]
     Unusable(String),
-    /// No reply came in time; a read or a signal, whose repetition is up to the caller.
+    /// No reply to a read came in time.
     #[error(
         "no reply from {endpoint} within {limit:.1?}: the node or its connection to the leader hangs; try again or \
          another node"

@@ -73,7 +73,7 @@ fn bound(folder: &Path, name: &str) -> Endpoint {
 async fn serve(incoming: quinn::Incoming, rule: Arc<Rule>) {
     let Ok(connection) = incoming.await else { return };
     while let Ok((send, receive)) = connection.accept_bi().await {
-        let (mut writer, mut reader) = (FrameWriter::new(send), FrameReader::new(receive));
+        let (mut writer, mut reader) = (FrameWriter::on(&connection, send), FrameReader::new(receive));
         assert_eq!(reader.channel().await.unwrap(), Channel::Client);
         let Some(frames) = rule(reader.expect::<Call>().await.unwrap()) else {
             quic::close(&connection, CloseCode::Stopping, "told to");
@@ -458,4 +458,35 @@ async fn messages_that_are_sent_at_the_same_time_travel_together_and_each_has_it
 async fn a_node_that_takes_one_write_at_a_time_gets_them_so() {
     let seen = ten_at_once(false).await;
     assert!(seen.len() >= 11 && seen.iter().all(|count| *count == 1), "{seen:?}");
+}
+
+#[tokio::test]
+async fn a_change_of_members_whose_replies_are_all_lost_has_an_unknown_outcome() {
+    let folder = TempDir::new().unwrap();
+    let node = FakeNode::start(bound(folder.path(), "n1"), |_| None);
+    let call = Call::Members(crate::message::MemberChange::Remove("n3".parse().unwrap()));
+    let error = client(folder.path(), &[&node.address]).call(call, LIMIT).await.unwrap_err();
+    assert!(matches!(error, ClientError::Refused(Rejection::Unknown)), "{error}");
+}
+
+#[tokio::test]
+async fn the_previous_protocol_carries_no_details_and_new_requests_go_to_a_newer_node() {
+    let folder = TempDir::new().unwrap();
+    let endpoint = bound(folder.path(), "n1");
+    let mut tls = (*tls::server(&identity(folder.path(), "n1", Role::Node))).clone();
+    tls.alpn_protocols = vec![crate::message::PREVIOUS_ALPN.to_vec()];
+    let crypto = Arc::new(QuicServerConfig::try_from(tls).unwrap());
+    endpoint.set_server_config(Some(quinn::ServerConfig::with_crypto(crypto)));
+    let refusal = |too_old| Rejection::RulesTooOld { what: "it".into(), needed: 2, current: 1, too_old };
+    let detailed = codec::frame(&Answer::Err(refusal(vec!["n3".parse().unwrap()]))).unwrap();
+    let old = FakeNode::start(endpoint, move |_| Some(vec![detailed.clone()]));
+    let alone = client(folder.path(), &[&old.address]);
+    assert!(matches!(alone.call(read(), LIMIT).await, Err(ClientError::Refused(got)) if got == refusal(vec![])));
+
+    let change = Change::PurgeMessages { from: "/shop".parse().unwrap(), ids: vec![] };
+    let error = alone.change(change.clone(), LIMIT).await.unwrap_err().to_string();
+    assert!(error.contains("node n1 is too old"), "{error}");
+    let new = FakeNode::answering(folder.path(), "n2", leader("n2"));
+    let both = client(folder.path(), &[&old.address, &new.address]);
+    assert_eq!(both.change(change, LIMIT).await.unwrap(), leader("n2").unwrap());
 }

@@ -62,7 +62,8 @@ impl Taken {
     /// The failure, with how far it got and how to go on. `skipped` lines were left out from the start.
     pub fn explain(&self, failure: Failure, path: &Path, skipped: u64) -> Failure {
         let far = match self.lines.as_slice() {
-            [] => format!("nothing was sent to {path}"),
+            [] if self.unsure.is_empty() => format!("nothing was sent to {path}"),
+            [] => format!("the mailbox of {path} has confirmed no line"),
             lines => format!("the mailbox of {path} has {}", ranges(lines)),
         };
         let unsure = match self.unsure.as_slice() {
