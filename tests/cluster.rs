@@ -60,5 +60,7 @@ mod top;
 mod traces;
 #[path = "cluster/upgrade.rs"]
 mod upgrade;
+#[path = "cluster/versions.rs"]
+mod versions;
 #[path = "cluster/writes.rs"]
 mod writes;

@@ -119,3 +119,92 @@ fn take<'de, T: BorrowDecode<'de, ()>>(bytes: &mut &'de [u8]) -> Result<T, Decod
     *bytes = &bytes[used..];
     Ok(value)
 }
+
+#[cfg(test)]
+mod tests {
+    use serde::{Deserialize, Serialize};
+
+    use super::*;
+    use crate::codec::{decode, encode, encode_under, encoded_length, newest_demand, to_version_1};
+
+    const LIMIT: usize = 1 << 16;
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Old {
+        id: u8,
+    }
+
+    #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct New {
+        id: u8,
+        #[serde(default, with = "added::NodeRules")]
+        detail: u32,
+        #[serde(default, with = "added::Builds")]
+        nested: Vec<New>,
+        #[serde(default, with = "added::MergeOutput")]
+        demand: bool,
+    }
+
+    fn new(id: u8, detail: u32) -> New {
+        New { id, detail, ..New::default() }
+    }
+
+    fn rows() -> Vec<New> {
+        vec![new(1, 0), New { nested: vec![new(8, 0), new(9, 900)], ..new(2, 7) }, new(3, 0), new(4, 5)]
+    }
+
+    #[test]
+    fn default_values_take_no_bytes_and_old_data_gets_them() {
+        let old = encode::<LIMIT>(&Old { id: 1 }).unwrap();
+        assert_eq!(encode::<LIMIT>(&new(1, 0)).unwrap(), old);
+        assert_eq!(decode::<New, LIMIT>(&old).unwrap(), new(1, 0));
+    }
+
+    #[test]
+    fn the_bytes_are_as_described() {
+        let body = encode::<LIMIT>(&vec![new(1, 0), new(2, 7)]).unwrap();
+        assert_eq!(body, [&[2][..], &[2, 1, 2], &[1, 0, 4], &[1, 2, 1, 7], &[7, 0, 0, 0]].concat());
+    }
+
+    #[test]
+    fn each_value_comes_back_in_its_own_row() {
+        let body = encode::<LIMIT>(&rows()).unwrap();
+        assert_eq!(decode::<Vec<New>, LIMIT>(&body).unwrap(), rows());
+        assert_eq!(encoded_length(&rows()).unwrap(), body.len());
+    }
+
+    #[test]
+    fn older_readers_get_the_value_without_its_details() {
+        let old = encode::<LIMIT>(&Vec::from([1, 2, 3, 4].map(|id| Old { id }))).unwrap();
+        assert_eq!(to_version_1(&encode::<LIMIT>(&rows()).unwrap()).unwrap(), old);
+        let mut body = Vec::new();
+        encode_under::<LIMIT>(3, &mut body, &rows()).unwrap();
+        assert_eq!(body, old);
+    }
+
+    #[test]
+    fn a_demand_is_never_left_out() {
+        let value = New { demand: true, ..new(1, 0) };
+        assert_eq!((newest_demand(&value).map(|feature| feature.since), newest_demand(&rows())), (Some(4), None));
+        assert!(matches!(to_version_1(&encode::<LIMIT>(&value).unwrap()), Err(CodecError::TooNew(_))));
+        assert!(matches!(encode_under::<LIMIT>(3, &mut Vec::new(), &value), Err(CodecError::TooNew(_))));
+    }
+
+    #[test]
+    fn a_detail_of_a_newer_build_is_skipped_and_its_demand_is_refused() {
+        let body = |is_demand| [2, 1, 251, 255, 255, is_demand, 4, 0, 2, 1, 7, 9, 0, 0, 0];
+        assert_eq!(decode::<Old, LIMIT>(&body(0)).unwrap(), Old { id: 1 });
+        assert!(matches!(decode::<Old, LIMIT>(&body(1)), Err(CodecError::UnknownField(65_535))));
+    }
+
+    #[test]
+    fn damaged_bytes_do_not_panic_and_cut_ones_are_refused() {
+        let body = encode::<LIMIT>(&rows()).unwrap();
+        for at in 0..body.len() {
+            assert!(decode::<Vec<New>, LIMIT>(&body[..at]).is_err());
+            for byte in 0..=u8::MAX {
+                _ = decode::<Vec<New>, LIMIT>(&[&body[..at], &[byte], &body[at + 1..]].concat());
+            }
+        }
+    }
+}

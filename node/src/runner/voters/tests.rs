@@ -95,6 +95,8 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
         let lease = streams.get_mut(&(Channel::Lease as u8)).unwrap();
         assert_eq!(timeout(LIMIT, lease.reader.expect::<RunnerWord>()).await.expect("a beat").unwrap(), beat());
     }
+    let session = streams.get_mut(&(Channel::Session as u8)).unwrap();
+    assert_eq!(session.reader.expect::<RunnerWord>().await.unwrap(), RunnerWord::Build(crate::builds::own().clone()));
     let holds = RunnerWord::Holds { session: SESSION, hand: 3 };
     voters.say(&holds);
     for channel in [Channel::Mail, Channel::Session] {
