@@ -111,6 +111,7 @@ pub fn of_observation(observation: &Observation) -> Option<Feature> {
 fn of_query(query: &Query) -> Option<Feature> {
     let (since, name) = match query {
         Query::Roots => (3, "a summary of all trees"),
+        Query::Messages { .. } | Query::Message { .. } => (4, "showing waiting messages"),
         _ => return None,
     };
     Some(Feature { since, name })

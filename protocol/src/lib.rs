@@ -22,6 +22,7 @@ pub mod input;
 pub mod logs;
 pub mod mail;
 pub mod message;
+pub mod operation;
 pub mod rejection;
 pub mod role;
 pub mod safe_text;

@@ -52,10 +52,7 @@ impl ApplyCommand {
         let root = Path::root(&spec.name);
         let advice = advice::on_default_budgets(&spec);
         let begun = Instant::now();
-        let change = match self.leaving.leftover() {
-            Leftover::Refuse => Change::Apply(spec),
-            leftover => Change::ApplyLeaving(spec, leftover),
-        };
+        let change = Change::apply(spec, self.leaving.leftover());
         let changed = match self.wait {
             true => connection.change_within(change, self.timeout).await?,
             false => connection.change(change).await?,

@@ -40,10 +40,7 @@ impl DeleteCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| {
             let root = Path::root(&self.tree);
-            let change = match self.leaving.leftover() {
-                Leftover::Refuse => Change::Delete(self.tree.clone()),
-                leftover => Change::DeleteLeaving(self.tree.clone(), leftover),
-            };
+            let change = Change::delete(self.tree.clone(), self.leaving.leftover());
             let begun = Instant::now();
             if !self.wait {
                 connection.change(change).await?;

@@ -14,6 +14,7 @@
 use pando_protocol::client::identity::{PeerName, Role};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Call, Change, Channel, Query, Write};
+use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 
 /// What a request does.
@@ -72,8 +73,7 @@ pub(super) fn may_ask(peer: &PeerName, call: &Call) -> Result<(), Rejection> {
 /// In whose names replies are asked for.
 fn asks_as(call: &Call) -> Vec<&NodeName> {
     match call {
-        Call::Write(write) => asker(write).into_iter().collect(),
-        Call::Writes(writes) => writes.iter().filter_map(asker).collect(),
+        Call::Write(_) | Call::Writes(_) => call.writes().iter().filter_map(asker).collect(),
         Call::Read { query: Query::Asked { by, .. }, .. } => vec![by],
         Call::Read { .. }
         | Call::Events { .. }
@@ -115,34 +115,32 @@ fn deed(call: &Call) -> Deed {
             Query::Asked { .. } => Deed::Produce,
         },
         Call::Events { .. } | Call::Logs { .. } => Deed::Look,
-        Call::Write(write) => deed_of(&write.change),
-        Call::Writes(writes) => writes.iter().map(|write| deed_of(&write.change)).max().unwrap_or(Deed::Produce),
+        Call::Write(_) | Call::Writes(_) => {
+            call.writes().iter().map(|write| deed_of(&write.change)).max().unwrap_or(Deed::Produce)
+        }
         Call::Kill { .. } | Call::Transfer { .. } | Call::Members(_) => Deed::Operate,
     }
 }
 
 fn deed_of(change: &Change) -> Deed {
-    match change {
-        Change::Apply(_)
-        | Change::Delete(_)
-        | Change::Start(_)
-        | Change::Stop(_)
-        | Change::Restart(_)
-        | Change::Drain(_)
-        | Change::Undrain(_)
-        | Change::RemoveNode(_)
-        | Change::RemoveDeadNode(_)
-        | Change::Quarantine(_)
-        | Change::ApplyLeaving(..)
-        | Change::DeleteLeaving(..)
-        | Change::Scale { .. }
-        | Change::Pause(_)
-        | Change::Resume(_)
-        | Change::Redrive { .. }
-        | Change::PurgeDead { .. }
-        | Change::PurgeMessages { .. }
-        | Change::PurgeWaiting(_) => Deed::Operate,
-        Change::Send { .. } => Deed::Produce,
+    match change.operation() {
+        Operation::Apply(..)
+        | Operation::Delete(..)
+        | Operation::Start(_)
+        | Operation::Stop(_)
+        | Operation::Restart(_)
+        | Operation::Drain(_)
+        | Operation::Undrain(_)
+        | Operation::RemoveNode { .. }
+        | Operation::Quarantine(_)
+        | Operation::Scale { .. }
+        | Operation::Pause(_)
+        | Operation::Resume(_)
+        | Operation::Redrive { .. }
+        | Operation::PurgeDead { .. }
+        | Operation::PurgeMessages { .. }
+        | Operation::PurgeWaiting(_) => Deed::Operate,
+        Operation::Send { .. } => Deed::Produce,
     }
 }
 

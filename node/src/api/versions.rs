@@ -6,6 +6,7 @@ use std::time::Duration;
 use openraft::AsyncRuntime;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::{Call, Change};
+use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{ProcessSpec, SupervisorSpec, Work};
 use pando_protocol::view::{BuildRow, ClusterRow};
@@ -26,10 +27,8 @@ pub(super) async fn admit<R: AsyncRuntime>(control: &Control<R>, change: &Change
     {
         await_rules(control, feature).await?;
     }
-    match change {
-        Change::Apply(spec) | Change::ApplyLeaving(spec, _) => {
-            check_children(control, &Path::root(&spec.name), &spec.root)
-        }
+    match change.operation() {
+        Operation::Apply(spec, _) => check_children(control, &Path::root(&spec.name), &spec.root),
         _ => Ok(()),
     }
 }
@@ -37,7 +36,7 @@ pub(super) async fn admit<R: AsyncRuntime>(control: &Control<R>, change: &Change
 /// Whether [`admit`] has nothing to check.
 pub(super) fn is_plain<R: AsyncRuntime>(control: &Control<R>, change: &Change) -> bool {
     let current = control.published.borrow().cluster.head.rules;
-    let is_spec = matches!(change, Change::Apply(_) | Change::ApplyLeaving(..));
+    let is_spec = matches!(change.operation(), Operation::Apply(..));
     (current >= RULES && !is_spec)
         || (codec::newest_demand(change).is_none() && added::of_change(change).is_none_or(|kind| kind.since <= current))
 }

@@ -6,6 +6,7 @@ use pando_protocol::codec;
 use pando_protocol::ids::{ClientId, NodeName};
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Change, Write};
+use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{MAX_MEMBERS, SupervisorSpec, TreeSpec, Work};
 use pando_supervision::Cluster;
@@ -76,8 +77,8 @@ impl<'a> Admission<'a> {
 fn growth(cluster: &Cluster, change: &Change) -> u64 {
     let more =
         |now: u64, before: u64| if now > MAX_MEMBERS as u64 { 0 } else { now.saturating_sub(before) * MEMBER_BYTES };
-    match change {
-        Change::Send { to, messages, .. } => {
+    match change.operation() {
+        Operation::Send { to, messages, .. } => {
             let Some(mailbox) = cluster.mailbox(to) else { return 0 };
             let is_new = |message: &&NewMessage| message.id.as_ref().is_none_or(|id| !mailbox.ids.contains_key(id));
             messages
@@ -86,31 +87,29 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
                 .map(|message| message.weight() + message.headers.len() as u64 * HEADER_BYTES)
                 .sum()
         }
-        Change::Apply(spec) | Change::ApplyLeaving(spec, _) => {
+        Operation::Apply(spec, _) => {
             let bytes = |spec: &TreeSpec| codec::encoded_length(spec).unwrap_or_default() as u64;
             let (count, size) =
                 cluster.trees.get(&spec.name).map_or((0, 0), |tree| (members(&tree.root), bytes(tree) + SMALL_EDIT));
             more(members(&spec.root), count) + bytes(spec).saturating_sub(size)
         }
-        Change::Scale { pool, count } => {
-            cluster.supervisor(pool).map_or(0, |pool| more(u64::from(*count), pool.children.len() as u64))
+        Operation::Scale { pool, count } => {
+            cluster.supervisor(pool).map_or(0, |pool| more(u64::from(count), pool.children.len() as u64))
         }
-        Change::Delete(_)
-        | Change::DeleteLeaving(..)
-        | Change::Start(_)
-        | Change::Stop(_)
-        | Change::Restart(_)
-        | Change::Drain(_)
-        | Change::Undrain(_)
-        | Change::RemoveNode(_)
-        | Change::RemoveDeadNode(_)
-        | Change::Quarantine(_)
-        | Change::Pause(_)
-        | Change::Resume(_)
-        | Change::Redrive { .. }
-        | Change::PurgeDead { .. }
-        | Change::PurgeMessages { .. }
-        | Change::PurgeWaiting(_) => 0,
+        Operation::Delete(..)
+        | Operation::Start(_)
+        | Operation::Stop(_)
+        | Operation::Restart(_)
+        | Operation::Drain(_)
+        | Operation::Undrain(_)
+        | Operation::RemoveNode { .. }
+        | Operation::Quarantine(_)
+        | Operation::Pause(_)
+        | Operation::Resume(_)
+        | Operation::Redrive { .. }
+        | Operation::PurgeDead { .. }
+        | Operation::PurgeMessages { .. }
+        | Operation::PurgeWaiting(_) => 0,
     }
 }
 

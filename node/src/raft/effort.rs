@@ -2,7 +2,7 @@
 
 use pando_protocol::ids::{NodeName, Path, TreeName};
 use pando_protocol::mail::Letters;
-use pando_protocol::message::Change;
+use pando_protocol::operation::Operation;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::MAX_MEMBERS;
 use pando_supervision::{Cluster, Command};
@@ -47,26 +47,26 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         | Command::Stand(_)
         | Command::NodeKnows { .. } => return 1,
     };
-    match change {
-        Change::Apply(spec) | Change::ApplyLeaving(spec, _) => members(&spec.root).max(of_tree(&spec.name)),
-        Change::Delete(tree) | Change::DeleteLeaving(tree, _) => of_tree(tree),
-        Change::Start(path) | Change::Stop(path) | Change::Restart(path) | Change::Quarantine(path) => at(path),
-        Change::Scale { pool, count } => at(pool).max(u64::from(*count)),
-        Change::Drain(node) | Change::Undrain(node) | Change::RemoveNode(node) | Change::RemoveDeadNode(node) => {
-            on(node)
+    match change.operation() {
+        Operation::Apply(spec, _) => members(&spec.root).max(of_tree(&spec.name)),
+        Operation::Delete(tree, _) => of_tree(tree),
+        Operation::Start(path) | Operation::Stop(path) | Operation::Restart(path) | Operation::Quarantine(path) => {
+            at(path)
         }
-        Change::Send { messages, .. } => messages.len() as u64 / MESSAGES_A_MEMBER,
-        Change::Redrive { letters, .. } | Change::PurgeDead { letters, .. } => of_letters(letters),
-        Change::PurgeMessages { ids, .. } => ids.len() as u64,
-        Change::PurgeWaiting(_) => MOST,
-        Change::Pause(_) | Change::Resume(_) => 1,
+        Operation::Scale { pool, count } => at(pool).max(u64::from(count)),
+        Operation::Drain(node) | Operation::Undrain(node) | Operation::RemoveNode { node, .. } => on(node),
+        Operation::Send { messages, .. } => messages.len() as u64 / MESSAGES_A_MEMBER,
+        Operation::Redrive { letters, .. } | Operation::PurgeDead { letters, .. } => of_letters(letters),
+        Operation::PurgeMessages { ids, .. } => ids.len() as u64,
+        Operation::PurgeWaiting(_) => MOST,
+        Operation::Pause(_) | Operation::Resume(_) => 1,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use pando_protocol::ids::ClientId;
-    use pando_protocol::message::Write;
+    use pando_protocol::message::{Change, Write};
 
     use super::*;
 

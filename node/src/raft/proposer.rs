@@ -15,7 +15,7 @@ use openraft::impls::OneshotResponder;
 use openraft::{AsyncRuntime, Instant};
 use pando_protocol::codec::{self, FRAME_LIMIT};
 use pando_protocol::mail::{Letters, NewMessage, Settlement};
-use pando_protocol::message::Change;
+use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
 use pando_supervision::{Batch, Command, Outcome, Stamp, next_deadline};
@@ -38,7 +38,7 @@ const MOST_BYTES: usize = 3 << 20;
 const LARGEST_COMMAND: usize = FRAME_LIMIT - (64 << 10);
 /// The most that a number, or the length before a text, takes.
 const LENGTH: usize = 9;
-/// What a command is taken to weigh that carries no spec: an exit with its lines, and room around it.
+/// What a command is taken to weigh beside its specs, messages and texts.
 const USUAL_BYTES: usize = 6 << 10;
 /// Two ticks are at least this far apart.
 const TICK_GAP: Duration = Duration::from_millis(10);
@@ -273,38 +273,34 @@ fn take(waiting: &mut Vec<Proposal>) -> (Vec<Command>, Replies) {
 /// At most so many bytes a command takes of an entry.
 fn weight(command: &Command) -> usize {
     match command {
-        Command::Write(write) => match &write.change {
-            Change::Apply(spec) | Change::ApplyLeaving(spec, _) => {
-                codec::encode::<FRAME_LIMIT>(spec).map_or(FRAME_LIMIT, |bytes| bytes.len())
-            }
-            Change::Delete(_)
-            | Change::Start(_)
-            | Change::Stop(_)
-            | Change::Restart(_)
-            | Change::Drain(_)
-            | Change::Undrain(_)
-            | Change::RemoveNode(_)
-            | Change::RemoveDeadNode(_)
-            | Change::Quarantine(_)
-            | Change::DeleteLeaving(..)
-            | Change::Scale { .. }
-            | Change::Pause(_)
-            | Change::Resume(_)
-            | Change::PurgeWaiting(_) => USUAL_BYTES,
-            Change::PurgeMessages { ids, .. } => USUAL_BYTES + ids.iter().map(|id| id.len() + 4).sum::<usize>(),
-            Change::Redrive { letters, .. } | Change::PurgeDead { letters, .. } => {
+        Command::Write(write) => match write.change.operation() {
+            Operation::Apply(spec, _) => codec::encode::<FRAME_LIMIT>(spec).map_or(FRAME_LIMIT, |bytes| bytes.len()),
+            Operation::Delete(..)
+            | Operation::Start(_)
+            | Operation::Stop(_)
+            | Operation::Restart(_)
+            | Operation::Drain(_)
+            | Operation::Undrain(_)
+            | Operation::RemoveNode { .. }
+            | Operation::Quarantine(_)
+            | Operation::Scale { .. }
+            | Operation::Pause(_)
+            | Operation::Resume(_)
+            | Operation::PurgeWaiting(_) => USUAL_BYTES,
+            Operation::PurgeMessages { ids, .. } => USUAL_BYTES + ids.iter().map(|id| id.len() + 4).sum::<usize>(),
+            Operation::Redrive { letters, .. } | Operation::PurgeDead { letters, .. } => {
                 let Letters { ids, cause: _, worker: _, older_than: _, text } = letters;
                 USUAL_BYTES
                     + ids.iter().map(|id| id.len() + LENGTH).sum::<usize>()
                     + text.as_ref().map_or(0, String::len)
             }
-            Change::Send { messages, .. } => USUAL_BYTES + messages.iter().map(message_bytes).sum::<usize>(),
+            Operation::Send { messages, .. } => USUAL_BYTES + messages.iter().map(message_bytes).sum::<usize>(),
         },
         Command::Observe { observation, .. } => match observation {
             Observation::Settled(settlements) => {
                 settlements.iter().map(Settlement::weight).sum::<usize>() + USUAL_BYTES
             }
-            Observation::Exited { started, .. } => USUAL_BYTES + started.len() * LENGTH,
+            Observation::Exited { .. } => USUAL_BYTES + codec::encoded_length(observation).unwrap_or(FRAME_LIMIT),
             Observation::Kept { sessions, runs } => {
                 let runs: usize = runs.iter().map(|run| run.path.as_str().len() + 2 * LENGTH).sum();
                 USUAL_BYTES + sessions.len() * LENGTH + runs
@@ -367,7 +363,7 @@ fn answer(reply: oneshot::Sender<Result<Outcome, NotProposed>>, outcome: Result<
 mod tests {
     use pando_protocol::ids::ClientId;
     use pando_protocol::mail::Word;
-    use pando_protocol::message::Write;
+    use pando_protocol::message::{Change, Write};
 
     use super::*;
     use crate::control::MailLane;

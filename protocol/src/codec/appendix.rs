@@ -141,7 +141,7 @@ mod tests {
         detail: u32,
         #[serde(default, with = "added::Builds")]
         nested: Vec<New>,
-        #[serde(default, with = "added::MergeOutput")]
+        #[serde(default, with = "added::RedirectStderr")]
         demand: bool,
     }
 

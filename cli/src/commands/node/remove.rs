@@ -30,10 +30,7 @@ impl Remove {
     /// # Errors
     /// It is not known to be gone, there is no such node, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let change = match self.dead {
-            true => Change::RemoveDeadNode(self.node.clone()),
-            false => Change::RemoveNode(self.node.clone()),
-        };
+        let change = Change::remove_node(self.node.clone(), self.dead);
         with(target, async |connection| connection.change(change.clone()).await).await?;
         output::emit(&format!("{} is forgotten\n", self.node))
     }

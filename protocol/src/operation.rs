@@ -1,0 +1,75 @@
+//! What a change means, whichever form it has on the wire.
+//!
+//! Format version 1 has two variants of [`Change`] for some operations, because it could not add a field. Released clients and
+//! logs use both. Only this file and the table of features tell them apart.
+
+use crate::ids::{NodeName, Path, TreeName};
+use crate::mail::{Leftover, Letters, NewMessage};
+use crate::message::Change;
+use crate::spec::TreeSpec;
+
+/// A [`Change`] with one variant for each operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the variants of `Change` with the same names describe them")]
+pub enum Operation<'a> {
+    Apply(&'a TreeSpec, Leftover),
+    Delete(&'a TreeName, Leftover),
+    Start(&'a Path),
+    Stop(&'a Path),
+    Restart(&'a Path),
+    Quarantine(&'a Path),
+    Scale { pool: &'a Path, count: u32 },
+    Drain(&'a NodeName),
+    Undrain(&'a NodeName),
+    RemoveNode { node: &'a NodeName, is_dead: bool },
+    Send { to: &'a Path, messages: &'a [NewMessage], asks: Option<&'a NodeName> },
+    Pause(&'a Path),
+    Resume(&'a Path),
+    Redrive { from: &'a Path, letters: &'a Letters, rate: Option<u32> },
+    PurgeDead { from: &'a Path, letters: &'a Letters },
+    PurgeWaiting(&'a Path),
+    PurgeMessages { from: &'a Path, ids: &'a [String] },
+}
+
+impl Change {
+    /// Applies a spec, in the oldest form that can say it.
+    pub fn apply(spec: TreeSpec, leftover: Leftover) -> Self {
+        if leftover == Leftover::Refuse { Self::Apply(spec) } else { Self::ApplyLeaving(spec, leftover) }
+    }
+
+    /// Deletes a tree, in the oldest form that can say it.
+    pub fn delete(tree: TreeName, leftover: Leftover) -> Self {
+        if leftover == Leftover::Refuse { Self::Delete(tree) } else { Self::DeleteLeaving(tree, leftover) }
+    }
+
+    /// Forgets a node. With `is_dead` the operator confirms that its machine is gone.
+    pub fn remove_node(node: NodeName, is_dead: bool) -> Self {
+        if is_dead { Self::RemoveDeadNode(node) } else { Self::RemoveNode(node) }
+    }
+
+    /// What this change means.
+    pub fn operation(&self) -> Operation<'_> {
+        match self {
+            Self::Apply(spec) => Operation::Apply(spec, Leftover::Refuse),
+            Self::ApplyLeaving(spec, leftover) => Operation::Apply(spec, *leftover),
+            Self::Delete(tree) => Operation::Delete(tree, Leftover::Refuse),
+            Self::DeleteLeaving(tree, leftover) => Operation::Delete(tree, *leftover),
+            Self::RemoveNode(node) => Operation::RemoveNode { node, is_dead: false },
+            Self::RemoveDeadNode(node) => Operation::RemoveNode { node, is_dead: true },
+            Self::Start(path) => Operation::Start(path),
+            Self::Stop(path) => Operation::Stop(path),
+            Self::Restart(path) => Operation::Restart(path),
+            Self::Quarantine(path) => Operation::Quarantine(path),
+            Self::Scale { pool, count } => Operation::Scale { pool, count: *count },
+            Self::Drain(node) => Operation::Drain(node),
+            Self::Undrain(node) => Operation::Undrain(node),
+            Self::Send { to, messages, asks } => Operation::Send { to, messages, asks: asks.as_ref() },
+            Self::Pause(path) => Operation::Pause(path),
+            Self::Resume(path) => Operation::Resume(path),
+            Self::Redrive { from, letters, rate } => Operation::Redrive { from, letters, rate: *rate },
+            Self::PurgeDead { from, letters } => Operation::PurgeDead { from, letters },
+            Self::PurgeWaiting(from) => Operation::PurgeWaiting(from),
+            Self::PurgeMessages { from, ids } => Operation::PurgeMessages { from, ids },
+        }
+    }
+}
