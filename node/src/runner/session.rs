@@ -102,6 +102,8 @@ pub struct Runner<R: AsyncRuntime, P: Processes> {
     newest_begun: Option<SessionId>,
     /// The leases that this process has lost.
     losses: LeaseLosses,
+    /// Whether the lease was renewed since the last beat.
+    was_renewed: bool,
 }
 
 enum SessionState<R: AsyncRuntime> {
@@ -209,6 +211,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             refusal: None,
             newest_begun,
             losses: LeaseLosses::default(),
+            was_renewed: false,
         };
         (runner, handle)
     }

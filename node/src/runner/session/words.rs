@@ -17,9 +17,10 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// Asks, or beats and says again what is not confirmed.
     pub(super) fn beat(&mut self) {
         let now = self.processes.now();
-        // Whether or not the network lets anything renew a kill time.
-        let call = self.guard.call(now);
-        self.processes.order(ChildOrder::CallGuard(call));
+        // A renewal takes the call along, so that the guard wakes up only once. Without renewals the calls must go on.
+        if !std::mem::take(&mut self.was_renewed) {
+            self.processes.order(ChildOrder::CallGuard(self.guard.call(now)));
+        }
         match &mut self.state {
             SessionState::Asking(_) => self.ask(now),
             SessionState::Held(session) => {
@@ -85,6 +86,9 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
                 if let Some(end) = session.lease.answered(number) {
                     self.guard.sent_kill_time(self.processes.now());
                     self.processes.order(ChildOrder::Renew(id, end.minus(FENCE_MARGIN)));
+                    let call = self.guard.call(self.processes.now());
+                    self.processes.order(ChildOrder::CallGuard(call));
+                    self.was_renewed = true;
                 }
             }
             LeaderWord::Applied { session: id, through } if id == session.id => {
