@@ -5,8 +5,8 @@ mod timers;
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
-use pando_protocol::mail::Leftover;
 use pando_protocol::message::{Change, Changed, Difference, MailChanged, Write};
+use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 
 use crate::command::{Applied, Command, Done, EventKind, Outcome, Stamp};
@@ -103,44 +103,32 @@ impl Transition<'_> {
     }
 
     /// Does what an operator asks.
-    pub fn request(&mut self, request: Change) -> Result<Changed, Rejection> {
-        let mut mail = None;
-        let differences = match request {
-            Change::Apply(spec) => self.apply_spec(spec, Leftover::Refuse)?,
-            Change::Delete(tree) => self.delete(&tree, Leftover::Refuse)?,
-            Change::ApplyLeaving(spec, leftover) => self.apply_spec(spec, leftover)?,
-            Change::DeleteLeaving(tree, leftover) => self.delete(&tree, leftover)?,
-            Change::Scale { pool, count } => self.scale(&pool, count)?,
-            Change::Pause(path) => self.mail().pause(&path)?,
-            Change::Resume(path) => self.mail().resume(&path)?,
-            Change::Send { to, messages, asks } => {
-                mail = Some(MailChanged::Sent(self.mail().send(&to, messages, asks)?));
-                Vec::new()
+    pub fn request(&mut self, mut request: Change) -> Result<Changed, Rejection> {
+        // Messages move into the state, because copies would cost time and memory.
+        let messages =
+            if let Change::Send { messages, .. } = &mut request { std::mem::take(messages) } else { Vec::new() };
+        let moved = |count| (Vec::new(), Some(MailChanged::Moved(count)));
+        let (differences, mail) = match request.operation() {
+            Operation::Apply(spec, leftover) => (self.apply_spec(spec.clone(), leftover)?, None),
+            Operation::Delete(tree, leftover) => (self.delete(tree, leftover)?, None),
+            Operation::Scale { pool, count } => (self.scale(pool, count)?, None),
+            Operation::Start(path) => (self.operator_start(path)?, None),
+            Operation::Stop(path) => (self.operator_stop(path)?, None),
+            Operation::Restart(path) => (self.operator_restart(path)?, None),
+            Operation::Quarantine(path) => (self.quarantine(path)?, None),
+            Operation::Drain(node) => (self.drain(node)?, None),
+            Operation::Undrain(node) => (self.undrain(node)?, None),
+            Operation::RemoveNode { node, is_dead: false } => (self.remove_node(node)?, None),
+            Operation::RemoveNode { node, is_dead: true } => (self.remove_dead_node(node)?, None),
+            Operation::Pause(path) => (self.mail().pause(path)?, None),
+            Operation::Resume(path) => (self.mail().resume(path)?, None),
+            Operation::Send { to, asks, .. } => {
+                (Vec::new(), Some(MailChanged::Sent(self.mail().send(to, messages, asks.cloned())?)))
             }
-            Change::Redrive { from, letters, rate } => {
-                mail = Some(MailChanged::Moved(self.mail().redrive(&from, &letters, rate)?));
-                Vec::new()
-            }
-            Change::PurgeDead { from, letters } => {
-                mail = Some(MailChanged::Moved(self.mail().purge_dead(&from, &letters)?));
-                Vec::new()
-            }
-            Change::PurgeMessages { from, ids } => {
-                mail = Some(MailChanged::Moved(self.mail().purge_messages(&from, &ids)?));
-                Vec::new()
-            }
-            Change::PurgeWaiting(from) => {
-                mail = Some(MailChanged::Moved(self.mail().purge_waiting(&from)?));
-                Vec::new()
-            }
-            Change::Start(path) => self.operator_start(&path)?,
-            Change::Stop(path) => self.operator_stop(&path)?,
-            Change::Restart(path) => self.operator_restart(&path)?,
-            Change::Drain(node) => self.drain(&node)?,
-            Change::Undrain(node) => self.undrain(&node)?,
-            Change::RemoveNode(node) => self.remove_node(&node)?,
-            Change::RemoveDeadNode(node) => self.remove_dead_node(&node)?,
-            Change::Quarantine(path) => self.quarantine(&path)?,
+            Operation::Redrive { from, letters, rate } => moved(self.mail().redrive(from, letters, rate)?),
+            Operation::PurgeDead { from, letters } => moved(self.mail().purge_dead(from, letters)?),
+            Operation::PurgeMessages { from, ids } => moved(self.mail().purge_messages(from, ids)?),
+            Operation::PurgeWaiting(from) => moved(self.mail().purge_waiting(from)?),
         };
         self.room_changed |= mail.is_none(); // What waits may need less now, or more is to move.
         Ok(Changed { differences, event: self.cluster.last_event(), mail })
