@@ -3,6 +3,8 @@
 //!
 //! The seed of a hostile run is printed; `PANDO_SEED=<number>` repeats it.
 
+#[path = "wire/added.rs"]
+mod added;
 #[path = "wire/attributes.rs"]
 mod attributes;
 #[path = "wire/counting.rs"]

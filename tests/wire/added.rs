@@ -1,0 +1,75 @@
+//! The types of added fields keep their bytes. A new field gets one line here, unless a whole sample sets it.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::cause::{Exit, ExitKind};
+use pando_protocol::golden::Golden;
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::mail::{Duplicates, Sent};
+use pando_protocol::message::Difference;
+use pando_protocol::session::{Build, Ending};
+use pando_protocol::spec::{ProcessSpec, Shutdown, Signal};
+use pando_protocol::view::{BuildRow, ClusterRow, Explanation, NodeRow, StartFailure};
+use pando_protocol::{added, codec};
+use pando_supervision::cluster::{Handover, Head, Member, Node, Refusal, Run};
+use pando_supervision::state::mailbox::{EventThrottle, Failures, Mailbox, Worker};
+use serde::Serialize;
+
+pub fn compare(golden: &mut Golden) {
+    let (node, path): (NodeName, Path) = ("n1".parse().unwrap(), "/shop/web".parse().unwrap());
+    let (time, text) = (Duration::from_millis(1_500), || String::from("text"));
+    let stop = Some((Signal::TERM, Shutdown::Grace(time)));
+    let build = BuildRow { node: node.clone(), build: Some(Build { name: text(), rules: 4 }) };
+    let failure = StartFailure { node, path: path.clone(), children: 1, why: text(), since_ms: 2, avoided_for_ms: 3 };
+    let exits = {
+        use ExitKind::*;
+        [
+            Normal,
+            ExitCode,
+            Signal,
+            OutOfMemory,
+            Message,
+            NotReady,
+            Hung,
+            Protocol,
+            StartFailed,
+            ReaperLost,
+            Stopped,
+            NodeLost,
+        ]
+    };
+    let throttle = EventThrottle { events: 1, next: time, unreported: 2, last: text(), next_sick: time * 2 };
+    let failures =
+        Failures { messages: [1].into(), last: 2, sick: true, announced: false, pauses: 3, paused_until: Some(time) };
+    let lines = [
+        line(1, |of: Node| of.rules, 4),
+        line(2, |of: ClusterRow| of.builds, vec![build]),
+        line(3, |of: ClusterRow| of.rules, Some(4)),
+        line(20, |of: Member| of.handover, Some(Handover::Converting)),
+        line(21, |of: Difference| of.waits_for, Some(path)),
+        line(22, |of: Run| of.stop, stop),
+        line(23, |of: Ending| of.stop, stop),
+        line(24, |of: Member| of.exits, exits.into_iter().zip(1..).collect()),
+        line(25, |of: Refusal| of.failing_for, time),
+        line(26, |of: Explanation| of.avoided_nodes, vec![failure.clone()]),
+        line(27, |of: NodeRow| of.start_failures, vec![failure]),
+        line(40, |of: Exit| of.left_behind, 300),
+        line(41, |of: Exit| of.probe_failure, Some(text())),
+        line(60, |of: Head| of.message_numbers, 300),
+        line(61, |of: Mailbox| of.throttle, throttle),
+        line(62, |of: Worker| of.failures, Some(Arc::new(failures))),
+        line(63, |of: Sent| of.duplicates, Duplicates { waiting: 1, in_flight: 2, done: 3, dead: 4 }),
+        line(64, |of: Exit| of.refused_line, Some(text())),
+        line(85, |of: ProcessSpec| of.redirect_stderr, true),
+    ];
+    golden.bytes("added", &lines);
+}
+
+/// The row and a value of one field. The closure only makes sure that the value has the type of that field.
+fn line<S, T: Serialize + Debug>(number: u32, _: fn(S) -> T, value: T) -> (String, Vec<u8>) {
+    let field = added::field(number).expect("a row in the table");
+    let row = (number, field.kind == added::Kind::Demand, field.feature.since);
+    (format!("{}: {value:?}", field.feature.name), codec::encode::<1024>(&(row, value)).unwrap())
+}
