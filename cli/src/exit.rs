@@ -22,7 +22,7 @@ pub enum Code {
     Refused = 4,
     /// `pando ask`: no reply came in time; the message is where it was.
     NoReply = 5,
-    /// `pando ask`: the message is a dead letter, or was purged, and gets no reply.
+    /// `pando ask`: no reply will come. The message is a dead letter or was purged, or its reply was too large.
     Dead = 6,
     /// `pando ask --fail-fast`: an attempt ended without a reply; the message is tried again.
     AttemptEnded = 7,

@@ -32,6 +32,8 @@ use super::words::{EndedHow, FromReaper, RunEnding, StartOrder, ToReaper};
 const ORDER_BUFFER: usize = 256;
 /// How often the reaper looks for new orphans during a grace period. The kernel does not announce them.
 const ORPHAN_INTERVAL: Duration = Duration::from_millis(50);
+/// The time that an infinite grace period gives to processes that outlive the main process.
+const LONGEST_AFTER_MAIN: Duration = Duration::from_secs(30);
 /// For how long a SIGTERM to the reaper counts as a sign that the service stops. A node stops within this time.
 const SERVICE_STOP: Duration = Duration::from_secs(45);
 
@@ -151,6 +153,10 @@ impl<'a> Reaper<'a> {
         }
         let (main_ended, killed) = (self.status.is_some(), self.killed);
         if any_left && !killed && self.begin_grace() {
+            // A background job of a shell ignores SIGINT and SIGQUIT. It must not hold up a stop for ever.
+            if self.stop_signal.is_some() {
+                self.kill_at.get_or_insert(Instant::now() + LONGEST_AFTER_MAIN);
+            }
             self.send_stop_signal();
             while self.step() && !self.killed {}
         }
@@ -262,7 +268,9 @@ impl<'a> Reaper<'a> {
             ToReaper::Kill => self.killed = true,
             ToReaper::Stop { signal, grace } => {
                 // A grace beyond what the clock can hold is for ever.
-                self.kill_at = grace.and_then(|grace| Instant::now().checked_add(grace));
+                let grace = grace.or(self.status.map(|_| LONGEST_AFTER_MAIN));
+                let kill_at = grace.and_then(|grace| Instant::now().checked_add(grace));
+                self.kill_at = self.kill_at.into_iter().chain(kill_at).min();
                 self.stop_signal = Some(signal);
             }
             ToReaper::Signal(signal) if signal == Signal::KILL => self.killed = true,

@@ -22,7 +22,6 @@ use super::run::{LocalRun, MainProcess};
 use super::setup::RunSetup;
 use super::{ChildOptions, ChildrenError};
 use crate::guard::words::{EndedHow, FromGuard, RunEnding, RunId, ToGuard};
-use crate::runner::LEAVE_LIMIT;
 use crate::runner::logs::capture::{Pipes, capture};
 use crate::runner::logs::expiry::LOGS_KEPT_FOR;
 use crate::runner::logs::writer::LogWriter;
@@ -249,10 +248,15 @@ impl RunTable {
     pub fn stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         // Probing ends. A notify socket stays open, because the child may still send `STOPPING=1`.
-        if matches!(run.spec.ready, Ready::Exec { .. }) {
+        if run.ready_at.is_none() && matches!(run.spec.ready, Ready::Exec { .. }) {
             run.readiness = None;
         }
         run.stopping = true;
+        self.begin_stop(incarnation, most, outbox);
+    }
+
+    fn begin_stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
+        let Some(run) = self.runs.get(&incarnation) else { return };
         match &run.worker {
             Some(worker) if run.end.is_none() && run.spec.shutdown != Shutdown::BrutalKill => worker.stop(most),
             _ => self.send_stop(incarnation, most, outbox),
@@ -393,11 +397,11 @@ impl RunTable {
         }
     }
 
-    /// Stops the processes that have outlived the main process. The restart waits for them, so their time is limited.
+    /// Stops the processes that have outlived the main process.
     fn main_ended(&mut self, incarnation: Incarnation, outbox: &mut GuardQueue) {
-        let Some(run) = self.runs.get(&incarnation).filter(|run| !run.stopping) else { return };
-        let most = (run.spec.shutdown == Shutdown::Infinity).then_some(LEAVE_LIMIT);
-        self.send_stop(incarnation, most, outbox);
+        if self.runs.get(&incarnation).is_some_and(|run| !run.stopping) {
+            self.begin_stop(incarnation, None, outbox);
+        }
     }
 
     fn ended(&mut self, incarnation: Incarnation, ending: RunEnding, outbox: &mut GuardQueue) {

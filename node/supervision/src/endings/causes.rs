@@ -45,7 +45,9 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd,
 fn remark(exit: &Exit, class: CauseClass) -> Option<String> {
     let killed = || format!("; killed {} process{}", exit.left_behind, if exit.left_behind == 1 { "" } else { "es" });
     match exit.how {
-        _ if exit.left_behind == 0 => Some(format!("; the probe {}", clipped(exit.probe_failure.as_ref()?, MAX_WHY))),
+        _ if exit.left_behind == 0 || exit.probe_failure.is_some() => {
+            Some(format!("; the probe {}", clipped(exit.probe_failure.as_ref()?, MAX_WHY)))
+        }
         _ if class == CauseClass::Stopped => Some(killed() + " that did not stop in time"),
         ExitHow::Code(0) => Some(killed() + " that it left behind (a child must stay in the foreground)"),
         ExitHow::Code(_) => Some(killed() + " that it left behind"),

@@ -75,7 +75,7 @@ impl Mail<'_> {
     pub(super) fn purge(&mut self, at: &Path, number: u64) {
         self.absolve(at, number, Finding::Unknown);
         self.close_strikes(at, number, None);
-        self.end_message(at, number, Err("it was purged by an operator".into()));
+        self.end_message(at, number, Err("it was purged by an operator".into()), true);
         self.mailbox(at).ledger.purged += 1;
     }
 }

@@ -85,7 +85,7 @@ impl Mail<'_> {
             false => Ok(reply.filter(|_| !is_dropped)),
         };
         self.close_strikes(at, number, Some(worker));
-        self.end_message(at, number, reply);
+        self.end_message(at, number, reply, false);
         let mailbox = self.mailbox(at);
         mailbox.ledger.done += 1;
         mailbox.ledger.worked += now.saturating_sub(*delivered);
@@ -104,8 +104,14 @@ impl Mail<'_> {
     }
 
     /// A message leaves for good: it is done, or was purged.
-    pub(super) fn end_message(&mut self, at: &Path, number: u64, reply: Result<Option<Payload>, String>) {
-        let (now, is_id_free) = (self.now(), reply.is_err() && self.has_rules_4());
+    pub(super) fn end_message(
+        &mut self,
+        at: &Path,
+        number: u64,
+        reply: Result<Option<Payload>, String>,
+        is_purged: bool,
+    ) {
+        let (now, is_id_free) = (self.now(), is_purged && self.has_rules_4());
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.take(number) else { return };
         if let Some(to) = message.content.label().asks.clone() {
