@@ -27,7 +27,7 @@ async fn each_voter_holds_what_the_first_release_showed() {
     let events = shown(&folder, "events.json");
     for node in ["n1", "n2", "n3"] {
         let state = state_until(&folder, node, events.len() as u64).await;
-        let rows: Vec<_> = state.events.iter().map(|event| report::event_row(event)).collect();
+        let rows: Vec<_> = state.events.values().map(|event| report::event_row(event)).collect();
         assert_holds("events", &json!(rows), &json!(events));
         assert_holds("tree", &json!(report::tree(&state, None)), &shown(&folder, "tree.json")[0]);
         assert_holds("mailboxes", &json!(mailboxes(&state, None).unwrap()), &shown(&folder, "mailbox.json")[0]);

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use clap::Args;
 use pando_protocol::ids::Path;
-use pando_protocol::mail::Leftover;
 use pando_protocol::message::{Change, DifferenceKind, Freshness};
 use pando_protocol::spec::{SpecMistake, TreeSpec};
 use pando_protocol::spec_file::{self, SpecFileError};

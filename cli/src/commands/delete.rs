@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use clap::Args;
 use pando_protocol::ids::{Path, TreeName};
-use pando_protocol::mail::Leftover;
 use pando_protocol::message::{Change, Freshness};
 use pando_protocol::rejection::Rejection;
 use tokio::time::Instant;
