@@ -73,7 +73,7 @@ impl Voter {
         let (control, ends) = make_control(config, &storage);
         let mut parts = VoterTasks { raft: &raft, control: &control, config, peers, stop, tasks: JoinSet::new() };
         parts.propose(ends.proposed, ends.mailed, memory);
-        parts.lead(ends.asked, credentials);
+        parts.lead(ends.asked, credentials, directory);
         parts.manage_members(ends.wanted);
         parts.raise_rules();
         let mut tasks = parts.tasks;
@@ -274,13 +274,13 @@ impl VoterTasks<'_> {
     }
 
     /// Confirms this voter's leadership, paces its heartbeats, and starts an election if the leader dies.
-    fn lead(&mut self, asked: mpsc::Receiver<ProofRequest>, credentials: &Credentials) {
+    fn lead(&mut self, asked: mpsc::Receiver<ProofRequest>, credentials: &Credentials, directory: &Directory) {
         let Self { raft, control, config: Config { times, .. }, stop, ref mut tasks, .. } = *self;
         // Between two heartbeats of a quiet leader nobody answers anything.
         let of_late = times.heartbeat * 2;
         tasks.spawn(leadership::prove(raft.clone(), asked, times.election_max, of_late, stop.clone()));
         tasks.spawn(pace::keep(raft.clone(), times.heartbeat, times.election_min, stop.clone()));
-        tasks.spawn(standing::tell(raft.clone(), control.clone(), stop.clone()));
+        tasks.spawn(standing::tell(raft.clone(), control.clone(), directory.clone(), stop.clone()));
         let (held, _) = watch::channel(None);
         tasks.spawn(campaign::watch_leader(raft.clone(), credentials.clone(), times.election_max, held, stop.clone()));
     }

@@ -54,7 +54,7 @@ pub enum SpecFileError {
     #[error("{}: cannot tell the kind of this file: expected a name that ends in .toml or .json", .0.display())]
     UnknownKind(PathBuf),
     /// The file could not be read.
-    #[error("{}: cannot be read", .file.display())]
+    #[error("{}: cannot be read{}", .file.display(), extension_hint(.file))]
     Unreadable {
         /// The file.
         file: PathBuf,
@@ -165,6 +165,12 @@ pub fn parse(file_name: &str, format: Format, text: &str) -> Result<TreeSpec, Sp
         file_name: file_name.into(),
         mistakes: mistake::located(text, findings),
     })
+}
+
+/// A typing mistake in the extension may be the reason why a file is missing.
+fn extension_hint(path: &Path) -> &'static str {
+    let is_foreign = path.extension().is_some() && Format::of(path).is_none();
+    if is_foreign { " (expected a name that ends in .toml or .json)" } else { "" }
 }
 
 fn instead_of_file(path: &Path) -> &'static str {

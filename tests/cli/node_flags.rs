@@ -11,7 +11,7 @@ use super::{Ran, pando};
 
 /// Node n1 of `cluster`, configured by variables alone.
 fn node(cluster: &mut Cluster, advertise: &str) -> Command {
-    let data = cluster.node("n1").data();
+    let data = cluster.node("n1").data().with_file_name("own-data");
     let mut command = Command::new(programs::folder().join("pando-node"));
     command.args(["run", "--exit-with-stdin"]).current_dir(cluster.folder());
     command.env("PANDO_NODE_IDENTITY", data.with_file_name("identity")).env("PANDO_NODE_DATA", data);
@@ -20,8 +20,11 @@ fn node(cluster: &mut Cluster, advertise: &str) -> Command {
     command
 }
 
+/// Provides certificates and an address. Its own node does not run.
 fn unstarted() -> Cluster {
-    Cluster::prepare(&Options { voters: 1, ..Options::default() })
+    let mut cluster = Cluster::prepare(&Options { voters: 1, ..Options::default() });
+    cluster.node("n1").kill();
+    cluster
 }
 
 fn start(command: &mut Command) -> Child {

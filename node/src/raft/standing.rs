@@ -7,14 +7,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::Raft;
 use crate::control::{Control, members_of};
+use crate::directory::Directory;
 
 /// Runs until `stop`. Only the leader says anything.
-pub async fn tell<R: AsyncRuntime>(raft: Raft<R>, control: Control<R>, stop: CancellationToken) {
+pub async fn tell<R: AsyncRuntime>(raft: Raft<R>, control: Control<R>, directory: Directory, stop: CancellationToken) {
     let (mut metrics, mut leadership) = (raft.server_metrics(), control.leadership.clone());
     loop {
         let stored = metrics.borrow_and_update().committed_membership_config.clone();
         let leads = leadership.borrow_and_update().leads;
         if let Some(members) = members_of(&stored).filter(|_| leads) {
+            // The runner cannot ask for the members if the only voter has changed its address.
+            directory.learn(members.clone());
             let mut now = Leadership { leader: Some(control.own.clone()), ..Leadership::default() };
             for member in members.members {
                 // Two have one name while a lost voter is replaced.
