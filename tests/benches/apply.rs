@@ -213,6 +213,8 @@ impl Bed {
         let mut bed = Self::default().after(Command::RaiseRules(pando_supervision::RULES));
         for node in NODES {
             bed = bed.after(bed.request(node));
+            let (node, session) = (name(node), bed.session(&name(node)));
+            bed = bed.after(Command::NodeKnows { node, session, rules: pando_supervision::RULES });
         }
         for spec in [thousand(), group(), workers()] {
             bed = bed.after(bed.write(Change::Apply(spec)));

@@ -14,7 +14,7 @@ use pando_protocol::spec::{ProcessSpec, Shutdown, Signal};
 use pando_protocol::view::{BuildRow, ClusterRow, Explanation, NodeRow, StartFailure};
 use pando_protocol::{added, codec};
 use pando_supervision::cluster::{Handover, Head, Member, Node, Refusal, Run};
-use pando_supervision::state::mailbox::{EventThrottle, Failures, Mailbox, Worker};
+use pando_supervision::mail::{EventThrottle, Failures, Mailbox, Worker};
 use serde::Serialize;
 
 pub fn compare(golden: &mut Golden) {

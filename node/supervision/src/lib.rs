@@ -24,14 +24,10 @@
 //!
 //! # The version of the rules
 //!
-//! While a cluster is upgraded, voters of two builds apply one log. So a log that says *version n* ([`Command::RaiseRules`]) comes
-//! to the same state in every build that knows version n, to the byte: not only who runs where, but also the words of events and
-//! histories, which are state. Whatever changes that, once a release has the version, takes a higher [`RULES`], and is done only where
-//! `head.rules` of the state has reached it; the leader raises that once every voter knows the new version. The same holds for what
-//! stands in the log: a new variant of [`Command`], of an observation or of a change may be proposed only from then on, since an older
-//! voter cannot read it ([`Command::readable_under`] refuses it). What is refused until then is refused by name
-//! ([`RulesTooOld`](pando_protocol::rejection::Rejection::RulesTooOld)).
-//! Logs that were recorded under each version hold it to this: `tests/supervision/recorded_logs.rs`.
+//! During an upgrade, voters of two builds apply one log. They must reach the same state, including the texts of events.
+//! So any change of behavior after a release needs a higher [`RULES`], and applies only once the state has reached that
+//! version ([`Command::RaiseRules`]). Until then, [`Command::readable_under`] keeps newer commands out of the log.
+//! `tests/supervision/recorded_logs.rs` replays logs of each version.
 
 pub mod apply;
 pub mod check;

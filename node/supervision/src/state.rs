@@ -8,7 +8,7 @@ pub(crate) mod groups;
 pub mod history;
 pub(crate) mod index;
 pub mod intensity;
-pub mod mailbox;
+pub(crate) mod mailbox;
 pub mod nearest;
 pub mod numbered;
 pub(crate) mod queries;
