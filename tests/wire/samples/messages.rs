@@ -10,7 +10,7 @@ use pando_protocol::message::{
 };
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{Signal, SpecMistake};
-use pando_protocol::view::{EventRow, MemberRole, MemberRow, Verdict};
+use pando_protocol::view::{EventRow, Explanation, MemberRole, MemberRow, NodeRow, StartFailure, Verdict};
 
 use super::rows::{cluster_row, explanation, history_row, member_row, node_rows, tree_rows};
 use super::specs::trees;
@@ -92,6 +92,19 @@ pub fn answers() -> Vec<Answer> {
         found(Found::Differences(differences())),
         found(Found::Settled(settled())),
         found(Found::Members(vec![member_row(), MemberRow { role: MemberRole::Voter, ..member_row() }])),
+    ]);
+    let failure = StartFailure {
+        node: node(),
+        path: path(),
+        children: 2,
+        why: "no such program".into(),
+        since_ms: 300,
+        avoided_for_ms: 60_000,
+    };
+    answers.extend([
+        found(Found::Differences(vec![Difference { waits_for: Some(path()), ..difference() }])),
+        found(Found::Nodes(vec![NodeRow { start_failures: vec![failure.clone()], ..node_rows().remove(0) }])),
+        found(Found::Explanation(Box::new(Explanation { avoided_nodes: vec![failure], ..explanation() }))),
     ]);
     answers.extend(mail::found().into_iter().map(found));
     answers.extend(

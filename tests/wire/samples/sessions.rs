@@ -10,7 +10,7 @@ use pando_protocol::session::{
     Desired, DesiredChanges, Ending, LeaderWord, Member, Members, NodeRole, Obituary, Observation, RunnerWord,
     SessionRequest, Wanted,
 };
-use pando_protocol::spec::Signal;
+use pando_protocol::spec::{Shutdown, Signal};
 
 use super::mail::{hand, settlements};
 use super::specs::processes;
@@ -65,6 +65,16 @@ pub fn leader_words() -> Vec<LeaderWord> {
             since: 10,
             changed: Desired { session: SessionId(3), index: 11, run: vec![], end: vec![] },
             gone: vec![Incarnation(300)],
+        }),
+        LeaderWord::Part(Desired {
+            session: SessionId(3),
+            index: 10,
+            run: vec![],
+            end: vec![Ending {
+                path: path(),
+                incarnation: Incarnation(2),
+                stop: Some((Signal::TERM, Shutdown::Infinity)),
+            }],
         }),
     ]
 }

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::cause::{CauseChain, CauseClass};
+use pando_protocol::cause::{CauseChain, CauseClass, ExitKind};
 use pando_protocol::ids::{ChildId, ClientId, Incarnation, NodeName, Path, SessionId};
 use pando_protocol::session::NodeRole;
-use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, Restart, Strategy};
+use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, Restart, Shutdown, Signal, Strategy};
 use pando_supervision::cluster::{
-    Body, ClientRecord, DownReason, Group, Head, HistoryEntry, Member, Node, Pending, Process, ProcessPhase, Refusal,
-    Reservation, Run, Session, Stage, StopReason, Supervisor, SupervisorPhase, Then,
+    Body, ClientRecord, DownReason, Group, Handover, Head, HistoryEntry, Member, Node, Pending, Process, ProcessPhase,
+    Refusal, Reservation, Run, Session, Stage, StopReason, Supervisor, SupervisorPhase, Then,
 };
 use pando_supervision::parts::{Part, from_parts};
 use pando_supervision::state::deferred::{Cooldown, Departure, DepartureKind};
@@ -33,6 +33,7 @@ pub fn parts() -> Vec<Part> {
         process_phases().into_iter().map(|phase| member(Body::Process(process(phase)))).collect();
     members.extend(supervisor_phases().into_iter().map(|phase| member(Body::Supervisor(supervisor(phase)))));
     vary(&mut members);
+    members.extend([Handover::Postponed, Handover::Converting].map(with_added_fields));
     for (number, member) in (10..).zip(members) {
         parts.push(Part::Member(path(number), Arc::new(member)));
         parts.push(Part::Ended(path(number), Arc::new(history())));
@@ -124,6 +125,33 @@ fn vary(members: &mut [Member]) {
         supervisor.auto_shutdown = shutdowns[number % 3];
         supervisor.intensity = if number % 2 == 0 { Intensity::Unlimited } else { Intensity::default() };
     }
+}
+
+fn with_added_fields(handover: Handover) -> Member {
+    use ExitKind::{
+        ExitCode, Hung, Message, NodeLost, Normal, NotReady, OutOfMemory, Protocol, ReaperLost, StartFailed, Stopped,
+    };
+    let kinds = [
+        Normal,
+        ExitCode,
+        ExitKind::Signal,
+        OutOfMemory,
+        Message,
+        NotReady,
+        Hung,
+        Protocol,
+        StartFailed,
+        ReaperLost,
+        Stopped,
+        NodeLost,
+    ];
+    let run = process_phases()
+        .into_iter()
+        .find_map(|phase| if let ProcessPhase::Assigned(run) = phase { Some(run) } else { None });
+    let mut process =
+        process(ProcessPhase::Assigned(Run { stop: Some((Signal::TERM, Shutdown::Infinity)), ..run.unwrap() }));
+    process.refusals.values_mut().for_each(|refusal| refusal.failing_for = Duration::from_secs(2));
+    Member { handover: Some(handover), exits: kinds.into_iter().zip(1..).collect(), ..member(Body::Process(process)) }
 }
 
 fn member(body: Body) -> Member {
