@@ -38,7 +38,7 @@ async fn a_node_is_removed_once_it_is_gone_and_is_listed_again_when_it_comes_bac
     let mut cluster = with_agent(&sleeper("a")).await;
     let before = cluster.row("/t/a").await;
     let words = refused(&cluster, &["node", "remove", "n4"]);
-    assert!(words.contains("1 children count as running there") && words.contains("`pando node drain n4`"), "{words}");
+    assert!(words.contains("1 child counts as running there") && words.contains("`pando node drain n4`"), "{words}");
     assert_eq!(cluster.row("/t/a").await.incarnation, before.incarnation, "a refusal changes nothing");
     let words = refused(&cluster, &["node", "remove", "n5"]);
     assert!(words.contains("n5"), "{words}");

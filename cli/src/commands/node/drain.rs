@@ -49,7 +49,7 @@ impl Drain {
             let changed = connection.change(Change::Drain(node.clone())).await?;
             let moving: BTreeSet<Path> = changed.differences.into_iter().map(|difference| difference.path).collect();
             if no_wait {
-                let text = format!("{node} is being drained: {} children will leave it\n", moving.len());
+                let text = format!("{node} is being drained: {} will leave it\n", human::children(moving.len()));
                 return output::emit(&text);
             }
             let what = format!("{node} to be empty");
@@ -106,9 +106,11 @@ fn judge(
 ) -> Result<WaitProgress<Moved>, Failure> {
     let drained = nodes.iter().find(|row| row.name == *node);
     let there = drained.map_or(0, |row| row.children);
+    let remaining =
+        if there == 1 { "1 child still runs there".into() } else { format!("{there} children still run there") };
     if drained.is_some_and(|row| row.state == NodeState::Up) {
         return Err(Failure::failed(anyhow!(
-            "somebody undrained {node} meanwhile: it takes work again, and {there} children run there; `pando node drain {node}` \
+            "somebody undrained {node} meanwhile: it takes work again, and {remaining}; `pando node drain {node}` \
              drains it again"
         )));
     }
@@ -117,10 +119,10 @@ fn judge(
     let mut missing = rows.iter().filter(|row| row.node.as_ref() == Some(node) || is_under_way(row));
     Ok(match missing.next() {
         None if there == 0 => WaitProgress::There(moved(moving, rows)),
-        None => WaitProgress::NotYet(format!("{there} children still run there")),
+        None => WaitProgress::NotYet(remaining),
         Some(first) => {
             let why = first.waiting.as_deref().unwrap_or("it moves");
-            WaitProgress::NotYet(format!("{there} children still run there; {}: {why}", first.path))
+            WaitProgress::NotYet(format!("{remaining}; {}: {why}", first.path))
         }
     })
 }

@@ -16,6 +16,7 @@ use super::sweeps::CLOSED;
 use super::{DeadLetter, Mailbox, Message, State, Trouble};
 use crate::command::EventKind;
 use crate::probes::look;
+use crate::state::text::quantity;
 use crate::versions::RULES_3;
 
 /// Most dead letters that one request redrives or purges: with it, no entry of the log takes long.
@@ -76,7 +77,11 @@ impl Mail<'_> {
         let count = chosen.len() as u64;
         if count > 0 {
             let pace = rate.map_or_else(|| "at once".to_owned(), |rate| format!("at {rate} a second"));
-            let text = format!("{count} dead letters of {from} were redriven by an operator, {pace}");
+            let text = quantity(
+                self.cluster,
+                count,
+                &format!("dead letter[|s] of {from} [was|were] redriven by an operator, {pace}"),
+            );
             self.event(EventKind::LettersRedriven, from, text);
         }
         self.mail_changed(from);

@@ -14,6 +14,7 @@ use super::context::Mail;
 use super::sending::open_mailbox;
 use crate::command::EventKind;
 use crate::state::subtree::entries_within;
+use crate::state::text::quantity;
 
 impl Mail<'_> {
     /// Makes the mailboxes of a tree those of its spec. `leftover` says what becomes of the messages of others.
@@ -42,9 +43,10 @@ impl Mail<'_> {
             |path: &Path| self.cluster.mailbox(path).filter(|mailbox| mailbox.closed.is_none() && !mailbox.is_empty());
         for path in self.mailboxes_below(root).iter().filter(|path| !wanted.contains_key(path)) {
             if let Some(mailbox) = holds(path) {
-                let (messages, dead) = (mailbox.messages.len(), mailbox.dead.len());
+                let messages = quantity(self.cluster, mailbox.messages.len(), "message[|s]");
+                let dead = quantity(self.cluster, mailbox.dead.len(), "dead letter[|s]");
                 let why = format!(
-                    "would lose its mailbox, which holds {messages} messages and {dead} dead letters: nothing was changed. Say \
+                    "would lose its mailbox, which holds {messages} and {dead}: nothing was changed. Say \
                      --dead-letter to keep them all as dead letters, or --purge to forget them"
                 );
                 return Err(Rejection::WrongState { path: path.clone(), why });

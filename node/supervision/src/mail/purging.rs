@@ -13,7 +13,7 @@ use super::ids::not_found;
 use super::sending::any_mailbox;
 use super::{Chore, State};
 use crate::command::EventKind;
-use crate::state::text::first_few;
+use crate::state::text::{first_few, quantity};
 
 impl Mail<'_> {
     /// Forgets dead letters.
@@ -25,7 +25,8 @@ impl Mail<'_> {
         }
         let count = chosen.len() as u64;
         if count > 0 {
-            let text = format!("{count} dead letters of {from} were purged by an operator");
+            let text =
+                quantity(self.cluster, count, &format!("dead letter[|s] of {from} [was|were] purged by an operator"));
             self.event(EventKind::MailPurged, from, text);
         }
         self.mail_changed(from);

@@ -18,6 +18,7 @@ use super::{Mailbox, Message, State};
 use crate::command::EventKind;
 use crate::probes::swept_at_once;
 use crate::state::mailbox::{Chore, Sweep};
+use crate::state::text::quantity;
 
 impl Mail<'_> {
     /// Goes on with the sweeps of a mailbox.
@@ -101,12 +102,32 @@ impl Mail<'_> {
             return;
         }
         let (kind, text) = match chore {
-            Chore::PurgeWaiting => (EventKind::MailPurged, format!("{count} waiting messages of {at} were purged")),
-            Chore::PurgeDead => (EventKind::MailPurged, format!("{count} dead letters of {at} were purged")),
-            Chore::SetAside => (EventKind::MessageDead, format!("{count} messages of {at} are dead letters: {CLOSED}")),
+            Chore::PurgeWaiting => (
+                EventKind::MailPurged,
+                quantity(self.cluster, count, &format!("waiting message[|s] of {at} [was|were] purged")),
+            ),
+            Chore::PurgeDead => (
+                EventKind::MailPurged,
+                quantity(self.cluster, count, &format!("dead letter[|s] of {at} [was|were] purged")),
+            ),
+            Chore::SetAside => (
+                EventKind::MessageDead,
+                quantity(
+                    self.cluster,
+                    count,
+                    &format!("message[|s] of {at} [is a dead letter|are dead letters]: {CLOSED}"),
+                ),
+            ),
             Chore::Review => {
                 let why = "max_attempts allows no more attempts than they had";
-                (EventKind::MessageDead, format!("{count} messages of {at} are dead letters: {why}"))
+                (
+                    EventKind::MessageDead,
+                    quantity(
+                        self.cluster,
+                        count,
+                        &format!("message[|s] of {at} [is a dead letter|are dead letters]: {why}"),
+                    ),
+                )
             }
         };
         self.event(kind, at, text);

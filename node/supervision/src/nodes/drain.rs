@@ -11,6 +11,7 @@ use crate::command::EventKind;
 use crate::placement::fit::lacking_labels;
 use crate::state::cluster::{Cluster, Node, ProcessPhase, Stage, SupervisorPhase};
 use crate::state::queries::{is_held_or_removed, is_startable, is_to_run, runs_on};
+use crate::state::text::quantity;
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
@@ -25,7 +26,10 @@ impl Transition<'_> {
         if !was_drained {
             self.unindexed.extend(runs_on(known));
             self.node(name).drained = true; // Places that are kept there are ways back from here on.
-            let text = format!("{name} is drained: {} children are to move to other nodes", moves.len());
+            let text = format!(
+                "{name} is drained: {} to move to other nodes",
+                quantity(self.cluster, moves.len(), "[child is|children are]")
+            );
             self.event(EventKind::NodeDrained, None, Some(name), text);
         }
         let ran = self.cluster.members.iter().filter(|(_, member)| !member.history.is_empty()).map(|(path, _)| path);
@@ -53,12 +57,14 @@ impl Transition<'_> {
             let why = match (known.current, runs_on(known).len()) {
                 (Some(_), 0) => format!("is up: stop its process first, and then remove {name}"),
                 (None, count) if known.is_unreachable() => format!(
-                    "is silent, and {count} children that are kept may run there: they go on when it is back; only where you \
-                     know that its machine is gone, `pando node remove {name} --dead` starts them elsewhere"
+                    "is silent, and {} kept may run there: they go on when it is back; only where you \
+                     know that its machine is gone, `pando node remove {name} --dead` starts them elsewhere",
+                    quantity(self.cluster, count, "[child that is|children that are]")
                 ),
                 (_, count) => format!(
-                    "is not known to be gone, and {count} children count as running there: `pando node drain {name}` moves \
-                     them, stopping its process ends its session, and the lease of one that is silent runs out by itself"
+                    "is not known to be gone, and {} as running there: `pando node drain {name}` moves \
+                     them, stopping its process ends its session, and the lease of one that is silent runs out by itself",
+                    quantity(self.cluster, count, "[child counts|children count]")
                 ),
             };
             return Err(Rejection::WrongNodeState { node: name.clone(), why });

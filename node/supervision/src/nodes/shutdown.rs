@@ -11,6 +11,7 @@ use crate::state::cluster::StopReason;
 use crate::state::deferred::{Departure, DepartureKind};
 use crate::state::steps::{CHILD, children_per_step};
 use crate::state::subtree::within;
+use crate::state::text::quantity;
 use crate::state::transition::Transition;
 use crate::tree::stopping::stops_side_by_side;
 use crate::versions::RULES_3;
@@ -20,7 +21,9 @@ impl Transition<'_> {
     pub(super) fn leaving(&mut self, name: &NodeName, id: SessionId) {
         let Some(session) = self.session(name, id) else { return };
         session.leaving = true;
-        let text = format!("{name} goes: {} children stop there and start elsewhere", session.assigned.len());
+        let count = session.assigned.len();
+        let children = quantity(self.cluster, count, "[child stops there and starts|children stop there and start]");
+        let text = format!("{name} goes: {children} elsewhere");
         self.event(EventKind::NodeLeaving, None, Some(name), text);
         self.close_session(name, id);
         self.room_changed = true; // A child that waited for room beside its colocated siblings may now go elsewhere.

@@ -15,9 +15,15 @@ pub(crate) fn listed(cluster: &Cluster, names: impl IntoIterator<Item = impl ToS
     names.into_iter().map(|name| name.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// A number with its noun, for a stored text. The older rules always use the plural.
-pub(crate) fn quantity(cluster: &Cluster, count: usize, one: &str, many: &str) -> String {
-    format!("{count} {}", if count == 1 && cluster.follows(RULES_4) { one } else { many })
+/// A number with its words, for a stored text. `[a|b]` stands for singular and plural, as in `[child is|children are]`.
+/// The older rules always use the plural.
+pub(crate) fn quantity(cluster: &Cluster, count: impl ToString, words: &str) -> String {
+    let count = count.to_string();
+    let is_one = count == "1" && cluster.follows(RULES_4);
+    let parts = words
+        .split(['[', ']'])
+        .map(|part| part.split_once('|').map_or(part, |(one, many)| if is_one { one } else { many }));
+    format!("{count} {}", parts.collect::<String>())
 }
 
 /// A list for people: the first few names, and how many more there are.
@@ -59,7 +65,7 @@ pub(crate) fn clipped(text: &str, limit: usize) -> &str {
 
 /// The message of an escalation, such as `6 crashes in 10 s`.
 pub(crate) fn crashes_in(cluster: &Cluster, crashes: u32, within: Duration) -> String {
-    format!("{} in {}", quantity(cluster, crashes as usize, "crash", "crashes"), human(within))
+    format!("{} in {}", quantity(cluster, crashes, "crash[|es]"), human(within))
 }
 
 /// A delay in words.

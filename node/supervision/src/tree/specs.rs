@@ -66,11 +66,8 @@ impl Transition<'_> {
         share(&mut spec, self.cluster);
         let spec = Arc::new(spec);
         self.cluster.trees.insert(spec.name.clone(), spec.clone());
-        let text = format!(
-            "tree {} applied: {}",
-            spec.name,
-            quantity(self.cluster, differences.len(), "difference", "differences")
-        );
+        let text =
+            format!("tree {} applied: {}", spec.name, quantity(self.cluster, differences.len(), "difference[|s]"));
         self.event(EventKind::TreeApplied, Some(&root), None, text);
         let before = self.cluster.follows(RULES_4).then(|| self.cluster.clone());
         self.to_postpone =
