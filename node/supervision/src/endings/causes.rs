@@ -96,7 +96,7 @@ fn evidence(text: &str) -> &str {
     ends.take(MAX_STDERR_LINES).nth(MAX_STDERR_LINES - 1).map_or(text, |from| &text[from..])
 }
 
-/// `stopped`: why it was told to end, where it was.
+/// `stopped` is the reason if Pando asked the run to end.
 fn classify(run: &Run, stopped: Option<&str>, over: &RunEnd, spec: &ProcessSpec) -> (CauseClass, String) {
     let exit = match over {
         RunEnd::Lost { how, .. } => return (CauseClass::NodeLost, format!("node {} lost: {how}", run.node)),
@@ -156,7 +156,7 @@ fn rule_for(how: &ExitHow, spec: &ProcessSpec) -> Option<ExitAction> {
     spec.on_exit.iter().find(|rule| applies(&rule.when)).map(|rule| rule.action)
 }
 
-/// What a rule of `on_exit` says about an ending; `None` where no rule does, or where it only makes the ending normal.
+/// The action of the matching `on_exit` rule, unless that rule only makes the ending normal.
 pub(crate) fn action_for(cause: &Cause, spec: &ProcessSpec) -> Option<ExitAction> {
     let how = match (cause.code, cause.signal) {
         (Some(code), _) => ExitHow::Code(code),

@@ -110,7 +110,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Why a child that ended is not to run again now, whatever its ending was; `None` where its restart type decides.
+    /// Why a child must stay down however it ended; `None` if its restart type decides.
     fn unwanted(&mut self, path: &Path, run: &Run) -> Option<&'static str> {
         // A temporary child that ends by itself has come to its own end, whatever its group is about.
         let own_end = is_temporary(self.cluster, path) && run.stopping.is_none();
@@ -161,8 +161,8 @@ impl Transition<'_> {
         }
     }
 
-    /// What a group takes down starts again where it ran, unless its node could not start it. On a drained node it has a way back
-    /// even then, since others are tried first anyway; and also where a supervisor stops that may start again.
+    /// Reserves the old node for a child that restarts with its group, unless that node failed to start it. A drained
+    /// node is always reserved as a fallback, also if the supervisor stops and may start again.
     fn reserve_with_group(&mut self, path: &Path, run: &Run, cause: &CauseChain) {
         let refused = cause.innermost().is_some_and(|cause| cause.class == CauseClass::StartFailed);
         let has_finished = self.process(path).has_finished();
@@ -216,7 +216,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Starts a child again where it ran, as long as its node can take it: a working folder and warm caches are worth keeping.
+    /// Starts a child again on the same node if it fits there, so that it keeps its working folder.
     fn start_again_in_place(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str, after: Duration) {
         self.start_again(path, cause, payer, after);
         if can_stay(self.view(), path, run) {
@@ -236,8 +236,7 @@ impl Transition<'_> {
         self.start_again_as_member(path, run, cause, "nobody: its node was lost", owed.max(brake));
     }
 
-    /// A temporary child ended because its node was to be empty, or is lost. It is gone, but nothing says that its work is done: so its
-    /// supervisor, with all that runs well elsewhere, does not end with it.
+    /// A temporary child ended with its node. Its work may be unfinished, so it does not trigger `auto_shutdown`.
     fn cut_short(&mut self, path: &Path, cause: &Arc<CauseChain>) {
         self.stay_finished(path, cause, NEVER_RESTARTED);
     }
@@ -285,7 +284,7 @@ impl Transition<'_> {
         }
     }
 
-    /// What was never started has not run, so a temporary child is tried elsewhere, too; but alone, since its end restarts nothing.
+    /// A temporary child that never started is tried on another node, without its group.
     fn temporary_start_failed(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, enough: bool) {
         let another = fits_elsewhere_alone(self.view(), path);
         if enough || !another || is_taken_down(self.cluster, path) {
@@ -368,8 +367,7 @@ impl Transition<'_> {
         self.process(path).phase = ProcessPhase::Down(DownReason::Finished);
     }
 
-    /// Charges an ending to the child's own account where it has one, else to its supervisor's, and restarts the child within
-    /// that budget.
+    /// Charges the child's own budget, or else its supervisor's. Then restarts the child or escalates.
     fn pay_and_restart(&mut self, path: &Path, run: &Run, cause: Arc<CauseChain>) {
         let Some(parent) = path.parent() else { return };
         if is_paid_for(self.cluster, &parent) {
@@ -380,8 +378,8 @@ impl Transition<'_> {
             return self.reserve_with_group(path, run, &cause);
         }
         match self.charge_own(path, &cause) {
-            Own::Paid(payer) => self.restart_process(path, run, &cause, payer),
-            Own::Passed(cause, own) => match self.charge(&parent, path, cause.clone()) {
+            OwnCharge::Paid(payer) => self.restart_process(path, run, &cause, payer),
+            OwnCharge::Passed(cause, own) => match self.charge(&parent, path, cause.clone()) {
                 Ok(payer) => {
                     self.restart_process(path, run, &cause, own.map_or(payer.clone(), |own| format!("{own}; {payer}")));
                 }
@@ -395,24 +393,26 @@ impl Transition<'_> {
         }
     }
 
-    pub(super) fn charge_own(&mut self, path: &Path, cause: &Arc<CauseChain>) -> Own {
+    pub(super) fn charge_own(&mut self, path: &Path, cause: &Arc<CauseChain>) -> OwnCharge {
         let at = self.now();
         let process = self.process(path);
-        let Some(intensity) = process.spec.intensity else { return Own::Passed(cause.clone(), None) };
+        let Some(intensity) = process.spec.intensity else { return OwnCharge::Passed(cause.clone(), None) };
         let crash = Crash { at, child: path.clone(), cause: cause.clone() };
         match process.window.charge(intensity, crash) {
-            Budget::Pays { spent } => Own::Paid(format!("its own budget: {spent} of {} spent", budget(intensity))),
-            Budget::Unlimited => Own::Paid("its own budget: unlimited".into()),
+            Budget::Pays { spent } => {
+                OwnCharge::Paid(format!("its own budget: {spent} of {} spent", budget(intensity)))
+            }
+            Budget::Unlimited => OwnCharge::Paid("its own budget: unlimited".into()),
             Budget::Spent { crashes, within } => {
                 process.window.crashes.clear();
                 let message = crashes_in(self.cluster, crashes, within);
                 let outer = cause.as_ref().clone().below(escalated(path, message));
-                Own::Passed(Arc::new(outer), Some("its own budget, which is spent".into()))
+                OwnCharge::Passed(Arc::new(outer), Some("its own budget, which is spent".into()))
             }
         }
     }
 
-    /// A crash restart stays on its node; placement decides only where that cannot take it.
+    /// After a crash, a child stays on its node if it still fits there.
     fn restart_process(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: String) {
         let wait = self.next_delay(path, cause);
         if let Some(group) = path.parent().filter(|parent| is_group(self.cluster, parent)) {
@@ -432,10 +432,10 @@ impl Transition<'_> {
 }
 
 /// Where the charge for an ending went.
-pub(super) enum Own {
+pub(super) enum OwnCharge {
     /// To the child's own account; who paid.
     Paid(String),
-    /// On to the supervisor's, with this cause; what the child's own account said, where it has one.
+    /// To the supervisor's budget, with this cause. The text says so if the child's own budget is spent.
     Passed(Arc<CauseChain>, Option<String>),
 }
 

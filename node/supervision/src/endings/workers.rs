@@ -7,7 +7,7 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::Settlement;
 use pando_protocol::spec::Restart;
 
-use crate::endings::exits::Own;
+use crate::endings::exits::OwnCharge;
 use crate::state::transition::{Ruling, Transition};
 use crate::tree::escalation::Escalation;
 
@@ -78,8 +78,8 @@ impl Transition<'_> {
         }
         member.rate.count(now);
         let (paid, cause) = match self.charge_own(path, cause) {
-            Own::Paid(payer) => (Ok(payer), cause.clone()),
-            Own::Passed(cause, _) => (self.charge(&parent, path, cause.clone()), cause),
+            OwnCharge::Paid(payer) => (Ok(payer), cause.clone()),
+            OwnCharge::Passed(cause, _) => (self.charge(&parent, path, cause.clone()), cause),
         };
         let (payer, escalation) = match paid {
             Ok(payer) => (payer, None),

@@ -45,8 +45,8 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
     })
 }
 
-/// The newest ending at or below a member: what a supervisor is judged by are mostly endings of its children. Where it fails, or its
-/// group restarts, that is the ending which led to it: those that it stopped for it ended later, and tell nothing.
+/// The newest ending at or below a member. After an escalation or a group restart, this is the ending that caused it,
+/// and not one of the stops that followed.
 fn last_ending<'c>(cluster: &'c Cluster, path: &'c Path) -> Option<&'c CauseChain> {
     if let Some(Supervisor {
         phase:

@@ -56,10 +56,10 @@ pub(crate) fn rows(cluster: &Cluster, root: &Path) -> Vec<TreeRow> {
 /// Adds the rows below the member whose row is the last one, and puts their sums into that row.
 fn add_below(cluster: &Cluster, member: &Member, rows: &mut Vec<TreeRow>, missing: &mut WaitReasons) {
     let Body::Supervisor(supervisor) = &member.body else { return };
-    let (own, mut sums) = (rows.len() - 1, Sums::default());
+    let (own, mut sums) = (rows.len() - 1, SubtreeTotals::default());
     rows.reserve(supervisor.children.len());
     // Thousands of siblings may wait for the same thing. They copy the row of the first one.
-    let mut model: Option<(Wait<'_>, usize)> = None;
+    let mut model: Option<(PlacementWait<'_>, usize)> = None;
     let workers = workers(cluster, &rows[own].path, supervisor.children.len());
     for id in supervisor.children.iter() {
         let known = id
@@ -71,7 +71,7 @@ fn add_below(cluster: &Cluster, member: &Member, rows: &mut Vec<TreeRow>, missin
         let path = known.map_or_else(|| rows[own].path.child(id), |(path, _)| path.clone());
         let Some(child) = known.map(|(_, child)| child).or_else(|| cluster.member(&path)) else { continue };
         let at = rows.len();
-        let next = match (Wait::of(cluster, child), &model) {
+        let next = match (PlacementWait::of(cluster, child), &model) {
             (Some(wait), Some((same, first))) if wait == *same => TreeRow {
                 restarts: child.charged_restarts(),
                 restart_rate: child.rate.per_minute(cluster.head.now),
@@ -109,13 +109,13 @@ fn workers<'c>(cluster: &'c Cluster, pool: &Path, count: usize) -> Vec<Option<(&
 
 /// Everything of its own that decides the state and the reason of a process that waits for room.
 #[derive(PartialEq)]
-struct Wait<'a> {
+struct PlacementWait<'a> {
     reason: &'a str,
     slots: u32,
     place: &'a Place,
 }
 
-impl<'a> Wait<'a> {
+impl<'a> PlacementWait<'a> {
     fn of(cluster: &Cluster, member: &'a Member) -> Option<Self> {
         let Body::Process(Process { phase: ProcessPhase::Pending(pending), spec, .. }) = &member.body else {
             return None;
@@ -129,7 +129,7 @@ impl<'a> Wait<'a> {
 }
 
 #[derive(Default)]
-struct Sums {
+struct SubtreeTotals {
     alive: u32,
     configured: u32,
     rate: u32,
@@ -137,7 +137,7 @@ struct Sums {
     worst: Option<Verdict>,
 }
 
-impl Sums {
+impl SubtreeTotals {
     fn add(&mut self, row: &TreeRow) {
         self.alive += row.alive;
         self.configured += row.configured;
@@ -163,7 +163,7 @@ fn rank(verdict: Verdict) -> u8 {
     }
 }
 
-fn supervisor_verdict(row: &TreeRow, below: &Sums) -> Verdict {
+fn supervisor_verdict(row: &TreeRow, below: &SubtreeTotals) -> Verdict {
     match row.state {
         State::Failed => Verdict::Failed,
         State::Stopped | State::Finished if row.verdict == Verdict::Quarantined => Verdict::Quarantined,

@@ -23,7 +23,7 @@ use crate::state::text::human;
 use crate::state::transition::Transition;
 use crate::versions::RULES_3;
 
-/// What wholes miss that move as one, by what makes them one, and what stops in order: asked for once, and not once for each run.
+/// Answers that one report computes once for a whole group instead of once for each run.
 #[derive(Default)]
 pub(crate) struct WaitReasons {
     /// Why children and groups have no place.
@@ -47,8 +47,7 @@ impl WaitReasons {
         self.together.entry(by).or_insert_with(ask).clone()
     }
 
-    /// Who has to be down before a member is asked to stop that is to go down, be it with a supervisor above it; `None` for one that
-    /// is to run on.
+    /// The member that must stop before this one is asked to; `None` if this one keeps running.
     pub fn stops_before(&mut self, cluster: &Cluster, path: &Path) -> Option<Path> {
         upwards(path).find_map(|at| {
             let above = at.parent()?;
@@ -87,7 +86,7 @@ fn what_others_miss(cluster: &Cluster, path: &Path) -> String {
     }
 }
 
-/// What those that are to be on one node, and are not, wait for; `None` where there are no such.
+/// What a colocated supervisor waits for if its children are still on several nodes.
 pub(crate) fn what_gathering_waits_for(cluster: &Cluster, by: &Path) -> Option<String> {
     const SHOWN: usize = 5;
     let whole = ColocatedSet::of(cluster, by).filter(|_| cluster.apart.contains(by))?;
@@ -244,8 +243,7 @@ fn return_of(cluster: &Cluster, run: &Run) -> String {
     format!("{node} is silent and must come back{then}; if its machine is gone, run `pando node remove {node} --dead`")
 }
 
-/// Whether the node of a run that is unreachable has a newer session, under which it did not name it: its record of what it ran is
-/// lost, so that it cannot prove either that this is over.
+/// Whether the node of an unreachable run is back without its data. It then cannot prove that the run has ended.
 pub(crate) fn is_back(cluster: &Cluster, run: &Run) -> bool {
     cluster.nodes.get(&run.node).is_some_and(|node| node.current.is_some_and(|current| current > run.session))
 }

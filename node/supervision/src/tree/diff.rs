@@ -158,7 +158,7 @@ fn compare_process(
     Ok(())
 }
 
-/// Refuses to stop a child that runs for the sake of a spec under which it could not start again: nobody wants that by applying.
+/// Refuses a spec that would stop a running child if no node could start that child again.
 fn refuse_to_strand(cluster: &Cluster, path: &Path, spec: &ProcessSpec) -> Result<(), Rejection> {
     let runs = cluster.run(path).is_some_and(|run| run.stopping.is_none());
     let could_take = |node: &Node| node.current.is_some() && has_labels(node, spec) && spec.slots <= node.slots;

@@ -79,7 +79,7 @@ impl Transition<'_> {
             self.to_hand_over.insert(root.clone());
         }
         self.mail().put_mailboxes(&root, Some(&spec.root), leftover);
-        self.rouse_root(&root);
+        self.start_root(&root);
         self.end_delays(&differences);
         self.note_apart(&root);
         Ok(differences)
@@ -113,7 +113,7 @@ impl Transition<'_> {
     }
 
     /// A new tree starts, and a new spec gives one that failed or ended another try.
-    fn rouse_root(&mut self, root: &Path) {
+    fn start_root(&mut self, root: &Path) {
         let clears = format!("tree {} is cleared by a new spec", root.tree());
         match &mut self.supervisor(root).phase {
             SupervisorPhase::Down(DownReason::Held) => {}
@@ -130,8 +130,7 @@ impl Transition<'_> {
         }
     }
 
-    /// A new spec gives a supervisor that waits out its delay another try, and a group that does, where it changed or took out something
-    /// at or below them: they may have failed for that.
+    /// Ends the backoff of the supervisors and groups above each changed or removed member, which may have caused it.
     fn end_delays(&mut self, differences: &[Difference]) {
         for Difference { path, what, keys, .. } in differences {
             if *what == DifferenceKind::Added || keys == &["mailbox"] {
@@ -166,7 +165,7 @@ impl Transition<'_> {
             self.remove(&path.child(id), None);
         }
         for child in converting {
-            self.take_back(&path.child(&child.id));
+            self.cancel_removal(&path.child(&child.id));
             self.remove(&path.child(&child.id), Some(Handover::Converting));
         }
         for child in &spec.children {
@@ -187,8 +186,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Puts the children of a supervisor into the order of the spec; returns those that are not in it, which stand last. What its
-    /// group takes down still goes down, wherever it stands now.
+    /// Orders the children as in the spec, and returns the removed ones, which go last. A group restart that is under
+    /// way still covers the same children.
     fn put_children(&mut self, path: &Path, spec: &SupervisorSpec) -> Vec<ChildId> {
         self.cluster.index.siblings.forget(path);
         let supervisor = self.supervisor(path);
@@ -205,7 +204,7 @@ impl Transition<'_> {
     }
 
     fn update_supervisor(&mut self, path: &Path, spec: &SupervisorSpec, child: Option<&ChildSpec>) {
-        let returns = self.take_back(path);
+        let returns = self.cancel_removal(path);
         let changed = child.is_some_and(|child| self.update_own(path, child));
         if returns || changed {
             self.forgive(path);
@@ -230,7 +229,7 @@ impl Transition<'_> {
         if self.cluster.member(path).is_none() {
             return self.add(path, Some(child), Body::Process(new_process(spec)));
         }
-        let returns = self.take_back(path);
+        let returns = self.cancel_removal(path);
         let mut keys = own_keys(self.member(path), Some(child));
         let Some(known) = self.cluster.process(path) else { return };
         keys.extend(self.compared.keys(&known.spec, spec));
@@ -280,9 +279,8 @@ impl Transition<'_> {
         }
     }
 
-    /// A member that comes back while it is being removed is as good as new: it runs once what still stops is down. Whether it
-    /// was being removed.
-    fn take_back(&mut self, path: &Path) -> bool {
+    /// Keeps a member that is being removed: it starts afresh once it is down. Returns whether it was being removed.
+    fn cancel_removal(&mut self, path: &Path) -> bool {
         if !std::mem::replace(&mut self.member(path).removed, false) {
             return false;
         }
@@ -333,7 +331,7 @@ impl Transition<'_> {
         self.cluster.members.insert(path.clone(), Arc::new(member));
     }
 
-    /// Takes a member out: forgotten at once where it is down, else when it is. What waits below it waits no longer.
+    /// Stops a member and everything below it. The member is forgotten as soon as it is down.
     fn remove(&mut self, path: &Path, handover: Option<Handover>) {
         for below in self.cluster.walk(path) {
             let member = self.member(&below);
