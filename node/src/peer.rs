@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use pando_protocol::ids::{Incarnation, NodeName, Path};
-use pando_protocol::logs::{LogOptions, LogPositions};
+use pando_protocol::logs::{LogPositions, LogReadOptions};
 use pando_protocol::message::{Answer, Call, Channel, LogLine, Query};
 use pando_protocol::spec::Signal;
 use serde::{Deserialize, Serialize};
@@ -34,7 +34,7 @@ pub enum PeerCall {
         follow: bool,
         /// Further options. A node that sends none gets only [`PeerItem::Line`] and [`PeerItem::Failed`].
         #[serde(default, with = "pando_protocol::added::LogPeerOptions")]
-        options: Option<LogOptions>,
+        options: Option<LogReadOptions>,
     },
     /// Say how large a state you can hold. Nodes of the first release do not answer this.
     Capacity,

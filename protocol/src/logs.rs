@@ -28,7 +28,7 @@ pub type LogPositions = BTreeMap<Path, LogPosition>;
 
 /// Options of [`Call::Logs`]. A client that sends them also gets [`Item::LogStart`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogOptions {
+pub struct LogReadOptions {
     /// Leaves out stored lines from before this time, counted from the Unix epoch.
     pub since: Option<Duration>,
     /// Includes the children below the path.
@@ -58,7 +58,7 @@ pub struct LogRequest {
     /// Whether new lines are sent as they are written.
     pub follow: bool,
     /// Further options.
-    pub options: LogOptions,
+    pub options: LogReadOptions,
 }
 
 impl From<LogRequest> for Call {
@@ -167,7 +167,7 @@ mod tests {
 
     fn progress() -> LogProgress {
         let request =
-            LogRequest { path: "/t/a".parse().unwrap(), tail: 9, follow: true, options: LogOptions::default() };
+            LogRequest { path: "/t/a".parse().unwrap(), tail: 9, follow: true, options: LogReadOptions::default() };
         LogProgress::new(request, Duration::ZERO)
     }
 

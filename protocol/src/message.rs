@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::added;
 use crate::ids::{ClientId, Incarnation, NodeName, Path, TreeName};
-use crate::logs::{LogOptions, LogPosition, LogPositions};
+use crate::logs::{LogPosition, LogPositions, LogReadOptions};
 use crate::mail::{DeadLetterRow, Leftover, Letters, MailboxRow, MessageRow, NewMessage, Payload, Sent};
 use crate::rejection::Rejection;
 use crate::spec::{Signal, TreeSpec};
@@ -111,7 +111,7 @@ pub enum Call {
         follow: bool,
         /// Further options. Older clients send none, and older nodes ignore them.
         #[serde(default, with = "added::LogCallOptions")]
-        options: Option<LogOptions>,
+        options: Option<LogReadOptions>,
     },
     /// Moves leadership.
     Transfer {
@@ -564,7 +564,7 @@ pub enum Item {
     Failed(Rejection),
     /// A remark that is neither: a node whose logs cannot be reached, events that are no longer kept.
     Note(String),
-    /// Says where the lines of a node begin. Only a client that sent [`LogOptions`] gets it.
+    /// Says where the lines of a node begin. Only a client that sent [`LogReadOptions`] gets it.
     LogStart {
         /// The node.
         node: NodeName,

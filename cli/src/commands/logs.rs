@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use pando_protocol::ids::Path;
-use pando_protocol::logs::{CONTINUES_MARK, LogOptions, LogProgress, LogRequest};
+use pando_protocol::logs::{CONTINUES_MARK, LogProgress, LogReadOptions, LogRequest};
 use pando_protocol::message::{Item, LogLine};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::safe_text;
@@ -103,7 +103,7 @@ impl LogsCommand {
 
 /// The progress of a stream that begins now and has the lines at and below `path`.
 pub fn progress(path: Path, tail: u32, follow: bool, since: Option<Duration>) -> LogProgress {
-    let options = LogOptions { since, recursive: true, resume: None };
+    let options = LogReadOptions { since, recursive: true, resume: None };
     LogProgress::new(LogRequest { path, tail, follow, options }, Duration::from_millis(human::now()))
 }
 

@@ -13,7 +13,7 @@ mod sender;
 mod source;
 
 use pando_protocol::ids::Path;
-use pando_protocol::logs::{LogOptions, LogRequest};
+use pando_protocol::logs::{LogReadOptions, LogRequest};
 use pando_protocol::message::{Item, Query};
 use pando_protocol::rejection::Rejection;
 use pando_supervision::tree::specs;
@@ -44,7 +44,7 @@ impl NodeApi {
         path: Path,
         tail: u32,
         follow: bool,
-        options: Option<LogOptions>,
+        options: Option<LogReadOptions>,
         mut stream: IncomingStream,
     ) {
         let is_older = options.is_none();
@@ -79,7 +79,7 @@ impl NodeApi {
         path: Path,
         tail: u32,
         follow: bool,
-        options: Option<LogOptions>,
+        options: Option<LogReadOptions>,
         mut stream: IncomingStream,
     ) {
         let is_older = options.is_none();
@@ -112,7 +112,7 @@ impl NodeApi {
     /// Asks the nodes about a path that the cluster does not have. It is refused unless one of them still has a line.
     async fn find_removed(&self, request: &mut LogRequest, stream: &mut IncomingStream) -> Result<(), Rejection> {
         let path = request.path.clone();
-        let options = LogOptions { recursive: request.options.recursive, ..LogOptions::default() };
+        let options = LogReadOptions { recursive: request.options.recursive, ..LogReadOptions::default() };
         let probe = LogRequest { path: path.clone(), tail: 1, follow: false, options };
         let (mut collector, mut notes) = (LogCollector::start(probe, self.log_nodes()), Vec::new());
         while let Some(items) = collector.next().await {

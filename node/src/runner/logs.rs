@@ -21,7 +21,7 @@ use std::io;
 use std::path::{Path as FilePath, PathBuf};
 
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::logs::{LogOptions, LogRequest};
+use pando_protocol::logs::{LogReadOptions, LogRequest};
 use pando_protocol::message::LogLine;
 
 pub use self::reader::LogReader;
@@ -52,7 +52,7 @@ pub fn log_folder(data: &FilePath, path: &Path) -> PathBuf {
 /// A log exists and cannot be read completely.
 pub fn tail(data: &FilePath, node: &NodeName, path: &Path, lines: usize) -> io::Result<Vec<LogLine>> {
     let tail = lines.try_into().unwrap_or(u32::MAX);
-    let request = LogRequest { path: path.clone(), tail, follow: false, options: LogOptions::default() };
+    let request = LogRequest { path: path.clone(), tail, follow: false, options: LogReadOptions::default() };
     let mut reader = LogReader::open(data, node.clone(), request)?;
     let mut all = Vec::new();
     while let Some(block) = reader.next_block()? {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::ids::{ClientId, Incarnation, SessionId};
-use pando_protocol::logs::{LogOptions, LogPosition, LogResume};
+use pando_protocol::logs::{LogPosition, LogReadOptions, LogResume};
 use pando_protocol::message::{
     Answer, Call, Change, Changed, Difference, DifferenceKind, Found, Freshness, Item, LogLine, MemberChange,
     MembersChanged, Query, Reply, Settled, ViewAge, Write,
@@ -145,10 +145,10 @@ pub fn items() -> Vec<Item> {
     items
 }
 
-fn log_options() -> LogOptions {
+fn log_options() -> LogReadOptions {
     let positions = [(node(), [(path(), LogPosition { series: 7, offset: 300 })].into())].into();
     let resume = LogResume { positions, began: Duration::from_secs(9), tail: 5 };
-    LogOptions { since: Some(Duration::from_secs(8)), recursive: true, resume: Some(resume) }
+    LogReadOptions { since: Some(Duration::from_secs(8)), recursive: true, resume: Some(resume) }
 }
 
 pub fn rejections() -> Vec<Rejection> {

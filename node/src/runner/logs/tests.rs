@@ -40,11 +40,11 @@ fn start(file_bytes: u64) -> (TempDir, LogWriter) {
 }
 
 fn follow(data: &TempDir, tail: u32) -> LogReader {
-    follow_with(data, tail, LogOptions::default())
+    follow_with(data, tail, LogReadOptions::default())
 }
 
-fn follow_with(data: &TempDir, tail: u32, options: LogOptions) -> LogReader {
-    let options = LogOptions { recursive: true, ..options };
+fn follow_with(data: &TempDir, tail: u32, options: LogReadOptions) -> LogReader {
+    let options = LogReadOptions { recursive: true, ..options };
     let request = LogRequest { path: "/shop".parse().unwrap(), tail, follow: true, options };
     LogReader::open(data.path(), "n1".parse().unwrap(), request).unwrap()
 }
@@ -135,9 +135,12 @@ async fn a_clock_that_goes_back_hides_and_reorders_nothing() {
     }
     let resume =
         Some(LogResume { positions: [("n1".parse().unwrap(), positions)].into(), began: Duration::MAX, tail: 0 });
-    assert_eq!(read(&mut follow_with(&data, 0, LogOptions { resume, ..LogOptions::default() })), ["60", "10", "70"]);
+    assert_eq!(
+        read(&mut follow_with(&data, 0, LogReadOptions { resume, ..LogReadOptions::default() })),
+        ["60", "10", "70"]
+    );
     let since = Some(Duration::from_secs(60));
-    assert_eq!(read(&mut follow_with(&data, 9, LogOptions { since, ..LogOptions::default() })), ["60", "70"]);
+    assert_eq!(read(&mut follow_with(&data, 9, LogReadOptions { since, ..LogReadOptions::default() })), ["60", "70"]);
 }
 
 #[tokio::test]
