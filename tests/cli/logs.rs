@@ -51,7 +51,11 @@ async fn logs_show_whole_trees_unfinished_and_long_lines_and_children_that_are_g
 
     let tree = printed(&cluster, "logs /t", "Z /t/pool/", 3);
     assert!(tree.lines().count() == 8 && tree.lines().map(|line| &line[..24]).is_sorted(), "{tree}");
-    let since = |time: &str| pando(&cluster, &format!("logs /t --since {time}")).with_code(0).stdout;
+    // On a busy machine, the agent may not reach the voter in time. The command then warns and is repeated.
+    let since = |time: &str| {
+        let run = || pando(&cluster, &format!("logs /t --since {time}"));
+        wait_until_blocking("a log without warnings", SOON, run, |ran| ran.stderr.is_empty()).with_code(0).stdout
+    };
     assert_eq!([since("1h"), since(&tree[..24]), since("2999-01-01")], [&tree, &tree, ""]);
     printed(&cluster, "logs /t/order --times", "Z n", 2);
     assert!(pando(&cluster, "logs /t/pool --no-times").stdout.starts_with("/t/pool/"));
