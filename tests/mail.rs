@@ -62,6 +62,11 @@ fn mailboxes_keep_their_books_whatever_happens_and_drain_once_all_is_well() {
     }
 }
 
+#[test]
+fn a_failing_worker_that_has_also_crashed_recovers() {
+    run(218).unwrap_or_else(|broken| panic!("{broken}"));
+}
+
 /// What the books tell apart.
 const REACHED: [&str; 29] = [
     "a message killed its node",

@@ -143,7 +143,9 @@ fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Duration) -> O
 fn probe_failing(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
     mailbox.failing.iter().find_map(|path| {
         let worker = &mailbox.workers[path];
-        let is_able = mailbox.is_free(worker) && worker.streak.is_empty() && !closed.has(path, worker);
+        // A worker with an unexplained crash gets no accused message here.
+        let has_choice = worker.streak.is_empty() || !mailbox.queues.fresh.is_empty();
+        let is_able = has_choice && mailbox.is_free(worker) && !closed.has(path, worker);
         let number = mailbox.next_to_try(worker.failing().filter(|_| is_able)?)?;
         Some(Choice { number, worker: path.clone(), company: Company::Any })
     })
