@@ -24,6 +24,10 @@ impl Mail<'_> {
         let (at, number) = (&delivery.mailbox, delivery.message);
         let is_sick = self.has_rules_4() && self.count_failure(delivery, error);
         let mailbox = self.mailbox(at);
+        if is_sick {
+            // The node survived the message. Further trials would come first each time and block all other messages.
+            mailbox.trouble(number, |trouble| trouble.node_losses = 0);
+        }
         let is_free = is_sick && mailbox.spec.max_attempts.are_spent(mailbox.messages[number].counted() + 1);
         let payer = if is_free { Payer::Nobody } else { Payer::Message };
         self.note_attempt(at, number, self.attempt(delivery, node, AttemptEnd::Failed, error, payer));

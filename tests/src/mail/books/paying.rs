@@ -90,6 +90,9 @@ impl Books {
             }
             self.reach("sick of failures");
         }
+        if self.is_failing(worker) {
+            self.entries.entry(number).and_modify(|entry| entry.losses = 0);
+        }
         if self.is_failing(worker) && self.spec.max_attempts.are_spent(self.attempts(number) + 1) {
             self.entries.entry(number).and_modify(|entry| entry.accused = true);
         } else {
