@@ -32,8 +32,7 @@ impl Mail<'_> {
         let payer = if is_free { Payer::Nobody } else { Payer::Message };
         self.note_attempt(at, number, self.attempt(delivery, node, AttemptEnd::Failed, error, payer));
         if is_free {
-            // Other messages must get their turn. The node survived this one, so it needs no further trial either.
-            self.mailbox(at).trouble(number, |trouble| (trouble.accused, trouble.node_losses) = (true, 0));
+            self.mailbox(at).trouble(number, |trouble| trouble.accused = true); // Other messages get their turn.
         } else {
             self.charge_message(at, number);
         }
