@@ -286,6 +286,8 @@ impl Books {
             self.replaced(&path, after.head.now);
             self.workers.remove(&path);
         }
+        // A worker that is made anew does not pay for the crashes of its predecessor.
+        self.groups.values_mut().for_each(|group| group.explained |= after.member(&group.worker).is_none());
     }
 }
 
