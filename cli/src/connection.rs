@@ -21,6 +21,7 @@ use crate::context::{self, Environment, Target};
 use crate::exit::{Code, Failure};
 use crate::human;
 use crate::output::{self, Format};
+use crate::stderr;
 use crate::terminal::ProgressLine;
 
 pub use self::mail::SomeLetters;
@@ -60,10 +61,10 @@ impl Reading {
             return Ok(());
         }
         if self.stale {
-            output::say(format_args!("view of {}, {} old", view.answered_by, human::millis(view.age_ms)));
+            stderr::say(format_args!("view of {}, {} old", view.answered_by, human::millis(view.age_ms)));
             return Ok(());
         }
-        output::say(unconfirmed(view));
+        stderr::say(unconfirmed(view));
         Err(Failure::said(Code::Unreached))
     }
 }

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::connection::Connection;
 use crate::exit::Failure;
+use crate::stderr;
 use crate::{human, output};
 
 /// How long a broken stream is begun again before the command gives up: several elections.
@@ -73,7 +74,7 @@ pub async fn run(
             )));
         }
         if !std::mem::replace(&mut has_warned, true) {
-            output::say("pando: lost the connection to the node; continuing with another node");
+            stderr::say("pando: lost the connection to the node; continuing with another node");
         }
         again = true;
         sleep(PAUSE).await;
@@ -110,7 +111,7 @@ async fn once(
         match item {
             Ok(Some(Item::Failed(rejection))) => return Ok(StreamEnd::Broke(ClientError::Refused(rejection))),
             Ok(Some(Item::Note(note))) => {
-                tokio::task::spawn_blocking(move || output::say(format_args!("pando: {note}")))
+                tokio::task::spawn_blocking(move || stderr::say(format_args!("pando: {note}")))
                     .await
                     .map_err(Failure::failed)?;
             }

@@ -14,7 +14,6 @@ use serde::Serialize;
 
 pub use self::table::{Cell, Table};
 use crate::exit::Failure;
-pub use crate::stderr::say;
 
 /// How data is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]

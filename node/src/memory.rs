@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-pub use self::limits::Reading;
+pub use self::limits::MemoryReading;
 
 /// The memory of this process. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -22,7 +22,7 @@ pub struct Memory(Arc<Accounts>);
 #[derive(Debug)]
 struct Accounts {
     flag: Option<u64>,
-    last: Mutex<(Instant, Reading)>,
+    last: Mutex<(Instant, MemoryReading)>,
     /// Bytes that are reserved, for each [`Share`].
     reserved: [AtomicU64; 4],
 }
@@ -56,11 +56,11 @@ impl Memory {
     }
 
     /// The limit and the use, as of a moment ago. Limits may change while the node runs.
-    pub fn reading(&self) -> Reading {
+    pub fn reading(&self) -> MemoryReading {
         self.reading_within(FRESH)
     }
 
-    fn reading_within(&self, age: Duration) -> Reading {
+    fn reading_within(&self, age: Duration) -> MemoryReading {
         let mut last = self.0.last.lock().unwrap_or_else(PoisonError::into_inner);
         if last.0.elapsed() >= age {
             *last = (Instant::now(), limits::read(self.0.flag));

@@ -37,7 +37,7 @@ use crate::sessions::{KeeperHandle, LeaseKeeper, take_beat};
 use crate::threads::Pool;
 use crate::traces::{self, Traces};
 use crate::transport::{liveness, server};
-use crate::voter::Voter;
+use crate::voter::ControlPlane;
 
 /// Obituaries that may wait.
 const OBITUARIES_WAITING: usize = 64;
@@ -58,7 +58,7 @@ pub async fn run(config: Config) -> Result<()> {
 pub struct StartedNode {
     resources: Resources,
     /// `None` on an agent.
-    voter: Option<Voter>,
+    voter: Option<ControlPlane>,
     freshness: Option<FreshnessTracker<TokioRuntime>>,
     runner: RunnerParts,
     tasks: JoinSet<()>,
@@ -75,7 +75,7 @@ impl StartedNode {
         let Resources { config, folder, credentials, peers, directory, memory, stop, .. } = &resources;
         let (tcp, web) = resources::listen(config).await?;
         let voter = match config.takes_part() {
-            true => Some(Voter::start(config, folder, credentials, peers, directory, memory, stop).await?),
+            true => Some(ControlPlane::start(config, folder, credentials, peers, directory, memory, stop).await?),
             false => None,
         };
         let control = voter.as_ref().map(|voter| voter.control.clone());
@@ -111,7 +111,7 @@ fn serve_sessions(
 
 /// Starts to answer clients and other nodes. On a voter, returns the handle that says how current its state is.
 fn serve_api(
-    voter: Option<&Voter>,
+    voter: Option<&ControlPlane>,
     sessions: Option<SessionService>,
     local: &LocalChildren,
     resources: &Resources,

@@ -20,7 +20,7 @@ use crate::instruments::Instruments;
 use crate::memory::Memory;
 use crate::memory::capacity::Capacities;
 use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
-use crate::raft::config::{Times, raft_config};
+use crate::raft::config::{RaftTimes, raft_config};
 use crate::raft::fatal::reason;
 use crate::raft::network::{Deadlines, Network};
 use crate::raft::proposer::Proposer;
@@ -41,7 +41,7 @@ pub type NodeRaft = Raft<TokioRuntime>;
 pub type NodeService = Service<StateMachine<TokioRuntime>, SnapshotStore>;
 
 /// The running control plane.
-pub struct Voter {
+pub struct ControlPlane {
     /// The handle to the replicated state.
     pub control: Control<TokioRuntime>,
     /// Serves the Raft streams of other voters.
@@ -52,7 +52,7 @@ pub struct Voter {
     tasks: JoinSet<()>,
 }
 
-impl Voter {
+impl ControlPlane {
     /// Opens what the node kept and starts Raft on it.
     ///
     /// # Errors
@@ -195,7 +195,7 @@ async fn start_raft(
     let VoterStorage { log, instruments, .. } = storage;
     let times = config.times;
     let raft_times =
-        Times { heartbeat: times.heartbeat, election_min: times.election_min, election_max: times.election_max };
+        RaftTimes { heartbeat: times.heartbeat, election_min: times.election_min, election_max: times.election_max };
     let raft_config = raft_config(credentials.now().cluster(), &raft_times)
         .validate()
         .context("the Raft timeouts are inconsistent")?;

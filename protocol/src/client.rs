@@ -35,7 +35,7 @@ pub use self::items::Items;
 use self::numbering::Numbering;
 pub use self::producer::{Pending, Producer, Receipt};
 use self::quic::{CloseCode, DialError, Tuning};
-use self::together::Outbox;
+use self::together::WriteBatcher;
 use crate::added;
 use crate::ids::{ClientId, NodeName};
 use crate::message::{Answer, Call, Change, Channel, Reply, better};
@@ -50,7 +50,7 @@ pub struct Client {
     socket: OnceLock<Endpoint>,
     kept: Mutex<Kept>,
     numbering: Numbering,
-    outbox: Outbox,
+    outbox: WriteBatcher,
 }
 
 /// The connection in use, and where to look next.
@@ -94,7 +94,7 @@ impl Client {
             socket: OnceLock::new(),
             kept: Mutex::default(),
             numbering: Numbering::new(ClientId(random()?)),
-            outbox: Outbox::default(),
+            outbox: WriteBatcher::default(),
         })
     }
 

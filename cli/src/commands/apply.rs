@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
+use crate::stderr;
 use crate::values::LeftoverFlags;
 use crate::{advice, differences, human, output, waiting};
 
@@ -61,7 +62,7 @@ impl ApplyCommand {
         let is_new =
             |path: &Path| changed.differences.iter().any(|one| one.path == *path && one.what == DifferenceKind::Added);
         for (_, text) in advice.iter().filter(|(path, _)| is_new(path)).take(2) {
-            output::say(format_args!("pando: warning: {text}"));
+            stderr::say(format_args!("pando: warning: {text}"));
         }
         if !self.wait {
             return Ok(());
@@ -74,7 +75,7 @@ impl ApplyCommand {
 /// Says what is allowed and may surprise.
 fn warn(spec: &TreeSpec) {
     for SpecMistake { at, key, what } in spec.warnings() {
-        output::say(format_args!("pando: warning: {at}: {key} {what}"));
+        stderr::say(format_args!("pando: warning: {at}: {key} {what}"));
     }
 }
 

@@ -16,6 +16,7 @@ use crate::connection::with;
 use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::output::{Format, Style};
+use crate::stderr;
 use crate::{following, human, output, timestamp, values};
 
 const DEFAULT_TAIL: u32 = 100;
@@ -85,7 +86,7 @@ impl LogsCommand {
                 match (item, output) {
                     (Item::Log(line), Format::Table) => text += &layout.text(&line),
                     (Item::Log(line), Format::Json) => text += &output::json_line(&row(line, &path))?,
-                    (Item::Note(note), _) => output::say(format_args!("pando: {note}")),
+                    (Item::Note(note), _) => stderr::say(format_args!("pando: {note}")),
                     (Item::LogStart { .. } | Item::Event(_) | Item::Failed(_), _) => {}
                 }
             }

@@ -8,7 +8,7 @@ use rustix::process::{Resource, getrlimit};
 
 /// The tightest limit, and how much of it is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reading {
+pub struct MemoryReading {
     /// Bytes that the limit leaves to this process. What other processes use under the same limit is taken off.
     pub usable: u64,
     /// Bytes that this process uses, without its program.
@@ -17,14 +17,14 @@ pub struct Reading {
     pub source: &'static str,
 }
 
-impl fmt::Display for Reading {
+impl fmt::Display for MemoryReading {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} MiB, set by {}", self.usable >> 20, self.source)
     }
 }
 
 /// Reads all limits. One that cannot be read does not count.
-pub fn read(flag: Option<u64>) -> Reading {
+pub fn read(flag: Option<u64>) -> MemoryReading {
     let text = |file: &str| read_to_string(file).unwrap_or_default();
     let status = text("/proc/self/status");
     let own = |key: &str| number(&status, key).unwrap_or_default();
@@ -45,7 +45,7 @@ pub fn read(flag: Option<u64>) -> Reading {
     ];
     let tightest = limits.into_iter().filter_map(|(limit, source)| Some((limit?, source))).min();
     let (usable, source) = tightest.unwrap_or((UNLIMITED, "nothing"));
-    Reading { usable, used, source }
+    MemoryReading { usable, used, source }
 }
 
 /// What the cgroup of this process and those above it leave to it. In a container only the top folder may exist.

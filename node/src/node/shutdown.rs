@@ -16,7 +16,7 @@ use crate::control::{Control, members_of};
 use crate::freshness::FreshnessTracker;
 use crate::runner::Feeds;
 use crate::threads::Pool;
-use crate::voter::Voter;
+use crate::voter::ControlPlane;
 
 /// Leadership has this long to move away from a node that was told to go.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ async fn until_the_end(
     requests: &mut StopRequests,
     runner: NodeRunner,
     feeds: Feeds,
-    voter: Option<&mut Voter>,
+    voter: Option<&mut ControlPlane>,
     tasks: &mut JoinSet<()>,
 ) -> Result<RequestTime> {
     let (stop_requested, leave) = (feeds.stop_requested.clone(), feeds.stop.clone());
@@ -104,7 +104,7 @@ async fn until_the_end(
 /// Goes on as a voter while other nodes that were told to go need one, and leads them where nobody else can.
 async fn stay(
     requests: &mut StopRequests,
-    voter: &mut Voter,
+    voter: &mut ControlPlane,
     freshness: &FreshnessTracker<TokioRuntime>,
     since: RequestTime,
     lease: Duration,
@@ -137,7 +137,7 @@ async fn hand_over(control: &Control<TokioRuntime>) {
 }
 
 /// Why the control plane cannot go on, when that happens; never on an agent.
-async fn raft_ends(voter: Option<&mut Voter>) -> String {
+async fn raft_ends(voter: Option<&mut ControlPlane>) -> String {
     match voter {
         Some(voter) => voter.ended().await,
         None => std::future::pending().await,

@@ -6,7 +6,7 @@ use openraft::{Config, SnapshotPolicy};
 
 /// The times of Raft; those of each kind of network are in [`crate::config`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Times {
+pub struct RaftTimes {
     /// How often a leader shows that it lives.
     pub heartbeat: Duration,
     /// The shortest silence after which a follower campaigns.
@@ -17,7 +17,7 @@ pub struct Times {
 
 /// openraft's configuration for the cluster of this name. Whether the times fit each other is checked by
 /// [`Config::validate`], which openraft calls.
-pub fn raft_config(cluster: &str, times: &Times) -> Config {
+pub fn raft_config(cluster: &str, times: &RaftTimes) -> Config {
     let election_max = milliseconds(times.election_max);
     Config {
         cluster_name: cluster.to_owned(),
@@ -59,7 +59,7 @@ mod tests {
     fn both_profiles_are_accepted_and_keep_what_safety_needs() {
         for (heartbeat, min, max) in [(50, 150, 300), (500, 1500, 3000)] {
             let [heartbeat, election_min, election_max] = [heartbeat, min, max].map(Duration::from_millis);
-            let config = raft_config("shop", &Times { heartbeat, election_min, election_max });
+            let config = raft_config("shop", &RaftTimes { heartbeat, election_min, election_max });
             let config = config.validate().unwrap();
             assert_eq!(config.enable_leader_restore, Some(false));
             assert_eq!(config.enable_pre_vote, Some(true));

@@ -195,10 +195,10 @@ impl<S> Link<S> {
         I: Stream<Item = AppendEntriesRequest<NodeTypes>> + OptionalSend + Unpin + 'static,
     {
         let (writer, reader) = self.open(Channel::RaftAppend, self.deadlines.append).await?;
-        let sent = Arc::new(Sent::default());
+        let sent = Arc::new(AppendCounts::default());
         let sending = Task(tokio::spawn(send_appends(self.to, requests, writer, sent.clone(), self.deadlines)));
         let deadline = self.deadlines.append;
-        let answers = Answers { reader, sent, received: 0, withheld: None, deadline, _sending: sending };
+        let answers = AppendAnswers { reader, sent, received: 0, withheld: None, deadline, _sending: sending };
         Ok(Box::pin(stream::unfold(Some(answers), |answers| async { answers?.next().await })))
     }
 }
@@ -211,7 +211,7 @@ async fn send_appends(
     to: RaftId,
     requests: impl Stream<Item = AppendEntriesRequest<NodeTypes>> + Unpin,
     mut writer: FrameWriter,
-    sent: Arc<Sent>,
+    sent: Arc<AppendCounts>,
     deadlines: Deadlines,
 ) {
     // It may end while one is held, and is asked again after that.
@@ -269,7 +269,7 @@ fn encode(to: RaftId, request: &AppendEntriesRequest<NodeTypes>) -> io::Result<V
 
 /// What was sent on a stream of appends.
 #[derive(Default)]
-struct Sent {
+struct AppendCounts {
     requests: AtomicU64,
     /// Answers up to the last one that was passed on.
     answered: AtomicU64,
@@ -279,9 +279,9 @@ struct Sent {
 }
 
 /// The answers to a stream of appends.
-struct Answers {
+struct AppendAnswers {
     reader: FrameReader,
-    sent: Arc<Sent>,
+    sent: Arc<AppendCounts>,
     received: u64,
     /// What an answer named that was not passed on. Once one names another entry, the follower is known to follow after Raft asked for this.
     withheld: Option<Option<LogId>>,
@@ -289,7 +289,7 @@ struct Answers {
     _sending: Task,
 }
 
-impl Answers {
+impl AppendAnswers {
     async fn next(mut self) -> Option<(Result<Appended, RpcError>, Option<Self>)> {
         loop {
             let due = self.sent.requests.load(Ordering::SeqCst) > self.received;

@@ -17,7 +17,7 @@ use pando_protocol::codec::{self, CodecError, ENTRY_LIMIT};
 use pando_supervision::Batch;
 use serde::{Deserialize, Serialize};
 
-/// Before a batch, where an entry could carry something else: the number of [`Written::Batch`].
+/// Before a batch, where an entry could carry something else: the number of [`SealedPayload::Batch`].
 const MARK: u8 = 1;
 
 /// The beginning of [`super::wire::Payload`] and of what the log stores.
@@ -29,7 +29,7 @@ enum Writing<'a> {
 }
 
 #[derive(Deserialize)]
-enum Written {
+enum SealedPayload {
     Blank,
     Batch(Batch),
 }
@@ -105,9 +105,9 @@ impl Sealed {
     /// # Errors
     /// As [`Self::open`].
     pub fn decode(&self) -> Result<Batch, CodecError> {
-        match codec::decode::<Written, ENTRY_LIMIT>(&self.bytes)? {
-            Written::Batch(batch) => Ok(batch),
-            Written::Blank => Err(CodecError::Malformed("expected a batch, found nothing".into())),
+        match codec::decode::<SealedPayload, ENTRY_LIMIT>(&self.bytes)? {
+            SealedPayload::Batch(batch) => Ok(batch),
+            SealedPayload::Blank => Err(CodecError::Malformed("expected a batch, found nothing".into())),
         }
     }
 }

@@ -38,7 +38,7 @@ use self::handle::SignalRequest;
 pub use self::handle::{Presence, RunnerHandle};
 use self::leaving::ShutdownProgress;
 pub use self::leaving::{LAST_WORD_LIMIT, LEAVE_LIMIT};
-use self::mail::Mail;
+use self::mail::SessionMail;
 use self::outbox::Outbox;
 use self::runs::SessionRuns;
 use self::surviving::{Adoption, SurvivingRuns};
@@ -119,7 +119,7 @@ struct HeldSession<R: AsyncRuntime> {
     runs: SessionRuns<R>,
     outbox: Outbox,
     /// Messages for workers here, and what these say of them.
-    mail: Mail,
+    mail: SessionMail,
     /// What it took over from older sessions, until the cluster is known to have applied that.
     adoption: Option<Adoption>,
     /// What should run, as it was told last. It is kept only during an adoption.
@@ -142,7 +142,7 @@ impl<R: AsyncRuntime> HeldSession<R> {
             lease,
             runs,
             outbox: Outbox::default(),
-            mail: Mail::default(),
+            mail: SessionMail::default(),
             adoption,
             newest: None,
             is_known: false,

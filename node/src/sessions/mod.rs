@@ -25,5 +25,5 @@ pub(crate) mod stream;
 pub use beats::take_beat;
 pub use keeper::{KeeperHandle, LeaseKeeper};
 pub use leases::{Leases, MARGIN};
-pub use sent::Sent;
+pub use sent::SentAssignments;
 pub use stream::{attend, serve};

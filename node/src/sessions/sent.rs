@@ -12,7 +12,7 @@ use pando_supervision::cluster::{Member, Session};
 use pando_supervision::desired::{Assignment, assignment, desired, gather};
 
 /// What was sent on one stream, for one session and under one leadership.
-pub struct Sent {
+pub struct SentAssignments {
     /// The session and the leadership.
     pub under: (SessionId, u64),
     /// Whether the runner understands [`LeaderWord::Changes`].
@@ -24,7 +24,7 @@ pub struct Sent {
     runs: BTreeMap<Path, Assignment>,
 }
 
-impl Sent {
+impl SentAssignments {
     /// Nothing was sent yet.
     pub fn nothing(under: (SessionId, u64), takes_changes: bool) -> Self {
         Self { under, takes_changes, last: None, members: OrdMap::new(), runs: BTreeMap::new() }

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::keeper::KeeperHandle;
 use super::rivals::{self, Rival};
-use super::sent::Sent;
+use super::sent::SentAssignments;
 use super::{beats, deliveries};
 use crate::control::{Control, NotProposed, Urgency, members_of};
 use crate::transport::IncomingStream;
@@ -162,7 +162,7 @@ struct SessionStream<R: AsyncRuntime> {
     session: Option<SessionId>,
     takes_changes: bool,
     /// What the runner was last told to run.
-    sent: Option<Sent>,
+    sent: Option<SentAssignments>,
     /// The leadership in which the members were last told, and the log index of their entry.
     sent_members: Option<(u64, u64)>,
     /// The version of the rules that the runner knows, once it has said so.
@@ -176,7 +176,7 @@ struct SessionStream<R: AsyncRuntime> {
     /// Proposals in the order of their words, so that their outcomes are read in order.
     under_way: VecDeque<(Asked, ProposalReply)>,
     /// What was said of messages and has no room yet: no word is taken before, since they go in order.
-    held: Option<Held>,
+    held: Option<WaitingForRoom>,
     /// The observations that need not be proposed again, where none of them failed.
     submitted: Option<Submitted>,
     /// Counts the series of observations, so that a failure ends the one that it belongs to and no later one.
@@ -202,7 +202,7 @@ struct PendingGrant {
     proof: oneshot::Receiver<bool>,
 }
 
-struct Held {
+struct WaitingForRoom {
     room: Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>,
     asked: Asked,
     command: Command,
@@ -367,14 +367,14 @@ impl<R: AsyncRuntime> SessionStream<R> {
         match bytes {
             Some(bytes) => {
                 let room = Box::pin(self.control.mail.settled_room(bytes as u64));
-                self.held = Some(Held { room, asked, command });
+                self.held = Some(WaitingForRoom { room, asked, command });
             }
             None => self.submit(asked, command, None).await,
         }
     }
 
     async fn submit_held(&mut self, room: Option<OwnedSemaphorePermit>) {
-        if let Some(Held { room: _, asked, command }) = self.held.take() {
+        if let Some(WaitingForRoom { room: _, asked, command }) = self.held.take() {
             self.submit(asked, command, room).await;
         }
     }
@@ -444,7 +444,7 @@ impl<R: AsyncRuntime> SessionStream<R> {
         };
         self.sent.take_if(|sent| sent.under != (session, round));
         self.sent
-            .get_or_insert_with(|| Sent::nothing((session, round), self.takes_changes))
+            .get_or_insert_with(|| SentAssignments::nothing((session, round), self.takes_changes))
             .next(&self.node, &cluster, index)
     }
 
@@ -492,7 +492,7 @@ async fn next_outcome(under_way: &mut VecDeque<(Asked, ProposalReply)>) -> (Aske
 }
 
 /// Room for what waits for it; never, while nothing does.
-async fn next_room(held: &mut Option<Held>) -> Option<OwnedSemaphorePermit> {
+async fn next_room(held: &mut Option<WaitingForRoom>) -> Option<OwnedSemaphorePermit> {
     match held {
         Some(held) => (&mut held.room).await,
         None => std::future::pending().await,

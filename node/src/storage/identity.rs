@@ -38,7 +38,7 @@ const TRACES: [&str; 2] = ["log", "snapshot"];
 
 /// Why a folder cannot be this node's.
 #[derive(Debug, thiserror::Error)]
-pub enum IdentityError {
+pub enum DataFolderError {
     /// It belongs to another node or cluster.
     #[error(
         "{} belongs to node {found_node} of cluster {found_cluster:?}, not to {node} of {cluster:?}: start {node} with a \
@@ -124,29 +124,29 @@ impl DataFolder {
     /// must be random over all 64 bits: an id is never used twice.
     ///
     /// # Errors
-    /// [`IdentityError`]; nothing was changed then, save that the folder may have been made.
+    /// [`DataFolderError`]; nothing was changed then, save that the folder may have been made.
     pub fn open(
         path: &Path,
         cluster: &str,
         node: &NodeName,
         draw: impl FnOnce() -> RaftId,
-    ) -> Result<Self, IdentityError> {
+    ) -> Result<Self, DataFolderError> {
         if cluster.is_empty() || cluster.len() > 63 || cluster.chars().any(char::is_control) {
-            return Err(IdentityError::BadClusterName(cluster.to_owned()));
+            return Err(DataFolderError::BadClusterName(cluster.to_owned()));
         }
         folder::make(path).map_err(failed("create", path))?;
         let file = path.join(IDENTITY);
         let is_fresh = !file.try_exists().map_err(failed("look for", &file))?;
         if is_fresh {
             refuse_traces(path)?;
-            write_identity(path, &Identity { cluster: cluster.into(), node: node.to_string(), raft_id: draw() })?;
+            write_identity(path, &FolderIdentity { cluster: cluster.into(), node: node.to_string(), raft_id: draw() })?;
         }
         let lock = lock(path, &file)?;
         let found = read_identity(&file)?;
         if found.cluster != cluster || found.node != node.as_str() {
-            let Identity { cluster: found_cluster, node: found_node, .. } = found;
+            let FolderIdentity { cluster: found_cluster, node: found_node, .. } = found;
             let (folder, cluster, node) = (path.to_owned(), cluster.to_owned(), node.clone());
-            return Err(IdentityError::Foreign { folder, found_cluster, found_node, cluster, node });
+            return Err(DataFolderError::Foreign { folder, found_cluster, found_node, cluster, node });
         }
         Ok(Self { path: path.to_owned(), raft_id: found.raft_id, is_fresh, _lock: lock })
     }
@@ -173,13 +173,13 @@ impl DataFolder {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Identity {
+struct FolderIdentity {
     cluster: String,
     node: String,
     raft_id: RaftId,
 }
 
-impl Identity {
+impl FolderIdentity {
     fn text(&self) -> String {
         let Self { cluster, node, raft_id } = self;
         let body = format!("{FIRST_LINE}\ncluster {cluster}\nnode {node}\nraft-id {raft_id}\n");
@@ -203,21 +203,21 @@ impl Identity {
     }
 }
 
-fn failed<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> IdentityError + 'a {
-    move |source| IdentityError::Io { doing, path: path.to_owned(), source }
+fn failed<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> DataFolderError + 'a {
+    move |source| DataFolderError::Io { doing, path: path.to_owned(), source }
 }
 
-fn refuse_traces(folder: &Path) -> Result<(), IdentityError> {
+fn refuse_traces(folder: &Path) -> Result<(), DataFolderError> {
     for trace in TRACES {
         let path = folder.join(trace);
         if path.try_exists().map_err(failed("look for", &path))? {
-            return Err(IdentityError::Lost { folder: folder.to_owned(), trace });
+            return Err(DataFolderError::Lost { folder: folder.to_owned(), trace });
         }
     }
     Ok(())
 }
 
-fn write_identity(folder: &Path, identity: &Identity) -> Result<(), IdentityError> {
+fn write_identity(folder: &Path, identity: &FolderIdentity) -> Result<(), DataFolderError> {
     let aside = folder.join(UNFINISHED);
     let mut file = File::create(&aside).map_err(failed("create", &aside))?;
     file.write_all(identity.text().as_bytes()).map_err(failed("write", &aside))?;
@@ -227,23 +227,23 @@ fn write_identity(folder: &Path, identity: &Identity) -> Result<(), IdentityErro
     folder::sync(folder).map_err(failed("sync the folder", folder))
 }
 
-fn lock(folder: &Path, file: &Path) -> Result<File, IdentityError> {
+fn lock(folder: &Path, file: &Path) -> Result<File, DataFolderError> {
     let opened = OpenOptions::new().read(true).open(file).map_err(failed("open", file))?;
     match opened.try_lock() {
         Ok(()) => Ok(opened),
-        Err(TryLockError::WouldBlock) => Err(IdentityError::InUse(folder.to_owned())),
+        Err(TryLockError::WouldBlock) => Err(DataFolderError::InUse(folder.to_owned())),
         Err(TryLockError::Error(source)) => Err(failed("lock", file)(source)),
     }
 }
 
-fn read_identity(path: &Path) -> Result<Identity, IdentityError> {
+fn read_identity(path: &Path) -> Result<FolderIdentity, DataFolderError> {
     let bytes = fs::read(path).map_err(failed("read", path))?;
-    let damaged = |what: String| IdentityError::Damaged { path: path.to_owned(), what };
+    let damaged = |what: String| DataFolderError::Damaged { path: path.to_owned(), what };
     let text = String::from_utf8(bytes).map_err(|_| damaged("it is not text".into()))?;
     if let Some(found) = format(&text).filter(|found| *found > FORMAT) {
-        return Err(IdentityError::Newer { folder: path.parent().unwrap_or(path).to_owned(), found });
+        return Err(DataFolderError::Newer { folder: path.parent().unwrap_or(path).to_owned(), found });
     }
-    Identity::parse(&text).map_err(damaged)
+    FolderIdentity::parse(&text).map_err(damaged)
 }
 
 /// The format that the first line names; `None` where the last line is not the checksum of those before.
@@ -274,7 +274,7 @@ mod tests {
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
     }
 
-    fn open(path: &Path, cluster: &str, node: &str) -> Result<DataFolder, IdentityError> {
+    fn open(path: &Path, cluster: &str, node: &str) -> Result<DataFolder, DataFolderError> {
         DataFolder::open(path, cluster, &node.parse().unwrap(), || 77)
     }
 
@@ -304,7 +304,7 @@ mod tests {
     fn a_folder_in_use_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let _held = open(folder.path(), "shop", "n1").unwrap();
-        assert!(matches!(open(folder.path(), "shop", "n1"), Err(IdentityError::InUse(_))));
+        assert!(matches!(open(folder.path(), "shop", "n1"), Err(DataFolderError::InUse(_))));
     }
 
     #[test]
@@ -312,7 +312,7 @@ mod tests {
         for trace in TRACES {
             let folder = tempfile::tempdir().unwrap();
             fs::create_dir(folder.path().join(trace)).unwrap();
-            assert!(matches!(open(folder.path(), "shop", "n1"), Err(IdentityError::Lost { .. })));
+            assert!(matches!(open(folder.path(), "shop", "n1"), Err(DataFolderError::Lost { .. })));
         }
     }
 
@@ -324,7 +324,7 @@ mod tests {
         let good = fs::read(&path).unwrap();
         let refused = |bytes: &[u8]| {
             fs::write(&path, bytes).unwrap();
-            matches!(open(folder.path(), "shop", "n1"), Err(IdentityError::Damaged { .. }))
+            matches!(open(folder.path(), "shop", "n1"), Err(DataFolderError::Damaged { .. }))
         };
         for at in 0..good.len() {
             for bit in 0..8 {

@@ -70,7 +70,7 @@ impl Limits {
 
 /// What is known when it is decided.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Reading {
+pub struct DiskReading {
     /// The log, file by file.
     pub log: LogExtent,
     /// The index of the newest snapshot.
@@ -90,7 +90,7 @@ pub struct Reading {
 
 /// What is to be done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Decision {
+pub struct RetentionPlan {
     /// Take a snapshot of what is applied.
     pub take_snapshot: bool,
     /// Forget entries up to and including this index.
@@ -98,11 +98,11 @@ pub struct Decision {
 }
 
 /// Decides. Forgets whole files only, since nothing less gives space back, and never an entry after the snapshot.
-pub fn step(reading: &Reading, limits: &Limits) -> Decision {
-    Decision { take_snapshot: is_snapshot_due(reading, limits), purge: purge(reading, limits) }
+pub fn step(reading: &DiskReading, limits: &Limits) -> RetentionPlan {
+    RetentionPlan { take_snapshot: is_snapshot_due(reading, limits), purge: purge(reading, limits) }
 }
 
-fn is_snapshot_due(reading: &Reading, limits: &Limits) -> bool {
+fn is_snapshot_due(reading: &DiskReading, limits: &Limits) -> bool {
     // Whoever waits for its turn may be late by as much again.
     let most = if reading.voters.0 > 1 { limits.snapshot_after_at_most / 2 } else { limits.snapshot_after_at_most };
     let due = reading.snapshot_bytes.clamp(limits.snapshot_after_at_least.min(most), most);
@@ -112,7 +112,7 @@ fn is_snapshot_due(reading: &Reading, limits: &Limits) -> bool {
 }
 
 /// Turns are as long as a snapshot of this size may take. Voters have snapshots of nearly the same size, and so the same turns.
-fn is_its_turn(reading: &Reading) -> bool {
+fn is_its_turn(reading: &DiskReading) -> bool {
     let length = TURN.as_millis() as u64 * (reading.snapshot_bytes / OF_ONE_TURN + 1).next_power_of_two();
     let (voters, place) = reading.voters;
     reading.wall / length % voters.max(1) == place
@@ -132,7 +132,7 @@ fn bytes_after(log: &LogExtent, index: Option<u64>) -> u64 {
     bytes
 }
 
-fn purge(reading: &Reading, limits: &Limits) -> Option<u64> {
+fn purge(reading: &DiskReading, limits: &Limits) -> Option<u64> {
     let snapshot = reading.snapshot?;
     let needed = reading.followers.iter().map(|matched| matched.unwrap_or(0)).min();
     let mut after: u64 = reading.log.files.iter().map(|file| file.bytes).sum();
@@ -201,12 +201,12 @@ impl Retention {
         }
     }
 
-    fn look<R: AsyncRuntime>(&self, raft: &Raft<Types<R>, StateMachine<R>>) -> Result<Reading, StorageError> {
+    fn look<R: AsyncRuntime>(&self, raft: &Raft<Types<R>, StateMachine<R>>) -> Result<DiskReading, StorageError> {
         use openraft::async_runtime::watch::WatchReceiver;
         let log = self.log.extent()?;
         let current = self.snapshots.current();
         let metrics = raft.metrics().borrow_watched().clone();
-        Ok(Reading {
+        Ok(DiskReading {
             log,
             snapshot: metrics.snapshot.as_ref().map(|id| id.index),
             snapshot_bytes: current.map_or(0, |snapshot| snapshot.size()),
@@ -233,7 +233,7 @@ fn place_among_voters<R: AsyncRuntime>(metrics: &RaftMetrics<Types<R>>) -> (u64,
 
 async fn carry_out<R: AsyncRuntime>(
     raft: &Raft<Types<R>, StateMachine<R>>,
-    decision: Decision,
+    decision: RetentionPlan,
 ) -> Result<(), openraft::errors::Fatal<Types<R>>> {
     if decision.take_snapshot {
         // Repeated while one is being built it changes nothing.
@@ -263,17 +263,25 @@ mod tests {
         LogExtent { purged: None, last: files.last().and_then(|file| file.last), files }
     }
 
-    fn reading(files: u64, snapshot: Option<u64>, followers: &[Option<u64>]) -> Reading {
+    fn reading(files: u64, snapshot: Option<u64>, followers: &[Option<u64>]) -> DiskReading {
         let log = log(files);
         let applied = log.last;
-        Reading { log, snapshot, snapshot_bytes: 100, applied, followers: followers.to_vec(), voters: (3, 0), wall: 0 }
+        DiskReading {
+            log,
+            snapshot,
+            snapshot_bytes: 100,
+            applied,
+            followers: followers.to_vec(),
+            voters: (3, 0),
+            wall: 0,
+        }
     }
 
     #[test]
     fn voters_take_their_snapshots_one_after_the_other_unless_one_is_overdue() {
         let takes = |files, place, snapshot_bytes, seconds: u64| {
             let reading =
-                Reading { voters: (3, place), wall: seconds * 1_000, snapshot_bytes, ..reading(files, None, &[]) };
+                DiskReading { voters: (3, place), wall: seconds * 1_000, snapshot_bytes, ..reading(files, None, &[]) };
             step(&reading, &LIMITS).take_snapshot
         };
         for second in 0..60 {
@@ -281,8 +289,8 @@ mod tests {
             assert_eq!(begin, [second / 2 % 3]);
             assert!((0..3).all(|place| takes(6, place, 100, second)), "they are overdue");
         }
-        let large = Reading { voters: (3, 1), snapshot_bytes: 2 * OF_ONE_TURN, ..reading(1, None, &[]) };
-        let turn = (0..24).filter(|second| is_its_turn(&Reading { wall: second * 1_000, ..large.clone() }));
+        let large = DiskReading { voters: (3, 1), snapshot_bytes: 2 * OF_ONE_TURN, ..reading(1, None, &[]) };
+        let turn = (0..24).filter(|second| is_its_turn(&DiskReading { wall: second * 1_000, ..large.clone() }));
         assert!(turn.eq(8..16), "a large one takes longer");
     }
 
@@ -294,11 +302,11 @@ mod tests {
 
     #[test]
     fn a_large_snapshot_asks_for_as_much_growth_up_to_the_bound() {
-        let mut large = Reading { snapshot_bytes: 500, ..reading(6, Some(9), &[]) };
+        let mut large = DiskReading { snapshot_bytes: 500, ..reading(6, Some(9), &[]) };
         assert!(step(&large, &LIMITS).take_snapshot);
         large.log.files.pop();
         assert!(!step(&large, &LIMITS).take_snapshot);
-        assert!(step(&Reading { snapshot_bytes: 9000, ..reading(7, Some(9), &[]) }, &LIMITS).take_snapshot);
+        assert!(step(&DiskReading { snapshot_bytes: 9000, ..reading(7, Some(9), &[]) }, &LIMITS).take_snapshot);
     }
 
     #[test]
@@ -310,7 +318,7 @@ mod tests {
 
     #[test]
     fn nothing_is_taken_while_nothing_new_is_applied() {
-        let behind = Reading { applied: Some(9), ..reading(9, Some(9), &[]) };
+        let behind = DiskReading { applied: Some(9), ..reading(9, Some(9), &[]) };
         assert!(!step(&behind, &LIMITS).take_snapshot);
     }
 

@@ -34,18 +34,18 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 /// another has taken its place.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
-    content: Arc<Content>,
+    content: Arc<SnapshotContent>,
 }
 
 #[derive(Debug)]
-struct Content {
+struct SnapshotContent {
     header: Header,
     bytes: u64,
-    source: Source,
+    source: SnapshotBytes,
 }
 
 #[derive(Debug)]
-enum Source {
+enum SnapshotBytes {
     File {
         file: File,
         /// Where the file is while it is not yet the current one: removed with the last handle.
@@ -124,11 +124,11 @@ impl Snapshot {
 
     fn path(&self) -> PathBuf {
         match &self.content.source {
-            Source::File { unadopted, adopted, .. } => {
+            SnapshotBytes::File { unadopted, adopted, .. } => {
                 let unadopted = unadopted.lock().unwrap_or_else(PoisonError::into_inner);
                 unadopted.clone().unwrap_or_else(|| adopted.clone())
             }
-            Source::Memory(_) => PathBuf::from("snapshot in memory"),
+            SnapshotBytes::Memory(_) => PathBuf::from("snapshot in memory"),
         }
     }
 
@@ -143,9 +143,9 @@ impl Snapshot {
     }
 }
 
-impl Drop for Content {
+impl Drop for SnapshotContent {
     fn drop(&mut self) {
-        let Source::File { unadopted, .. } = &self.source else { return };
+        let SnapshotBytes::File { unadopted, .. } = &self.source else { return };
         if let Some(path) = unadopted.lock().unwrap_or_else(PoisonError::into_inner).take() {
             // Where it cannot be removed, the next start does it.
             let _ = fs::remove_file(path);
@@ -155,15 +155,15 @@ impl Drop for Content {
 
 /// Reads by position, so that several can read one file.
 struct ContentReader {
-    content: Arc<Content>,
+    content: Arc<SnapshotContent>,
     position: u64,
 }
 
 impl Read for ContentReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = match &self.content.source {
-            Source::File { file, .. } => file.read_at(buffer, self.position)?,
-            Source::Memory(bytes) => {
+            SnapshotBytes::File { file, .. } => file.read_at(buffer, self.position)?,
+            SnapshotBytes::Memory(bytes) => {
                 let rest = bytes.get(usize::try_from(self.position).unwrap_or(usize::MAX)..).unwrap_or_default();
                 let count = rest.len().min(buffer.len());
                 buffer[..count].copy_from_slice(&rest[..count]);

@@ -57,10 +57,10 @@ impl Lane {
 
 /// The connections of a node to its peers. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Peers(Arc<Pool>);
+pub struct Peers(Arc<ConnectionPool>);
 
 #[derive(Debug)]
-struct Pool {
+struct ConnectionPool {
     endpoint: Endpoint,
     /// The runtime that drives urgent connections.
     urgent: Handle,
@@ -78,11 +78,11 @@ struct Slot {
     refused: Option<String>,
     /// When a caller last asked for the connection.
     used: Instant,
-    state: State,
+    state: DialState,
 }
 
 #[derive(Debug)]
-enum State {
+enum DialState {
     Dialling(watch::Receiver<Option<Dialled>>),
     Up(Connection),
     Resting { until: Instant, why: String },
@@ -91,7 +91,7 @@ enum State {
 type Dialled = Result<Connection, String>;
 
 /// What a caller has to do next.
-enum Step {
+enum DialStep {
     Take(Connection),
     Wait(watch::Receiver<Option<Dialled>>),
     Rest { until: Instant, why: String },
@@ -100,7 +100,7 @@ enum Step {
 impl Peers {
     /// A pool that dials from `endpoint` with the times of `tuning`. Urgent connections run on the caller's runtime.
     pub fn new(endpoint: Endpoint, credentials: Credentials, tuning: &Tuning) -> Self {
-        Self(Arc::new(Pool {
+        Self(Arc::new(ConnectionPool {
             endpoint,
             urgent: Handle::current(),
             credentials,
@@ -130,10 +130,10 @@ impl Peers {
         let end = Instant::now() + limit;
         loop {
             match self.step(lane, name, address) {
-                Step::Take(connection) => return Ok(connection),
-                Step::Rest { until, why } if until >= end => return Err(refused(name, address, &why)),
-                Step::Rest { until, .. } => sleep_until(until).await,
-                Step::Wait(mut dialled) => {
+                DialStep::Take(connection) => return Ok(connection),
+                DialStep::Rest { until, why } if until >= end => return Err(refused(name, address, &why)),
+                DialStep::Rest { until, .. } => sleep_until(until).await,
+                DialStep::Wait(mut dialled) => {
                     let done = timeout_at(end, dialled.wait_for(Option::is_some)).await;
                     let done = done.map_err(|_| late(name, address, limit))?;
                     // The sender goes without a word only when the runtime is going down.
@@ -187,14 +187,14 @@ impl Peers {
     /// Closes every connection; later requests dial anew.
     pub fn close(&self) {
         for (_, slot) in self.slots().drain() {
-            if let State::Up(connection) = slot.state {
+            if let DialState::Up(connection) = slot.state {
                 quic::close(&connection, CloseCode::Stopping, "this node is stopping");
             }
         }
     }
 
     /// Takes a step under the lock, so that two callers never begin two dials.
-    fn step(&self, lane: Lane, name: &NodeName, address: &str) -> Step {
+    fn step(&self, lane: Lane, name: &NodeName, address: &str) -> DialStep {
         let mut slots = self.slots();
         let key = (lane, name.clone());
         let (mut failures, mut refused) = (0, None);
@@ -203,20 +203,22 @@ impl Peers {
             slot.rest_where_refused(name);
             (failures, refused) = (slot.failures, slot.refused.clone());
             match &slot.state {
-                State::Up(connection) if connection.close_reason().is_none() => return Step::Take(connection.clone()),
-                State::Dialling(dialled) => return Step::Wait(dialled.clone()),
-                State::Resting { until, why } if Instant::now() < *until => {
-                    return Step::Rest { until: *until, why: why.clone() };
+                DialState::Up(connection) if connection.close_reason().is_none() => {
+                    return DialStep::Take(connection.clone());
                 }
-                State::Up(_) | State::Resting { .. } => {}
+                DialState::Dialling(dialled) => return DialStep::Wait(dialled.clone()),
+                DialState::Resting { until, why } if Instant::now() < *until => {
+                    return DialStep::Rest { until: *until, why: why.clone() };
+                }
+                DialState::Up(_) | DialState::Resting { .. } => {}
             }
         }
         let (sender, receiver) = watch::channel(None);
-        let state = State::Dialling(receiver.clone());
+        let state = DialState::Dialling(receiver.clone());
         slots.insert(key, Slot { address: address.to_owned(), failures, refused, used: Instant::now(), state });
         let runtime = if lane.purpose().is_urgent() { self.0.urgent.clone() } else { threads::Pool::Work.handle() };
         runtime.spawn(self.clone().dial(lane, name.clone(), address.to_owned(), sender));
-        Step::Wait(receiver)
+        DialStep::Wait(receiver)
     }
 
     async fn dial(self, lane: Lane, name: NodeName, address: String, sender: watch::Sender<Option<Dialled>>) {
@@ -251,26 +253,26 @@ impl Slot {
     /// A peer that closes what it accepted, because this node does not belong there or speaks another version, is not dialled
     /// again at once.
     fn rest_where_refused(&mut self, name: &NodeName) {
-        let State::Up(connection) = &self.state else { return };
+        let DialState::Up(connection) = &self.state else { return };
         let Some(lost) = connection.close_reason().filter(quic::is_refusal) else { return };
         let why = quic::describe(&lost);
         if self.refused.as_ref() != Some(&why) {
             warn!(%name, address = self.address, why, "a peer refuses this node");
             self.refused = Some(why.clone());
         }
-        self.state = State::Resting { until: Instant::now() + LONGEST_REST, why };
+        self.state = DialState::Resting { until: Instant::now() + LONGEST_REST, why };
     }
 
     fn settle(&mut self, dialled: &Dialled) {
         match dialled {
             Ok(connection) => {
                 self.failures = 0;
-                self.state = State::Up(connection.clone());
+                self.state = DialState::Up(connection.clone());
             }
             Err(why) => {
                 let until = Instant::now() + rest(self.failures);
                 self.failures = self.failures.saturating_add(1);
-                self.state = State::Resting { until, why: why.clone() };
+                self.state = DialState::Resting { until, why: why.clone() };
             }
         }
     }
@@ -278,12 +280,12 @@ impl Slot {
 
 /// Forgets a connection that nobody has asked for in this time, because keeping it alive wakes both nodes. It closes when its last
 /// stream has ended.
-async fn forget_unused(pool: Weak<Pool>, key: (Lane, NodeName), id: usize, unused: Duration) {
+async fn forget_unused(pool: Weak<ConnectionPool>, key: (Lane, NodeName), id: usize, unused: Duration) {
     loop {
         tokio::time::sleep(unused).await;
         let Some(peers) = pool.upgrade().map(Peers) else { return };
         let mut slots = peers.slots();
-        let is_ours = |slot: &&Slot| matches!(&slot.state, State::Up(connection) if connection.stable_id() == id);
+        let is_ours = |slot: &&Slot| matches!(&slot.state, DialState::Up(connection) if connection.stable_id() == id);
         let Some(slot) = slots.get(&key).filter(is_ours) else { return };
         if slot.used.elapsed() >= unused {
             slots.remove(&key);
@@ -358,7 +360,10 @@ mod tests {
         let (near, far) = (cluster.node("n1"), cluster.node("n2"));
         let hasty = near.peers.connection(Lane::Heartbeat, &named("n2"), &far.address, Duration::ZERO).await;
         assert_eq!(hasty.unwrap_err().kind(), io::ErrorKind::TimedOut);
-        assert!(matches!(near.peers.step(Lane::Heartbeat, &named("n2"), &far.address), Step::Wait(_) | Step::Take(_)));
+        assert!(matches!(
+            near.peers.step(Lane::Heartbeat, &named("n2"), &far.address),
+            DialStep::Wait(_) | DialStep::Take(_)
+        ));
         near.peers.connection(Lane::Heartbeat, &named("n2"), &far.address, LIMIT).await.unwrap();
     }
 

@@ -28,10 +28,10 @@ const WRITES: usize = 1_024;
 
 /// What waits for a request. A handle.
 #[derive(Debug, Clone)]
-pub(super) struct Outbox(Arc<Shared>);
+pub(super) struct WriteBatcher(Arc<BatcherState>);
 
 #[derive(Debug)]
-struct Shared {
+struct BatcherState {
     queue: Mutex<Queue>,
     /// Whether a node answered that it takes one write at a time: an older one.
     singly: AtomicBool,
@@ -40,14 +40,14 @@ struct Shared {
 #[derive(Debug)]
 struct Queue {
     /// Only while no turn is free, or somebody gathers.
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<WaitingWrite>,
     free: usize,
     /// Whether somebody has a turn and has not taken along yet what waits.
     gathers: bool,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct WaitingWrite {
     write: Write,
     reply: oneshot::Sender<Word>,
 }
@@ -58,32 +58,32 @@ enum Word {
     /// Another one's request carried the write, and this became of it.
     Answered(Result<Answer, Failure>),
     /// The next request is its own, with what waits.
-    Turn(Turn),
+    Turn(SendPermit),
 }
 
 /// The right to send one request. Dropped, it goes to who waits longest.
 #[derive(Debug)]
-struct Turn {
-    outbox: Outbox,
+struct SendPermit {
+    outbox: WriteBatcher,
     gathers: bool,
 }
 
-impl Default for Outbox {
+impl Default for WriteBatcher {
     fn default() -> Self {
         let queue = Mutex::new(Queue { waiting: VecDeque::new(), free: TURNS, gathers: false });
-        Self(Arc::new(Shared { queue, singly: AtomicBool::new(false) }))
+        Self(Arc::new(BatcherState { queue, singly: AtomicBool::new(false) }))
     }
 }
 
-impl Outbox {
+impl WriteBatcher {
     /// A turn where one is free, or else a place among those who wait.
-    fn turn_or_wait(&self, write: &Write) -> Result<Turn, oneshot::Receiver<Word>> {
+    fn turn_or_wait(&self, write: &Write) -> Result<SendPermit, oneshot::Receiver<Word>> {
         let mut queue = lock(&self.0.queue);
         if queue.begin_turn() {
-            return Ok(Turn { outbox: self.clone(), gathers: true });
+            return Ok(SendPermit { outbox: self.clone(), gathers: true });
         }
         let (reply, told) = oneshot::channel();
-        queue.waiting.push_back(Waiting { write: write.clone(), reply });
+        queue.waiting.push_back(WaitingWrite { write: write.clone(), reply });
         Err(told)
     }
 
@@ -101,7 +101,7 @@ impl Outbox {
         };
         if let Some(next) = next {
             // Where its caller gives up just now, the turn is dropped again, and goes on to the next.
-            _ = next.reply.send(Word::Turn(Turn { outbox: self.clone(), gathers: true }));
+            _ = next.reply.send(Word::Turn(SendPermit { outbox: self.clone(), gathers: true }));
         }
     }
 }
@@ -117,9 +117,9 @@ impl Queue {
     }
 }
 
-impl Turn {
+impl SendPermit {
     /// What waits, as much as goes into one request beside `own`.
-    fn take_along(&mut self, own: &Write) -> Vec<Waiting> {
+    fn take_along(&mut self, own: &Write) -> Vec<WaitingWrite> {
         let taken = {
             let mut queue = lock(&self.outbox.0.queue);
             (queue.gathers, self.gathers) = (false, false);
@@ -130,7 +130,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for SendPermit {
     fn drop(&mut self) {
         {
             let mut queue = lock(&self.outbox.0.queue);
@@ -169,7 +169,7 @@ impl Client {
     }
 
     /// Takes along what waits, as much as a request may have, and tells each its own answer.
-    async fn carry(&self, mut turn: Turn, call: &Call, own: &Write, until: Instant) -> Result<Answer, Failure> {
+    async fn carry(&self, mut turn: SendPermit, call: &Call, own: &Write, until: Instant) -> Result<Answer, Failure> {
         // An answer to many wakes them all: those who are about to send the next message come along.
         yield_now().await;
         let others = turn.take_along(own);
@@ -177,7 +177,7 @@ impl Client {
             return self.alone(call, until).await;
         }
         let (mut writes, mut replies) = (vec![own.clone()], Vec::with_capacity(others.len()));
-        for Waiting { write, reply } in others {
+        for WaitingWrite { write, reply } in others {
             writes.push(write);
             replies.push(reply);
         }
@@ -214,7 +214,7 @@ impl Client {
 }
 
 /// Those at the front that one request may have beside `own`; without those whose callers gave up.
-fn take_fitting(own: &Write, waiting: &mut VecDeque<Waiting>) -> Vec<Waiting> {
+fn take_fitting(own: &Write, waiting: &mut VecDeque<WaitingWrite>) -> Vec<WaitingWrite> {
     let (mut messages, mut bytes) = size(own);
     let mut taken = Vec::new();
     while taken.len() < WRITES - 1
@@ -250,7 +250,7 @@ mod tests {
         let change =
             Change::Send { to: "/shop/orders".parse().unwrap(), messages: vec![NewMessage::of("x")], asks: None };
         let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change };
-        let outbox = Outbox::default();
+        let outbox = WriteBatcher::default();
         let wait = || outbox.turn_or_wait(&write).expect_err("no turn is free, or somebody gathers");
         let mut first = outbox.turn_or_wait(&write).unwrap();
         let mut carried = wait();

@@ -33,7 +33,7 @@ pub(super) fn read<T: DeserializeOwned>(
     config: impl Config,
     memory: usize,
 ) -> Result<(T, usize), DecodeError> {
-    let decoder = DecoderImpl::new(Bytes(bytes), config, ());
+    let decoder = DecoderImpl::new(Unread(bytes), config, ());
     let mut source = Source { decoder, appendix, memory, slot: size_of::<T>() };
     let value = T::deserialize(&mut source)?;
     source.appendix.finish()?;
@@ -41,10 +41,10 @@ pub(super) fn read<T: DeserializeOwned>(
 }
 
 /// The bytes not yet read.
-struct Bytes<'de>(&'de [u8]);
+struct Unread<'de>(&'de [u8]);
 
 struct Source<'de, C: Config> {
-    decoder: DecoderImpl<Bytes<'de>, C, ()>,
+    decoder: DecoderImpl<Unread<'de>, C, ()>,
     appendix: Appendix<'de>,
     /// Bytes that may still be taken on the heap.
     memory: usize,
@@ -98,7 +98,7 @@ impl<'de, C: Config> Source<'de, C> {
     fn added<V: Visitor<'de>>(&mut self, number: usize, visitor: V) -> Result<V::Value, DecodeError> {
         let Some(body) = self.appendix.next(number)? else { return visitor.visit_none() };
         let (bytes, appendix) = Appendix::split(body).map_err(DecodeError::custom)?;
-        let decoder = DecoderImpl::new(Bytes(bytes), *self.decoder.config(), ());
+        let decoder = DecoderImpl::new(Unread(bytes), *self.decoder.config(), ());
         let mut field = Source { decoder, appendix, memory: self.memory, slot: self.slot };
         let value = visitor.visit_some(&mut field)?;
         field.appendix.finish()?;
@@ -342,7 +342,7 @@ impl<'de, C: Config> VariantAccess<'de> for &mut Source<'de, C> {
     }
 }
 
-impl Reader for Bytes<'_> {
+impl Reader for Unread<'_> {
     fn read(&mut self, bytes: &mut [u8]) -> Result<(), DecodeError> {
         bytes.copy_from_slice(self.take_bytes(bytes.len())?);
         Ok(())
@@ -357,7 +357,7 @@ impl Reader for Bytes<'_> {
     }
 }
 
-impl<'de> BorrowReader<'de> for Bytes<'de> {
+impl<'de> BorrowReader<'de> for Unread<'de> {
     fn take_bytes(&mut self, length: usize) -> Result<&'de [u8], DecodeError> {
         let Some((taken, rest)) = self.0.split_at_checked(length) else {
             return Err(DecodeError::UnexpectedEnd { additional: length - self.0.len() });

@@ -13,7 +13,7 @@ use crate::added::{self, Feature, Field, Kind, MARK};
 pub(super) fn write<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T, rules: u32) -> Written<Option<Feature>> {
     let start = bytes.len();
     bytes.push(VERSION);
-    let mut sink = Sink::new(Appending(bytes), rules);
+    let mut sink = BodyWriter::new(Appending(bytes), rules);
     value.serialize(&mut sink)?;
     let (appendix, demand) = (sink.appendix.into_bytes()?, sink.demand);
     if !appendix.is_empty() {
@@ -25,7 +25,7 @@ pub(super) fn write<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T, rules
 
 /// The length of the body of `value`, and its newest demand.
 pub(super) fn measure(value: &impl Serialize) -> Written<(usize, Option<Feature>)> {
-    let mut sink = Sink::new(SizeWriter::default(), u32::MAX);
+    let mut sink = BodyWriter::new(SizeWriter::default(), u32::MAX);
     value.serialize(&mut sink)?;
     Ok((1 + sink.out.bytes_written + sink.appendix.into_bytes()?.len(), sink.demand))
 }
@@ -42,14 +42,14 @@ impl Writer for Appending<'_> {
     }
 }
 
-struct Sink<W> {
+struct BodyWriter<W> {
     out: W,
     appendix: NewAppendix,
     rules: u32,
     demand: Option<Feature>,
 }
 
-impl<W: Writer> Sink<W> {
+impl<W: Writer> BodyWriter<W> {
     fn new(out: W, rules: u32) -> Self {
         Self { out, appendix: NewAppendix::default(), rules, demand: None }
     }
@@ -86,7 +86,7 @@ macro_rules! plain {
     )*};
 }
 
-impl<W: Writer> Serializer for &mut Sink<W> {
+impl<W: Writer> Serializer for &mut BodyWriter<W> {
     type Ok = ();
     type Error = EncodeError;
     type SerializeSeq = Self;
@@ -171,7 +171,7 @@ impl<W: Writer> Serializer for &mut Sink<W> {
 /// The parts of a compound value follow each other without names or separators.
 macro_rules! compounds {
     ($($compound:ident { $($method:ident($($name:ty)?))+ })*) => {$(
-        impl<W: Writer> ser::$compound for &mut Sink<W> {
+        impl<W: Writer> ser::$compound for &mut BodyWriter<W> {
             type Ok = ();
             type Error = EncodeError;
 

@@ -24,7 +24,7 @@ pub(super) struct Survey {
 impl Survey {
     /// Reads a value from all of `bytes`, and notes what it holds.
     pub(super) fn read<T: DeserializeOwned>(&mut self, name: &str, bytes: &[u8]) -> Result<T, String> {
-        let mut reader = Reader { survey: self, rest: bytes, place: name.to_owned() };
+        let mut reader = Surveyor { survey: self, rest: bytes, place: name.to_owned() };
         let value = T::deserialize(&mut reader).map_err(|error| format!("{}: {error}", reader.place))?;
         if reader.rest.is_empty() { Ok(value) } else { Err(format!("{} bytes are left over", reader.rest.len())) }
     }
@@ -45,7 +45,7 @@ impl Survey {
     }
 }
 
-struct Reader<'a, 'de> {
+struct Surveyor<'a, 'de> {
     survey: &'a mut Survey,
     rest: &'de [u8],
     /// Where the value to come stands: `Struct.field` or `Enum::Variant`.
@@ -56,7 +56,7 @@ fn refused(why: impl Display) -> Error {
     Error::custom(why)
 }
 
-impl<'de> Reader<'_, 'de> {
+impl<'de> Surveyor<'_, 'de> {
     fn take(&mut self, length: usize) -> Result<&'de [u8], Error> {
         let Some((taken, rest)) = self.rest.split_at_checked(length) else {
             return Err(refused(format_args!("{length} bytes are needed where {} are left", self.rest.len())));
@@ -115,7 +115,7 @@ macro_rules! numbers {
     )*};
 }
 
-impl<'de> Deserializer<'de> for &mut Reader<'_, 'de> {
+impl<'de> Deserializer<'de> for &mut Surveyor<'_, 'de> {
     type Error = Error;
 
     numbers! {
@@ -189,18 +189,18 @@ impl<'de> Deserializer<'de> for &mut Reader<'_, 'de> {
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let left = self.container()?;
         let place = format!("{}[]", self.place);
-        visitor.visit_seq(Elements { reader: self, left, place })
+        visitor.visit_seq(SurveyedElements { reader: self, left, place })
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let left = self.container()?;
         let place = format!("{}[]", self.place);
-        visitor.visit_map(Elements { reader: self, left, place })
+        visitor.visit_map(SurveyedElements { reader: self, left, place })
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Error> {
         let place = self.place.clone();
-        visitor.visit_seq(Fields {
+        visitor.visit_seq(SurveyedFields {
             reader: self,
             places: (0..length).map(|at| format!("{place}.{at}")).collect(),
             next: 0,
@@ -227,7 +227,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'_, 'de> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         name.clone_into(&mut self.place);
-        visitor.visit_seq(Fields::of(self, fields))
+        visitor.visit_seq(SurveyedFields::of(self, fields))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -251,20 +251,20 @@ impl<'de> Deserializer<'de> for &mut Reader<'_, 'de> {
     }
 }
 
-struct Fields<'r, 'a, 'de> {
-    reader: &'r mut Reader<'a, 'de>,
+struct SurveyedFields<'r, 'a, 'de> {
+    reader: &'r mut Surveyor<'a, 'de>,
     places: Vec<String>,
     next: usize,
 }
 
-impl<'r, 'a, 'de> Fields<'r, 'a, 'de> {
-    fn of(reader: &'r mut Reader<'a, 'de>, fields: &[&str]) -> Self {
+impl<'r, 'a, 'de> SurveyedFields<'r, 'a, 'de> {
+    fn of(reader: &'r mut Surveyor<'a, 'de>, fields: &[&str]) -> Self {
         let places = fields.iter().map(|field| format!("{}.{field}", reader.place)).collect();
         Self { reader, places, next: 0 }
     }
 }
 
-impl<'de> SeqAccess<'de> for Fields<'_, '_, 'de> {
+impl<'de> SeqAccess<'de> for SurveyedFields<'_, '_, 'de> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
@@ -275,20 +275,20 @@ impl<'de> SeqAccess<'de> for Fields<'_, '_, 'de> {
     }
 }
 
-struct Elements<'r, 'a, 'de> {
-    reader: &'r mut Reader<'a, 'de>,
+struct SurveyedElements<'r, 'a, 'de> {
+    reader: &'r mut Surveyor<'a, 'de>,
     left: usize,
     place: String,
 }
 
-impl<'de> Elements<'_, '_, 'de> {
+impl<'de> SurveyedElements<'_, '_, 'de> {
     fn element<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
         self.reader.place.clone_from(&self.place);
         seed.deserialize(&mut *self.reader)
     }
 }
 
-impl<'de> SeqAccess<'de> for Elements<'_, '_, 'de> {
+impl<'de> SeqAccess<'de> for SurveyedElements<'_, '_, 'de> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
@@ -298,7 +298,7 @@ impl<'de> SeqAccess<'de> for Elements<'_, '_, 'de> {
     }
 }
 
-impl<'de> MapAccess<'de> for Elements<'_, '_, 'de> {
+impl<'de> MapAccess<'de> for SurveyedElements<'_, '_, 'de> {
     type Error = Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
@@ -313,7 +313,7 @@ impl<'de> MapAccess<'de> for Elements<'_, '_, 'de> {
 }
 
 struct Variant<'r, 'a, 'de> {
-    reader: &'r mut Reader<'a, 'de>,
+    reader: &'r mut Surveyor<'a, 'de>,
     name: &'static str,
     variants: &'static [&'static str],
 }
@@ -349,6 +349,6 @@ impl<'de> VariantAccess<'de> for Variant<'_, '_, 'de> {
     }
 
     fn struct_variant<V: Visitor<'de>>(self, fields: &'static [&'static str], visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(Fields::of(self.reader, fields))
+        visitor.visit_seq(SurveyedFields::of(self.reader, fields))
     }
 }

@@ -22,6 +22,7 @@ use super::{orphans, process};
 use crate::commands::certs;
 use crate::exit::Failure;
 use crate::output;
+use crate::stderr;
 
 /// All nodes of a cluster on this machine.
 pub struct DevCluster {
@@ -149,11 +150,11 @@ impl DevCluster {
         let deadline = Instant::now() + STOP_LIMIT;
         tokio::select! {
             biased;
-            () = hurry => output::say("pando: killing the remaining processes"),
+            () = hurry => stderr::say("pando: killing the remaining processes"),
             _ = timeout_at(deadline, self.until_none_runs()) => {}
         }
         for (name, process) in &self.running {
-            output::say(format_args!("pando: {name} did not stop in time and is killed"));
+            stderr::say(format_args!("pando: {name} did not stop in time and is killed"));
             process.signal(Signal::KILL);
         }
         // SIGKILL needs no help; the bound is for a process that the kernel cannot end.

@@ -20,6 +20,7 @@ use crate::connection::{Connection, unconfirmed};
 use crate::context::{Context, Contexts, Environment};
 use crate::exit::Failure;
 use crate::output;
+use crate::stderr;
 use crate::waiting::{self, WaitProgress};
 
 /// Runs the cluster in `folder` until it is told to stop.
@@ -48,12 +49,12 @@ pub async fn run(
     };
     // From here on nobody is let in, and whatever happened before, no process is left.
     drop(listener);
-    output::say(
+    stderr::say(
         "pando: stopping every node; children get their grace period (at most 30 s); press Ctrl-C again to kill them",
     );
     let stopped = cluster.stop(stop.repeated()).await;
     if served.is_ok() && stopped.is_ok() {
-        output::say("pando: stopped; nothing runs any more, and the data is kept for the next `pando dev`");
+        stderr::say("pando: stopped; nothing runs any more, and the data is kept for the next `pando dev`");
     }
     served.and(stopped)
 }
@@ -80,7 +81,7 @@ async fn serve(
     };
     for (name, why) in missing {
         let log = layout::log_file(&cluster.folder, &name);
-        output::say(format_args!("pando: {name} is missing: it {why}; its log is {}", log.display()));
+        stderr::say(format_args!("pando: {name} is missing: it {why}; its log is {}", log.display()));
     }
     output::emit(&walk::text(&cluster.folder, &cluster.layout, &leader)?)?;
     let mut tick = interval(REAP_EVERY);
@@ -174,7 +175,7 @@ async fn obey(cluster: &mut DevCluster, request: DevRequest) -> DevResponse {
     match started {
         Ok(()) => {
             let done = format!("started {name} (pid {})", cluster.pid(&name).unwrap_or_default());
-            output::say(format_args!("pando: {done}"));
+            stderr::say(format_args!("pando: {done}"));
             DevResponse::Done(done)
         }
         Err(failure) => DevResponse::Failed(failure.error.map(|error| format!("{error:#}")).unwrap_or_default()),
@@ -183,7 +184,7 @@ async fn obey(cluster: &mut DevCluster, request: DevRequest) -> DevResponse {
 
 fn report_death(ended: &Ended) {
     let Ended { name, how, last_words } = ended;
-    output::say(format_args!("pando: {name} {how}; `pando dev start {name}` starts it again{last_words}"));
+    stderr::say(format_args!("pando: {name} {how}; `pando dev start {name}` starts it again{last_words}"));
 }
 
 fn died_at_start(folder: &Path, ended: &Ended) -> Failure {

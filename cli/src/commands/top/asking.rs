@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::model::EVENTS_KEPT;
 use super::news::{News, Polled, Watched};
-use super::operation::Operation;
+use super::operation::KeyOperation;
 use crate::commands::logs::{self, LogLayout};
 use crate::connection::{Connection, Read};
 use crate::exit::{Code, Failure};
@@ -41,7 +41,7 @@ pub async fn run(
     connection: &Connection,
     scope: Scope,
     watched: watch::Receiver<Watched>,
-    operations: mpsc::Receiver<Operation>,
+    operations: mpsc::Receiver<KeyOperation>,
     news: mpsc::Sender<News>,
 ) -> Result<(), Failure> {
     let (happened, happens) = watch::channel(0);
@@ -185,7 +185,7 @@ async fn follow(connection: &Connection, path: Path, news: &mpsc::Sender<News>) 
 }
 
 /// Does what the operator asks for, one after the other.
-async fn act(connection: &Connection, mut operations: mpsc::Receiver<Operation>, news: &mpsc::Sender<News>) {
+async fn act(connection: &Connection, mut operations: mpsc::Receiver<KeyOperation>, news: &mpsc::Sender<News>) {
     while let Some(operation) = operations.recv().await {
         let result = connection.change_silently(operation.change()).await;
         let result = result.map(|changed| changed.differences.len()).map_err(words);

@@ -5,7 +5,7 @@ use pando_protocol::ids::{NodeName, Path};
 
 use super::layout;
 use super::model::{Model, Pane};
-use super::operation::Operation;
+use super::operation::KeyOperation;
 use super::overlay::{Overlay, Sheet};
 
 /// What a key asks of those outside the model.
@@ -14,7 +14,7 @@ pub enum KeyAction {
     /// Quit.
     Quit,
     /// The cluster is to do something.
-    Do(Operation),
+    Do(KeyOperation),
 }
 
 impl Model {
@@ -116,15 +116,15 @@ impl Model {
                 Err(why) => self.notice = Some(why),
             },
             KeyCode::Char('r') => match self.chosen_path("a node cannot be restarted from here") {
-                Ok(path) => self.open(Overlay::Question(Operation::Restart(path))),
+                Ok(path) => self.open(Overlay::Question(KeyOperation::Restart(path))),
                 Err(why) => self.notice = Some(why),
             },
             KeyCode::Char('d') => match self.chosen_node() {
-                Ok(node) => self.open(Overlay::Question(Operation::Drain(node))),
+                Ok(node) => self.open(Overlay::Question(KeyOperation::Drain(node))),
                 Err(why) => self.notice = Some(why),
             },
             KeyCode::Char('u') => match self.chosen_node() {
-                Ok(node) => return self.ask_for(Operation::Undrain(node)),
+                Ok(node) => return self.ask_for(KeyOperation::Undrain(node)),
                 Err(why) => self.notice = Some(why),
             },
             KeyCode::Left | KeyCode::Char('h') => self.fold(Some(true)),
@@ -161,7 +161,7 @@ impl Model {
     }
 
     /// One thing is asked for at a time: over a slow link nobody is to ask twice without knowing.
-    fn ask_for(&mut self, operation: Operation) -> Option<KeyAction> {
+    fn ask_for(&mut self, operation: KeyOperation) -> Option<KeyAction> {
         if let Some(doing) = &self.doing {
             self.notice = Some(format!("{} has no answer yet; try again when it has one", doing.command()));
             return None;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::list::{List, ListRow};
 use super::news::{News, Polled, Watched};
-use super::operation::Operation;
+use super::operation::KeyOperation;
 use super::overlay::{Overlay, Sheet};
 use crate::commands::tree::stems;
 use crate::connection::{Read, unconfirmed};
@@ -76,7 +76,7 @@ pub struct Model {
     /// What lies over the panes.
     pub sheet: Option<Sheet>,
     /// What the cluster has been asked to do and has not answered yet.
-    pub doing: Option<Operation>,
+    pub doing: Option<KeyOperation>,
     /// What is to be known once: gone with the next key.
     pub notice: Option<String>,
     /// The endpoint that is asked now.

@@ -5,7 +5,7 @@ use pando_protocol::mail::MailboxRow;
 use pando_protocol::view::{EventRow, Explanation, NodeRow, TreeRow};
 use tokio::time::Instant;
 
-use super::operation::Operation;
+use super::operation::KeyOperation;
 use crate::connection::Read;
 
 /// An answer of the cluster, or why there is none.
@@ -37,7 +37,7 @@ pub enum News {
     /// Something about the log of a member that is no line of it.
     LogRemark(Path, String),
     /// An operation made this many changes, or was refused.
-    Done(Operation, Result<usize, String>),
+    Done(KeyOperation, Result<usize, String>),
 }
 
 /// What is to be asked again and again beside the panes, for what is open.

@@ -8,7 +8,7 @@ use crate::human;
 
 /// A change that the operator asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Operation {
+pub enum KeyOperation {
     /// Stops and starts a member afresh.
     Restart(Path),
     /// Moves what runs on a node to others, and gives it no more work.
@@ -17,7 +17,7 @@ pub enum Operation {
     Undrain(NodeName),
 }
 
-impl Operation {
+impl KeyOperation {
     /// What the cluster is asked.
     pub fn change(&self) -> Change {
         match self {

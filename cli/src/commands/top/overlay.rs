@@ -6,7 +6,7 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::view::Explanation;
 
 use super::news::{News, Watched};
-use super::operation::Operation;
+use super::operation::KeyOperation;
 
 /// So many of the last lines of a log are kept.
 const LINES_KEPT: usize = 1_000;
@@ -39,7 +39,7 @@ pub enum Overlay {
         text: String,
     },
     /// Whether something is to be done.
-    Question(Operation),
+    Question(KeyOperation),
 }
 
 /// An overlay, and how far down it is scrolled.

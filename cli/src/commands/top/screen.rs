@@ -17,7 +17,7 @@ use super::asking::{self, Scope};
 use super::keys::KeyAction;
 use super::model::Model;
 use super::news::{News, Watched};
-use super::operation::Operation;
+use super::operation::KeyOperation;
 use super::view::{self, Appearance};
 use crate::connection::Connection;
 use crate::exit::Failure;
@@ -74,7 +74,7 @@ async fn drive(
     connection: &Connection,
     mut heard: mpsc::Receiver<News>,
     watched: watch::Sender<Watched>,
-    operations: mpsc::Sender<Operation>,
+    operations: mpsc::Sender<KeyOperation>,
 ) -> Result<(), Failure> {
     let mut keys = EventStream::new();
     let mut ticks = interval(TICK);

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::keys::KeyAction;
 use super::model::{Model, Pane};
 use super::news::{News, Polled, Watched};
-use super::operation::Operation;
+use super::operation::KeyOperation;
 use super::view::{self, Appearance};
 use crate::commands::tree::tests::{process, row};
 use crate::connection::Read;
@@ -354,7 +354,7 @@ fn a_restart_is_asked_for_only_after_a_yes_and_one_at_a_time() {
     assert_eq!(scenario.keys("x"), None, "any other key answers nothing");
     assert_eq!(scenario.keys("n"), None);
     assert!(scenario.screen(80, 24).contains("nothing was changed"));
-    let restart = Operation::Restart(path("/shop/web"));
+    let restart = KeyOperation::Restart(path("/shop/web"));
     assert_eq!(scenario.keys("ry"), Some(KeyAction::Do(restart.clone())));
     assert!(scenario.screen(80, 24).contains("pando restart /shop/web: no answer yet"));
     assert_eq!(scenario.keys("ry"), None, "the first has no answer yet");
@@ -384,10 +384,10 @@ fn the_question_names_what_is_at_stake() {
         screen.contains("pando node drain n2?") && screen.contains("2 children of n2 move to other nodes"),
         "{screen}"
     );
-    assert_eq!(scenario.keys("y"), Some(KeyAction::Do(Operation::Drain(name("n2")))));
-    scenario.hear(News::Done(Operation::Drain(name("n2")), Ok(1)));
+    assert_eq!(scenario.keys("y"), Some(KeyAction::Do(KeyOperation::Drain(name("n2")))));
+    scenario.hear(News::Done(KeyOperation::Drain(name("n2")), Ok(1)));
     assert!(scenario.screen(120, 24).contains("n2 is being drained: 1 child to leave it"));
-    assert_eq!(scenario.keys("u"), Some(KeyAction::Do(Operation::Undrain(name("n2")))));
+    assert_eq!(scenario.keys("u"), Some(KeyAction::Do(KeyOperation::Undrain(name("n2")))));
 }
 
 #[test]
@@ -397,7 +397,7 @@ fn a_refusal_is_shown_whole_over_what_was_open() {
     scenario.keys("e");
     let why = "a restart needs a certificate with the role admin, and yours has the role viewer: ask whoever holds the CA of \
                this cluster for one, then name its folder with --identity";
-    scenario.hear(News::Done(Operation::Restart(path("/shop/web")), Err(why.into())));
+    scenario.hear(News::Done(KeyOperation::Restart(path("/shop/web")), Err(why.into())));
     let screen = scenario.screen(60, 24);
     let words = screen.replace(['│', '\n'], " ").split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(words.contains(why) && screen.contains("pando restart /shop/web was not done"), "{screen}");

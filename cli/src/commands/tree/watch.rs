@@ -15,6 +15,7 @@ use crate::connection::{Connection, Reading, unconfirmed};
 use crate::exit::{Code, Failure};
 use crate::human;
 use crate::output::{self, Format, Style};
+use crate::stderr;
 use crate::terminal::{self, Picture};
 use crate::timestamp;
 
@@ -131,7 +132,7 @@ impl Screen {
     fn complain(&mut self, why: String) -> Result<(), Failure> {
         let is_new = self.remark.as_ref() != Some(&why);
         if is_new && !self.is_drawn() {
-            output::say(&why);
+            stderr::say(&why);
         }
         self.remark = Some(why);
         if self.is_drawn() { self.picture.draw(&self.drawing()) } else { Ok(()) }
@@ -150,7 +151,7 @@ impl Screen {
             return self.picture.draw(&self.drawing());
         }
         if let (true, Some(remark)) = (is_new_remark, &self.remark) {
-            output::say(remark);
+            stderr::say(remark);
         }
         match self.format {
             _ if !is_news => Ok(()),

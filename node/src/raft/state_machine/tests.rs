@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::raft::config::{Times, raft_config};
+use crate::raft::config::{RaftTimes, raft_config};
 use crate::raft::types::{NodeTypes, Vote};
 use crate::storage::log::{LogOptions, LogStore};
 use crate::storage::retention::{Limits, OnDisk, Retention};
@@ -142,7 +142,7 @@ impl Node {
         let (machine, published, _) = Machine::open(snapshots.clone(), rules).unwrap();
         log.ensure_follows(published.borrow().applied.as_ref().map(|id| id.index)).unwrap();
         let [heartbeat, election_min, election_max] = [30, 100, 200].map(Duration::from_millis);
-        let config = raft_config("shop", &Times { heartbeat, election_min, election_max });
+        let config = raft_config("shop", &RaftTimes { heartbeat, election_min, election_max });
         let config = Arc::new(config.validate().unwrap());
         let raft = Raft::new(1, config, Alone, log.clone(), machine).await.unwrap();
         if !raft.is_initialized().await.unwrap() {

@@ -26,7 +26,7 @@ const MOST_UNCONFIRMED: usize = 4 << 20;
 
 /// What a session knows of messages.
 #[derive(Debug, Default)]
-pub(super) struct Mail {
+pub(super) struct SessionMail {
     /// The number of the newest hand that was passed on. They come in order, and again from a new leader.
     newest: u64,
     /// What workers settled that is not said yet, in order.
@@ -43,7 +43,7 @@ pub(super) struct Mail {
     holds_workers: bool,
 }
 
-impl Mail {
+impl SessionMail {
     /// The hands that were not passed on before.
     pub(super) fn fresh(&mut self, mut hands: Vec<Hand>) -> Vec<Hand> {
         hands.retain(|hand| {

@@ -16,7 +16,7 @@ use pando_protocol::worker::{
     FromWorker, Line, MAX_LINE, Message, NONSENSE_IN_A_ROW, NONSENSE_IN_A_RUN, READY_WITHIN, ToWorker,
 };
 
-use super::window::{Load, Window};
+use super::window::{DeliveryWindow, Load};
 
 /// Lines are written together up to this many bytes.
 const WRITE_BYTES: usize = 64 << 10;
@@ -97,7 +97,7 @@ pub struct WorkerState {
     began: Option<Instant>,
     readiness: Option<Readiness>,
     /// Only a worker in a pool that reports its starts has a window.
-    window: Option<Window>,
+    window: Option<DeliveryWindow>,
     /// When the worker last settled a message.
     last_result: Option<Instant>,
     /// The lower prefetch that the cluster was asked to use because the worker stalled.
@@ -257,7 +257,7 @@ impl WorkerState {
             return None;
         }
         let back = self.waiting.get(self.prefetch_left()).map(|(_, since, _)| *since + AHEAD_PATIENCE);
-        let growth = self.window.as_ref().and_then(Window::deadline);
+        let growth = self.window.as_ref().and_then(DeliveryWindow::deadline);
         [self.verdict_at(), back, self.stalls_at(), growth].into_iter().flatten().min()
     }
 
@@ -365,7 +365,7 @@ impl WorkerState {
 
     /// How many more messages the worker may get now.
     fn room(&self) -> usize {
-        let window = self.window.as_ref().map_or(usize::MAX, Window::size);
+        let window = self.window.as_ref().map_or(usize::MAX, DeliveryWindow::size);
         window.min(self.prefetch()).saturating_sub(self.numbers.len())
     }
 
@@ -395,14 +395,14 @@ impl WorkerState {
         }
         if is_stalled {
             // Otherwise the cluster would deliver the same messages here again.
-            self.lowered = self.window.as_ref().map(Window::size);
+            self.lowered = self.window.as_ref().map(DeliveryWindow::size);
             outputs.ready = self.lowered.map(|size| Readiness { starts: true, prefetch: size as u32 });
         }
     }
 
     /// Asks the cluster for the full prefetch again once the window has grown.
     fn restore_prefetch(&mut self, outputs: &mut Outputs) {
-        let size = self.window.as_ref().map_or(0, Window::size);
+        let size = self.window.as_ref().map_or(0, DeliveryWindow::size);
         if self.lowered.take_if(|lowered| size > *lowered).is_some() {
             outputs.ready = self.readiness;
         }
@@ -426,7 +426,7 @@ impl WorkerState {
                 let prefetch = if starts { prefetch.unwrap_or(u32::MAX) } else { 1 };
                 let readiness = Readiness { starts, prefetch };
                 self.readiness = Some(readiness);
-                self.window = (starts && self.limits.is_in_pool).then(|| Window::new(concurrency, now));
+                self.window = (starts && self.limits.is_in_pool).then(|| DeliveryWindow::new(concurrency, now));
                 outputs.ready = Some(readiness);
             }
             FromWorker::Started { id } if !self.numbers.contains_key(&id) && self.was_settled(&id) => {}

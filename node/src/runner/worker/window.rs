@@ -35,14 +35,14 @@ pub struct Load {
 
 /// The number of messages that a worker may have.
 #[derive(Debug)]
-pub struct Window {
+pub struct DeliveryWindow {
     /// The most messages that the worker has handled at once, or declared.
     concurrency: usize,
     is_declared: bool,
     spare: usize,
     phase: Phase,
     since: Instant,
-    trial: Trial,
+    trial: ConcurrencyTrial,
     trial_interval: Duration,
 }
 
@@ -55,7 +55,7 @@ enum Phase {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Trial {
+enum ConcurrencyTrial {
     /// It opens after this much more time in [`Phase::BusyWithBacklog`].
     After(Duration),
     /// It waits for a second message until then.
@@ -64,7 +64,7 @@ enum Trial {
     Running(usize),
 }
 
-impl Window {
+impl DeliveryWindow {
     /// The window of a worker that has just become ready.
     pub fn new(concurrency: Option<u32>, now: Instant) -> Self {
         Self {
@@ -73,14 +73,15 @@ impl Window {
             spare: 0,
             phase: Phase::Empty,
             since: now,
-            trial: Trial::After(FIRST_TRIAL_AFTER),
+            trial: ConcurrencyTrial::After(FIRST_TRIAL_AFTER),
             trial_interval: FIRST_TRIAL_AFTER,
         }
     }
 
     /// How many messages the worker may have, if its prefetch allows them.
     pub fn size(&self) -> usize {
-        let may_start_more = !self.is_declared && (self.concurrency > 1 || !matches!(self.trial, Trial::After(_)));
+        let may_start_more =
+            !self.is_declared && (self.concurrency > 1 || !matches!(self.trial, ConcurrencyTrial::After(_)));
         self.concurrency.saturating_add(self.spare.max(may_start_more.into()))
     }
 
@@ -88,7 +89,7 @@ impl Window {
     pub fn deadline(&self) -> Option<Instant> {
         match (self.phase, self.trial) {
             (Phase::NothingStarted, _) if self.spare < usize::MAX => Some(self.since + BATCH_AFTER),
-            (Phase::BusyWithBacklog, Trial::After(rest)) if !self.is_declared => Some(self.since + rest),
+            (Phase::BusyWithBacklog, ConcurrencyTrial::After(rest)) if !self.is_declared => Some(self.since + rest),
             _ => None,
         }
     }
@@ -99,14 +100,18 @@ impl Window {
         match (self.phase, self.trial) {
             (Phase::Empty, _) if passed >= SPEED_KNOWN_FOR => self.spare = 0,
             (Phase::NothingStarted, _) if passed >= BATCH_AFTER && started == 0 => self.spare = usize::MAX,
-            (Phase::BusyWithBacklog, Trial::After(rest)) if passed < rest => self.trial = Trial::After(rest - passed),
-            (Phase::BusyWithBacklog, Trial::After(_)) => self.trial = Trial::Open(now + TRIAL_OPEN_FOR),
+            (Phase::BusyWithBacklog, ConcurrencyTrial::After(rest)) if passed < rest => {
+                self.trial = ConcurrencyTrial::After(rest - passed)
+            }
+            (Phase::BusyWithBacklog, ConcurrencyTrial::After(_)) => {
+                self.trial = ConcurrencyTrial::Open(now + TRIAL_OPEN_FOR)
+            }
             _ => {}
         }
         match self.trial {
-            Trial::Open(_) if given > 1 => self.trial = Trial::Running(2),
-            Trial::Open(until) if until <= now => self.trial = Trial::After(self.trial_interval),
-            Trial::After(_) | Trial::Open(_) | Trial::Running(_) => {}
+            ConcurrencyTrial::Open(_) if given > 1 => self.trial = ConcurrencyTrial::Running(2),
+            ConcurrencyTrial::Open(until) if until <= now => self.trial = ConcurrencyTrial::After(self.trial_interval),
+            ConcurrencyTrial::After(_) | ConcurrencyTrial::Open(_) | ConcurrencyTrial::Running(_) => {}
         }
         self.concurrency = self.concurrency.max(started);
         let phase = match (given, started) {
@@ -125,12 +130,12 @@ impl Window {
         let spare = self.spare.min(prefetch);
         self.spare = if took < FAST { spare + 1 } else { spare / 2 };
         match self.trial {
-            Trial::Running(1) => {
+            ConcurrencyTrial::Running(1) => {
                 self.trial_interval *= TRIAL_BACKOFF;
-                self.trial = Trial::After(self.trial_interval);
+                self.trial = ConcurrencyTrial::After(self.trial_interval);
             }
-            Trial::Running(results) => self.trial = Trial::Running(results - 1),
-            Trial::After(_) | Trial::Open(_) => {}
+            ConcurrencyTrial::Running(results) => self.trial = ConcurrencyTrial::Running(results - 1),
+            ConcurrencyTrial::After(_) | ConcurrencyTrial::Open(_) => {}
         }
     }
 }

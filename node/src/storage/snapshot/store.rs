@@ -10,7 +10,7 @@ use pando_supervision::Cluster;
 use pando_supervision::parts::parts;
 
 use super::format::{self, Header, ReadError, Reader};
-use super::{Content, Snapshot, Source};
+use super::{Snapshot, SnapshotBytes, SnapshotContent};
 use crate::storage::error::StorageError;
 use crate::storage::folder;
 
@@ -109,7 +109,7 @@ impl SnapshotStore {
         if current.as_ref().is_some_and(|current| current.header().applied >= snapshot.header().applied) {
             return Ok(());
         }
-        if let (Some(folder), Source::File { unadopted, .. }) = (&self.shared.folder, &snapshot.content.source) {
+        if let (Some(folder), SnapshotBytes::File { unadopted, .. }) = (&self.shared.folder, &snapshot.content.source) {
             let mut unadopted = unadopted.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some(from) = unadopted.as_ref() {
                 let to = folder.join(CURRENT);
@@ -215,15 +215,22 @@ impl Unfinished {
     fn into_snapshot(mut self, header: Header) -> Result<Snapshot, StorageError> {
         let at = self.path();
         let (bytes, source) = match &mut self {
-            Self::Memory(bytes) => (bytes.len() as u64, Source::Memory(std::mem::take(bytes).into())),
+            Self::Memory(bytes) => (bytes.len() as u64, SnapshotBytes::Memory(std::mem::take(bytes).into())),
             Self::File { file, path, .. } => {
                 file.sync_all().map_err(StorageError::io("sync", &at))?;
                 let bytes = file.metadata().map_err(StorageError::io("read the size of", &at))?.len();
                 let file = file.try_clone().map_err(StorageError::io("open", &at))?;
-                (bytes, Source::File { file, unadopted: Mutex::new(path.take()), adopted: at.with_file_name(CURRENT) })
+                (
+                    bytes,
+                    SnapshotBytes::File {
+                        file,
+                        unadopted: Mutex::new(path.take()),
+                        adopted: at.with_file_name(CURRENT),
+                    },
+                )
             }
         };
-        Ok(Snapshot { content: Arc::new(Content { header, bytes, source }) })
+        Ok(Snapshot { content: Arc::new(SnapshotContent { header, bytes, source }) })
     }
 }
 
@@ -274,8 +281,8 @@ fn open_current(path: &Path) -> Result<Option<Snapshot>, StorageError> {
         Err(source) => return Err(StorageError::Io { doing: "open", path: path.to_owned(), source }),
     };
     let bytes = file.metadata().map_err(StorageError::io("read the size of", path))?.len();
-    let source = Source::File { file, unadopted: Mutex::new(None), adopted: path.to_owned() };
-    let snapshot = Snapshot { content: Arc::new(Content { header: Header::default(), bytes, source }) };
+    let source = SnapshotBytes::File { file, unadopted: Mutex::new(None), adopted: path.to_owned() };
+    let snapshot = Snapshot { content: Arc::new(SnapshotContent { header: Header::default(), bytes, source }) };
     let header = read_header(snapshot.reader()).map_err(|error| snapshot.refused(error))?;
     Ok(Some(snapshot.with_header(header)))
 }

@@ -34,7 +34,7 @@ pub struct Label {
 
 /// The same as it stands in snapshots.
 #[derive(Serialize, Deserialize)]
-struct Written {
+struct StoredContent {
     id: Option<Arc<str>>,
     headers: Headers,
     payload: Payload,
@@ -76,13 +76,13 @@ impl Content {
     }
 }
 
-impl From<Written> for Content {
-    fn from(Written { id, headers, payload, at, wall, asks }: Written) -> Self {
+impl From<StoredContent> for Content {
+    fn from(StoredContent { id, headers, payload, at, wall, asks }: StoredContent) -> Self {
         Self::new(payload, Label { id, headers, asks }, at, wall)
     }
 }
 
-impl From<Content> for Written {
+impl From<Content> for StoredContent {
     fn from(content: Content) -> Self {
         let Label { id, headers, asks } = content.label().clone();
         Self { id, headers, payload: content.payload, at: content.at, wall: content.wall, asks }
