@@ -77,7 +77,7 @@ fn shown(folder: &TempDir, name: &str) -> Vec<Value> {
     serde_json::Deserializer::from_str(&text).into_iter().map(Result::unwrap).collect()
 }
 
-/// Loads the snapshot of a voter, and applies its log as long as no later event than this one happens.
+/// Loads the snapshot of a voter, and applies its log up to the entry with this event.
 async fn state_until(folder: &TempDir, node: &str, event: u64) -> Cluster {
     let data = folder.path().join("data").join(node).join("data");
     let (header, mut state) = SnapshotStore::open(&data).unwrap().current().unwrap().read().unwrap();
@@ -85,13 +85,11 @@ async fn state_until(folder: &TempDir, node: &str, event: u64) -> Cluster {
     let entries = RaftLogReader::<NodeTypes>::try_get_log_entries(&mut log, header.applied.unwrap().index + 1..);
     for entry in entries.await.unwrap() {
         let EntryPayload::Normal(sealed) = entry.payload else { continue };
-        let (batch, before) = (sealed.open().unwrap(), state.clone());
+        let batch = sealed.open().unwrap();
         for command in batch.commands {
             apply(&mut state, batch.stamp, command);
         }
-        if state.last_event() > event {
-            return before;
-        }
+        if state.last_event() >= event { break; }
     }
     state
 }

@@ -292,7 +292,7 @@ async fn a_handler_that_says_progress_and_ends_at_once_costs_its_worker_nothing(
     stream.write_all(&said).await.unwrap();
     let mut lines = BufReader::new(&mut stream).lines();
     for expected in [
-        FromWorker::Ready { starts: true, prefetch: None, concurrency: None },
+        FromWorker::Ready { starts: true, prefetch: None, concurrency: Some(1) },
         FromWorker::Started { id: id.clone() },
         FromWorker::Progress { id: id.clone() },
         FromWorker::Done { ids: vec![id], reply: None },

@@ -175,7 +175,7 @@ fn a_snapshot_of_a_newer_format_is_refused_in_words_and_the_folder_stays_as_it_i
     body[1] = pando_protocol::codec::EXTENDED_VERSION + 1;
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&0u64.to_le_bytes()), &body).to_le_bytes();
     let codec = [&good[..16], &body, &checksum, &good[16 + length + 4..]].concat();
-    for (bytes, what) in [(magic, "snapshot format 2 (newer than 1)"), (codec, "codec version 2 (newer than 1)")] {
+    for (bytes, what) in [(magic, "snapshot format 2 (newer than 1)"), (codec, "codec version 3 (newer than 2)")] {
         fs::write(file(folder.path()), &bytes).unwrap();
         let refused = SnapshotStore::open(folder.path()).unwrap_err().to_string();
         assert!(refused.contains(&format!("snapshot uses {what}, which this build")), "{refused}");
