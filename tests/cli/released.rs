@@ -89,7 +89,9 @@ async fn state_until(folder: &TempDir, node: &str, event: u64) -> Cluster {
         for command in batch.commands {
             apply(&mut state, batch.stamp, command);
         }
-        if state.last_event() >= event { break; }
+        if state.last_event() >= event {
+            break;
+        }
     }
     state
 }

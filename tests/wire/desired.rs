@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use pando_node::runner::voters::assignments::Assignments;
-use pando_node::sessions::Sent;
+use pando_node::sessions::SentAssignments;
 use pando_protocol::codec::{ENTRY_LIMIT, decode};
 use pando_protocol::session::LeaderWord;
 use pando_supervision::desired::desired;
@@ -32,7 +32,7 @@ fn follow(log: &str, look_every: u64) -> usize {
         let sessions = cluster.nodes.iter().flat_map(|(name, node)| node.sessions.keys().map(move |id| (name, *id)));
         for (node, id) in sessions.filter(|_| index % look_every == 0) {
             let (sent, known) =
-                streams.entry(id).or_insert_with(|| (Sent::nothing((id, 1), true), Assignments::default()));
+                streams.entry(id).or_insert_with(|| (SentAssignments::nothing((id, 1), true), Assignments::default()));
             match sent.next(node, &cluster, index) {
                 Some(LeaderWord::Desired(whole)) => *known = Assignments::of(&whole),
                 Some(LeaderWord::Changes(changes)) => {

@@ -11,7 +11,7 @@ use pando_supervision::Cluster;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use super::{Memory, Reading};
+use super::{Memory, MemoryReading};
 
 /// What a member of a tree is taken to weigh, in bytes.
 pub const MEMBER_BYTES: u64 = 1_500;
@@ -34,7 +34,7 @@ pub struct Capacity {
 
 impl Capacity {
     /// The capacity of a process that holds a state of this weight.
-    pub fn of(memory: Reading, weight: u64) -> Self {
+    pub fn of(memory: MemoryReading, weight: u64) -> Self {
         // A voter holds two states while it writes or installs a snapshot, and the allocator rounds sizes up.
         let planned = memory.usable.saturating_sub(WITHOUT_STATE) / 3;
         // Specs, and small messages with ids and headers, take several times their weight. So the state may grow only by a quarter of what
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn the_state_gets_a_third_of_the_limit_and_stops_growing_if_the_process_is_nearly_full() {
         let at = |used: u64, weight: u64| {
-            Capacity::of(Reading { usable: 1_024 << 20, used: used << 20, source: "" }, weight << 20).now >> 20
+            Capacity::of(MemoryReading { usable: 1_024 << 20, used: used << 20, source: "" }, weight << 20).now >> 20
         };
         assert_eq!(at(400, 300), 320);
         assert_eq!(at(768, 100), 100);
