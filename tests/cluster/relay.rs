@@ -143,7 +143,9 @@ async fn relay(front: Arc<UdpSocket>, target: SocketAddr, moods: Arc<Moods>) {
 async fn replies(way: Arc<UdpSocket>, front: Arc<UdpSocket>, to: SocketAddr, moods: Arc<Moods>) {
     let mut tasks = JoinSet::new();
     let mut buffer = vec![0; 65_536];
-    while let Ok(bytes) = way.recv(&mut buffer).await {
+    loop {
+        // This fails once for each datagram that came before the node was listening.
+        let Ok(bytes) = way.recv(&mut buffer).await else { continue };
         let Some(delay) = moods.of_next(|moods| &moods.replies, to) else { continue };
         let (front, datagram) = (front.clone(), buffer[..bytes].to_vec());
         tasks.spawn(async move {
