@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 use crate::context::{self, Environment, Target};
 use crate::exit::{Code, Failure};
 use crate::human;
-use crate::output::{self, Format};
+use crate::output::Format;
 use crate::stderr;
 use crate::terminal::ProgressLine;
 

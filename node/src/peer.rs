@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use pando_protocol::added;
 use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::logs::{LogPositions, LogReadOptions};
 use pando_protocol::message::{Answer, Call, Channel, LogLine, Query};
@@ -33,7 +34,7 @@ pub enum PeerCall {
         /// Whether to go on with new ones.
         follow: bool,
         /// Further options. A node that sends none gets only [`PeerItem::Line`] and [`PeerItem::Failed`].
-        #[serde(default, with = "pando_protocol::added::LogPeerOptions")]
+        #[serde(default, with = "added::LogPeerOptions")]
         options: Option<LogReadOptions>,
     },
     /// Say how large a state you can hold. Nodes of the first release do not answer this.

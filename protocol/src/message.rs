@@ -316,7 +316,7 @@ pub struct Difference {
     pub keys: Vec<String>,
     /// Why the member does not start yet. If it is `Changed`, this is a supervisor above it that is down. Otherwise it
     /// is one of the removed children that must end first.
-    #[serde(default, with = "crate::added::WaitsFor")]
+    #[serde(default, with = "added::WaitsFor")]
     pub waits_for: Option<Path>,
 }
 

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::added;
 use crate::cause::Exit;
 use crate::ids::{Incarnation, NodeName, Path, SessionId};
 use crate::mail::{Hand, Readiness, Settlement};
@@ -331,7 +332,7 @@ pub struct Ending {
     /// The run.
     pub incarnation: Incarnation,
     /// How to stop the run, if a new spec has changed that since its start.
-    #[serde(default, with = "crate::added::EndingStop")]
+    #[serde(default, with = "added::EndingStop")]
     pub stop: Option<(Signal, Shutdown)>,
 }
 

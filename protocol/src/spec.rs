@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::added;
 use crate::ids::{ChildId, TreeName};
 
 mod budget;
@@ -144,7 +145,7 @@ pub struct ProcessSpec {
     /// What it is fed from. `None`: it is no worker.
     pub mailbox: Option<MailboxSpec>,
     /// Whether standard error goes into the pipe of standard output, which keeps their order. Default false.
-    #[serde(default, with = "crate::added::RedirectStderr")]
+    #[serde(default, with = "added::RedirectStderr")]
     pub redirect_stderr: bool,
 }
 

@@ -190,7 +190,7 @@ pub struct Explanation {
     /// Nodes on which its start failed, with why.
     pub start_failures: Vec<(NodeName, String)>,
     /// Recent failed starts at or below it, with their times.
-    #[serde(default, with = "crate::added::AvoidedNodes")]
+    #[serde(default, with = "added::AvoidedNodes")]
     pub avoided_nodes: Vec<StartFailure>,
 }
 
@@ -240,7 +240,7 @@ pub struct NodeRow {
     /// Where it answers.
     pub address: String,
     /// The programs that it recently failed to start; at most ten.
-    #[serde(default, with = "crate::added::NodeStartFailures")]
+    #[serde(default, with = "added::NodeStartFailures")]
     pub start_failures: Vec<StartFailure>,
 }
 

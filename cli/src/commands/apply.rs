@@ -101,6 +101,6 @@ pub fn read_spec(file: &FilePath) -> Result<TreeSpec, Failure> {
 
 /// Says the mistakes as they are: each line begins with its place, which editors understand.
 fn refuse(error: SpecFileError) -> Failure {
-    crate::stderr::say_lines(&format!("{:#}", anyhow::Error::new(error)));
+    stderr::say_lines(&format!("{:#}", anyhow::Error::new(error)));
     Failure::said(Code::Usage)
 }

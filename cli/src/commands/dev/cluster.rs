@@ -21,7 +21,6 @@ use super::process::{DevNodeProcess, RecordedProcess};
 use super::{orphans, process};
 use crate::commands::certs;
 use crate::exit::Failure;
-use crate::output;
 use crate::stderr;
 
 /// All nodes of a cluster on this machine.

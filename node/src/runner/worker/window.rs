@@ -101,10 +101,10 @@ impl DeliveryWindow {
             (Phase::Empty, _) if passed >= SPEED_KNOWN_FOR => self.spare = 0,
             (Phase::NothingStarted, _) if passed >= BATCH_AFTER && started == 0 => self.spare = usize::MAX,
             (Phase::BusyWithBacklog, ConcurrencyTrial::After(rest)) if passed < rest => {
-                self.trial = ConcurrencyTrial::After(rest - passed)
+                self.trial = ConcurrencyTrial::After(rest - passed);
             }
             (Phase::BusyWithBacklog, ConcurrencyTrial::After(_)) => {
-                self.trial = ConcurrencyTrial::Open(now + TRIAL_OPEN_FOR)
+                self.trial = ConcurrencyTrial::Open(now + TRIAL_OPEN_FOR);
             }
             _ => {}
         }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// What was sent. What stands beside the payload takes no room where there is none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Written", into = "Written")]
+#[serde(from = "StoredContent", into = "StoredContent")]
 pub struct Content {
     /// Its payload.
     pub payload: Payload,
