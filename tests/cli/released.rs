@@ -26,17 +26,20 @@ async fn each_voter_holds_what_the_first_release_showed() {
     let folder = unpacked();
     let events = shown(&folder, "events.json");
     for node in ["n1", "n2", "n3"] {
-        let state = state_until(&folder, node, events.len() as u64).await;
+        let states = states_from(&folder, node, events.len() as u64).await;
+        let state = &states[0];
         let rows: Vec<_> = state.events.values().map(|event| report::event_row(event)).collect();
         assert_holds("events", &json!(rows), &json!(events));
-        assert_holds("tree", &json!(report::tree(&state, None)), &shown(&folder, "tree.json")[0]);
-        assert_holds("mailboxes", &json!(mailboxes(&state, None).unwrap()), &shown(&folder, "mailbox.json")[0]);
+        assert_holds("tree", &json!(report::tree(state, None)), &shown(&folder, "tree.json")[0]);
+        assert_holds("mailboxes", &json!(mailboxes(state, None).unwrap()), &shown(&folder, "mailbox.json")[0]);
         for member in shown(&folder, "history.jsonl") {
             let name = member["path"].as_str().unwrap();
-            assert_holds(name, &json!(report::history(&state, &path(name))), &member["history"]);
+            // The histories were read one after another, while some children kept crashing.
+            let is_shown = |state| json!(report::history(state, &path(name))) == member["history"];
+            assert!(states.iter().any(is_shown), "{node}: {member:#}");
         }
         let page = Page { after: 0, limit: 100, whole: true };
-        let (letters, _) = dead_letters(&state, &path("/poison/thrice"), &Letters::default(), page).unwrap();
+        let (letters, _) = dead_letters(state, &path("/poison/thrice"), &Letters::default(), page).unwrap();
         assert_eq!(letters.len(), shown(&folder, "dead-letters.json")[0].as_array().unwrap().len());
     }
 }
@@ -77,8 +80,9 @@ fn shown(folder: &TempDir, name: &str) -> Vec<Value> {
     serde_json::Deserializer::from_str(&text).into_iter().map(Result::unwrap).collect()
 }
 
-/// Loads the snapshot of a voter, and applies its log up to the entry with this event.
-async fn state_until(folder: &TempDir, node: &str, event: u64) -> Cluster {
+/// Loads the snapshot of a voter, and applies its log. Returns each state from this event on.
+async fn states_from(folder: &TempDir, node: &str, event: u64) -> Vec<Cluster> {
+    let mut states = Vec::new();
     let data = folder.path().join("data").join(node).join("data");
     let (header, mut state) = SnapshotStore::open(&data).unwrap().current().unwrap().read().unwrap();
     let mut log = LogStore::open(&data.join("log"), &LogOptions::default()).unwrap();
@@ -90,10 +94,10 @@ async fn state_until(folder: &TempDir, node: &str, event: u64) -> Cluster {
             apply(&mut state, batch.stamp, command);
         }
         if state.last_event() >= event {
-            break;
+            states.push(state.clone());
         }
     }
-    state
+    states
 }
 
 /// Checks that `now` has everything that `then` had. It may have further fields.
