@@ -9,7 +9,7 @@ use pando_protocol::message::{Change, Found, Query};
 use pando_tests::cluster::{Cluster, Options, SOON, path, said};
 use pando_tests::overload::{talker, waiting};
 use pando_tests::programs;
-use pando_tests::wait::wait_until;
+use pando_tests::wait::{wait_until, wait_until_blocking};
 use tokio_util::sync::CancellationToken;
 
 use super::versions::{a_new_key_waits_for_upgrades_from, upgrade};
@@ -59,7 +59,10 @@ async fn both_command_lines_work_at_each_step_of_an_upgrade_under_old_and_new_le
                         .args(words)
                         .env("PANDO_ENDPOINTS", cluster.address(asked))
                         .env("PANDO_IDENTITY", cluster.folder().join("admin"));
-                    let (code, text) = said(&command.output().unwrap());
+                    // Under load a voter may be behind for a moment, and says so.
+                    let ask = || said(&command.output().unwrap());
+                    let (code, text) =
+                        wait_until_blocking("an answer", SOON, ask, |(_, text)| !text.contains(" is busy: "));
                     assert_eq!(code, Some(0), "{command:?} after {node}, led by {leader}: {text}");
                     text
                 };
