@@ -24,6 +24,8 @@ const DIAL_LIMIT: Duration = Duration::from_secs(2);
 const LINE_LIMIT: Duration = Duration::from_secs(10);
 /// If a followed node goes away, it is asked again after this time.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// A node that is up is asked again so many times if it has sent nothing. Under load a handshake can take too long.
+const RETRIES: u32 = 3;
 /// Bytes of lines from another node that make a block.
 const BLOCK_BYTES: usize = 64 << 10;
 
@@ -88,6 +90,7 @@ impl LogSource {
     /// Passes the lines on, and returns the name of the node if some are missing. A followed node that goes away is
     /// asked again until it is back. With `is_late` the stream has begun before this source.
     pub async fn run(mut self, mut is_late: bool) -> Option<NodeName> {
+        let mut retries = 0..RETRIES;
         loop {
             let request = self.progress.request(is_late);
             let follow = request.follow;
@@ -96,14 +99,17 @@ impl LogSource {
                 true => self.read_here(request).await.map_err(|error| SourceError::Unreadable(error.to_string())),
                 false => self.read_there(request).await,
             };
+            let is_silent = matches!(read, Err(SourceError::Lost)) && !self.has_answered;
+            if is_silent && !follow && self.nodes.is_up(&self.name) && retries.next().is_some() {
+                continue;
+            }
             if let Err(error) = &read {
                 self.warn(error, follow);
             }
             self.send().await;
             if !follow {
                 // Nobody expects the lines of a node that is down. Any other gap must not look like success.
-                let is_down =
-                    matches!(read, Err(SourceError::Lost)) && !self.has_answered && !self.nodes.is_up(&self.name);
+                let is_down = is_silent && !self.nodes.is_up(&self.name);
                 return (self.has_gap || (read.is_err() && !is_down)).then_some(self.name);
             }
             is_late = true;
