@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::appendix::Appendix;
-use crate::added::{Feature, Field, Kind};
+use crate::added::{Feature, Kind};
 
 mod appendix;
 mod reader;
@@ -122,14 +122,6 @@ pub fn encoded_length(value: &impl Serialize) -> Result<usize, CodecError> {
 /// The newest added field in `value` that must not be left out.
 pub fn newest_demand(value: &impl Serialize) -> Option<Feature> {
     writer::measure(value).ok()?.1
-}
-
-/// The added fields that a body sets.
-///
-/// # Errors
-/// [`CodecError`] if these bytes are no body.
-pub fn added_fields(body: &[u8]) -> Result<Vec<Field>, CodecError> {
-    Ok(Appendix::split(body)?.1.unread().collect())
 }
 
 /// The same body without its added fields, for a reader of version 1.
