@@ -56,9 +56,19 @@ fields! {
     84 LogLinePosition: Detail since 4, "the position of a log line";
     85 RedirectStderr: Demand since 4, "the spec key redirect_stderr";
 
-    // Input: 100 to 109.
+    // Health checks and notifications: 100 to 119.
 
-    // Placement: 110 to 119.
+    // Limits, users and secrets: 120 to 139.
+
+    // Rolling updates, dependencies and isolation: 140 to 179.
+
+    // Files: 180 to 189.
+
+    // Backups and upgrades: 190 to 199.
+
+    // Tokens and the HTTP API: 200 to 219.
+
+    // The web page: 220 to 229.
 }
 
 /// The command with which the leader records the version of a node.

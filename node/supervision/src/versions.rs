@@ -13,6 +13,8 @@ use crate::state::cluster::{Cluster, Node};
 pub const RULES_3: u32 = 3;
 /// The version that brought added fields, safer changes of specs and message ids that are never used twice.
 pub const RULES_4: u32 = 4;
+/// The version that brought backups, tokens, health checks, limits, rolling updates, dependencies and files.
+pub const RULES_5: u32 = 5;
 
 impl Cluster {
     /// Whether the cluster follows the rules of this version, or newer ones.
