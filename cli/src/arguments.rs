@@ -23,6 +23,7 @@ pub struct CommandLine {
 enum Verb {
     Dev(commands::dev::DevCommand),
     Certs(commands::certs::CertsCommand),
+    Token(commands::token::TokenCommand),
     Apply(commands::apply::ApplyCommand),
     Diff(commands::diff::DiffCommand),
     Delete(commands::delete::DeleteCommand),
@@ -61,6 +62,7 @@ impl CommandLine {
         match verb {
             Verb::Dev(verb) => verb.run(&target).await,
             Verb::Certs(verb) => verb.run(&target),
+            Verb::Token(verb) => verb.run(&target).await,
             Verb::Apply(verb) => verb.run(&target).await,
             Verb::Diff(verb) => verb.run(&target).await,
             Verb::Delete(verb) => verb.run(&target).await,

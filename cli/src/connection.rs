@@ -14,6 +14,7 @@ use pando_protocol::message::{
 };
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{Signal, TreeSpec};
+use pando_protocol::token::TokenRow;
 use pando_protocol::view::{ClusterRow, Explanation, HistoryRow, MemberRow, NodeRow, TreeRow};
 use tokio::time::{Instant, timeout};
 
@@ -214,6 +215,15 @@ impl Connection {
     pub async fn members(&self, freshness: Freshness) -> Result<Read<Vec<MemberRow>>, Failure> {
         self.read(Query::Members, freshness, |found| if let Found::Members(rows) = found { Some(rows) } else { None })
             .await
+    }
+
+    /// The tokens.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn tokens(&self, freshness: Freshness) -> Result<Read<Vec<TokenRow>>, Failure> {
+        let take = |found| if let Found::Tokens(rows) = found { Some(rows) } else { None };
+        self.read(Query::Tokens(None), freshness, take).await
     }
 
     /// What applying a spec would do.

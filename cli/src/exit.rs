@@ -126,6 +126,7 @@ impl From<Rejection> for Failure {
             | Rejection::WrongState { .. }
             | Rejection::WrongNodeState { .. }
             | Rejection::Forbidden { .. }
+            | Rejection::Token(_)
             | Rejection::TooLateToTell
             | Rejection::SessionOver(_)
             | Rejection::OutOfOrder { .. }

@@ -153,7 +153,7 @@ mod tests {
 
     fn event(number: u64) -> EventRow {
         let (kind, text) = (String::new(), String::new());
-        EventRow { number, cluster_time_ms: 0, at: 0, kind, path: None, node: None, text }
+        EventRow { number, cluster_time_ms: 0, at: 0, kind, path: None, node: None, text, by: None }
     }
 
     #[tokio::test]

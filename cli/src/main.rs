@@ -17,20 +17,19 @@ mod context;
 mod differences;
 mod exit;
 mod following;
-mod human;
 mod message_text;
 mod output;
 #[cfg(test)]
 mod scripted_node;
 mod stderr;
 mod terminal;
-mod timestamp;
 mod values;
 mod waiting;
 
 use std::process::ExitCode;
 
 use clap::Parser;
+use pando_protocol::{human, timestamp};
 
 use crate::arguments::CommandLine;
 use crate::exit::Failure;

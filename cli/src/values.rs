@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use pando_protocol::ids::{Path, TreeName};
+use pando_protocol::ids::TreeName;
+pub use pando_protocol::input::path;
 use pando_protocol::mail::Leftover;
 
 /// What happens to the messages of a mailbox that a change removes. Without a flag, the change is refused if there are
@@ -28,16 +29,6 @@ impl LeftoverFlags {
             Self { dead_letter: false, purge: false } => Leftover::Refuse,
         }
     }
-}
-
-/// Reads a path; the leading slash may be left out.
-///
-/// # Errors
-/// It is none.
-pub fn path(text: &str) -> Result<Path, String> {
-    let slashed = if text.starts_with('/') { text.to_owned() } else { format!("/{text}") };
-    let trimmed = slashed.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(&slashed);
-    trimmed.parse().map_err(|error: pando_protocol::ids::BadName| error.to_string())
 }
 
 /// Reads the name of a tree; the path of its root is one too.

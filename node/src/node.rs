@@ -132,6 +132,7 @@ fn serve_api(
         leases: keeper,
         memory: memory.clone(),
         reads: Default::default(),
+        writers: Default::default(),
     });
     if let Some((control, upkeep)) = control.zip(upkeep) {
         tasks.spawn(api.clone().keep_fresh(control, upkeep, stop.clone()));

@@ -329,7 +329,13 @@ mod tests {
     fn a_voter_tells_of_the_cluster_while_a_leader_confirms_it_and_of_faults_before_there_is_one() {
         simulated(async {
             let plane = Plane::start();
-            let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change: Change::Apply(tree()) };
+            let write = Write {
+                client: ClientId(1),
+                sequence: 1,
+                lowest_unanswered: 1,
+                change: Change::Apply(tree()),
+                by: None,
+            };
             plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
             let told = |leader: Option<&str>| {
                 let leader = leader.map(|name| name.parse().unwrap());

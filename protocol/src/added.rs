@@ -67,12 +67,18 @@ fields! {
     // Backups and upgrades: 190 to 199.
 
     // Tokens and the HTTP API: 200 to 219.
+    200 WriteAuthor: Detail since 5, "the author of a change";
+    201 EventAuthor: Detail since 5, "the author of a stored event";
+    202 EventRowAuthor: Detail since 5, "the author of an event";
 
     // The web page: 220 to 229.
 }
 
 /// The command with which the leader records the version of a node.
 pub const NODE_KNOWS: Feature = Feature { since: 4, name: "recording the version of a node" };
+
+/// The requests about tokens.
+pub const TOKENS: Feature = Feature { since: 5, name: "using tokens" };
 
 /// The feature that brought this kind of change. It is `None` if every version has it.
 pub fn of_change(change: &Change) -> Option<Feature> {
@@ -87,6 +93,7 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         | Change::RemoveNode(_)
         | Change::RemoveDeadNode(_)
         | Change::Quarantine(_) => return None,
+        Change::Token(_) => return Some(TOKENS),
         Change::Scale { .. } => (2, "scaling a pool"),
         Change::ApplyLeaving(..)
         | Change::DeleteLeaving(..)
@@ -120,6 +127,7 @@ pub fn of_observation(observation: &Observation) -> Option<Feature> {
 /// The feature that brought this kind of query. It is `None` if nodes of every version can be asked.
 fn of_query(query: &Query) -> Option<Feature> {
     let (since, name) = match query {
+        Query::Tokens(_) => return Some(TOKENS),
         Query::Roots => (3, "a summary of all trees"),
         Query::Messages { .. } | Query::Message { .. } => (4, "showing waiting messages"),
         _ => return None,

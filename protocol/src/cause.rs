@@ -90,6 +90,7 @@ pub enum OutOfMemory {
 /// The classes of causes, which say who pays (see `docs/design.md#endings-and-budgets`). Only ever appended to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum CauseClass {
     /// Exit with a code that the spec calls normal.
     Normal,
@@ -202,6 +203,7 @@ impl ExitKind {
 
 /// One level of why something ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct Cause {
     /// What ended: a child, or a supervisor that escalated.
     pub path: Path,
@@ -225,6 +227,7 @@ pub struct Cause {
 ///
 /// A list and not a nest of boxes, so that no bytes from outside can overflow the stack.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct CauseChain {
     /// Outermost first; never empty.
     pub levels: Vec<Cause>,

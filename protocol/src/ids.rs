@@ -69,6 +69,7 @@ macro_rules! name {
     ($type:ident, $what:literal) => {
         #[doc = $what]
         #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[cfg_attr(feature = "json", derive(utoipa::ToSchema), schema(value_type = String, pattern = "^[a-z0-9-]{1,63}$"))]
         pub struct $type(Arc<str>);
         written_as_text!($type);
 
@@ -95,6 +96,7 @@ macro_rules! name {
 
 name!(NodeName, "The configured name of a node: `n1`. It stands in the node's certificate.");
 name!(TreeName, "The name of a tree: `shop`. Its root supervisor is `/shop`.");
+name!(TokenName, "The name of a token: `ci`.");
 name!(ChildId, "The name of a child under its supervisor: `web`.");
 
 impl ChildId {
@@ -106,6 +108,7 @@ impl ChildId {
 
 /// The place of a supervisor or child in a tree: `/shop/ingest/connection`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema), schema(value_type = String, pattern = "^(/[a-z0-9-]{1,63})+$"))]
 pub struct Path(Arc<str>);
 written_as_text!(Path);
 
@@ -180,6 +183,7 @@ macro_rules! number {
     ($type:ident, $prefix:literal, $what:literal) => {
         #[doc = $what]
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
+        #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
         pub struct $type(pub u64);
 
         impl fmt::Display for $type {

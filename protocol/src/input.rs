@@ -4,6 +4,9 @@ use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use crate::ids::{BadName, Path};
+use crate::spec::Signal;
+
 /// Reads the `host:port` at which a node is reached. It does not resolve the host.
 ///
 /// # Errors
@@ -43,6 +46,27 @@ fn is_host_name(host: &str) -> bool {
         |label: &str| !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
     let is_mistyped_ip = host.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     !is_mistyped_ip && host.strip_suffix('.').unwrap_or(host).split('.').all(is_label)
+}
+
+/// Reads a path; the leading slash may be left out.
+///
+/// # Errors
+/// It is none.
+pub fn path(text: &str) -> Result<Path, String> {
+    let slashed = if text.starts_with('/') { text.to_owned() } else { format!("/{text}") };
+    let trimmed = slashed.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(&slashed);
+    trimmed.parse().map_err(|error: BadName| error.to_string())
+}
+
+/// Reads the name or number of a signal.
+///
+/// # Errors
+/// No signal has it. The error lists the names.
+pub fn signal(text: &str) -> Result<Signal, String> {
+    Signal::named(text).ok_or_else(|| {
+        let names: Vec<&str> = Signal::names().collect();
+        format!("{text:?} is not a signal: expected a number from 1 to 64 or one of {}", names.join(", "))
+    })
 }
 
 /// Reads the path of a folder on this machine that may have to be created.

@@ -17,8 +17,11 @@ pub mod client;
 pub mod codec;
 #[cfg(any(test, feature = "golden"))]
 pub mod golden;
+pub mod human;
 pub mod ids;
 pub mod input;
+#[cfg(feature = "json")]
+pub mod json;
 pub mod logs;
 pub mod mail;
 pub mod message;
@@ -30,6 +33,8 @@ pub mod session;
 pub mod spec;
 #[cfg(feature = "spec-files")]
 pub mod spec_file;
+pub mod timestamp;
+pub mod token;
 pub mod view;
 #[cfg(feature = "worker")]
 pub mod worker;

@@ -179,6 +179,7 @@ pub struct Sent {
 
 /// The states of earlier messages whose ids were sent again.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct Duplicates {
     /// How many wait for a worker.
     pub waiting: u64,
@@ -226,6 +227,7 @@ pub struct Letters {
 /// Why a message is a dead letter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum DeathKind {
     /// It was charged with as many attempts as its mailbox allows.
     Attempts,
@@ -352,6 +354,7 @@ pub struct Readiness {
 
 /// A mailbox, in `pando mailbox`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct MailboxRow {
     /// The worker or pool that it belongs to.
     pub path: Path,
@@ -403,6 +406,7 @@ pub struct MailboxRow {
 
 /// One worker of a mailbox.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct WorkerRow {
     /// The worker.
     pub path: Path,
@@ -424,6 +428,7 @@ pub struct WorkerRow {
 
 /// A message that waits or is in flight, in `pando mailbox`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct MessageRow {
     /// Its id.
     pub id: String,
@@ -440,6 +445,7 @@ pub struct MessageRow {
     /// When it was enqueued, in milliseconds since the Unix epoch.
     pub enqueued: u64,
     /// Its headers, if whole messages were requested.
+    #[cfg_attr(feature = "json", schema(value_type = BTreeMap<String, String>))]
     pub headers: Headers,
     /// Its payload as text. Only the beginning, unless whole messages were requested.
     pub payload: String,
@@ -456,6 +462,7 @@ pub struct MessageRow {
 /// Where a message is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum MessageState {
     /// It waits for a worker.
     Waiting,
@@ -467,6 +474,7 @@ pub enum MessageState {
 
 /// A dead letter, in `pando dead-letters`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct DeadLetterRow {
     /// Its id.
     pub id: String,
@@ -485,6 +493,7 @@ pub struct DeadLetterRow {
     /// When it was enqueued, in milliseconds since the Unix epoch.
     pub enqueued: u64,
     /// Its headers.
+    #[cfg_attr(feature = "json", schema(value_type = BTreeMap<String, String>))]
     pub headers: Headers,
     /// Its payload as text; empty in a list that was asked for without payloads.
     pub payload: String,
@@ -500,6 +509,7 @@ pub struct DeadLetterRow {
 
 /// One attempt at a message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct AttemptRow {
     /// The life it belongs to.
     pub life: u32,
@@ -530,6 +540,7 @@ pub struct AttemptRow {
 /// How an attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum AttemptEnd {
     /// The worker's run ended while it worked on it.
     Crashed,

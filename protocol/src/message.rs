@@ -5,6 +5,7 @@
 //! A client opens one stream for each request: one [`Call`] frame, then one [`Answer`], in parts if it is long. [`Call::Events`] and
 //! [`Call::Logs`] answer with many frames, until the stream is finished.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,7 @@ use crate::logs::{LogPosition, LogPositions, LogReadOptions};
 use crate::mail::{DeadLetterRow, Leftover, Letters, MailboxRow, MessageRow, NewMessage, Payload, Sent};
 use crate::rejection::Rejection;
 use crate::spec::{Signal, TreeSpec};
+use crate::token::{TokenChange, TokenHash, TokenRow};
 use crate::view::{ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, TreeRow, Verdict};
 
 /// The current version of the protocol, as the ALPN of a connection.
@@ -169,6 +171,11 @@ impl Call {
         }
     }
 
+    /// Whether the call is answered with [`Item`]s.
+    pub fn is_stream(&self) -> bool {
+        matches!(self, Self::Events { .. } | Self::Logs { .. })
+    }
+
     /// Whether the call does more than read. If its answer is lost, its outcome is unknown.
     pub fn has_effect(&self) -> bool {
         !matches!(self, Self::Read { .. } | Self::Events { .. } | Self::Logs { .. })
@@ -207,6 +214,9 @@ pub struct Write {
     pub lowest_unanswered: u64,
     /// What to change.
     pub change: Change,
+    /// The author, for events. The node that the client asks fills it in.
+    #[serde(default, with = "added::WriteAuthor")]
+    pub by: Option<Arc<str>>,
 }
 
 /// What can be changed.
@@ -283,6 +293,8 @@ pub enum Change {
         /// Their ids; at most 1,000.
         ids: Vec<String>,
     },
+    /// Creates or revokes a token.
+    Token(TokenChange),
 }
 
 /// What a change did.
@@ -330,6 +342,7 @@ impl Difference {
 /// What a spec does to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum DifferenceKind {
     /// It is new.
     Added,
@@ -427,6 +440,8 @@ pub enum Query {
         /// Its id.
         id: String,
     },
+    /// All tokens, or the one with this hash: [`Found::Tokens`].
+    Tokens(Option<TokenHash>),
 }
 
 /// The answer to a [`Call`] with one answer.
@@ -466,6 +481,7 @@ pub enum Reply {
 
 /// How fresh an answer is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct ViewAge {
     /// The node whose state answered.
     pub answered_by: NodeName,
@@ -510,6 +526,8 @@ pub enum Found {
     Asked(Asked),
     /// Messages in order of number.
     Messages(Vec<MessageRow>),
+    /// Tokens in order of name.
+    Tokens(Vec<TokenRow>),
 }
 
 /// What became of a message whose sender waits for a reply.
@@ -538,6 +556,7 @@ pub enum Asked {
 
 /// Whether what a spec asks for is there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct Settled {
     /// Whether everything at and below the path that should run is ready.
     pub whole: bool,

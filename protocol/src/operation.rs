@@ -7,6 +7,7 @@ use crate::ids::{NodeName, Path, TreeName};
 use crate::mail::{Leftover, Letters, NewMessage};
 use crate::message::Change;
 use crate::spec::TreeSpec;
+use crate::token::TokenChange;
 
 /// A [`Change`] with one variant for each operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +24,7 @@ pub enum Operation<'a> {
     Undrain(&'a NodeName),
     RemoveNode { node: &'a NodeName, is_dead: bool },
     Send { to: &'a Path, messages: &'a [NewMessage], asks: Option<&'a NodeName> },
+    Token(&'a TokenChange),
     Pause(&'a Path),
     Resume(&'a Path),
     Redrive { from: &'a Path, letters: &'a Letters, rate: Option<u32> },
@@ -64,6 +66,7 @@ impl Change {
             Self::Drain(node) => Operation::Drain(node),
             Self::Undrain(node) => Operation::Undrain(node),
             Self::Send { to, messages, asks } => Operation::Send { to, messages, asks: asks.as_ref() },
+            Self::Token(change) => Operation::Token(change),
             Self::Pause(path) => Operation::Pause(path),
             Self::Resume(path) => Operation::Resume(path),
             Self::Redrive { from, letters, rate } => Operation::Redrive { from, letters, rate: *rate },

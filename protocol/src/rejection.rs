@@ -188,6 +188,9 @@ pub enum Rejection {
         /// What the node is short of.
         why: String,
     },
+    /// A refusal about a token. Only requests about tokens or with a token get it.
+    #[error(transparent)]
+    Token(#[from] crate::token::TokenRefusal),
 }
 
 fn did_you_mean(path: &Option<Path>) -> String {

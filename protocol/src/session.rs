@@ -61,6 +61,7 @@ pub enum RunnerWord {
 
 /// The program that a node runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct Build {
     /// The version of the package and the id of the executable, as `pando-node --version` prints them.
     pub name: String,
@@ -95,6 +96,7 @@ pub struct SessionRequest {
 /// What a node is in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum NodeRole {
     /// Takes part in Raft and runs children.
     Voter,

@@ -10,6 +10,7 @@ use crate::session::NodeRole;
 /// What a member is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum Kind {
     /// An inner node.
     Supervisor,
@@ -20,6 +21,7 @@ pub enum Kind {
 /// What a member does now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum State {
     /// Waits for a node with room.
     Waiting,
@@ -46,6 +48,7 @@ pub enum State {
 /// The verdict on a member. New ones are appended: which matters more is not told by their order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum Verdict {
     /// The tree has failed and waits for an operator.
     Failed,
@@ -70,6 +73,7 @@ pub enum Verdict {
 
 /// One member in `pando tree`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct TreeRow {
     /// Where it stands.
     pub path: Path,
@@ -103,6 +107,7 @@ pub struct TreeRow {
 
 /// What stands in a mailbox, in `pando tree`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct MailboxDepth {
     /// Messages to be handed out, those in a delay or waiting for a verdict included.
     pub waiting: u64,
@@ -114,6 +119,7 @@ pub struct MailboxDepth {
 
 /// Equal endings of a member, folded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct HistoryRow {
     /// The last run that ended so.
     pub incarnation: Option<Incarnation>,
@@ -141,6 +147,7 @@ pub struct HistoryRow {
 
 /// A cause, for people and JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct CauseRow {
     /// What ended.
     pub path: Path,
@@ -172,6 +179,7 @@ impl From<&Cause> for CauseRow {
 
 /// Why a member is as it is, and what happens next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct Explanation {
     /// The member as in `tree`.
     pub row: TreeRow,
@@ -196,6 +204,7 @@ pub struct Explanation {
 
 /// A node's failure to start a program. Children that failed there for the same reason share one row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct StartFailure {
     /// The node.
     pub node: NodeName,
@@ -213,6 +222,7 @@ pub struct StartFailure {
 
 /// One node in `pando node ls`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct NodeRow {
     /// Its name.
     pub name: NodeName,
@@ -247,6 +257,7 @@ pub struct NodeRow {
 /// Whether a node has a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum NodeState {
     /// It has.
     Up,
@@ -287,6 +298,7 @@ pub struct ClusterRow {
 
 /// The build of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct BuildRow {
     /// The node.
     pub node: NodeName,
@@ -309,6 +321,7 @@ pub struct VoterRow {
 
 /// One that takes part in Raft.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct MemberRow {
     /// Its name.
     pub name: NodeName,
@@ -327,6 +340,7 @@ pub struct MemberRow {
 /// What a member is in Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum MemberRole {
     /// Holds the log and counts for majorities.
     Voter,
@@ -351,4 +365,14 @@ pub struct EventRow {
     pub node: Option<NodeName>,
     /// The story in a sentence.
     pub text: String,
+    /// Who made the request that caused it: the name in a certificate, or `token NAME`.
+    #[serde(default, with = "added::EventRowAuthor")]
+    pub by: Option<String>,
+}
+
+impl EventRow {
+    /// The text, followed by the author if there is one.
+    pub fn sentence(&self) -> String {
+        self.by.as_ref().map_or_else(|| self.text.clone(), |by| format!("{} (by {by})", self.text))
+    }
 }

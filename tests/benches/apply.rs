@@ -281,7 +281,7 @@ impl Bed {
     }
 
     fn write(&self, change: Change) -> Command {
-        Command::Write(Write { client: ClientId(self.commands), sequence: 1, lowest_unanswered: 1, change })
+        Command::Write(Write { client: ClientId(self.commands), sequence: 1, lowest_unanswered: 1, change, by: None })
     }
 
     fn request(&self, node: &str) -> Command {

@@ -41,8 +41,13 @@ async fn a_retry_applies_once_when_the_reply_is_lost_and_the_leader_killed_befor
     };
     through_relay.call(nodes, SOON).await.expect("the relay lets all through at first");
     relay.swallow_replies(true);
-    let write =
-        Write { client: ClientId(0x5eed), sequence: 1, lowest_unanswered: 1, change: Change::Restart(path("/t/a")) };
+    let write = Write {
+        client: ClientId(0x5eed),
+        sequence: 1,
+        lowest_unanswered: 1,
+        change: Change::Restart(path("/t/a")),
+        by: None,
+    };
     let restarts_asked = async |cluster: &Cluster| {
         let events = cluster.events().await;
         events.iter().filter(|event| event.kind == "member_restarted").count()

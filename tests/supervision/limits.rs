@@ -187,7 +187,7 @@ fn replies_that_a_mailbox_remembers() {
 fn clients_and_their_replies_that_a_cluster_remembers() {
     let write = |client: usize, sequence: usize| {
         let (client, change) = (ClientId(client as u128), Change::Undrain("n1".parse().expect("a name")));
-        Command::Write(Write { client, sequence: sequence as u64, lowest_unanswered: 1, change })
+        Command::Write(Write { client, sequence: sequence as u64, lowest_unanswered: 1, change, by: None })
     };
     let mut load = Load::new(&[1]);
     (1..=REPLIES_KEPT).for_each(|sequence| load.step(write(0, sequence)));

@@ -28,8 +28,13 @@ fn of(payload: Vec<u8>) -> Change {
 fn below_their_rules_mailboxes_and_pools_are_refused() {
     let story = Story::new(&["n1"], 1, |_| {});
     let mut old = Cluster::default();
-    let write =
-        Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change: Change::Apply(story.sim.spec()) };
+    let write = Write {
+        client: ClientId(1),
+        sequence: 1,
+        lowest_unanswered: 1,
+        change: Change::Apply(story.sim.spec()),
+        by: None,
+    };
     let applied = apply(&mut old, Stamp { at: Duration::ZERO, wall: 0 }, Command::Write(write));
     assert!(matches!(applied.outcome, Err(Rejection::RulesTooOld { needed: 2, current: 1, .. })), "{applied:?}");
 }
@@ -497,7 +502,7 @@ fn what_one_client_was_answered_stays_small_however_many_messages_were_known() {
     let mut send = |sequence| {
         let change = Change::Send { to: at(), messages: messages.clone(), asks: None };
         let (client, lowest_unanswered) = (ClientId(77), 1);
-        let write = Write { client, sequence, lowest_unanswered, change };
+        let write = Write { client, sequence, lowest_unanswered, change, by: None };
         apply(&mut cluster, stamp, Command::Write(write)).outcome
     };
     send(1).expect("they are new");

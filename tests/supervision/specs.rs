@@ -305,7 +305,7 @@ fn what_an_apply_changed_fits_into_a_frame_however_long_its_paths_are() {
     let mut cluster = Cluster::default();
     let mut apply_anew = |sequence, spec: &TreeSpec| {
         let (client, lowest_unanswered, change) = (ClientId(1), sequence, Change::Apply(spec.clone()));
-        let write = Write { client, sequence, lowest_unanswered, change };
+        let write = Write { client, sequence, lowest_unanswered, change, by: None };
         match apply(&mut cluster, Stamp { at: Duration::ZERO, wall: 0 }, Command::Write(write)).outcome {
             Ok(Done::Changed(changed)) => changed,
             other => panic!("{other:?}"),

@@ -63,6 +63,9 @@ pub fn compare(golden: &mut Golden) {
         line(63, |of: Sent| of.duplicates, Duplicates { waiting: 1, in_flight: 2, done: 3, dead: 4 }),
         line(64, |of: Exit| of.refused_line, Some(text())),
         line(85, |of: ProcessSpec| of.redirect_stderr, true),
+        line(200, |of: pando_protocol::message::Write| of.by, Some(text().into())),
+        line(201, |of: pando_supervision::Event| of.by, Some(text().into())),
+        line(202, |of: pando_protocol::view::EventRow| of.by, Some(text())),
     ];
     golden.bytes("added", &lines);
 }

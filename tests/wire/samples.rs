@@ -18,6 +18,8 @@ mod sessions;
 mod specs;
 #[path = "samples/state.rs"]
 pub mod state;
+#[path = "samples/tokens.rs"]
+mod tokens;
 
 pub use elements::{Elements, variables};
 pub use entries::{batches, outcomes};

@@ -4,9 +4,8 @@ mod members;
 
 use clap::{Args, Subcommand};
 use pando_protocol::ids::NodeName;
-use pando_protocol::message::ViewAge;
+use pando_protocol::json::ClusterStatusJson;
 use pando_protocol::view::{BuildRow, ClusterRow, VoterRow};
-use serde::{Serialize, Serializer};
 
 use crate::connection::{Read, Reading, with};
 use crate::context::Target;
@@ -38,56 +37,6 @@ enum ClusterVerb {
     Members(members::MembersCommand),
 }
 
-/// The cluster and the age of the view, for programs.
-#[derive(Debug, Serialize)]
-struct ClusterStatus<'a> {
-    #[serde(flatten, serialize_with = "for_programs")]
-    cluster: ClusterRow,
-    view: &'a ViewAge,
-}
-
-/// Writes the cluster as programs read it.
-///
-/// # Errors
-/// Those of the serializer.
-pub fn for_programs<S: Serializer>(cluster: &ClusterRow, serializer: S) -> Result<S::Ok, S::Error> {
-    #[derive(Serialize)]
-    struct ClusterJson<'a> {
-        cluster: &'a str,
-        leader: Option<&'a NodeName>,
-        term: u64,
-        applied: u64,
-        cluster_time_ms: u64,
-        voters: Vec<VoterJson<'a>>,
-        rules: Option<u32>,
-        builds: &'a [BuildRow],
-    }
-    #[derive(Serialize)]
-    struct VoterJson<'a> {
-        name: &'a NodeName,
-        /// A text: random ids of 64 bits lie beyond what many readers of JSON keep exactly (2^53).
-        raft_id: String,
-        address: &'a str,
-        lag: Option<u64>,
-    }
-    fn voter(row: &VoterRow) -> VoterJson<'_> {
-        let VoterRow { name, raft_id, address, lag } = row;
-        VoterJson { name, raft_id: raft_id.to_string(), address, lag: *lag }
-    }
-    let ClusterRow { cluster, leader, term, applied, cluster_time_ms, voters, rules, builds } = cluster;
-    ClusterJson {
-        cluster,
-        leader: leader.as_ref(),
-        term: *term,
-        applied: *applied,
-        cluster_time_ms: *cluster_time_ms,
-        voters: voters.iter().map(voter).collect(),
-        rules: *rules,
-        builds,
-    }
-    .serialize(serializer)
-}
-
 impl ClusterCommand {
     /// Does what was asked of the voters.
     ///
@@ -109,7 +58,7 @@ async fn status(target: &Target, reading: Reading) -> Result<(), Failure> {
     let read = with(target, async |connection| connection.cluster(reading.freshness()).await).await?;
     match reading.output {
         Format::Table => output::emit(&render(&read, output::wants_colour()))?,
-        Format::Json => output::emit_json(&ClusterStatus { cluster: read.value.clone(), view: &read.view })?,
+        Format::Json => output::emit_json(&ClusterStatusJson { cluster: read.value.into(), view: read.view.clone() })?,
     }
     reading.judge(&read.view)
 }
@@ -156,6 +105,7 @@ fn cells(voter: &VoterRow, leader: Option<&NodeName>) -> [Cell; 4] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use pando_protocol::message::ViewAge;
 
     fn read(confirmed: bool) -> Read<ClusterRow> {
         let voter = |name: &str, lag| VoterRow {
@@ -196,7 +146,8 @@ n3     unknown  127.0.0.1:7601  18446744073709551615
     #[test]
     fn programs_find_leader_voters_and_the_age_of_the_view() {
         let read = read(true);
-        let json = serde_json::to_value(ClusterStatus { cluster: read.value.clone(), view: &read.view }).unwrap();
+        let json =
+            serde_json::to_value(ClusterStatusJson { cluster: read.value.into(), view: read.view.clone() }).unwrap();
         assert_eq!((&json["leader"], &json["voters"][1]["lag"]), (&"n1".into(), &4.into()));
         assert_eq!(json["voters"][0]["raft_id"], "18446744073709551615", "exact for every reader");
         assert_eq!((&json["view"]["age_ms"], &json["view"]["answered_by"]), (&4_200.into(), &"n2".into()));

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use pando_protocol::ids::Path;
-use pando_protocol::message::Difference;
+use pando_protocol::json::DifferenceJson;
 
 use crate::commands::apply::read_spec;
 use crate::connection::{Reading, with};
@@ -33,17 +33,8 @@ impl DiffCommand {
         let read = with(target, async |connection| connection.diff(spec, self.reading.freshness()).await).await?;
         match self.reading.output {
             Format::Table => output::emit(&differences::render(&read.value, &same, output::wants_colour()))?,
-            Format::Json => output::emit_json(&read.value.iter().map(as_json).collect::<Vec<_>>())?,
+            Format::Json => output::emit_json(&read.value.into_iter().map(DifferenceJson::from).collect::<Vec<_>>())?,
         }
         self.reading.judge(&read.view)
     }
-}
-
-/// A difference has the field `waits_for` only if the member waits.
-fn as_json(Difference { path, what, keys, waits_for }: &Difference) -> serde_json::Value {
-    let mut json = serde_json::json!({ "path": path, "what": what, "keys": keys });
-    if let Some(awaited) = waits_for {
-        json["waits_for"] = awaited.as_str().into();
-    }
-    json
 }

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use clap::Args;
+use pando_protocol::json::EventJson;
 use pando_protocol::message::{Call, Item};
 use pando_protocol::safe_text::one_line;
 use pando_protocol::view::EventRow;
@@ -43,7 +44,7 @@ impl EventsCommand {
                 last.set(row.number);
                 match output {
                     Format::Table => Ok(line(&row, colour)),
-                    Format::Json => output::json_line(&row),
+                    Format::Json => output::json_line(&EventJson::from(row)),
                 }
             })
             .await
@@ -59,7 +60,7 @@ fn event_number(text: &str) -> Result<u64, String> {
 fn line(row: &EventRow, colour: bool) -> String {
     let number = Style::Dim.paint(&format!("{:>6}", row.number), colour);
     let time = Style::Dim.paint(&timestamp::full(row.at), colour);
-    format!("{number}  {time}  {kind:<18}  {text}\n", kind = row.kind, text = one_line(&row.text))
+    format!("{number}  {time}  {kind:<18}  {text}\n", kind = row.kind, text = one_line(&row.sentence()))
 }
 
 #[cfg(test)]
@@ -70,6 +71,7 @@ mod tests {
     fn an_event_is_one_line() {
         let row = EventRow {
             number: 12,
+            by: None,
             cluster_time_ms: 900,
             at: 1_796_040_184_120,
             kind: "node_lost".into(),

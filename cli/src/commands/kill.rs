@@ -16,7 +16,7 @@ pub struct KillCommand {
     #[arg(value_parser = values::path)]
     path: Path,
     /// Name or number of the signal
-    #[arg(default_value = "SIGKILL", value_parser = signal)]
+    #[arg(default_value = "SIGKILL", value_parser = pando_protocol::input::signal)]
     signal: Signal,
 }
 
@@ -33,11 +33,4 @@ impl KillCommand {
             killed.incarnation, killed.node, killed.pid
         ))
     }
-}
-
-fn signal(text: &str) -> Result<Signal, String> {
-    Signal::named(text).ok_or_else(|| {
-        let names: Vec<&str> = Signal::names().collect();
-        format!("{text:?} is not a signal: expected a number from 1 to 64 or one of {}", names.join(", "))
-    })
 }

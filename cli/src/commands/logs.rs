@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use clap::Args;
 use pando_protocol::ids::Path;
+use pando_protocol::json::LogJson;
 use pando_protocol::logs::{CONTINUES_MARK, LogProgress, LogReadOptions, LogRequest};
 use pando_protocol::message::{Item, LogLine};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::safe_text;
-use serde::Serialize;
 
 use crate::connection::with;
 use crate::context::Target;
@@ -37,7 +37,7 @@ pub struct LogsCommand {
     #[arg(long, value_name = "N", value_parser = lines)]
     tail: Option<u32>,
     /// Show only lines since this time: an age such as 10m, or a time in UTC such as 14:30 or 2026-12-24T14:30:00Z
-    #[arg(long, value_name = "TIME", value_parser = since)]
+    #[arg(long, value_name = "TIME", value_parser = timestamp::since)]
     since: Option<Duration>,
     /// Show the time of each line, also in a pipe or a file
     #[arg(long, short, alias = "timestamps", overrides_with = "no_times")]
@@ -48,20 +48,6 @@ pub struct LogsCommand {
     /// How data is shown; JSON is one object per line
     #[arg(long, value_enum, default_value_t)]
     output: Format,
-}
-
-/// A line, for programs.
-#[derive(Debug, Serialize)]
-struct LogRow {
-    node: String,
-    incarnation: u64,
-    /// Milliseconds since the Unix epoch.
-    at: u64,
-    stream: &'static str,
-    line: String,
-    path: Path,
-    /// Whether the rest of the line follows in a later row.
-    continues: bool,
 }
 
 impl LogsCommand {
@@ -85,7 +71,7 @@ impl LogsCommand {
             for item in new.drain(..) {
                 match (item, output) {
                     (Item::Log(line), Format::Table) => text += &layout.text(&line),
-                    (Item::Log(line), Format::Json) => text += &output::json_line(&row(line, &path))?,
+                    (Item::Log(line), Format::Json) => text += &output::json_line(&LogJson::new(line, &path))?,
                     (Item::Note(note), _) => stderr::say(format_args!("pando: {note}")),
                     (Item::LogStart { .. } | Item::Event(_) | Item::Failed(_), _) => {}
                 }
@@ -106,13 +92,6 @@ impl LogsCommand {
 pub fn progress(path: Path, tail: u32, follow: bool, since: Option<Duration>) -> LogProgress {
     let options = LogReadOptions { since, recursive: true, resume: None };
     LogProgress::new(LogRequest { path, tail, follow, options }, Duration::from_millis(human::now()))
-}
-
-fn since(text: &str) -> Result<Duration, String> {
-    let now = human::now();
-    let by_age = human::parse_duration(text).ok().map(|age| Duration::from_millis(now).saturating_sub(age));
-    let expected = "expected an age such as 10m or 2h, or a time such as 14:30, 2026-12-24 or 2026-12-24T14:30:00Z";
-    timestamp::parse(text, now).map(Duration::from_millis).or(by_age).ok_or_else(|| expected.into())
 }
 
 fn lines(text: &str) -> Result<u32, String> {
@@ -142,12 +121,6 @@ impl LogLayout {
     }
 }
 
-fn row(line: LogLine, asked: &Path) -> LogRow {
-    let LogLine { node, incarnation, at, is_stderr, line, path, continues, position: _ } = line;
-    let (stream, path) = (if is_stderr { "stderr" } else { "stdout" }, path.unwrap_or_else(|| asked.clone()));
-    LogRow { node: node.to_string(), incarnation: incarnation.0, at: millis(at), stream, line, path, continues }
-}
-
 fn millis(at: Duration) -> u64 {
     u64::try_from(at.as_millis()).unwrap_or(u64::MAX)
 }
@@ -173,7 +146,7 @@ mod tests {
         };
         assert_eq!(LogLayout::default().text(&line(false)), "n2 7 | connected\n");
         assert_eq!(LogLayout::default().text(&line(true)), "n2 7 ! connected\n");
-        let json = serde_json::to_string(&row(line(true), &"/t/a".parse().unwrap())).unwrap();
+        let json = serde_json::to_string(&LogJson::new(line(true), &"/t/a".parse().unwrap())).unwrap();
         assert_eq!(
             json,
             r#"{"node":"n2","incarnation":7,"at":1500,"stream":"stderr","line":"connected","path":"/t/a","continues":false}"#

@@ -14,8 +14,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use pando_protocol::ids::Path;
+use pando_protocol::json::SentJson;
 use pando_protocol::mail::{Duplicates, NewMessage, Sent};
-use serde::Serialize;
 
 use self::lines::LineReader;
 use self::what::Labels;
@@ -59,21 +59,6 @@ pub struct SendCommand {
     output: Format,
 }
 
-/// What was sent, for programs.
-#[derive(Debug, Serialize)]
-struct SentJson<'a> {
-    path: &'a Path,
-    /// The id of the message; `null` for lines.
-    id: Option<String>,
-    /// How many are new.
-    accepted: u64,
-    /// How many were known by their ids already, and were not sent again.
-    known: u64,
-    /// The states of the known messages. It is left out if there are none.
-    #[serde(skip_serializing_if = "is_empty")]
-    known_as: Duplicates,
-}
-
 impl SendCommand {
     /// Sends.
     ///
@@ -90,7 +75,7 @@ impl SendCommand {
         match output {
             Format::Table => output::emit(&taken.describe(&path)),
             Format::Json => {
-                output::emit_json(&SentJson { path: &path, id: None, accepted, known, known_as: taken.duplicates })
+                output::emit_json(&SentJson { path, id: None, accepted, known, known_as: taken.duplicates })
             }
         }
     }
@@ -99,7 +84,7 @@ impl SendCommand {
 async fn send_one(target: &Target, path: &Path, message: NewMessage, format: Format) -> Result<(), Failure> {
     let given = message.id.clone();
     let sent = with(target, async |connection| connection.send_one(path, message, false, CALL_LIMIT).await).await?;
-    let Sent { first, accepted, known, duplicates } = sent;
+    let Sent { first, accepted, duplicates, .. } = sent;
     let id = given.map_or_else(|| format!("#{first}"), |id| id.to_string());
     match format {
         Format::Table if accepted == 0 => output::emit(&format!(
@@ -107,18 +92,8 @@ async fn send_one(target: &Target, path: &Path, message: NewMessage, format: For
             state_of(duplicates)
         )),
         Format::Table => output::emit(&format!("message {id} is in the mailbox of {path}\n")),
-        Format::Json => output::emit_json(&SentJson {
-            path,
-            id: Some(id),
-            accepted,
-            known: known.len() as u64,
-            known_as: duplicates,
-        }),
+        Format::Json => output::emit_json(&SentJson::new(path.clone(), Some(id), &sent)),
     }
-}
-
-fn is_empty(duplicates: &Duplicates) -> bool {
-    *duplicates == Duplicates::default()
 }
 
 /// What has become of the one earlier message with the same id. An older cluster does not say.

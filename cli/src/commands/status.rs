@@ -1,9 +1,9 @@
 //! `pando status`: the cluster in a glance.
 
 use clap::Args;
-use pando_protocol::message::{Freshness, ViewAge};
-use pando_protocol::view::{ClusterRow, NodeRow, NodeState, TreeRow};
-use serde::Serialize;
+use pando_protocol::json::{StatusJson, weakest};
+use pando_protocol::message::Freshness;
+use pando_protocol::view::{NodeState, TreeRow};
 
 use crate::commands::tree::{state_name, verdict_name};
 use crate::connection::{Reading, with};
@@ -19,18 +19,6 @@ pub struct StatusCommand {
     reading: Reading,
 }
 
-/// All that is shown, for programs as well.
-#[derive(Debug, Serialize)]
-struct Glance {
-    #[serde(flatten, serialize_with = "commands::cluster::for_programs")]
-    cluster: ClusterRow,
-    nodes: Vec<NodeRow>,
-    /// The roots only.
-    trees: Vec<TreeRow>,
-    /// The age of the oldest of the three answers.
-    view: ViewAge,
-}
-
 impl StatusCommand {
     /// Shows it.
     ///
@@ -44,7 +32,7 @@ impl StatusCommand {
             let freshness = if cluster.view.confirmed { freshness } else { Freshness::Stale };
             let (nodes, trees) = tokio::try_join!(connection.nodes(freshness), connection.roots(freshness))?;
             let view = weakest([cluster.view, nodes.view, trees.view]);
-            Ok(Glance { cluster: cluster.value, nodes: nodes.value, trees: trees.value, view })
+            Ok(StatusJson { cluster: cluster.value.into(), nodes: nodes.value, trees: trees.value, view })
         })
         .await?;
         match self.reading.output {
@@ -55,14 +43,8 @@ impl StatusCommand {
     }
 }
 
-/// The view that can be trusted least: unconfirmed before confirmed, then the oldest.
-fn weakest([first, second, third]: [ViewAge; 3]) -> ViewAge {
-    let trust = |view: &ViewAge| (view.confirmed, std::cmp::Reverse(view.age_ms));
-    [second, third].into_iter().fold(first, |weakest, view| if trust(&view) < trust(&weakest) { view } else { weakest })
-}
-
-fn render(glance: &Glance, colour: bool) -> String {
-    let Glance { cluster, nodes, trees, view } = glance;
+fn render(glance: &StatusJson, colour: bool) -> String {
+    let StatusJson { cluster, nodes, trees, view } = glance;
     let up = nodes
         .iter()
         .filter(|node| !matches!(node.state, NodeState::Down | NodeState::Leaving | NodeState::Unreachable))
@@ -105,7 +87,8 @@ fn trees_table(trees: &[TreeRow], colour: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pando_protocol::view::{Kind, State, Verdict};
+    use pando_protocol::message::ViewAge;
+    use pando_protocol::view::{ClusterRow, Kind, State, Verdict};
 
     use super::*;
     use crate::commands::tree::tests::row;
@@ -129,7 +112,7 @@ mod tests {
             voters: Vec::new(),
         };
         let trees = vec![failed, row("/shop", Kind::Supervisor)];
-        let glance = Glance { cluster, nodes: Vec::new(), trees, view: view(true, 0) };
+        let glance = StatusJson { cluster: cluster.into(), nodes: Vec::new(), trees, view: view(true, 0) };
         let expected = "\
 cluster grove: leader n2, 0 of 0 nodes up, 2 trees
 
@@ -140,7 +123,7 @@ TREE     VERDICT  STATE    READY   RESTARTS
 no node has joined yet
 ";
         assert_eq!(render(&glance, false), expected);
-        let stale = render(&Glance { view: view(false, 12_000), ..glance }, false);
+        let stale = render(&StatusJson { view: view(false, 12_000), ..glance }, false);
         assert!(
             stale.starts_with("cluster grove: leader n2, 0 of 0 nodes up, 2 trees; view of n1, 12 s old\n"),
             "{stale}"

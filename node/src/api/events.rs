@@ -4,10 +4,9 @@ use pando_protocol::message::Item;
 use pando_supervision::{Cluster, report};
 
 use super::NodeApi;
-use super::serve::fail;
+use super::items::{ItemSink, StreamStop};
 use crate::memory::Share;
 use crate::read_queue::Busy;
-use crate::transport::IncomingStream;
 
 /// Events that are encoded and sent together. Other tasks get their turn after them.
 const EVENTS_AT_ONCE: usize = 256;
@@ -16,29 +15,29 @@ const STREAM_BYTES: u64 = 128 << 10;
 
 impl NodeApi {
     /// Streams events after `after`, and new ones as they are applied here where `follow` says so.
-    pub(super) async fn stream_events(&self, after: u64, last: Option<u32>, follow: bool, mut stream: IncomingStream) {
-        let Some(control) = &self.control else { return };
+    pub(super) async fn stream_events(
+        &self,
+        after: u64,
+        last: Option<u32>,
+        follow: bool,
+        sink: &ItemSink,
+    ) -> Result<(), StreamStop> {
+        let Some(control) = &self.control else { return Err(StreamStop::Broken) };
         let Some(_reserved) = self.memory.reserve(Share::Streams, STREAM_BYTES) else {
-            return fail(self.busy(Busy("its memory for logs and events is used up".into())), stream).await;
+            return Err(self.busy(Busy("its memory for logs and events is used up".into())).into());
         };
         let end = control.published.borrow().cluster.head.next_event;
         let mut next = first_of_last(&control.cluster(), after.saturating_add(1), last);
         let mut published = control.published.clone();
         loop {
             let items = events_from(&control.cluster(), &mut next);
-            if stream.writer.send_all(&items).await.is_err() {
-                return;
-            }
+            sink.send(items).await?;
             tokio::task::yield_now().await;
             if !follow && next >= end {
-                return stream.writer.finish();
+                return Ok(());
             }
-            let news = published.wait_for(|published| published.cluster.head.next_event > next);
-            let gone = stream.writer.stopped();
-            tokio::select! {
-                biased;
-                () = gone => return,
-                news = news => if news.is_err() { return stream.writer.finish() },
+            if published.wait_for(|published| published.cluster.head.next_event > next).await.is_err() {
+                return Err(StreamStop::Broken);
             }
         }
     }

@@ -20,9 +20,9 @@ use pando_supervision::tree::specs;
 use tokio::time::Instant;
 
 use self::collector::LogCollector;
-use self::sender::LogSender;
+use self::sender::{LogSender, send_collected};
 use self::source::LogNodes;
-use super::serve::fail;
+use super::items::{ItemSink, StreamStop};
 use super::{NodeApi, reports};
 use crate::memory::{Reserved, Share};
 use crate::peer::PeerItem;
@@ -45,28 +45,20 @@ impl NodeApi {
         tail: u32,
         follow: bool,
         options: Option<LogReadOptions>,
-        mut stream: IncomingStream,
-    ) {
+        sink: &ItemSink,
+    ) -> Result<(), StreamStop> {
         let is_older = options.is_none();
         let mut request = LogRequest { path, tail, follow, options: options.unwrap_or_default() };
-        let prepared = async {
-            let is_known = self.resolve(&mut request)?;
-            let turn = match self.is_large(&request) {
-                true => Some(self.reads.turn(Instant::now()).await.map_err(|busy| self.busy(busy))?),
-                false => None,
-            };
-            let reserved = self.reserve_for(&request)?;
-            if !is_known {
-                self.find_removed(&mut request, &mut stream).await?;
-            }
-            Ok((turn, reserved))
+        let is_known = self.resolve(&mut request)?;
+        let turn = match self.is_large(&request) {
+            true => Some(self.reads.turn(Instant::now()).await.map_err(|busy| self.busy(busy))?),
+            false => None,
         };
-        let (turn, _reserved) = match prepared.await {
-            Ok(prepared) => prepared,
-            Err(refused) => return fail(refused, stream).await,
-        };
-        let collector = LogCollector::start(request, self.log_nodes());
-        let sending = Pool::Read.run(LogSender::new(stream, is_older).serve_client(collector));
+        let _reserved = self.reserve_for(&request)?;
+        if !is_known {
+            self.find_removed(&mut request, sink).await?;
+        }
+        let sending = send_collected(LogCollector::start(request, self.log_nodes()), is_older, sink);
         match turn {
             Some(turn) => turn.during(sending).await,
             None => sending.await,
@@ -110,7 +102,7 @@ impl NodeApi {
     }
 
     /// Asks the nodes about a path that the cluster does not have. It is refused unless one of them still has a line.
-    async fn find_removed(&self, request: &mut LogRequest, stream: &mut IncomingStream) -> Result<(), Rejection> {
+    async fn find_removed(&self, request: &mut LogRequest, sink: &ItemSink) -> Result<(), Rejection> {
         let path = request.path.clone();
         let options = LogReadOptions { recursive: request.options.recursive, ..LogReadOptions::default() };
         let probe = LogRequest { path: path.clone(), tail: 1, follow: false, options };
@@ -122,7 +114,7 @@ impl NodeApi {
                         request.options.recursive = line.path.is_some();
                         let note =
                             format!("{path} is gone from the cluster: these lines are still on the nodes' disks");
-                        _ = stream.writer.send(&Item::Note(note)).await;
+                        _ = sink.send(vec![Item::Note(note)]).await;
                         return Ok(());
                     }
                     Item::Note(_) => notes.push(item),
@@ -130,7 +122,7 @@ impl NodeApi {
                 }
             }
         }
-        _ = stream.writer.send_all(&notes).await;
+        _ = sink.send(notes).await;
         let nearest = self.control.as_ref().and_then(|control| specs::nearest(&control.cluster(), &path));
         Err(Rejection::NoSuchPath { path, nearest })
     }

@@ -57,12 +57,13 @@ impl LongReads {
 
 impl Turn {
     /// Runs the transfer, and passes the turn on when that has ended or takes too long.
-    pub(super) async fn during(self, transfer: impl Future<Output = ()>) {
+    pub(super) async fn during<T>(self, transfer: impl Future<Output = T>) -> T {
         let mut transfer = std::pin::pin!(transfer);
-        if timeout(TRANSFER_TURN, &mut transfer).await.is_err() {
-            drop(self.0);
-            transfer.await;
+        if let Ok(done) = timeout(TRANSFER_TURN, &mut transfer).await {
+            return done;
         }
+        drop(self.0);
+        transfer.await
     }
 }
 

@@ -1,7 +1,7 @@
 //! Answers clients, on whichever node they ask.
 //!
 //! ```text
-//!   client ──► [serve] ── permissions ──┬─ write ──► the leader: here, or over there     ──► proposer
+//!   QUIC, HTTP ─► answer ─ permissions ─┬─ write ──► the leader: here, or over there     ──► proposer
 //!                                       ├─ read  ──► the leader's state after a proof, or ours, labelled
 //!                                       ├─ events, logs: streams
 //!                                       └─ kill, transfer, members
@@ -10,9 +10,14 @@
 //!
 //! Decides nothing about supervision; the rules do.
 
+mod answer;
+mod answered;
+mod caller;
+mod changes;
 mod confirm;
 mod events;
 mod forward;
+mod items;
 mod logs;
 mod long_reads;
 mod members;
@@ -30,6 +35,11 @@ use openraft::impls::TokioRuntime;
 use pando_protocol::ids::NodeName;
 use pando_protocol::rejection::Rejection;
 
+pub use self::answer::{LARGE, REQUEST_LIMIT};
+pub use self::answered::{Answered, mismatch};
+pub use self::caller::Caller;
+pub use self::changes::IdleWriters;
+pub use self::items::ItemStream;
 pub use self::long_reads::LongReads;
 pub use self::permissions::may_open;
 use crate::control::Control;
@@ -70,6 +80,8 @@ pub struct Api<R: AsyncRuntime, N> {
     pub memory: Memory,
     /// The reads that take long.
     pub reads: LongReads,
+    /// The client ids for changes that this node numbers.
+    pub writers: IdleWriters,
 }
 
 impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
@@ -80,7 +92,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     /// Whether this node answers from its own state: it is a voter, and has a membership applied. One that is no voter holds
     /// no state, or one that may be old for good. One that knows no members yet, because its folder is new or its log is not
     /// applied, has an empty state that says nothing of the cluster.
-    fn holds_state(&self) -> bool {
+    pub fn holds_state(&self) -> bool {
         self.control.as_ref().is_some_and(|control| {
             control.votes() && control.published.borrow().membership.membership().voter_ids().next().is_some()
         })

@@ -11,11 +11,14 @@
 //! again. Nothing is gained by telling it the client's role: it would have that word from the same node, and a node may write
 //! into the log whatever it likes. A viewer cannot get round its node, because it may open no other channel than a client's.
 
-use pando_protocol::client::identity::{PeerName, Role};
-use pando_protocol::ids::NodeName;
+use pando_protocol::ids::{ClientId, NodeName, Path};
 use pando_protocol::message::{Call, Change, Channel, Query, Write};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
+use pando_protocol::role::Role;
+use pando_protocol::token::TokenRefusal;
+
+use super::Caller;
 
 /// What a request does.
 // The later, the more is at stake: several changes at once need what the last of theirs needs.
@@ -39,35 +42,97 @@ pub fn may_open(role: Role, channel: Channel) -> bool {
     }
 }
 
-/// Whether a client may ask this, and in this name.
-///
-/// # Errors
-/// [`Rejection::Forbidden`], which says what is needed instead; [`Rejection::BadRequest`] for a name that is not its own.
-pub(super) fn may_ask(peer: &PeerName, call: &Call) -> Result<(), Rejection> {
-    let (role, deed) = (peer.role, deed(call));
-    let is_allowed = match role {
-        // A node passes on what a client asked it, after it decided here itself.
-        Role::Node | Role::Admin => true,
-        Role::Viewer => deed == Deed::Look,
-        Role::Producer => deed == Deed::Produce,
-    };
-    if is_allowed {
-        let another = asks_as(call).into_iter().find(|name| **name != peer.name && role != Role::Node);
-        return another.map_or(Ok(()), |name| {
-            let why = format!(
-                "only the client that asked may get a reply, but this request asks as {name} with the certificate \
-                     of {}",
-                peer.name
-            );
-            Err(Rejection::BadRequest(why))
-        });
+impl Caller {
+    /// Checks that the caller may make this call.
+    ///
+    /// # Errors
+    /// The role or the path does not allow it, or the call asks for the reply of another client.
+    pub fn may(&self, call: &Call) -> Result<(), Rejection> {
+        self.check_role(deed(call))?;
+        if let Some(within) = self.within.as_ref().filter(|within| !stays_within(call, within)) {
+            let why = format!("{self} allows only requests about {within} and what lies below it");
+            return Err(TokenRefusal::Insufficient(why).into());
+        }
+        let another = asks_as(call).into_iter().find(|name| self.role != Role::Node && **name != self.reply_name());
+        another.map_or(Ok(()), |name| {
+            Err(Rejection::BadRequest(format!(
+                "only the client that asked may get a reply, but this request asks as {name} with the certificate of {self}"
+            )))
+        })
     }
-    let needed = match deed {
-        Deed::Look => "viewer or admin",
-        Deed::Produce => "producer or admin",
-        Deed::Operate => "admin",
-    };
-    Err(Rejection::Forbidden { needed: needed.to_owned(), yours: role.as_str().to_owned() })
+
+    /// Whether the caller may make this change.
+    pub fn may_change(&self, change: Change) -> bool {
+        self.may(&Call::Write(Write { client: ClientId(0), sequence: 1, lowest_unanswered: 1, change, by: None }))
+            .is_ok()
+    }
+
+    fn check_role(&self, deed: Deed) -> Result<(), Rejection> {
+        let needed = match (self.role, deed) {
+            // A node passes on what a client asked it, after it decided here itself.
+            (Role::Node | Role::Admin, _) | (Role::Viewer, Deed::Look) | (Role::Producer, Deed::Produce) => {
+                return Ok(());
+            }
+            (_, Deed::Look) => "viewer or admin",
+            (_, Deed::Produce) => "producer or admin",
+            (_, Deed::Operate) => "admin",
+        };
+        let yours = self.role.as_str();
+        Err(match self.token {
+            Some(_) => {
+                TokenRefusal::Insufficient(format!("this needs the role {needed}, but {self} has the role {yours}"))
+                    .into()
+            }
+            None => Rejection::Forbidden { needed: needed.to_owned(), yours: yours.to_owned() },
+        })
+    }
+}
+
+/// Whether a call is only about what lies at and below a path. A call that is not listed here is about the whole cluster.
+fn stays_within(call: &Call, within: &Path) -> bool {
+    let is_within = |subject: Option<Path>| subject.is_some_and(|path| path.is_within(within));
+    match call {
+        Call::Write(_) | Call::Writes(_) => call.writes().iter().all(|write| is_within(changed_path(&write.change))),
+        Call::Read { query, .. } => is_within(read_path(query)),
+        Call::Kill { path, .. } | Call::Logs { path, .. } => path.is_within(within),
+        // The stream leaves out the events of other paths.
+        Call::Events { .. } => true,
+        _ => false,
+    }
+}
+
+fn read_path(query: &Query) -> Option<Path> {
+    match query {
+        Query::Tree(path) | Query::Mailboxes(path) => path.clone(),
+        Query::Explain(path) | Query::History(path) | Query::Settled(path) => Some(path.clone()),
+        Query::Messages { of, .. }
+        | Query::Message { of, .. }
+        | Query::DeadLetters { of, .. }
+        | Query::DeadLetter { of, .. }
+        | Query::Asked { of, .. } => Some(of.clone()),
+        Query::Diff(spec) => Some(Path::root(&spec.name)),
+        _ => None,
+    }
+}
+
+fn changed_path(change: &Change) -> Option<Path> {
+    match change.operation() {
+        Operation::Apply(spec, ..) => Some(Path::root(&spec.name)),
+        Operation::Delete(tree, _) => Some(Path::root(tree)),
+        Operation::Start(path)
+        | Operation::Stop(path)
+        | Operation::Restart(path)
+        | Operation::Quarantine(path)
+        | Operation::Pause(path)
+        | Operation::Resume(path)
+        | Operation::PurgeWaiting(path)
+        | Operation::Scale { pool: path, .. }
+        | Operation::Send { to: path, .. }
+        | Operation::Redrive { from: path, .. }
+        | Operation::PurgeDead { from: path, .. }
+        | Operation::PurgeMessages { from: path, .. } => Some(path.clone()),
+        _ => None,
+    }
 }
 
 /// In whose names replies are asked for.
@@ -113,6 +178,7 @@ fn deed(call: &Call) -> Deed {
             | Query::DeadLetters { .. }
             | Query::DeadLetter { .. } => Deed::Look,
             Query::Asked { .. } => Deed::Produce,
+            Query::Tokens(_) => Deed::Operate,
         },
         Call::Events { .. } | Call::Logs { .. } => Deed::Look,
         Call::Write(_) | Call::Writes(_) => {
@@ -134,6 +200,7 @@ fn deed_of(change: &Change) -> Deed {
         | Operation::RemoveNode { .. }
         | Operation::Quarantine(_)
         | Operation::Scale { .. }
+        | Operation::Token(_)
         | Operation::Pause(_)
         | Operation::Resume(_)
         | Operation::Redrive { .. }
@@ -146,7 +213,6 @@ fn deed_of(change: &Change) -> Deed {
 
 #[cfg(test)]
 mod tests {
-    use pando_protocol::ids::ClientId;
     use pando_protocol::mail::NewMessage;
     use pando_protocol::message::{Freshness, MemberChange};
     use pando_protocol::spec::Signal;
@@ -154,7 +220,7 @@ mod tests {
     use super::*;
 
     fn may(role: Role, call: &Call) -> Result<(), Rejection> {
-        may_ask(&PeerName { name: "till".parse().unwrap(), role, cluster: "shop".into() }, call)
+        Caller::new("till".parse().unwrap(), role).may(call)
     }
 
     fn look() -> Call {
@@ -163,9 +229,9 @@ mod tests {
 
     /// One request of each kind that changes something.
     fn operations() -> [Call; 4] {
-        let path: pando_protocol::ids::Path = "/shop/web".parse().unwrap();
+        let path: Path = "/shop/web".parse().unwrap();
         let change = Change::Stop(path.clone());
-        let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change };
+        let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None };
         let signal = Signal::named("SIGTERM").unwrap();
         let members = MemberChange::Remove("n1".parse().unwrap());
         [Call::Write(write), Call::Kill { path, signal }, Call::Transfer { to: None }, Call::Members(members)]
@@ -198,12 +264,12 @@ mod tests {
 
     #[test]
     fn a_reply_is_asked_for_in_ones_own_name_and_a_node_passes_on_what_others_ask() {
-        let of: pando_protocol::ids::Path = "/shop/orders".parse().unwrap();
+        let of: Path = "/shop/orders".parse().unwrap();
         let calls = |by: &str| {
             let (by, messages) = (by.parse::<NodeName>().unwrap(), vec![NewMessage::of("hello")]);
             let change = Change::Send { to: of.clone(), messages, asks: Some(by.clone()) };
             let query = Query::Asked { of: of.clone(), number: 1, by };
-            let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change };
+            let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None };
             [
                 Call::Write(write.clone()),
                 Call::Writes(vec![write]),

@@ -37,6 +37,14 @@ pub(super) fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> 
         }
         Query::Message { of, id } => Found::Messages(vec![mail::report::message(cluster, &of, &id)?]),
         Query::Asked { of, number, by } => Found::Asked(mail::report::asked(cluster, &of, number, &by)?),
+        Query::Tokens(Some(hash)) => {
+            Found::Tokens(cluster.tokens.get(&hash).map(|token| (**token).clone()).into_iter().collect())
+        }
+        Query::Tokens(None) => {
+            let mut tokens: Vec<_> = cluster.tokens.values().map(|token| (**token).clone()).collect();
+            tokens.sort_by(|one, other| one.name.cmp(&other.name));
+            Found::Tokens(tokens)
+        }
         Query::Diff(spec) => {
             spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
             Found::Differences(specs::differences(cluster, &spec)?)
@@ -67,7 +75,7 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
             is_searched(of) || cluster.mailbox(of).is_some_and(|mailbox| mailbox.dead.len() > FEW)
         }
         Query::Diff(spec) => members(&spec.root) > FEW as u64 || has_many(&Path::root(&spec.name)),
-        Query::Nodes | Query::Members | Query::Cluster => false,
+        Query::Nodes | Query::Members | Query::Cluster | Query::Tokens(_) => false,
     }
 }
 

@@ -135,6 +135,7 @@ impl Grove {
         let api = Arc::new(Api {
             memory: Memory::new(None),
             reads: Default::default(),
+            writers: Default::default(),
             own: own.clone(),
             cluster: "grove".into(),
             control: Some(control),
@@ -180,7 +181,7 @@ impl Grove {
 
     async fn ask(&self, call: Call) -> (Answer, Duration) {
         let asked = SimInstant::now();
-        let answer = self.apis[&"n1".parse::<NodeName>().unwrap()].answer(call).await;
+        let answer = self.apis[&"n1".parse::<NodeName>().unwrap()].answer_here(call).await;
         (answer, asked.elapsed())
     }
 
@@ -218,7 +219,7 @@ fn write() -> Write {
     let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
     let root = SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children };
     let change = Change::Apply(TreeSpec { name: "shop".parse().unwrap(), root });
-    Write { client: ClientId(7), sequence: 1, lowest_unanswered: 1, change }
+    Write { client: ClientId(7), sequence: 1, lowest_unanswered: 1, change, by: None }
 }
 
 /// What one application of the write leaves, and answers.
@@ -291,7 +292,7 @@ fn leadership_that_moved_while_it_was_asked_to_is_not_moved_again() {
 fn several_writes_are_applied_each_by_itself_wherever_the_leader_is() {
     let stop = |sequence, path: &str| {
         let change = Change::Stop(path.parse().unwrap());
-        Write { client: ClientId(7), sequence, lowest_unanswered: 1, change }
+        Write { client: ClientId(7), sequence, lowest_unanswered: 1, change, by: None }
     };
     for leader in ["n1", "n2"] {
         simulated(async |grove: Grove| {

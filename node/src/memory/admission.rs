@@ -104,6 +104,7 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
         | Operation::Undrain(_)
         | Operation::RemoveNode { .. }
         | Operation::Quarantine(_)
+        | Operation::Token(_)
         | Operation::Pause(_)
         | Operation::Resume(_)
         | Operation::Redrive { .. }
@@ -143,7 +144,7 @@ mod tests {
     use crate::memory::Memory;
 
     fn write(sequence: u64, change: Change) -> Write {
-        Write { client: ClientId(1), sequence, lowest_unanswered: 1, change }
+        Write { client: ClientId(1), sequence, lowest_unanswered: 1, change, by: None }
     }
 
     fn send(sequence: u64, id: Option<&str>) -> Write {

@@ -58,6 +58,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         Operation::Send { messages, .. } => messages.len() as u64 / MESSAGES_A_MEMBER,
         Operation::Redrive { letters, .. } | Operation::PurgeDead { letters, .. } => of_letters(letters),
         Operation::PurgeMessages { ids, .. } => ids.len() as u64,
+        Operation::Token(_) => 1 + cluster.tokens.len() as u64 / 100,
         Operation::PurgeWaiting(_) => MOST,
         Operation::Pause(_) | Operation::Resume(_) => 1,
     }
@@ -75,7 +76,7 @@ mod tests {
         let fit = |counts: &[u32]| {
             let scale = |count: &u32| {
                 let change = Change::Scale { pool: "/t/p".parse().unwrap(), count: *count };
-                Command::Write(Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change })
+                Command::Write(Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None })
             };
             fitting(&Cluster::default(), counts.iter().map(scale).collect::<Vec<_>>().iter())
         };

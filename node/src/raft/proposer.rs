@@ -284,6 +284,7 @@ fn weight(command: &Command) -> usize {
             | Operation::RemoveNode { .. }
             | Operation::Quarantine(_)
             | Operation::Scale { .. }
+            | Operation::Token(_)
             | Operation::Pause(_)
             | Operation::Resume(_)
             | Operation::PurgeWaiting(_) => USUAL_BYTES,
@@ -418,7 +419,7 @@ mod tests {
         let send = |sequence| {
             let (to, payload) = ("/t/a".parse().unwrap(), vec![0; 1 << 20]);
             let change = Change::Send { to, messages: vec![NewMessage::of(payload)], asks: None };
-            let write = Write { client: ClientId(1), sequence, lowest_unanswered: 1, change };
+            let write = Write { client: ClientId(1), sequence, lowest_unanswered: 1, change, by: None };
             let (reply, outcome) = oneshot::channel();
             (Proposal { command: Command::Write(write), round: None, reply, room: None }, outcome)
         };
@@ -462,12 +463,24 @@ mod tests {
             |headers: usize| NewMessage { headers: (0..headers).map(header).collect(), ..NewMessage::of("x") };
         let send = |messages: Vec<NewMessage>| {
             let change = Change::Send { to: "/t/a".parse().unwrap(), messages, asks: None };
-            Command::Write(Write { client: ClientId(u128::MAX), sequence: u64::MAX, lowest_unanswered: 1, change })
+            Command::Write(Write {
+                client: ClientId(u128::MAX),
+                sequence: u64::MAX,
+                lowest_unanswered: 1,
+                change,
+                by: None,
+            })
         };
         let purge = |ids: usize| {
             let letters = Letters { ids: vec!["x".repeat(100); ids], ..Letters::default() };
             let change = Change::PurgeDead { from: "/t/a".parse().unwrap(), letters };
-            Command::Write(Write { client: ClientId(u128::MAX), sequence: u64::MAX, lowest_unanswered: 1, change })
+            Command::Write(Write {
+                client: ClientId(u128::MAX),
+                sequence: u64::MAX,
+                lowest_unanswered: 1,
+                change,
+                by: None,
+            })
         };
         let settled = |reply: usize| said_of_messages(vec![Word::Done { reply: Some(vec![0; reply].into()) }; 3]);
         for command in [send(vec![message(4_000)]), send(vec![message(0); 9_000]), purge(9_000), settled(1 << 20)] {

@@ -86,7 +86,7 @@ fn send(headers: &[(&str, &str)]) -> Write {
     let mut message = NewMessage::of(b"x".to_vec());
     message.headers = headers.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
     let change = Change::Send { to: "/t/fed".parse().unwrap(), messages: vec![message], asks: None };
-    Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change }
+    Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None }
 }
 
 fn header_of(write: &Write) -> Option<&str> {
@@ -210,7 +210,13 @@ impl Story {
 
     fn write(&mut self, change: Change) -> Vec<Span> {
         self.client += 1;
-        self.step(Command::Write(Write { client: ClientId(self.client), sequence: 1, lowest_unanswered: 1, change }))
+        self.step(Command::Write(Write {
+            client: ClientId(self.client),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        }))
     }
 
     fn observe(
@@ -328,7 +334,8 @@ fn what_is_not_ready_after_ten_minutes_is_told_though_nothing_else_happens() {
         let following = follow(plane.control.clone(), kept.traces(1.0), "c".into(), stop.clone());
         let following = SimRuntime::spawn(following);
         plane.control.propose(Command::RaiseRules(pando_supervision::RULES)).await.unwrap().unwrap();
-        let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change: tree(&["a"], "") };
+        let write =
+            Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change: tree(&["a"], ""), by: None };
         plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
         let events = plane.control.cluster().events.values().map(|event| event.as_ref().clone()).collect();
         plane.control.events.tell(events);

@@ -93,11 +93,11 @@ impl Transition<'_> {
 
     /// Applies a client's change, once: a retry gets the reply that the first one got.
     fn write_once(&mut self, write: Write) -> Outcome {
-        let Write { client, sequence, lowest_unanswered, change } = write;
+        let Write { client, sequence, lowest_unanswered, change, by } = write;
         if let Some(reply) = earlier_reply(self.cluster, client, sequence) {
             return reply;
         }
-        let outcome = self.request(change).map(|changed| Done::Changed(within_bounds(changed)));
+        let outcome = self.request_by(change, by).map(|changed| Done::Changed(within_bounds(changed)));
         remember(self.cluster, client, sequence, lowest_unanswered, &outcome);
         outcome
     }
@@ -120,6 +120,7 @@ impl Transition<'_> {
             Operation::Undrain(node) => (self.undrain(node)?, None),
             Operation::RemoveNode { node, is_dead: false } => (self.remove_node(node)?, None),
             Operation::RemoveNode { node, is_dead: true } => (self.remove_dead_node(node)?, None),
+            Operation::Token(change) => (self.change_token(change)?, None),
             Operation::Pause(path) => (self.mail().pause(path)?, None),
             Operation::Resume(path) => (self.mail().resume(path)?, None),
             Operation::Send { to, asks, .. } => {

@@ -1,8 +1,10 @@
 //! What can be asked of the state, and what comes back.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use pando_protocol::added;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::{Changed, Write};
 use pando_protocol::rejection::Rejection;
@@ -126,6 +128,9 @@ pub struct Event {
     pub kind: EventKind,
     /// The story in a sentence.
     pub text: String,
+    /// Who made the request that caused it.
+    #[serde(default, with = "added::EventAuthor")]
+    pub by: Option<Arc<str>>,
 }
 
 impl std::fmt::Display for Batch {
@@ -232,6 +237,12 @@ event_kinds! {
     LeaderElected = "leader_elected",
     /// A node got a vote or lost it, or gets the log from now on or not any more.
     MemberChanged = "member_changed",
+    /// An operator created a token.
+    TokenCreated = "token_created",
+    /// An operator revoked a token.
+    TokenRevoked = "token_revoked",
+    /// An operator asked to delete a tree or to purge a mailbox, and that is not complete yet.
+    RemovalRequested = "removal_requested",
 }
 
 /// Who leads and who takes part in Raft.

@@ -29,6 +29,7 @@
 //! version ([`Command::RaiseRules`]). Until then, [`Command::readable_under`] keeps newer commands out of the log.
 //! `tests/supervision/recorded_logs.rs` replays logs of each version.
 
+mod access;
 pub mod apply;
 pub mod check;
 pub mod command;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use pando_protocol::ids::{ClientId, NodeName, Path, SessionId, TreeName};
 use pando_protocol::spec::TreeSpec;
+use pando_protocol::token::{TokenHash, TokenRow};
 use serde::{Deserialize, Serialize};
 
 use crate::command::Event;
@@ -71,6 +72,8 @@ pub enum Part {
     Departure(Departure),
     /// The large groups that may not look for room yet. Since version 4 of the rules.
     Cooldown(Cooldown),
+    /// A token. Since version 5 of the rules.
+    Token(TokenHash, Arc<TokenRow>),
 }
 
 /// The state, piece by piece, in an order that [`from_parts`] takes back. Holds a cheap clone; costs nothing until iterated.
@@ -84,6 +87,7 @@ pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         apart,
         timers,
         events,
+        tokens,
         clients,
         client_ages: _,
         answered: _,
@@ -103,6 +107,7 @@ pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         .chain(events.into_iter().map(|(_, event)| Part::Event(event)))
         .chain(clients.into_iter().map(|(id, record)| Part::Client(id, record)))
         .chain(mail.into_iter().flat_map(|(path, mailbox)| mailbox_parts(path, &mailbox)))
+        .chain(tokens.into_iter().map(|(hash, token)| Part::Token(hash, token)))
         .chain(apart.into_iter().map(Part::Apart))
         .chain(queue_resumes.map(Part::QueueResumes))
         .chain(departures.into_iter().map(Part::Departure))
@@ -172,6 +177,7 @@ pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, Stri
                 mailbox(&mut cluster, &path)?.accusations.insert(number, accusation);
             }
             Part::Risky(path, number, node) => _ = mailbox(&mut cluster, &path)?.risky.insert(number, node),
+            Part::Token(hash, token) => _ = cluster.tokens.insert(hash, token),
             Part::Apart(path) => _ = cluster.apart.insert(path),
             Part::QueueResumes(at) => cluster.queue_resumes = Some(at),
             Part::Departure(departure) => cluster.departures.push(departure),

@@ -109,7 +109,7 @@ impl Numbered<'_> {
     /// The change with its number.
     pub(super) fn write(&self, change: Change) -> Write {
         let Self { client, sequence, lowest_unanswered, .. } = self;
-        Write { client: *client, sequence: *sequence, lowest_unanswered: *lowest_unanswered, change }
+        Write { client: *client, sequence: *sequence, lowest_unanswered: *lowest_unanswered, change, by: None }
     }
 
     /// The cluster answered that the change is made: it knows the client.
@@ -138,8 +138,7 @@ mod tests {
     use super::*;
 
     fn numbers(numbered: &Numbered<'_>) -> (u128, u64, u64) {
-        let Write { client, sequence, lowest_unanswered, change: _ } =
-            numbered.write(Change::Delete("t".parse().unwrap()));
+        let Write { client, sequence, lowest_unanswered, .. } = numbered.write(Change::Delete("t".parse().unwrap()));
         (client.0, sequence, lowest_unanswered)
     }
 

@@ -249,7 +249,7 @@ mod tests {
     fn a_turn_goes_to_who_waits_longest_and_nobody_else_is_woken() {
         let change =
             Change::Send { to: "/shop/orders".parse().unwrap(), messages: vec![NewMessage::of("x")], asks: None };
-        let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change };
+        let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None };
         let outbox = WriteBatcher::default();
         let wait = || outbox.turn_or_wait(&write).expect_err("no turn is free, or somebody gathers");
         let mut first = outbox.turn_or_wait(&write).unwrap();

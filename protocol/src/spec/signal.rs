@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 /// A signal by number, 1 to 64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct Signal(pub u8);
 
 /// The signals that are displayed by name. Stored texts contain these names, so the list must not change.

@@ -174,7 +174,7 @@ impl MailSim {
     pub fn change(&mut self, change: Change) -> Result<Result<Option<MailChanged>, Rejection>, String> {
         self.sequence += 1;
         let (client, sequence) = (ClientId(self.sequence.into()), 1); // As from the command line.
-        let command = Command::Write(Write { client, sequence, lowest_unanswered: sequence, change });
+        let command = Command::Write(Write { client, sequence, lowest_unanswered: sequence, change, by: None });
         self.told.push(command.clone());
         match self.step(command)?.outcome {
             Ok(Done::Changed(changed)) => Ok(Ok(changed.mail)),

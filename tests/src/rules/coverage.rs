@@ -101,6 +101,9 @@ impl Coverage {
         let accepted = ACCEPTED.iter().map(ToString::to_string);
         // A panic in a rule ends the sequence as a finding.
         let kinds = EventKind::ALL.iter().filter(|kind| **kind != EventKind::RulePanicked && !is_of_mail(**kind));
+        // The generator makes no tokens and names no authors: `tests/supervision/access.rs` covers them.
+        let of_access = [EventKind::TokenCreated, EventKind::TokenRevoked, EventKind::RemovalRequested];
+        let kinds = kinds.filter(|kind| !of_access.contains(kind));
         let events = kinds.map(|kind| format!("event {}", kind.as_str()));
         let reached = |name: &String| self.counts.get(name).copied().unwrap_or(0);
         accepted.chain(events).filter(|name| reached(name) < least).collect()

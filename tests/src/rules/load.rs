@@ -75,7 +75,13 @@ impl Load {
 
     /// The first request of a new client.
     pub fn write(&self, change: Change) -> Command {
-        Command::Write(Write { client: ClientId(self.commands.into()), sequence: 1, lowest_unanswered: 1, change })
+        Command::Write(Write {
+            client: ClientId(self.commands.into()),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change,
+            by: None,
+        })
     }
 
     /// A node with the label `zone=a` asks for a session.

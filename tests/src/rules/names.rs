@@ -20,6 +20,7 @@ pub fn change_name(change: &Change) -> &'static str {
         Change::DeleteLeaving(..) => "delete_leaving",
         Change::Scale { .. } => "scale",
         Change::Send { .. } => "send",
+        Change::Token(_) => "token",
         Change::Pause(_) => "pause",
         Change::Resume(_) => "resume",
         Change::Redrive { .. } => "redrive",

@@ -127,7 +127,7 @@ impl Sim {
     pub fn write(&mut self, client: u128, change: Change) -> Write {
         let sequence = self.sequences.entry(client).or_default();
         *sequence += 1;
-        Write { client: ClientId(client), sequence: *sequence, lowest_unanswered: *sequence, change }
+        Write { client: ClientId(client), sequence: *sequence, lowest_unanswered: *sequence, change, by: None }
     }
 
     /// A machine asks for a session, under a new nonce.

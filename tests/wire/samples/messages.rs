@@ -14,12 +14,14 @@ use pando_protocol::view::{EventRow, Explanation, MemberRole, MemberRow, NodeRow
 
 use super::rows::{cluster_row, explanation, history_row, member_row, node_rows, tree_rows};
 use super::specs::trees;
-use super::{mail, node, path};
+use super::{mail, node, path, tokens};
 
 pub fn calls() -> Vec<Call> {
     let write = |change| Call::Write(write(change));
     let read = |query| Call::Read { query, freshness: Freshness::Linearizable };
     let mut calls: Vec<Call> = changes().into_iter().map(write).collect();
+    calls.extend(tokens::changes().map(write));
+    calls.push(read(Query::Tokens(Some(tokens::HASH))));
     calls.extend(queries().into_iter().map(read));
     calls.extend([
         Call::Read { query: Query::Nodes, freshness: Freshness::Stale },
@@ -38,7 +40,7 @@ pub fn calls() -> Vec<Call> {
 }
 
 pub fn write(change: Change) -> Write {
-    Write { client: ClientId(u128::MAX / 3), sequence: 300, lowest_unanswered: 299, change }
+    Write { client: ClientId(u128::MAX / 3), sequence: 300, lowest_unanswered: 299, change, by: None }
 }
 
 pub fn changes() -> Vec<Change> {
@@ -106,6 +108,8 @@ pub fn answers() -> Vec<Answer> {
         found(Found::Nodes(vec![NodeRow { start_failures: vec![failure.clone()], ..node_rows().remove(0) }])),
         found(Found::Explanation(Box::new(Explanation { avoided_nodes: vec![failure], ..explanation() }))),
     ]);
+    answers.push(found(Found::Tokens(tokens::rows())));
+    answers.extend(tokens::refusals().map(Err));
     answers.extend(mail::found().into_iter().map(found));
     answers.extend(
         mail::mail_changed().into_iter().map(|mail| Ok(Reply::Changed(Changed { mail: Some(mail), ..changed() }))),
@@ -117,6 +121,7 @@ pub fn answers() -> Vec<Answer> {
 pub fn items() -> Vec<Item> {
     let event = EventRow {
         number: 12,
+        by: None,
         cluster_time_ms: 1_000,
         at: 1_700_000_000_000,
         kind: "child_exited".into(),

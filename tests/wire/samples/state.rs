@@ -51,6 +51,7 @@ pub fn parts() -> Vec<Part> {
     parts.extend(events().into_iter().map(|event| Part::Event(Arc::new(event))));
     parts.push(Part::Client(ClientId(u128::MAX / 3), Arc::new(client())));
     parts.extend(mail::parts());
+    parts.push(Part::Token(super::tokens::HASH, Arc::new(super::tokens::rows().remove(0))));
     parts.push(Part::Apart(path(20)));
     parts.push(Part::QueueResumes(Duration::from_secs(2)));
     let web: Path = "/shop/web".parse().unwrap();
@@ -329,6 +330,7 @@ fn nodes() -> Vec<(NodeName, Node)> {
 fn events() -> Vec<Event> {
     let event = |(kind, number)| Event {
         number,
+        by: None,
         at: Duration::from_millis(1_234),
         wall: 1_700_000_000_000,
         path: Some(path(10)),

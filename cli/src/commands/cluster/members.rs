@@ -3,9 +3,9 @@
 use clap::{Args, Subcommand};
 use pando_protocol::ids::NodeName;
 use pando_protocol::input;
+use pando_protocol::json::MemberJson;
 use pando_protocol::message::{Freshness, MemberChange, MembersChanged};
 use pando_protocol::view::{MemberRole, MemberRow, NodeState};
-use serde::Serialize;
 
 use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
@@ -77,23 +77,9 @@ async fn show(target: &Target, reading: Reading) -> Result<(), Failure> {
     let read = with(target, async |connection| connection.members(reading.freshness()).await).await?;
     match reading.output {
         Format::Table => output::emit(&render(&read.value, output::wants_colour()))?,
-        Format::Json => output::emit_json(&read.value.iter().map(MemberJson::of).collect::<Vec<_>>())?,
+        Format::Json => output::emit_json(&read.value.into_iter().map(MemberJson::from).collect::<Vec<_>>())?,
     }
     reading.judge(&read.view)
-}
-
-#[derive(Serialize)]
-struct MemberJson<'r> {
-    #[serde(flatten)]
-    row: &'r MemberRow,
-    /// JavaScript and jq round numbers as large as `raft_id`.
-    raft_id_text: String,
-}
-
-impl<'r> MemberJson<'r> {
-    fn of(row: &'r MemberRow) -> Self {
-        Self { row, raft_id_text: row.raft_id.to_string() }
-    }
 }
 
 fn render(rows: &[MemberRow], colour: bool) -> String {

@@ -151,7 +151,7 @@ impl Model {
             Pane::Nodes => self.nodes.chosen().map(|row| Overlay::Node(row.name.clone())),
             Pane::Events => self.events.chosen().map(|row| {
                 let title = format!("Event {}: {}", row.number, row.kind);
-                Overlay::Message { title, text: row.text.clone() }
+                Overlay::Message { title, text: row.sentence() }
             }),
         };
         match overlay {

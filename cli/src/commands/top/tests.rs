@@ -163,6 +163,7 @@ fn orders() -> MailboxRow {
 fn event(number: u64) -> EventRow {
     EventRow {
         number,
+        by: None,
         cluster_time_ms: 0,
         at: 1_796_040_184_120,
         kind: "child_exited".into(),

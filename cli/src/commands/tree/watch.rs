@@ -188,7 +188,7 @@ mod tests {
     fn event(number: u64, path: Option<&str>) -> EventRow {
         let (kind, text) = (String::new(), format!("event {number}"));
         let path = path.map(|path| path.parse().unwrap());
-        EventRow { number, cluster_time_ms: 0, at: 0, kind, path, node: None, text }
+        EventRow { number, cluster_time_ms: 0, at: 0, kind, path, node: None, text, by: None }
     }
 
     #[test]

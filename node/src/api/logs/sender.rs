@@ -8,11 +8,37 @@ use pando_protocol::message::{Item, LogLine};
 use pando_protocol::rejection::Rejection;
 
 use super::collector::LogCollector;
+use crate::api::items::{ItemSink, StreamStop};
 use crate::local::LocalChildren;
 use crate::peer::PeerItem;
 use crate::transport::IncomingStream;
 
-/// The sending side of a stream of lines.
+/// Sends the lines of all nodes to a client, and then an error if some are missing.
+pub(super) async fn send_collected(
+    mut collector: LogCollector,
+    is_older: bool,
+    sink: &ItemSink,
+) -> Result<(), StreamStop> {
+    while let Some(mut items) = collector.next().await {
+        if is_older {
+            let for_older = |item| match item {
+                Item::Log(line) => Some(Item::Log(marked(line))),
+                Item::LogStart { .. } => None,
+                other => Some(other),
+            };
+            items = items.into_iter().filter_map(for_older).collect();
+        }
+        sink.send(items).await?;
+        tokio::task::yield_now().await;
+    }
+    if let Some(node) = collector.incomplete_node().await {
+        let why = "did not send all of its lines, so the log is incomplete: try again".into();
+        return Err(Rejection::WrongNodeState { node, why }.into());
+    }
+    Ok(())
+}
+
+/// Sends lines to another node.
 pub struct LogSender {
     stream: IncomingStream,
     /// The receiver sent no options, so it knows neither positions nor parts of lines.
@@ -23,16 +49,6 @@ pub struct LogSender {
 impl LogSender {
     pub fn new(stream: IncomingStream, is_older: bool) -> Self {
         Self { stream, is_older, is_finished: false }
-    }
-
-    /// Sends the lines of all nodes, and then an error if some are missing.
-    pub async fn serve_client(mut self, collector: LogCollector) {
-        let gone = self.stream.writer.stopped();
-        tokio::select! {
-            biased;
-            () = gone => {}
-            sent = self.send_collected(collector) => self.is_finished = sent.is_ok(),
-        }
     }
 
     /// Sends the lines of this node.
@@ -47,26 +63,6 @@ impl LogSender {
             _ = self.stream.writer.send(&PeerItem::Failed(error.to_string())).await;
         }
         self.is_finished = true;
-    }
-
-    async fn send_collected(&mut self, mut collector: LogCollector) -> anyhow::Result<()> {
-        while let Some(mut items) = collector.next().await {
-            if self.is_older {
-                let for_older = |item| match item {
-                    Item::Log(line) => Some(Item::Log(marked(line))),
-                    Item::LogStart { .. } => None,
-                    other => Some(other),
-                };
-                items = items.into_iter().filter_map(for_older).collect();
-            }
-            self.stream.writer.send_all(&items).await?;
-            tokio::task::yield_now().await;
-        }
-        if let Some(node) = collector.incomplete_node().await {
-            let why = "did not send all of its lines, so the log is incomplete: try again".into();
-            self.stream.writer.send(&Item::Failed(Rejection::WrongNodeState { node, why })).await?;
-        }
-        Ok(())
     }
 
     async fn send_own(&mut self, request: LogRequest, children: LocalChildren) -> anyhow::Result<()> {

@@ -14,7 +14,7 @@ use super::super::fixture::{Plane, node, simulated};
 use super::*;
 
 async fn write(plane: &Plane, sequence: u64, change: Change) {
-    let write = Write { client: ClientId(1), sequence, lowest_unanswered: sequence, change };
+    let write = Write { client: ClientId(1), sequence, lowest_unanswered: sequence, change, by: None };
     plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
 }
 

@@ -30,7 +30,7 @@ impl Runner {
         runner.session = session;
         assert!(matches!(runner.heard().await, LeaderWord::Desired(desired) if desired.run.is_empty()));
         let change = Change::Apply(one_child());
-        let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change };
+        let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None };
         plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
         let LeaderWord::Desired(desired) = runner.heard().await else { panic!("not told") };
         assert_eq!(desired.run.len(), 1);
@@ -188,7 +188,7 @@ fn what_is_said_of_messages_waits_for_room_and_the_runner_is_told_what_to_run_me
         let room = plane.control.mail.settled_room(u64::MAX).await;
         runner.observe(1, Observation::Settled(Vec::new())).await;
         let change = Change::Delete("t".parse().unwrap());
-        let write = Write { client: ClientId(1), sequence: 2, lowest_unanswered: 2, change };
+        let write = Write { client: ClientId(1), sequence: 2, lowest_unanswered: 2, change, by: None };
         plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
         assert!(matches!(runner.heard().await, LeaderWord::Desired(_)));
         assert_eq!(plane.observations_proposed(), [0; 0]);

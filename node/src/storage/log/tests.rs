@@ -20,7 +20,7 @@ fn entry(term: u64, index: u64, weight: usize) -> Entry {
     let tree = |n: usize| -> TreeName { format!("t{n}").parse().unwrap() };
     let command = |n: usize| {
         let change = Change::Delete(tree(n));
-        Command::Write(Write { client: ClientId(1), sequence: n as u64, lowest_unanswered: 0, change })
+        Command::Write(Write { client: ClientId(1), sequence: n as u64, lowest_unanswered: 0, change, by: None })
     };
     let commands = (0..weight).map(command).collect();
     let batch = Batch { stamp: Stamp { at: Duration::from_millis(index), wall: 1 }, commands };

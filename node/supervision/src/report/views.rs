@@ -381,9 +381,10 @@ pub fn nodes(cluster: &Cluster) -> Vec<NodeRow> {
 
 /// An event as people see it.
 pub fn event_row(event: &Event) -> EventRow {
-    let Event { number, at, wall, path, node, kind, text } = event;
+    let Event { number, at, wall, path, node, kind, text, by } = event;
     EventRow {
         number: *number,
+        by: by.as_deref().map(str::to_owned),
         cluster_time_ms: millis(*at),
         at: *wall,
         kind: kind.as_str().to_owned(),

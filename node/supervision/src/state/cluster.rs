@@ -12,6 +12,7 @@ use pando_protocol::added;
 use pando_protocol::ids::{ClientId, NodeName, Path, SessionId, TreeName};
 use pando_protocol::session::NodeRole;
 use pando_protocol::spec::{Label, TreeSpec};
+use pando_protocol::token::{TokenHash, TokenRow};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Event, Leadership};
@@ -54,6 +55,8 @@ pub struct Cluster {
     pub mail_timers: OrdSet<(Duration, Path)>,
     /// The newest events, by number.
     pub events: OrdMap<u64, Arc<Event>>,
+    /// The tokens of the HTTP API, including expired ones.
+    pub tokens: OrdMap<TokenHash, Arc<TokenRow>>,
     /// What clients were answered, so that a retry is answered the same.
     pub clients: OrdMap<ClientId, Arc<ClientRecord>>,
     /// The clients by when they were last heard.

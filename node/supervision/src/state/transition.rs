@@ -148,7 +148,8 @@ impl Cluster {
     ) -> Event {
         let number = self.head.next_event;
         self.head.next_event += 1;
-        let event = Event { number, at: self.head.now, wall, path: path.cloned(), node: node.cloned(), kind, text };
+        let event =
+            Event { number, at: self.head.now, wall, path: path.cloned(), node: node.cloned(), kind, text, by: None };
         self.events.insert(number, Arc::new(event.clone()));
         if self.events.len() > EVENTS_KEPT
             && let Some(&(oldest, _)) = self.events.get_min()

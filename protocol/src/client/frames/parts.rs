@@ -45,9 +45,17 @@ impl FrameReader {
     /// # Errors
     /// As [`Self::expect`]. Parts of more than [`ANSWER_LIMIT`] bytes in total are refused.
     pub async fn expect_answer<T: DeserializeOwned>(&mut self) -> Result<T, FrameError> {
+        let first = self.next_body().await?.ok_or(FrameError::Ended)?;
+        self.complete_answer(first).await
+    }
+
+    /// Like [`Self::expect_answer`], if the first body has been read already.
+    ///
+    /// # Errors
+    /// As [`Self::expect_answer`].
+    pub async fn complete_answer<T: DeserializeOwned>(&mut self, mut body: Bytes) -> Result<T, FrameError> {
         let mut whole = Vec::new();
         loop {
-            let body = self.next_body().await?.ok_or(FrameError::Ended)?;
             let (mark, piece) = match body.split_first() {
                 Some((mark @ (&MORE | &LAST), piece)) => (*mark, piece),
                 _ if whole.is_empty() => return Ok(decode(&body)?),
@@ -60,6 +68,7 @@ impl FrameReader {
             if mark == LAST {
                 return Ok(decode(&whole)?);
             }
+            body = self.next_body().await?.ok_or(FrameError::Ended)?;
         }
     }
 }

@@ -1,5 +1,9 @@
 //! Points in time as RFC 3339 text. They are counted in milliseconds since the Unix epoch and shown in UTC.
 
+use std::time::Duration;
+
+use crate::human;
+
 const DAY: u64 = 86_400_000;
 
 /// Date, time and zone as one word: `2026-11-30T12:03:04.120Z`.
@@ -43,6 +47,17 @@ pub fn parse(text: &str, now: u64) -> Option<u64> {
         Some(date) => Some((parse_date(date)? * DAY).saturating_add_signed(utc)),
         None => now.checked_sub(((now % DAY) as i64 - utc).rem_euclid(DAY as i64) as u64),
     }
+}
+
+/// Reads an age or a point in time, and returns the time since the Unix epoch.
+///
+/// # Errors
+/// The text is neither. The error gives examples.
+pub fn since(text: &str) -> Result<Duration, String> {
+    let now = human::now();
+    let by_age = human::parse_duration(text).ok().map(|age| Duration::from_millis(now).saturating_sub(age));
+    let expected = "expected an age such as 10m or 2h, or a time such as 14:30, 2026-12-24 or 2026-12-24T14:30:00Z";
+    parse(text, now).map(Duration::from_millis).or(by_age).ok_or_else(|| expected.into())
 }
 
 /// Days since the epoch.

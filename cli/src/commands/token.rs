@@ -1,0 +1,119 @@
+//! `pando token`: creates, lists and revokes the tokens of the HTTP API.
+
+use clap::{Args, Subcommand};
+use pando_protocol::ids::{Path, TokenName};
+use pando_protocol::json::NewTokenJson;
+use pando_protocol::message::Change;
+use pando_protocol::role::Role;
+use pando_protocol::token::{self, DEFAULT_TOKEN_DAYS, MAX_TOKEN_DAYS, TokenChange, TokenHash, TokenRole, TokenRow};
+
+use crate::connection::{Reading, with};
+use crate::context::Target;
+use crate::exit::Failure;
+use crate::output::{self, Cell, Format, Style, Table};
+use crate::{human, stderr, timestamp, values};
+
+/// Creates, lists and revokes tokens for the HTTP API and the web page
+#[derive(Debug, Args)]
+pub struct TokenCommand {
+    #[command(subcommand)]
+    verb: TokenVerb,
+}
+
+#[derive(Debug, Subcommand)]
+enum TokenVerb {
+    /// Creates a token and prints its secret; the cluster stores only a hash, so the secret cannot be shown again
+    Create(TokenCreation),
+    /// Lists the tokens without their secrets
+    #[command(alias = "list")]
+    Ls(Reading),
+    /// Revokes a token
+    Revoke {
+        /// Name of the token
+        name: TokenName,
+    },
+}
+
+#[derive(Debug, Args)]
+struct TokenCreation {
+    /// Name of the token, which events show
+    name: TokenName,
+    /// What the token allows: admin, viewer or producer
+    #[arg(long, value_parser = role)]
+    role: TokenRole,
+    /// Allow only requests about this path and what lies below it
+    #[arg(long, value_parser = values::path)]
+    path: Option<Path>,
+    /// For how many days the token is valid
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_TOKEN_DAYS, value_parser = days)]
+    days: u32,
+    /// How the secret is shown
+    #[arg(long, value_enum, default_value_t)]
+    output: Format,
+}
+
+impl TokenCommand {
+    /// Runs the subcommand.
+    ///
+    /// # Errors
+    /// The cluster refuses it or cannot be reached.
+    pub async fn run(self, target: &Target) -> Result<(), Failure> {
+        match self.verb {
+            TokenVerb::Create(creation) => create(creation, target).await,
+            TokenVerb::Ls(reading) => {
+                let read = with(target, async |connection| connection.tokens(reading.freshness()).await).await?;
+                match reading.output {
+                    Format::Table => output::emit(&render(&read.value))?,
+                    Format::Json => output::emit_json(&read.value)?,
+                }
+                reading.judge(&read.view)
+            }
+            TokenVerb::Revoke { name } => {
+                let change = Change::Token(TokenChange::Revoke(name.clone()));
+                with(target, async |connection| connection.change(change).await).await?;
+                output::emit(&format!("token {name} is revoked\n"))
+            }
+        }
+    }
+}
+
+async fn create(creation: TokenCreation, target: &Target) -> Result<(), Failure> {
+    let TokenCreation { name, role, path, days, output } = creation;
+    let token = token::new_secret().map_err(Failure::failed)?;
+    let change = TokenChange::Create { name: name.clone(), role, path, days, hash: TokenHash::of(&token) };
+    with(target, async |connection| connection.change(Change::Token(change)).await).await?;
+    if output == Format::Json {
+        return output::emit_json(&NewTokenJson { name, token });
+    }
+    let days = human::count(days.into(), "day");
+    stderr::say(format_args!("token {name} is valid for {days}; store it now, because it cannot be shown again"));
+    output::emit(&format!("{token}\n"))
+}
+
+fn render(tokens: &[TokenRow]) -> String {
+    if tokens.is_empty() {
+        return "no tokens yet: `pando token create NAME --role ROLE` makes one\n".into();
+    }
+    let mut table = Table::new(["TOKEN", "ROLE", "PATH", "STATE", "EXPIRES"]);
+    for token in tokens {
+        table.row([
+            token.name.as_str().into(),
+            Role::from(token.role).as_str().into(),
+            token.path.as_ref().map_or("all", Path::as_str).into(),
+            if token.expires > human::now() { "valid".into() } else { Cell::styled("expired", Style::Red) },
+            timestamp::full(token.expires).into(),
+        ]);
+    }
+    table.render(output::wants_colour())
+}
+
+fn role(text: &str) -> Result<TokenRole, String> {
+    let mut roles = [TokenRole::Admin, TokenRole::Viewer, TokenRole::Producer].into_iter();
+    let found = roles.find(|role| Role::from(*role).as_str().eq_ignore_ascii_case(text.trim()));
+    found.ok_or_else(|| "expected admin, viewer or producer".into())
+}
+
+fn days(text: &str) -> Result<u32, String> {
+    let days = text.trim().trim_end_matches('d').parse().ok().filter(|days| (1..=MAX_TOKEN_DAYS).contains(days));
+    days.ok_or_else(|| format!("expected a number of days from 1 to {MAX_TOKEN_DAYS}"))
+}
