@@ -115,18 +115,23 @@ written_as_text!(Path);
 impl Path {
     /// The root supervisor of a tree.
     pub fn root(tree: &TreeName) -> Self {
-        Self(format!("/{tree}").into())
+        Self(["/", tree.as_str()].concat().into())
     }
 
     /// The path of `id` below this one. Depth is not checked here: specs and texts are, when they are parsed.
     pub fn child(&self, id: &ChildId) -> Self {
-        Self(format!("{}/{id}", self.0).into())
+        Self([&self.0, "/", id.as_str()].concat().into())
     }
 
     /// The supervisor above; `None` for a root.
     pub fn parent(&self) -> Option<Self> {
-        let cut = self.0.rfind('/')?;
-        (cut > 0).then(|| Self(self.0[..cut].into()))
+        self.ancestors().next().map(|parent| Self(parent.into()))
+    }
+
+    /// The paths of the supervisors above, the nearest first.
+    #[inline]
+    pub fn ancestors(&self) -> impl Iterator<Item = &str> {
+        (1..self.0.len()).rev().filter(|at| self.0.as_bytes()[*at] == b'/').map(|cut| &self.0[..cut])
     }
 
     /// The tree it belongs to.
@@ -137,7 +142,7 @@ impl Path {
 
     /// The last name in it.
     pub fn name(&self) -> &str {
-        self.0.rsplit('/').next().unwrap_or_default()
+        &self.0[self.ancestors().next().map_or(0, str::len) + 1..]
     }
 
     /// The number of names in it: 1 for a root.

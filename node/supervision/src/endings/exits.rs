@@ -35,8 +35,9 @@ impl Transition<'_> {
             run.stopping.get_or_insert(StopReason::Shutdown);
         }
         self.take_off(path, &run);
-        let spec = self.process(path).spec.clone();
-        self.process(path).phase = ProcessPhase::Down(DownReason::Supervisor);
+        let process = self.process(path);
+        let spec = process.spec.clone();
+        process.phase = ProcessPhase::Down(DownReason::Supervisor);
         self.cluster.update_spread(path);
         self.unsettled.insert(path.clone());
         match &over {
@@ -114,7 +115,7 @@ impl Transition<'_> {
     fn unwanted(&mut self, path: &Path, run: &Run) -> Option<&'static str> {
         // A temporary child that ends by itself has come to its own end, whatever its group is about.
         let own_end = is_temporary(self.cluster, path) && run.stopping.is_none();
-        let parent = path.parent().map(|parent| self.supervisor(&parent).is_up());
+        let parent = self.cluster.above(path).next().map(|(_, parent)| parent.is_up());
         let member = self.member(path);
         if member.handover.is_some() {
             Some("nobody: a new spec replaces it")

@@ -1,5 +1,6 @@
 //! Gives a waiting child its node and its next incarnation, and a waiting group its reservations.
 
+use std::cell::LazyCell;
 use std::time::Duration;
 
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
@@ -31,9 +32,11 @@ impl Transition<'_> {
     }
 
     fn place_process(&mut self, path: &Path) -> Result<(), String> {
-        let (has_place, has_way_back) = (has_place(self.view(), path), has_way_back(self.view(), path));
-        let keeps_way_back = keeps_way_back(self.cluster, path);
-        let kept = self.take_place(path);
+        let is_reserved = self.cluster.process(path).is_some_and(|process| process.place.is_some());
+        let has_place = is_reserved && has_place(self.view(), path);
+        let keeps_way_back = is_reserved && keeps_way_back(self.cluster, path);
+        let has_way_back = keeps_way_back && has_way_back(self.view(), path);
+        let kept = if is_reserved { self.take_place(path) } else { None };
         let (node, session) = match kept {
             Some(kept) if has_place => kept,
             kept => match (self.choose_node_once(path), kept) {
@@ -53,7 +56,9 @@ impl Transition<'_> {
         self.room_changed |= is_drained(self.cluster, &node); // It may be free to leave already.
         self.stop_waiting(path);
         self.assign(path, node, session, None, Duration::ZERO);
-        if let Some(by) = colocated_by(self.cluster, path) {
+        if !self.without_room.is_empty()
+            && let Some(by) = colocated_by(self.cluster, path)
+        {
             // Those that stay with it have somewhere to go from here on.
             self.without_room.retain(|kind, _| kind.together.as_ref() != Some(&by));
         }
@@ -74,15 +79,13 @@ impl Transition<'_> {
 
     /// The node that should run a child, or what it waits for: of those that need the same, one is asked until room is freed.
     pub fn choose_node_once(&mut self, path: &Path) -> Result<(NodeName, SessionId), String> {
-        let Some(kind) = Requirements::of(self.cluster, path) else { return choose(self.view(), path) };
-        if let Some(reason) = self.without_room.get(&kind) {
+        let kind = LazyCell::new(|| Requirements::of(self.cluster, path));
+        if !self.without_room.is_empty()
+            && let Some(reason) = kind.as_ref().and_then(|kind| self.without_room.get(kind))
+        {
             return Err(reason.clone());
         }
-        let chosen = choose(self.view(), path);
-        if let Err(reason) = &chosen {
-            self.without_room.insert(kind, reason.clone());
-        }
-        chosen
+        choose(self.view(), path).inspect_err(|reason| self.without_room.extend(kind.clone().zip(Some(reason.clone()))))
     }
 
     /// Gives a child its next incarnation on a node.
@@ -102,8 +105,8 @@ impl Transition<'_> {
         }
         let since = self.now();
         self.take_place(path);
-        let spec = &self.process(path).spec;
-        let (slots, keep) = (spec.slots, spec.on_disconnect == OnDisconnect::Keep);
+        let process = self.process(path);
+        let (slots, keep) = (process.spec.slots, process.spec.on_disconnect == OnDisconnect::Keep);
         let run = Run {
             incarnation,
             node: node.clone(),
@@ -117,7 +120,7 @@ impl Transition<'_> {
             keep,
             stop: None,
         };
-        self.process(path).phase = ProcessPhase::Assigned(run);
+        process.phase = ProcessPhase::Assigned(run);
         self.cluster.update_spread(path);
         if let Some(session) = self.session(&node, session) {
             session.add_run(path, slots);

@@ -7,15 +7,18 @@ use std::collections::BTreeSet;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::placement::fit::{lacking_labels, rank};
-use crate::state::cluster::{Cluster, Node, Process, Run};
+use crate::state::cluster::{Body, Cluster, Node, Process, Run};
 use crate::state::groups::{is_apart, is_taken_down_with, restarting_with};
 use crate::state::queries::{free, goes_on, has_its_last_run, is_to_run};
+use crate::state::subtree::entries_within;
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
     /// Notes what a new spec wants on one node and is not: it moves as soon as one can take all of it.
     pub fn note_apart(&mut self, root: &Path) {
-        for by in self.cluster.walk(root) {
+        let colocated = entries_within(&self.cluster.members, root)
+            .filter(|(_, member)| matches!(&member.body, Body::Supervisor(own) if own.colocate));
+        for by in colocated.map(|(by, _)| by.clone()).collect::<Vec<_>>() {
             if is_apart(self.cluster, &by) {
                 self.reindex(&by);
                 self.cluster.apart.insert(by);

@@ -20,6 +20,7 @@ use crate::probes::look;
 use crate::state::deferred::{Cooldown, Departure};
 use crate::state::index::Index;
 use crate::state::mailbox::{Delivery, Mailbox};
+use crate::state::subtree::ByText;
 
 pub use crate::state::replies::ClientReplies;
 
@@ -228,6 +229,17 @@ impl Cluster {
             Body::Supervisor(supervisor) => Some(supervisor),
             Body::Process(_) => None,
         }
+    }
+
+    /// The members above `path`, the nearest first.
+    pub(crate) fn members_above(&self, path: &Path) -> impl Iterator<Item = (&Path, &Arc<Member>)> {
+        path.ancestors().inspect(|_| look()).filter_map(|above| self.members.get_key_value(&ByText(above)))
+    }
+
+    /// The supervisors above `path`, the nearest first.
+    pub(crate) fn above(&self, path: &Path) -> impl Iterator<Item = (&Path, &Supervisor)> {
+        self.members_above(path)
+            .filter_map(|(at, member)| if let Body::Supervisor(one) = &member.body { Some((at, one)) } else { None })
     }
 
     /// The process at `path`, where there is one.

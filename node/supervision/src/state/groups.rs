@@ -7,9 +7,9 @@ use pando_protocol::codec;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::{Label, Restart, Strategy};
 
-use crate::state::cluster::{Body, Cluster, DownReason, ProcessPhase, SupervisorPhase};
+use crate::state::cluster::{Body, Cluster, DownReason, ProcessPhase, Supervisor, SupervisorPhase};
 use crate::state::queries::{has_its_last_run, is_down_for, is_startable};
-use crate::state::subtree::upwards;
+use crate::state::subtree::name_below;
 
 /// Whether the children of a supervisor stand and fall together.
 pub(crate) fn is_group(cluster: &Cluster, path: &Path) -> bool {
@@ -43,13 +43,18 @@ pub fn returns_with_its_group(cluster: &Cluster, path: &Path) -> bool {
 }
 
 pub(crate) fn is_taken_down(cluster: &Cluster, child: &Path) -> bool {
-    let above = child.parent().and_then(|parent| cluster.supervisor(&parent));
-    above.is_some_and(|supervisor| supervisor.taken_down().contains(child.name()))
+    let parent = cluster.above(child).next().filter(|(at, _)| child.ancestors().next() == Some(at.as_str()));
+    parent.is_some_and(|(at, parent)| takes_down(at, parent, child))
 }
 
 /// Whether a group restart takes down a child or a supervisor above it.
 pub(crate) fn is_taken_down_with(cluster: &Cluster, child: &Path) -> bool {
-    upwards(child).any(|path| is_taken_down(cluster, &path))
+    cluster.above(child).any(|(at, supervisor)| takes_down(at, supervisor, child))
+}
+
+fn takes_down(at: &Path, supervisor: &Supervisor, below: &Path) -> bool {
+    let taken = supervisor.taken_down();
+    !taken.is_empty() && name_below(below, at).is_some_and(|name| taken.contains(name))
 }
 
 /// The processes that start with the next generation of a group, in start order.
@@ -76,7 +81,7 @@ pub(crate) fn collect(cluster: &Cluster, path: &Path, found: &mut Vec<Path>) {
 
 /// The outermost supervisor above `path` that keeps everything below it on one node.
 pub fn colocated_by(cluster: &Cluster, path: &Path) -> Option<Path> {
-    upwards(path).skip(1).filter(|above| cluster.supervisor(above).is_some_and(|above| above.colocate)).last()
+    cluster.above(path).filter(|(_, above)| above.colocate).last().map(|(at, _)| at.clone())
 }
 
 /// The supervisor that keeps a child, or all of a group, together with others; `None` where none does.
@@ -98,19 +103,23 @@ pub(crate) fn is_apart(cluster: &Cluster, by: &Path) -> bool {
 /// What makes a run move with others, whichever of those asks: what it stays together with, or its group where each member takes
 /// all others along. `None` where others may move without it.
 pub(crate) fn moves_as_one(cluster: &Cluster, path: &Path) -> Option<Path> {
-    let takes_all = |above: &Path| cluster.supervisor(above).is_some_and(|above| above.strategy == Strategy::OneForAll);
-    colocated_by(cluster, path).or_else(|| path.parent().filter(takes_all))
+    let binds = |(level, (_, above)): &(usize, (&Path, &Supervisor))| {
+        above.colocate || (*level == 0 && above.strategy == Strategy::OneForAll)
+    };
+    cluster.above(path).enumerate().filter(binds).last().map(|(_, (at, _))| at.clone())
 }
 
 /// The outermost supervisor above a child that makes it stand and fall, or stay together, with others.
 pub(crate) fn group_of(cluster: &Cluster, path: &Path) -> Option<Path> {
-    let binds =
-        |above: &Path| cluster.supervisor(above).is_some_and(|above| above.strategy.is_group() || above.colocate);
-    std::iter::successors(path.parent(), Path::parent).filter(binds).last()
+    cluster
+        .above(path)
+        .filter(|(_, above)| above.strategy.is_group() || above.colocate)
+        .last()
+        .map(|(at, _)| at.clone())
 }
 
 /// What decides whether a node can take a child, beside the node.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Requirements {
     slots: u32,
     require: BTreeSet<Label>,

@@ -14,6 +14,7 @@ use pando_protocol::spec::{Restart, Strategy};
 
 use crate::state::cluster::{Cluster, Supervisor};
 use crate::state::groups::{is_taken_down_with, moves_as_one, processes_to_start, stays_with};
+use crate::state::mailbox::Mailbox;
 use crate::state::steps::LARGE;
 use crate::state::subtree::{entries_within, upwards, within};
 use crate::state::transition::Transition;
@@ -61,7 +62,7 @@ impl Index {
         cluster.members.iter().for_each(|(path, member)| index.spread.update(path, member));
         index.removed =
             cluster.members.iter().filter(|(_, member)| member.removed).map(|(path, _)| path.clone()).collect();
-        cluster.mail.keys().for_each(|path| index.update_trials(cluster, path));
+        cluster.mail.iter().for_each(|(path, mailbox)| index.update_trials(path, Some(mailbox)));
         index
     }
 
@@ -76,12 +77,16 @@ impl Index {
     /// The runs that an entry of [`Self::leaving`] stands for, in the order of their turns.
     pub fn leavers(&self, cluster: &Cluster, entry: &Path, most: usize) -> BTreeSet<Ticket> {
         let moves_nothing = |above: &Supervisor| !above.colocate && above.strategy != Strategy::OneForAll;
-        if self.to_leave.is_empty() || cluster.supervisor(entry).is_some_and(moves_nothing) {
+        let supervisor = (!self.to_leave.is_empty()).then(|| cluster.supervisor(entry)).flatten();
+        if supervisor.is_some_and(moves_nothing) {
             return BTreeSet::new();
         }
         let belongs = |turn: &&Ticket| {
             moves_as_one(cluster, &turn.path).filter(|_| !turn.yields).as_ref().unwrap_or(&turn.path) == entry
         };
+        if supervisor.is_none() {
+            return self.to_leave.get(entry).filter(belongs).cloned().into_iter().collect();
+        }
         entries_within(&self.to_leave, entry).map(|(_, turn)| turn).filter(belongs).take(most).cloned().collect()
     }
 
@@ -90,13 +95,24 @@ impl Index {
         entries_within(&self.due, top).map(|(_, turn)| turn)
     }
 
+    /// Whether nothing is queued before or after these changes, which is the usual case.
+    fn stays_empty(&self, cluster: &Cluster, changed: &[Path]) -> bool {
+        let is_due = |path: &Path| due_order(cluster, path).is_some();
+        self.due.is_empty()
+            && self.to_leave.is_empty()
+            && self.apart.lines().next().is_none()
+            && cluster.apart.is_empty()
+            && !cluster.nodes.values().any(|node| node.drained)
+            && (cluster.pending.is_empty() || !changed.iter().any(is_due))
+    }
+
     fn update<'a>(&mut self, cluster: &Cluster, changed: impl Iterator<Item = &'a Path>) {
-        let affected: BTreeSet<Path> = changed.flat_map(upwards).collect();
+        let mut affected = BTreeSet::new();
+        changed.for_each(|path| _ = upwards(path).all(|at| affected.insert(at)));
         // In reverse, because the entry of a colocated supervisor depends on the members below it.
         for path in affected.iter().rev() {
-            let pending = cluster.pending_at(path);
-            match pending.filter(|pending| !cluster.timers.contains(&(pending.not_before, path.clone()))) {
-                Some(pending) => _ = self.due.insert(path.clone(), turn(cluster, path, pending.order)),
+            match due_order(cluster, path) {
+                Some(order) => _ = self.due.insert(path.clone(), turn(cluster, path, order)),
                 None if self.due.contains_key(path) => _ = self.due.remove(path),
                 None => {}
             }
@@ -115,6 +131,7 @@ impl Index {
     }
 
     fn waiting_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Ticket, Vec<RoomNeed>)> {
+        self.due.get_min()?;
         if let Some(overflow) = self.colocated.overflow(cluster, path) {
             return overflow.entry(path);
         }
@@ -140,13 +157,19 @@ impl Index {
         Some((turn, vec![RoomNeed::of_all(cluster, &moving)]))
     }
 
-    fn update_trials(&mut self, cluster: &Cluster, path: &Path) {
-        if cluster.mailbox(path).is_some_and(|mailbox| !mailbox.risky.is_empty() || !mailbox.queues.risky.is_empty()) {
+    fn update_trials(&mut self, path: &Path, mailbox: Option<&Mailbox>) {
+        if mailbox.is_some_and(|mailbox| !mailbox.risky.is_empty() || !mailbox.queues.risky.is_empty()) {
             self.trials.insert(path.clone());
         } else {
             self.trials.remove(path);
         }
     }
+}
+
+/// The place in the queue of a child or group that waits for room and for no timer.
+fn due_order(cluster: &Cluster, path: &Path) -> Option<u64> {
+    let pending = (!cluster.pending.is_empty()).then(|| cluster.pending_at(path))??;
+    (!cluster.timers.contains(&(pending.not_before, path.clone()))).then_some(pending.order)
 }
 
 /// The turn of a child or group that waits. If its node was lost, it goes before all others.
@@ -176,8 +199,11 @@ fn turn_to_leave(cluster: &Cluster, path: &Path) -> Option<Ticket> {
 impl Transition<'_> {
     /// Notes that the indexes have to look at a member again.
     pub fn reindex(&mut self, path: &Path) {
-        self.unindexed.insert(path.clone());
-        self.unsearched.insert(path.clone());
+        for changed in [&mut self.unindexed, &mut self.unsearched] {
+            if !changed.iter().rev().take(2).any(|recent| recent == path) {
+                changed.push(path.clone());
+            }
+        }
     }
 
     /// Notes that an operator stopped or started a member. That changes what the colocated supervisors below it need.
@@ -200,8 +226,8 @@ impl Transition<'_> {
     /// Brings the indexes of members up to date.
     pub fn update_index(&mut self) {
         self.update_candidates();
-        if self.unindexed.is_empty() {
-            return;
+        if self.unindexed.is_empty() || self.cluster.index.stays_empty(self.cluster, &self.unindexed) {
+            return self.unindexed.clear();
         }
         let mut index = std::mem::take(&mut self.cluster.index);
         index.update(self.cluster, std::mem::take(&mut self.unindexed).iter());
@@ -212,9 +238,7 @@ impl Transition<'_> {
 impl Cluster {
     /// Brings the index of trials up to date for one mailbox.
     pub(crate) fn update_trials(&mut self, mailbox: &Path) {
-        let mut index = std::mem::take(&mut self.index);
-        index.update_trials(self, mailbox);
-        self.index = index;
+        self.index.update_trials(mailbox, self.mail.get(mailbox).map(AsRef::as_ref));
     }
 }
 

@@ -6,7 +6,6 @@ use pando_protocol::spec::Restart;
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Member, Node, Process, ProcessPhase, Run, Stage, StopReason, Supervisor,
 };
-use crate::state::subtree::upwards;
 
 /// Whether it runs, or will: neither it nor a supervisor above was stopped by an operator, is being removed, or has ended for
 /// good. One that ended starts again where the supervisor above it does.
@@ -44,7 +43,13 @@ pub(crate) fn returns(stopping: Option<StopReason>) -> bool {
 
 /// Whether a member is to run on: it and all supervisors above it are neither stopped nor stopping.
 pub(crate) fn goes_on(cluster: &Cluster, path: &Path) -> bool {
-    !is_held_or_removed(cluster, path) && upwards(path).all(|at| cluster.supervisor(&at).is_none_or(Supervisor::is_up))
+    let is_up = |member: &Member| !matches!(&member.body, Body::Supervisor(own) if !own.is_up());
+    holds_up_to_the_root(cluster, path, |member| !member.is_held() && !member.removed && is_up(member))
+}
+
+/// Whether a member exists, and `test` accepts it and all supervisors above it.
+fn holds_up_to_the_root(cluster: &Cluster, path: &Path, test: impl Fn(&Member) -> bool) -> bool {
+    cluster.member(path).is_some_and(&test) && cluster.members_above(path).all(|(_, above)| test(above))
 }
 
 pub(crate) fn is_temporary(cluster: &Cluster, path: &Path) -> bool {
@@ -53,8 +58,7 @@ pub(crate) fn is_temporary(cluster: &Cluster, path: &Path) -> bool {
 
 /// Whether an operator stopped a member, or one above it, or it is being removed.
 pub fn is_held_or_removed(cluster: &Cluster, path: &Path) -> bool {
-    let is = |path: &Path| cluster.member(path).is_none_or(|member| member.is_held() || member.removed);
-    is(path) || path.parent().is_some_and(|parent| is_held_or_removed(cluster, &parent))
+    !holds_up_to_the_root(cluster, path, |member| !member.is_held() && !member.removed)
 }
 
 pub(crate) fn is_finished(member: &Member) -> bool {

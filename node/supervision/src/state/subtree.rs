@@ -1,7 +1,9 @@
 //! Finds the paths of one subtree in a sorted collection without visiting the other paths.
 
+use std::cmp::Ordering;
 use std::sync::LazyLock;
 
+use equivalent::{Comparable, Equivalent};
 use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::{ChildId, Path};
 
@@ -32,3 +34,22 @@ pub(crate) fn upwards(path: &Path) -> impl Iterator<Item = Path> + use<> {
 pub(crate) fn name_below<'a>(path: &'a Path, top: &Path) -> Option<&'a str> {
     path.as_str().strip_prefix(top.as_str())?.strip_prefix('/')?.split('/').next()
 }
+
+/// Finds a path or a name in a map by its text, which saves the allocation of a key.
+pub(crate) struct ByText<'a>(pub &'a str);
+
+macro_rules! found_by_text {
+    ($($key:ty),*) => {$(
+        impl Equivalent<$key> for ByText<'_> {
+            fn equivalent(&self, key: &$key) -> bool {
+                self.0 == key.as_str()
+            }
+        }
+        impl Comparable<$key> for ByText<'_> {
+            fn compare(&self, key: &$key) -> Ordering {
+                self.0.cmp(key.as_str())
+            }
+        }
+    )*};
+}
+found_by_text!(Path, ChildId);

@@ -43,9 +43,9 @@ pub(crate) struct Transition<'a> {
     /// Supervisors of `to_gather` below which nothing runs yet. They return there when their first child is assigned.
     pub to_gather_later: BTreeSet<Path>,
     /// Members that changed since the queues of the index were updated.
-    pub unindexed: BTreeSet<Path>,
+    pub unindexed: Vec<Path>,
     /// Members that changed since the last search among siblings.
-    pub unsearched: BTreeSet<Path>,
+    pub unsearched: Vec<Path>,
     /// The last comparison of two process specs.
     pub compared: Compared,
     /// The members that the spec being applied adds, and that must wait for removed ones.
@@ -71,8 +71,8 @@ impl<'a> Transition<'a> {
             without_room: Default::default(),
             counted: Default::default(),
             to_gather_later: BTreeSet::new(),
-            unindexed: BTreeSet::new(),
-            unsearched: BTreeSet::new(),
+            unindexed: Vec::new(),
+            unsearched: Vec::new(),
             compared: Compared::default(),
             to_postpone: BTreeSet::new(),
             to_hand_over: BTreeSet::new(),
@@ -162,11 +162,12 @@ impl Cluster {
 
 impl Transition<'_> {
     pub fn set_group(&mut self, path: &Path, group: Group) {
-        let before = self.supervisor(path).taken_down().iter().next().cloned();
-        if let SupervisorPhase::Up { group: known, .. } = &mut self.supervisor(path).phase {
+        let supervisor = self.supervisor(path);
+        let before = supervisor.taken_down().iter().next().cloned();
+        if let SupervisorPhase::Up { group: known, .. } = &mut supervisor.phase {
             *known = group;
         }
-        if self.supervisor(path).taken_down().iter().next() != before.as_ref() {
+        if supervisor.taken_down().iter().next() != before.as_ref() {
             self.reindex_leaving(path);
         }
         self.unsettled.insert(path.clone());

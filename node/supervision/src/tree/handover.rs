@@ -8,7 +8,7 @@ use pando_protocol::spec::{ChildSpec, Work};
 use crate::state::cluster::{Cluster, DownReason, Handover, Member, Supervisor};
 use crate::state::index::Sought;
 use crate::state::queries::is_startable;
-use crate::state::subtree::{upwards, within};
+use crate::state::subtree::{entries_within, upwards, within};
 use crate::state::transition::Transition;
 use crate::tree::specs::new_body;
 
@@ -16,7 +16,9 @@ impl Transition<'_> {
     /// Starts the postponed members of each tree whose last removed member has ended.
     pub fn start_postponed(&mut self) {
         while let Some(root) = self.to_hand_over.pop_first() {
-            if within(&self.cluster.index.removed, &root).next().is_some() {
+            if within(&self.cluster.index.removed, &root).next().is_some()
+                || !entries_within(&self.cluster.members, &root).any(|(_, member)| member.is_postponed())
+            {
                 continue;
             }
             let mut postponed = self.cluster.walk(&root);

@@ -15,8 +15,8 @@ use crate::mail::MAIL_RULES;
 use crate::placement::choice::can_return_alone;
 use crate::placement::drained::keeps_way_back;
 use crate::state::cluster::{
-    Body, Cluster, DownReason, Handover, Hold, Member, Process, ProcessPhase, StopReason, Supervisor, SupervisorPhase,
-    Then,
+    Body, Cluster, DownReason, Group, Handover, Hold, Member, Process, ProcessPhase, StopReason, Supervisor,
+    SupervisorPhase, Then,
 };
 use crate::state::intensity::{Rate, Window};
 use crate::state::queries::is_down_for;
@@ -136,6 +136,10 @@ impl Transition<'_> {
             if *what == DifferenceKind::Added || keys == &["mailbox"] {
                 continue;
             }
+            let is_settled = |(_, above): (_, &Supervisor)| above.group() == Some(&Group::Settled);
+            if self.cluster.above(path).all(is_settled) && self.cluster.supervisor(path).is_none() {
+                continue;
+            }
             for at in upwards(path) {
                 if self.cluster.member(&at).is_some_and(Member::is_held) {
                     break; // It waits for an operator.
@@ -170,7 +174,9 @@ impl Transition<'_> {
         }
         for child in &spec.children {
             let below = path.child(&child.id);
-            if self.supervisor(path).is_up() && is_down_for(self.member(&below), DownReason::Supervisor) {
+            if self.cluster.supervisor(path).is_some_and(Supervisor::is_up)
+                && is_down_for(self.member(&below), DownReason::Supervisor)
+            {
                 self.start_in_turn(&below);
             }
         }
@@ -191,6 +197,9 @@ impl Transition<'_> {
     fn put_children(&mut self, path: &Path, spec: &SupervisorSpec) -> Vec<ChildId> {
         self.cluster.index.siblings.forget(path);
         let supervisor = self.supervisor(path);
+        if supervisor.children.iter().eq(spec.children.iter().map(|child| &child.id)) {
+            return Vec::new();
+        }
         let taken_down: BTreeSet<ChildId> = supervisor.taken_down().iter().cloned().collect();
         let named: BTreeSet<_> = spec.children.iter().map(|child| &child.id).collect();
         let leaving: Vec<_> = supervisor.children.iter().filter(|id| !named.contains(id)).cloned().collect();
@@ -336,9 +345,11 @@ impl Transition<'_> {
         for below in self.cluster.walk(path) {
             let member = self.member(&below);
             (member.removed, member.handover) = (true, handover.filter(|_| below == *path));
+            if !matches!(member.body, Body::Process(Process { phase: ProcessPhase::Assigned(_), place: None, .. })) {
+                self.stand_down(&below);
+                self.release_place(&below);
+            }
             self.cluster.index.removed.insert(below.clone());
-            self.stand_down(&below);
-            self.release_place(&below);
             self.unsettled.insert(below);
         }
         let member = self.member(path);

@@ -60,9 +60,9 @@ impl Transition<'_> {
     }
 
     fn update_stop(&mut self, path: &Path, new: &ProcessSpec, before: &Cluster) {
-        let was_running = before.run(path).is_some_and(|run| run.stopping.is_none());
-        let Some(old) = before.process(path).map(|process| &process.spec).filter(|_| was_running) else { return };
+        let Some(old) = before.process(path).map(|process| &process.spec) else { return };
         if (old.stop_signal, old.shutdown) != (new.stop_signal, new.shutdown)
+            && before.run(path).is_some_and(|run| run.stopping.is_none())
             && let ProcessPhase::Assigned(run) = &mut self.process(path).phase
         {
             // The new signal may mean something else to the old command.

@@ -8,6 +8,8 @@ use pando_protocol::ids::ChildId;
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::state::subtree::ByText;
+
 /// The children of a supervisor in start order. They are stored and compared as a plain list.
 ///
 /// Each child has a position, and a later child has a higher one. Removing a child leaves a gap that a snapshot does not keep,
@@ -45,7 +47,7 @@ impl Children {
     }
 
     pub(crate) fn position(&self, name: &str) -> Option<usize> {
-        self.positions.get(&name.parse::<ChildId>().ok()?).copied()
+        self.positions.get(&ByText(name)).copied()
     }
 
     pub(crate) fn positions(&self) -> impl Iterator<Item = usize> {

@@ -4,6 +4,8 @@
 //! candidate again when it changes. The result is always that of a search through all children, so a voter that has just loaded a
 //! snapshot needs no candidates.
 
+use std::collections::BTreeSet;
+
 use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
@@ -12,6 +14,9 @@ use crate::state::cluster::{Cluster, Group};
 use crate::state::queries::{is_finished, is_settled};
 use crate::state::subtree::{name_below, within};
 use crate::state::transition::Transition;
+
+/// For so few children, a plain search is cheaper than keeping candidates.
+const FEW: usize = 12;
 
 /// What a search looks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,8 +109,13 @@ impl Cluster {
 impl Transition<'_> {
     /// Searches the children of the supervisor at `path`.
     pub fn find_child(&mut self, path: &Path, sought: Sought) -> Option<Path> {
-        self.update_candidates();
         let children = self.cluster.supervisor(path)?.children.clone();
+        if children.len() <= FEW {
+            let matching = |id| Some(path.child(id)).filter(|child| self.is_sought(child, sought));
+            let mut found = children.iter().filter_map(matching);
+            return if sought == Sought::LastUp { found.next_back() } else { found.next() };
+        }
+        self.update_candidates();
         let key = (path.clone(), sought);
         let mut candidates =
             self.cluster.index.siblings.searches.remove(&key).unwrap_or_else(|| children.positions().collect());
@@ -134,7 +144,8 @@ impl Transition<'_> {
         if self.cluster.index.siblings.searches.is_empty() {
             return self.unsearched.clear();
         }
-        while let Some(path) = self.unsearched.pop_last() {
+        let mut changed: BTreeSet<Path> = self.unsearched.drain(..).collect();
+        while let Some(path) = changed.pop_last() {
             let Some(parent) = path.parent() else { continue };
             for sought in Sought::ALL {
                 let key = (parent.clone(), sought);
@@ -145,7 +156,7 @@ impl Transition<'_> {
                     self.cluster.index.siblings.searches.entry(key).or_default().insert(position);
                 }
             }
-            self.unsearched.insert(parent);
+            changed.insert(parent);
         }
     }
 }
