@@ -68,6 +68,11 @@ impl Memory {
         last.1
     }
 
+    /// The bytes of messages that the workers of this node may hold. The node also keeps their text for the workers.
+    pub fn for_deliveries(&self) -> u64 {
+        (self.reading().usable / 8).max(LEAST_SHARE)
+    }
+
     /// Reserves bytes, unless the share is used up. One request alone always fits, so that the node goes on working.
     pub fn reserve(&self, share: Share, bytes: u64) -> Option<Reserved> {
         let before = self.0.reserved[share as usize].fetch_add(bytes, Ordering::Relaxed);

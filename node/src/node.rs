@@ -197,6 +197,7 @@ impl RunnerParts {
             pid: std::process::id(),
         };
         let (voters, heard, links) = connect(own_voter, peers, directory, tuning.dial, stop);
+        let voters = voters.with_window(resources.memory.for_deliveries());
         let pace = LeaseTimes { beat: config.times.beat, lease: config.times.lease };
         let (runner, handle) = Runner::new(facts, pace, voters, children.clone(), record, || rand::rng().next_u64());
         let feeds =

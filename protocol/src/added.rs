@@ -47,6 +47,7 @@ fields! {
     62 WorkerFailures: Detail since 4, "the failures of a worker";
     63 SentDuplicates: Detail since 4, "the states of messages that were sent again";
     64 RefusedLine: Detail since 4, "the last line of a worker that was refused";
+    65 DeliveryWindow: Detail since 5, "the memory of a node for delivered messages";
 
     // Logs: 80 to 99.
     80 LogCallOptions: Detail since 4, "the options of a client's request for logs";

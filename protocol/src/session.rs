@@ -54,6 +54,9 @@ pub enum RunnerWord {
         session: SessionId,
         /// The newest hand of it that has come: those after it are missing.
         hand: u64,
+        /// The bytes of unsettled messages for which the node has memory. `None` sets no limit.
+        #[serde(default, with = "added::DeliveryWindow")]
+        window: Option<u64>,
     },
     /// The first word on a session stream, from protocol version 2 on.
     Build(Build),

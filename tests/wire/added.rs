@@ -9,7 +9,7 @@ use pando_protocol::golden::Golden;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{Duplicates, Sent};
 use pando_protocol::message::Difference;
-use pando_protocol::session::{Build, Ending};
+use pando_protocol::session::{Build, Ending, RunnerWord};
 use pando_protocol::spec::{ProcessSpec, Shutdown, Signal};
 use pando_protocol::view::{BuildRow, ClusterRow, Explanation, NodeRow, StartFailure};
 use pando_protocol::{added, codec};
@@ -62,6 +62,7 @@ pub fn compare(golden: &mut Golden) {
         line(62, |of: Worker| of.failures, Some(Arc::new(failures))),
         line(63, |of: Sent| of.duplicates, Duplicates { waiting: 1, in_flight: 2, done: 3, dead: 4 }),
         line(64, |of: Exit| of.refused_line, Some(text())),
+        line(65, |of| if let RunnerWord::Holds { window, .. } = of { window } else { None }, Some(300)),
         line(85, |of: ProcessSpec| of.redirect_stderr, true),
         line(200, |of: pando_protocol::message::Write| of.by, Some(text().into())),
         line(201, |of: pando_supervision::Event| of.by, Some(text().into())),

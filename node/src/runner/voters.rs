@@ -99,7 +99,7 @@ impl Way {
         )
     }
 
-    fn say(&self, word: &RunnerWord) {
+    fn say(&self, word: &RunnerWord, window: Option<u64>) {
         match word {
             RunnerWord::Beat { .. } => {
                 self.unacknowledged.fetch_add(1, Ordering::Relaxed);
@@ -108,9 +108,9 @@ impl Way {
             RunnerWord::Ask(_) | RunnerWord::Observe { .. } | RunnerWord::Build(_) => {
                 _ = self.session.try_send(word.clone());
             }
-            RunnerWord::Holds { .. } => {
+            &RunnerWord::Holds { session, hand, .. } => {
                 _ = self.session.try_send(word.clone());
-                _ = self.mail.try_send(word.clone());
+                _ = self.mail.try_send(RunnerWord::Holds { session, hand, window });
             }
         }
     }
@@ -130,6 +130,7 @@ impl VoterQueues {
 pub struct Voters {
     ways: watch::Receiver<Ways>,
     directory: Option<Directory>,
+    window: Option<u64>,
 }
 
 impl Voters {
@@ -142,18 +143,23 @@ impl Voters {
             unacknowledged: Arc::default(),
         };
         let ways = ways.into_iter().map(|(voter, words)| (voter, way(words))).collect();
-        Self { ways: watch::channel(ways).1, directory: None }
+        Self { ways: watch::channel(ways).1, directory: None, window: None }
+    }
+
+    /// Asks the leader to hold messages back while this node has so many bytes of unsettled ones.
+    pub fn with_window(self, bytes: u64) -> Self {
+        Self { window: Some(bytes), ..self }
     }
 
     /// Says a word to every voter.
     pub fn say(&self, word: &RunnerWord) {
-        self.ways.borrow().values().for_each(|way| way.say(word));
+        self.ways.borrow().values().for_each(|way| way.say(word, self.window));
     }
 
     /// Says a word to one voter.
     pub fn say_to(&self, voter: &NodeName, word: &RunnerWord) {
         if let Some(way) = self.ways.borrow().get(voter) {
-            way.say(word);
+            way.say(word, self.window);
         }
     }
 
@@ -220,7 +226,7 @@ pub fn connect(
         }
     };
     tasks.spawn(following);
-    (Voters { ways: known, directory: Some(directory.clone()) }, hearing, tasks)
+    (Voters { ways: known, directory: Some(directory.clone()), window: None }, hearing, tasks)
 }
 
 /// The streams that there are. Dropped, all of them end.

@@ -1,10 +1,14 @@
 //! Sends the deliveries for the workers of one runner, in order and as fast as the runner takes them.
 //!
 //! The runner reports the last delivery that it has. A new stream continues there, whichever node leads.
+//! If the unsettled messages fill the window of the runner, further ones wait here.
+
+use std::time::Duration;
 
 use openraft::AsyncRuntime;
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::session::{LeaderWord, RunnerWord};
+use pando_supervision::cluster::{Cluster, Session};
 use pando_supervision::mail::deliveries;
 use tokio::sync::mpsc;
 
@@ -13,6 +17,8 @@ use crate::control::Control;
 /// Bytes of messages in one word, but for a single one that is larger: what has come since the last word goes together, and a
 /// slow runner is seen to take something.
 const BYTES_AT_ONCE: u64 = 256 << 10;
+/// The shortest time between two counts of a full window.
+const RECOUNT: Duration = Duration::from_millis(10);
 
 /// Tells `node` of messages until one of its channels or the control plane ends.
 pub async fn attend<R: AsyncRuntime>(
@@ -22,7 +28,7 @@ pub async fn attend<R: AsyncRuntime>(
     control: Control<R>,
 ) {
     let (mut published, mut leadership) = (control.published.clone(), control.leadership.clone());
-    let mut feed = DeliveryFeed { node, control, sent: None };
+    let mut feed = DeliveryFeed { node, control, sent: None, window: u64::MAX, unsettled: u64::MAX };
     loop {
         // Not before there is room: what comes meanwhile goes into the same word.
         let Ok(room) = say.reserve().await else { return };
@@ -35,6 +41,9 @@ pub async fn attend<R: AsyncRuntime>(
             continue;
         }
         drop(room);
+        if (feed.window..u64::MAX).contains(&feed.unsettled) {
+            R::sleep(RECOUNT).await;
+        }
         let leads = feed.control.leads();
         tokio::select! {
             biased;
@@ -54,14 +63,18 @@ struct DeliveryFeed<R: AsyncRuntime> {
     control: Control<R>,
     /// The session that is held there, once it is known, and the last delivery that it has or was sent.
     sent: Option<(SessionId, u64)>,
+    /// The bytes that the runner can hold.
+    window: u64,
+    /// An upper bound of the bytes that it holds. They are counted only if this reaches the window.
+    unsettled: u64,
 }
 
 impl<R: AsyncRuntime> DeliveryFeed<R> {
     fn hear(&mut self, word: &RunnerWord) {
-        let RunnerWord::Holds { session, hand } = word else { return };
-        match &mut self.sent {
-            Some((of, newest)) if of == session => *newest = (*newest).max(*hand),
-            sent => *sent = Some((*session, *hand)),
+        let &RunnerWord::Holds { session, hand, window } = word else { return };
+        self.window = window.unwrap_or(u64::MAX);
+        if self.sent.is_none_or(|(of, newest)| of != session || newest < hand) {
+            (self.sent, self.unsettled) = (Some((session, hand)), u64::MAX);
         }
     }
 
@@ -76,13 +89,29 @@ impl<R: AsyncRuntime> DeliveryFeed<R> {
             }
             published.cluster.clone()
         };
+        self.unsettled = self.unsettled.min(cluster.head.mail_bytes);
+        if self.unsettled >= self.window {
+            self.unsettled = held_bytes(&cluster, cluster.session(&self.node, *session)?, *newest);
+            if self.unsettled >= self.window {
+                return None;
+            }
+        }
         let hands = deliveries(&cluster, &self.node, *session, *newest, BYTES_AT_ONCE);
+        // Only a single message exceeds the size of a word.
+        self.unsettled += BYTES_AT_ONCE + hands.first().map_or(0, |hand| hand.payload.len() as u64);
         *newest = match hands.last() {
             Some(hand) => hand.number,
             None => cluster.session(&self.node, *session)?.last_delivery, // All of them are settled by now.
         };
         (!hands.is_empty()).then_some(LeaderWord::Hands { session: *session, hands })
     }
+}
+
+/// The bytes of the messages that a session holds, up to the delivery `newest`.
+fn held_bytes(cluster: &Cluster, session: &Session, newest: u64) -> u64 {
+    let held = session.deliveries.range(..=newest);
+    let messages = held.filter_map(|(_, held)| cluster.mailbox(&held.mailbox)?.messages.get(held.message));
+    messages.map(|message| message.content.weight()).sum()
 }
 
 #[cfg(test)]

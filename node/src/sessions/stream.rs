@@ -265,7 +265,7 @@ impl<R: AsyncRuntime> SessionStream<R> {
             }
             RunnerWord::Ask(request) if led.is_some() => self.asked(request).await,
             // Known also where another node leads, so that the first state of a new leadership is told at once.
-            RunnerWord::Holds { session, hand: _ } => self.session = Some(session),
+            RunnerWord::Holds { session, .. } => self.session = Some(session),
             RunnerWord::Observe { session, number, observation } => {
                 let round = led?;
                 self.session = Some(session);

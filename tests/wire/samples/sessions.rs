@@ -31,7 +31,7 @@ pub fn runner_words() -> Vec<RunnerWord> {
         number: 1,
         observation,
     }));
-    words.push(RunnerWord::Holds { session: SessionId(3), hand: 300 });
+    words.push(RunnerWord::Holds { session: SessionId(3), hand: 300, window: None });
     words.push(RunnerWord::Build(pando_protocol::session::Build { name: "0.1.0+3fa9c2d1".into(), rules: 4 }));
     let untouched = Observation::Settled(vec![Settlement { hand: 300, word: Word::Untouched }]);
     words.push(RunnerWord::Observe { session: SessionId(3), number: 1, observation: untouched });

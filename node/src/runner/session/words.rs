@@ -220,7 +220,7 @@ impl<R: AsyncRuntime> HeldSession<R> {
 
     /// Which session is held, and how far its messages have come.
     fn holds(&self) -> RunnerWord {
-        RunnerWord::Holds { session: self.id, hand: self.mail.newest() }
+        RunnerWord::Holds { session: self.id, hand: self.mail.newest(), window: None }
     }
 
     /// Says everything that is not confirmed to one voter, which may not have heard it.

@@ -97,7 +97,7 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
     }
     let session = streams.get_mut(&(Channel::Session as u8)).unwrap();
     assert_eq!(session.reader.expect::<RunnerWord>().await.unwrap(), RunnerWord::Build(crate::builds::own().clone()));
-    let holds = RunnerWord::Holds { session: SESSION, hand: 3 };
+    let holds = RunnerWord::Holds { session: SESSION, hand: 3, window: None };
     voters.say(&holds);
     for channel in [Channel::Mail, Channel::Session] {
         let stream = streams.get_mut(&(channel as u8)).unwrap();

@@ -133,7 +133,7 @@ fn a_word_about_another_session_has_the_state_told_for_that_one() {
         let plane = Plane::start();
         let (mut runner, first) = Runner::start(&plane).await;
         let second = plane.grant(2).await;
-        let holds = |session| RunnerWord::Holds { session, hand: 0 };
+        let holds = |session| RunnerWord::Holds { session, hand: 0, window: None };
         runner.say.send(holds(second)).await.unwrap();
         assert!(matches!(runner.heard().await, LeaderWord::Desired(desired) if desired.session == second));
         runner.say.send(holds(first.session)).await.unwrap();
