@@ -12,6 +12,8 @@ mod drains;
 mod endpoints;
 #[path = "cluster/failover.rs"]
 mod failover;
+#[path = "cluster/files.rs"]
+mod files;
 #[path = "cluster/first_release.rs"]
 mod first_release;
 #[path = "cluster/groups.rs"]
@@ -52,6 +54,8 @@ mod sessions;
 mod silent_leader;
 #[path = "cluster/snapshots.rs"]
 mod snapshots;
+#[path = "cluster/suspects.rs"]
+mod suspects;
 #[path = "cluster/time.rs"]
 mod time;
 #[path = "cluster/top.rs"]

@@ -63,6 +63,8 @@ mod snapshot_parts;
 mod specs;
 #[path = "supervision/supervisors.rs"]
 mod supervisors;
+#[path = "supervision/suspects.rs"]
+mod suspects;
 #[path = "supervision/unreachable.rs"]
 mod unreachable;
 #[path = "supervision/updates.rs"]

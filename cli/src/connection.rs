@@ -1,5 +1,6 @@
 //! One client for the length of a command, with the deadline of each call and answers of the type that was asked for.
 
+mod files;
 mod mail;
 
 use std::time::Duration;
@@ -352,6 +353,7 @@ fn unexpected(reply: &Reply) -> Failure {
     let got = match reply {
         Reply::Changed(_) => "a change",
         Reply::Found { .. } => "data",
+        Reply::Files(_) => "a request about files",
         Reply::Killed { .. } => "a signal",
         Reply::Transferred { .. } => "a transfer of leadership",
         Reply::MembersChanged(_) => "a change of members",

@@ -399,6 +399,22 @@ tests:
       - eval_time: 70m
         alertname: PandoRulePanic
         exp_alerts: []
+  # A child is quarantined, and an operator starts it again.
+  - interval: 1m
+    input_series:
+      - series: 'pando_child_node_losses{path="/shop/web",verdict="quarantined",nodes="n1,n2",instance="n3"}'
+        values: "_ 7 7 stale"
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: PandoChildTakesNodesDown
+        exp_alerts:
+          - exp_labels: { path: /shop/web, verdict: quarantined, nodes: "n1,n2", severity: critical }
+            exp_annotations:
+              summary: "/shop/web is quarantined: 7 times in a row, its node was lost soon after its start (n1,n2)"
+              todo: "pando explain /shop/web shows the evidence; fix the child, then run pando restart /shop/web"
+      - eval_time: 4m
+        alertname: PandoChildTakesNodesDown
+        exp_alerts: []
   # A node loses its lease once.
   - interval: 1m
     input_series:

@@ -50,6 +50,12 @@ groups:
         annotations:
           summary: "{{ $value }} children of tree {{ $labels.tree }} end each time they are started, at the longest delay"
           todo: "pando tree /{{ $labels.tree }} shows which (looping); pando explain PATH says why"
+      - alert: PandoChildTakesNodesDown
+        expr: max by (cluster, job, path, verdict, nodes) (pando_child_node_losses) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.path }} is {{ $labels.verdict }}: {{ $value }} times in a row, its node was lost soon after its start ({{ $labels.nodes }})"
+          todo: "pando explain {{ $labels.path }} shows the evidence; fix the child, then run pando restart {{ $labels.path }}"
       - alert: PandoUnreachableChildren
         expr: max by (cluster, job, tree) (pando_children_unreachable) > 0
         for: 1m

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{EntryPayload, RaftLogReader};
 use pando_protocol::codec;
+use pando_protocol::files::{Checksum, ChildFile};
 use pando_protocol::golden::Golden;
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::logs::LogPosition;
@@ -22,6 +23,7 @@ use pando_protocol::spec::Signal;
 use pando_supervision::{Batch, Cluster, Command, Stamp, apply};
 
 use crate::directory::{self, Directory, KnownMembers};
+use crate::files::{PeerFileAnswer, PeerFileCall};
 use crate::memory::capacity::Capacity;
 use crate::peer::{PeerAnswer, PeerCall, PeerItem};
 use crate::raft::sealed::Sealed;
@@ -124,11 +126,17 @@ fn raft_messages(golden: &mut Golden) {
 fn words_between_nodes(golden: &mut Golden) {
     let path: pando_protocol::ids::Path = "/shop/web".parse().unwrap();
     let call = Call::Kill { path: path.clone(), signal: Signal::KILL };
+    let checksum = Checksum([7; 32]);
+    let file = ChildFile { to: "app".into(), checksum, mode: 0o755, url: Some("https://example.com/app".into()) };
     let calls = [
         PeerCall::Lead(call),
         PeerCall::Signal { path: path.clone(), signal: Signal(10) },
         PeerCall::Logs { path, tail: 100, follow: true, options: None },
         PeerCall::Capacity,
+        PeerCall::Files(PeerFileCall::Has([checksum].into())),
+        PeerCall::Files(PeerFileCall::Put("content".into())),
+        PeerCall::Files(PeerFileCall::Get(checksum)),
+        PeerCall::Files(PeerFileCall::Download(file)),
     ];
     golden.values("PeerCall", &calls);
     let answers = [
@@ -138,6 +146,9 @@ fn words_between_nodes(golden: &mut Golden) {
         PeerAnswer::NotSignalled("it does not run here".into()),
         PeerAnswer::Lost,
         PeerAnswer::Capacity(Capacity { planned: 300, now: 200, limit: "128 MiB".into() }),
+        PeerAnswer::Files(PeerFileAnswer::Has([checksum].into())),
+        PeerAnswer::Files(PeerFileAnswer::Content("content".into())),
+        PeerAnswer::Files(PeerFileAnswer::Failed("why".into())),
     ];
     golden.values("PeerAnswer", &answers);
     let line = LogLine {

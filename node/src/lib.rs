@@ -17,6 +17,7 @@ pub mod control;
 pub mod directory;
 mod disk;
 mod doors;
+pub mod files;
 pub mod freshness;
 #[cfg(test)]
 mod golden;

@@ -25,6 +25,7 @@ use crate::config::Config;
 use crate::control::Control;
 use crate::directory::Directory;
 use crate::doors::Doors;
+use crate::files::{self, NodeFiles};
 use crate::freshness::FreshnessTracker;
 use crate::guard::GuardLock;
 use crate::http;
@@ -128,12 +129,17 @@ fn serve_api(
         peers: peers.clone(),
         directory: directory.clone(),
         children: local.clone(),
+        files: resources.files.clone(),
         traces: traces.clone(),
         leases: keeper,
         memory: memory.clone(),
         reads: Default::default(),
         writers: Default::default(),
     });
+    if let Some((control, freshness)) = control.clone().zip(freshness.clone()) {
+        let follow = files::upkeep::run(resources.files.clone(), control, freshness, stop.clone());
+        tasks.spawn_on(follow, &Pool::Work.handle());
+    }
     if let Some((control, upkeep)) = control.zip(upkeep) {
         tasks.spawn(api.clone().keep_fresh(control, upkeep, stop.clone()));
     }
@@ -181,7 +187,8 @@ impl RunnerParts {
     ) -> Result<Self> {
         let Resources { config, peers, directory, tuning, traces, stop, .. } = resources;
         let FolderClaim { lock, mark, record } = claim;
-        let (children, events) = launch_children(config, directory, lock, mark, traces.clone()).await?;
+        let (children, events) =
+            launch_children(config, directory, lock, mark, traces.clone(), resources.files.clone()).await?;
         tasks.spawn(tell_guard(children.clone(), config.name.clone(), directory.clone(), stop.clone()));
         let own_voter = sessions.map(|(control, keeper)| OwnVoter {
             name: config.name.clone(),
@@ -212,6 +219,7 @@ async fn launch_children(
     lock: GuardLock,
     mark: String,
     traces: Traces,
+    files: NodeFiles,
 ) -> Result<(ChildProcesses, mpsc::Receiver<ChildEvent>)> {
     let mut options =
         ChildOptions::new(config.name.clone(), config.data.clone(), mark, lock).context("cannot find this program")?;
@@ -219,5 +227,6 @@ async fn launch_children(
     options.voters = voters_to_tell(&config.name, directory);
     options.obituary_limit = obituary_limit(&config.times);
     options.traces = traces;
+    options.files = files;
     Pool::Lease.run(ChildProcesses::launch(options)).await.context("cannot start the guard")
 }

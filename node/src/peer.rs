@@ -10,6 +10,7 @@ use pando_protocol::message::{Answer, Call, Channel, LogLine, Query};
 use pando_protocol::spec::Signal;
 use serde::{Deserialize, Serialize};
 
+use crate::files::{PeerFileAnswer, PeerFileCall};
 use crate::memory::capacity::Capacity;
 use crate::transport::{Lane, Peers};
 
@@ -39,6 +40,8 @@ pub enum PeerCall {
     },
     /// Say how large a state you can hold. Nodes of the first release do not answer this.
     Capacity,
+    /// Store, read or download a file.
+    Files(PeerFileCall),
 }
 
 /// The answer to a [`PeerCall`] with one answer.
@@ -61,6 +64,8 @@ pub enum PeerAnswer {
     Lost,
     /// How large a state the node can hold.
     Capacity(Capacity),
+    /// The answer to [`PeerCall::Files`].
+    Files(PeerFileAnswer),
 }
 
 /// One item of a stream between nodes.

@@ -2,6 +2,7 @@
 
 mod mail;
 mod strain;
+mod suspects;
 mod work;
 
 use std::fmt::Write as _;
@@ -76,6 +77,7 @@ pub fn metrics<R: AsyncRuntime>(state: Option<(&Control<R>, &FreshnessView<R>)>,
         if view.leader.is_some() {
             of_members(&mut registry, &cluster);
             of_cluster(&mut registry, &cluster);
+            suspects::of_suspects(&mut registry, &cluster);
             mail::of_mailboxes(&mut registry, &cluster);
         }
         of_voter(&mut registry, panics, control.leads(), view);

@@ -63,7 +63,11 @@ fields! {
 
     // Rolling updates, dependencies and isolation: 140 to 179.
 
-    // Files: 180 to 189.
+    // Files, and children that take nodes down: 180 to 189.
+    180 Files: Demand since 5, "the spec key files";
+    181 MaxNodeLosses: Demand since 5, "the spec key max_node_losses";
+    182 FatalRuns: Detail since 5, "the evidence that a child takes nodes down";
+    183 WatchedLosses: Detail since 5, "the recent node losses and their suspects";
 
     // Backups and upgrades: 190 to 199.
 
@@ -80,6 +84,8 @@ pub const NODE_KNOWS: Feature = Feature { since: 4, name: "recording the version
 
 /// The requests about tokens.
 pub const TOKENS: Feature = Feature { since: 5, name: "using tokens" };
+/// The requests that move the files of a spec.
+pub const FILES: Feature = Feature { since: 5, name: "the spec key files" };
 
 /// The feature that brought this kind of change. It is `None` if every version has it.
 pub fn of_change(change: &Change) -> Option<Feature> {
@@ -141,6 +147,7 @@ pub fn beyond_protocol_1(call: &Call) -> Option<Feature> {
     const LAST_RULES_OF_PROTOCOL_1: u32 = 3;
     let kind = match call {
         Call::Read { query, .. } => of_query(query),
+        Call::Files(_) => Some(FILES),
         _ => call.writes().iter().filter_map(|write| of_change(&write.change)).max(),
     };
     kind.max(codec::newest_demand(call)).filter(|feature| feature.since > LAST_RULES_OF_PROTOCOL_1)

@@ -15,6 +15,7 @@ pub mod cause;
 #[cfg(feature = "client")]
 pub mod client;
 pub mod codec;
+pub mod files;
 #[cfg(any(test, feature = "golden"))]
 pub mod golden;
 pub mod human;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::added;
+use crate::files::{FileCall, FileReply};
 use crate::ids::{ClientId, Incarnation, NodeName, Path, TreeName};
 use crate::logs::{LogPosition, LogPositions, LogReadOptions};
 use crate::mail::{DeadLetterRow, Leftover, Letters, MailboxRow, MessageRow, NewMessage, Payload, Sent};
@@ -125,6 +126,8 @@ pub enum Call {
     Members(MemberChange),
     /// Several changes at once, each by itself as [`Self::Write`]; answered with [`Reply::Written`].
     Writes(Vec<Write>),
+    /// Moves the files of a spec; answered with [`Reply::Files`]. Role: admin.
+    Files(FileCall),
 }
 
 /// A change of who takes part in Raft.
@@ -178,7 +181,7 @@ impl Call {
 
     /// Whether the call does more than read. If its answer is lost, its outcome is unknown.
     pub fn has_effect(&self) -> bool {
-        !matches!(self, Self::Read { .. } | Self::Events { .. } | Self::Logs { .. })
+        !matches!(self, Self::Read { .. } | Self::Files(_) | Self::Events { .. } | Self::Logs { .. })
     }
 
     /// Whether another node may know better than one that gave this answer: it found no leader, or nobody confirmed its view
@@ -477,6 +480,8 @@ pub enum Reply {
     MembersChanged(MembersChanged),
     /// What became of each of several changes, in their order.
     Written(Vec<Result<Changed, Rejection>>),
+    /// The answer to [`Call::Files`].
+    Files(FileReply),
 }
 
 /// How fresh an answer is.

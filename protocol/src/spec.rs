@@ -11,10 +11,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::added;
+use crate::files::ChildFile;
 use crate::ids::{ChildId, TreeName};
 
 mod budget;
 mod check;
+mod files;
 mod flat;
 mod label;
 mod mailbox;
@@ -45,6 +47,8 @@ pub const MAX_JITTER: u8 = 90;
 
 /// The most that `max_attempts`, `suspect_after` and `max_node_losses` can be.
 pub const MAX_ATTEMPTS: u32 = 1_000;
+/// The values of a child's `max_node_losses`. It takes two losses to suspect a child, and two more in trials.
+pub const NODE_LOSSES: std::ops::RangeInclusive<u32> = 4..=20;
 /// The most that `prefetch` can be.
 pub const MAX_PREFETCH: u32 = 10_000;
 /// The most that `max_messages` can be.
@@ -147,6 +151,12 @@ pub struct ProcessSpec {
     /// Whether standard error goes into the pipe of standard output, which keeps their order. Default false.
     #[serde(default, with = "added::RedirectStderr")]
     pub redirect_stderr: bool,
+    /// The files that are copied into its own folder before it starts.
+    #[serde(default, with = "added::Files")]
+    pub files: Box<[ChildFile]>,
+    /// The node losses in a row after which it can be quarantined. `None` means 7.
+    #[serde(default, with = "added::MaxNodeLosses")]
+    pub max_node_losses: Option<Attempts>,
 }
 
 /// A program and its arguments.
@@ -389,6 +399,8 @@ impl ProcessSpec {
             on_exit: Vec::new(),
             on_disconnect: OnDisconnect::Stop,
             mailbox: None,
+            files: Box::default(),
+            max_node_losses: None,
             redirect_stderr: false,
         }
     }

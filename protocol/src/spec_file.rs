@@ -9,11 +9,15 @@
 //! Mistakes are collected, not only the first one; a file whose syntax is broken is not walked, since what follows from
 //! that would be guesses. Nothing here talks to a cluster.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+
+use crate::files::Checksum;
 use crate::input::{is_wide_text, without_bom};
 use crate::spec::TreeSpec;
 
@@ -26,6 +30,7 @@ mod keys;
 mod mistake;
 mod places;
 mod size;
+mod sources;
 mod spelling;
 mod tables;
 mod toml;
@@ -37,6 +42,15 @@ pub use mistake::Mistake;
 
 /// Most bytes in a spec file: a larger one is refused before it is read.
 pub const MAX_FILE: u64 = 1 << 20;
+
+/// A spec with the content of the files that it names by their path.
+#[derive(Debug, Clone)]
+pub struct SpecBundle {
+    /// The spec.
+    pub spec: TreeSpec,
+    /// The voters must have these files before the spec is applied.
+    pub contents: BTreeMap<Checksum, Bytes>,
+}
 
 /// How a spec is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,6 +130,14 @@ impl Format {
 /// # Errors
 /// Every kind of [`SpecFileError`]; for a spec with mistakes, all of them.
 pub fn read(path: &Path) -> Result<TreeSpec, SpecFileError> {
+    read_bundle(path).map(|bundle| bundle.spec)
+}
+
+/// Does the same as [`read`], and keeps the content of the files that the spec names.
+///
+/// # Errors
+/// The same as for [`read`].
+pub fn read_bundle(path: &Path) -> Result<SpecBundle, SpecFileError> {
     let unreadable = |source| SpecFileError::Unreadable { file: path.to_owned(), source };
     // Asked before it is opened: to open a pipe would wait for its other end.
     let metadata = path.metadata().map_err(unreadable)?;
@@ -123,7 +145,7 @@ pub fn read(path: &Path) -> Result<TreeSpec, SpecFileError> {
         return Err(SpecFileError::NotAFile(path.to_owned()));
     }
     let format = Format::of(path).ok_or_else(|| SpecFileError::UnknownKind(path.to_owned()))?;
-    read_from(&path.display().to_string(), Some(format), File::open(path).map_err(unreadable)?)
+    read_bundle_from(&path.display().to_string(), Some(format), File::open(path).map_err(unreadable)?, path.parent())
 }
 
 /// Reads the spec of a tree from a stream. Without a `format`, the spec is JSON if it begins with a brace, else TOML.
@@ -131,6 +153,19 @@ pub fn read(path: &Path) -> Result<TreeSpec, SpecFileError> {
 /// # Errors
 /// The stream cannot be read, is too large or is not UTF-8, or the spec has mistakes.
 pub fn read_from(file_name: &str, format: Option<Format>, source: impl Read) -> Result<TreeSpec, SpecFileError> {
+    read_bundle_from(file_name, format, source, None).map(|bundle| bundle.spec)
+}
+
+/// Does the same as [`read_from`]. With a `folder`, in which relative paths begin, the spec may name local files.
+///
+/// # Errors
+/// The same as for [`read_from`].
+pub fn read_bundle_from(
+    file_name: &str,
+    format: Option<Format>,
+    source: impl Read,
+    folder: Option<&Path>,
+) -> Result<SpecBundle, SpecFileError> {
     let mut bytes = Vec::new();
     let unreadable = |source| SpecFileError::Unreadable { file: file_name.into(), source };
     if source.take(MAX_FILE + 1).read_to_end(&mut bytes).map_err(unreadable)? as u64 > MAX_FILE {
@@ -143,7 +178,7 @@ pub fn read_from(file_name: &str, format: Option<Format>, source: impl Read) -> 
     let text = str::from_utf8(bytes).map_err(|error| not_utf8(file_name.into(), &bytes[..error.valid_up_to()]))?;
     let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with(['/', '*', '#']));
     let guess = if first.is_some_and(|line| line.starts_with('{')) { Format::Json } else { Format::Toml };
-    parse(file_name, format.unwrap_or(guess), text)
+    parse_bundle(file_name, format.unwrap_or(guess), text, folder)
 }
 
 /// Reads the spec of a tree from a text. `file_name` is what mistakes call it: `-` or `standard input`, say.
@@ -151,6 +186,15 @@ pub fn read_from(file_name: &str, format: Option<Format>, source: impl Read) -> 
 /// # Errors
 /// [`SpecFileError::TooLarge`] and [`SpecFileError::Mistakes`].
 pub fn parse(file_name: &str, format: Format, text: &str) -> Result<TreeSpec, SpecFileError> {
+    parse_bundle(file_name, format, text, None).map(|bundle| bundle.spec)
+}
+
+fn parse_bundle(
+    file_name: &str,
+    format: Format,
+    text: &str,
+    folder: Option<&Path>,
+) -> Result<SpecBundle, SpecFileError> {
     if text.len() as u64 > MAX_FILE {
         return Err(SpecFileError::TooLarge { file_name: file_name.into() });
     }
@@ -161,9 +205,8 @@ pub fn parse(file_name: &str, format: Format, text: &str) -> Result<TreeSpec, Sp
         Format::Json => json::parse(text),
     };
     let document = document.map_err(|findings| characters::explain(text, findings));
-    document.and_then(|document| walk::tree(text, &document)).map_err(|findings| SpecFileError::Mistakes {
-        file_name: file_name.into(),
-        mistakes: mistake::located(text, findings),
+    document.and_then(|document| walk::tree(text, &document, folder.map(Path::to_owned))).map_err(|findings| {
+        SpecFileError::Mistakes { file_name: file_name.into(), mistakes: mistake::located(text, findings) }
     })
 }
 

@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use pando_tests::cluster::{Answer, Cluster, LEASE, Options, SOON, path, repository};
 use pando_tests::wait::wait_until;
 
+/// This metric has no series in a healthy cluster. `suspects.rs` tests it.
+const ONLY_WITH_SUSPECTS: &str = "pando_child_node_losses";
+
 const SHOP: &str = r#"
 name = "shop"
 intensity = { max_restarts = 5, within = "300s" }
@@ -96,7 +99,7 @@ fn has_every_family_with_its_help(metrics: &Answer) {
 /// What alert rules and the dashboard ask for is told, under that name.
 fn has_all_that_alerts_and_dashboard_ask_for(metrics: &Answer) {
     let kinds = metrics.body.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-    let told: BTreeSet<&str> = kinds.filter_map(|line| line.split(' ').next()).collect();
+    let told: BTreeSet<&str> = kinds.filter_map(|line| line.split(' ').next()).chain([ONLY_WITH_SUSPECTS]).collect();
     for file in ["cluster.yml", "mail.yml", "dashboard.json"] {
         let file = repository().join("examples/prometheus").join(file);
         let text = std::fs::read_to_string(&file).expect("a file of the examples");
@@ -119,7 +122,7 @@ fn are_those_of_the_manual(metrics: &Answer) {
     let names = names.map(|name| name.split_once('{').map_or(name, |(name, _labels)| name));
     let listed: BTreeSet<&str> = names.map(|name| name.strip_suffix("_total").unwrap_or(name)).collect();
     let kinds = metrics.body.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-    let told: BTreeSet<&str> = kinds.filter_map(|line| line.split(' ').next()).collect();
+    let told: BTreeSet<&str> = kinds.filter_map(|line| line.split(' ').next()).chain([ONLY_WITH_SUSPECTS]).collect();
     assert_eq!(listed, told);
 }
 

@@ -42,7 +42,7 @@ pub(crate) fn done(cluster: &Cluster, words: &str) -> String {
 }
 
 #[track_caller]
-fn refused(cluster: &Cluster, words: &str, because: &str) {
+pub(crate) fn refused(cluster: &Cluster, words: &str, because: &str) {
     let (code, said) = pando(cluster, words);
     assert_eq!(code, 4, "pando {words}: {said}");
     assert!(said.contains(because), "pando {words}: {said}");
@@ -61,7 +61,7 @@ async fn voters(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Starts a node that waits to be added and knows `seed`.
-fn join(cluster: &mut Cluster, node: &str, seed: &str) {
+pub(crate) fn join(cluster: &mut Cluster, node: &str, seed: &str) {
     let seed = format!("{seed}={}", cluster.address(seed));
     cluster.add_agent(node, &seed, &[&["--join"], &PATIENT[..]].concat());
 }

@@ -97,6 +97,8 @@ fn web() -> ChildSpec {
         ],
         on_disconnect: OnDisconnect::Stop,
         mailbox: None,
+        files: Box::default(),
+        max_node_losses: None,
         redirect_stderr: false,
     };
     let work = Work::Process(Arc::new(process));

@@ -81,6 +81,7 @@ fn pool() -> Member {
         phase: SupervisorPhase::Up { since: Duration::ZERO, group: Group::Settled },
     };
     Member {
+        fatal_runs: None,
         handover: None,
         exits: Default::default(),
         restart: Restart::Permanent,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::cause::{Exit, ExitKind};
+use pando_protocol::files::{Checksum, ChildFile};
 use pando_protocol::golden::Golden;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{Duplicates, Sent};
@@ -15,6 +16,7 @@ use pando_protocol::view::{BuildRow, ClusterRow, Explanation, NodeRow, StartFail
 use pando_protocol::{added, codec};
 use pando_supervision::cluster::{Handover, Head, Member, Node, Refusal, Run};
 use pando_supervision::mail::{EventThrottle, Failures, Mailbox, Worker};
+use pando_supervision::state::suspicion::{FatalRun, LossEvidence, LossWatch};
 use serde::Serialize;
 
 pub fn compare(golden: &mut Golden) {
@@ -43,6 +45,10 @@ pub fn compare(golden: &mut Golden) {
     let throttle = EventThrottle { events: 1, next: time, unreported: 2, last: text(), next_sick: time * 2 };
     let failures =
         Failures { messages: [1].into(), last: 2, sick: true, announced: false, pauses: 3, paused_until: Some(time) };
+    let file = ChildFile { to: text(), checksum: Checksum([7; 32]), mode: 0o755, url: Some(text()) };
+    let fatal = FatalRun { node: "n1".parse().unwrap(), at: time * 2, ran: time, alone: true };
+    let evidence = LossEvidence { runs: vec![fatal], trials: 2, is_convicted: false };
+    let watch = LossWatch { last_loss: Some(time), suspects: [path.clone()].into() };
     let lines = [
         line(1, |of: Node| of.rules, 4),
         line(2, |of: ClusterRow| of.builds, vec![build]),
@@ -67,6 +73,10 @@ pub fn compare(golden: &mut Golden) {
         line(200, |of: pando_protocol::message::Write| of.by, Some(text().into())),
         line(201, |of: pando_supervision::Event| of.by, Some(text().into())),
         line(202, |of: pando_protocol::view::EventRow| of.by, Some(text())),
+        line(180, |of: ProcessSpec| of.files, [file].into()),
+        line(181, |of: ProcessSpec| of.max_node_losses, Some(pando_protocol::spec::Attempts::Limited(5))),
+        line(182, |of: Member| of.fatal_runs, Some(Arc::new(evidence))),
+        line(183, |of: Head| of.loss_watch, Arc::new(watch)),
     ];
     golden.bytes("added", &lines);
 }

@@ -6,6 +6,8 @@ use pando_protocol::ids::{NodeName, Path};
 mod elements;
 #[path = "samples/entries.rs"]
 mod entries;
+#[path = "samples/files.rs"]
+mod files;
 #[path = "samples/mail.rs"]
 mod mail;
 #[path = "samples/messages.rs"]

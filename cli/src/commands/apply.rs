@@ -7,7 +7,7 @@ use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Change, DifferenceKind, Freshness};
 use pando_protocol::spec::{SpecMistake, TreeSpec};
-use pando_protocol::spec_file::{self, SpecFileError};
+use pando_protocol::spec_file::{self, SpecBundle, SpecFileError};
 use tokio::time::Instant;
 
 use crate::connection::{Connection, Reading, with};
@@ -30,7 +30,7 @@ pub struct ApplyCommand {
     /// Wait until every child that should run is ready; fail if the tree fails
     #[arg(long)]
     wait: bool,
-    /// How long --wait waits, from the start of the command
+    /// How long --wait waits, not counting the transfer of files
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = human::parse_duration)]
     timeout: Duration,
 }
@@ -41,14 +41,20 @@ impl ApplyCommand {
     /// # Errors
     /// The file is wrong, or the cluster refuses it, cannot be reached, or does not become whole.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let spec = read_spec(&self.file)?;
+        let bundle = read_spec(&self.file)?;
         with(target, async |connection| {
-            if self.dry_run { show_difference(connection, spec).await } else { self.apply(connection, spec).await }
+            if self.dry_run {
+                show_difference(connection, bundle.spec).await
+            } else {
+                self.apply(connection, bundle).await
+            }
         })
         .await
     }
 
-    async fn apply(&self, connection: &Connection, spec: TreeSpec) -> Result<(), Failure> {
+    async fn apply(&self, connection: &Connection, bundle: SpecBundle) -> Result<(), Failure> {
+        connection.send_files(&bundle).await?;
+        let spec = bundle.spec;
         let root = Path::root(&spec.name);
         let advice = advice::on_default_budgets(&spec);
         let begun = Instant::now();
@@ -90,13 +96,13 @@ async fn show_difference(connection: &Connection, spec: TreeSpec) -> Result<(), 
 ///
 /// # Errors
 /// It cannot be read or has mistakes; the message names the place of each.
-pub fn read_spec(file: &FilePath) -> Result<TreeSpec, Failure> {
+pub fn read_spec(file: &FilePath) -> Result<SpecBundle, Failure> {
     let spec = if file == FilePath::new("-") {
-        spec_file::read_from("standard input", None, std::io::stdin())
+        spec_file::read_bundle_from("standard input", None, std::io::stdin(), Some(FilePath::new("")))
     } else {
-        spec_file::read(file)
+        spec_file::read_bundle(file)
     };
-    spec.inspect(warn).map_err(refuse)
+    spec.inspect(|bundle| warn(&bundle.spec)).map_err(refuse)
 }
 
 /// Says the mistakes as they are: each line begins with its place, which editors understand.

@@ -28,7 +28,7 @@ impl DiffCommand {
     /// # Errors
     /// The file is wrong, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let spec = read_spec(&self.file)?;
+        let spec = read_spec(&self.file)?.spec;
         let same = format!("{} already matches the spec: apply would change nothing", Path::root(&spec.name));
         let read = with(target, async |connection| connection.diff(spec, self.reading.freshness()).await).await?;
         match self.reading.output {

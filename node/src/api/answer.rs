@@ -143,6 +143,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
             Call::Read { query, freshness } => self.read(query, freshness).await,
             Call::Kill { path, signal } => self.kill(path, signal).await,
             Call::Transfer { to } => self.transfer(to).await,
+            Call::Files(call) => Box::pin(self.file_call(call)).await,
             Call::Members(change) => self.change_members(change).await,
             Call::Events { .. } | Call::Logs { .. } => {
                 Err(Rejection::BadRequest("this request returns a stream, but a single answer was expected".into()))

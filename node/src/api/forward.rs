@@ -160,6 +160,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
             Call::Members(change) => self.change_members_here(control, change).await,
             // Each is asked for by itself.
             Call::Writes(_) => Led::NotLeader,
+            Call::Files(_) => Led::NotLeader,
             Call::Kill { .. } | Call::Events { .. } | Call::Logs { .. } => Led::NotLeader,
         }
     }

@@ -14,6 +14,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     /// Has the leader change the members. What is so already is done, so it is asked of each new leader again.
     pub(super) async fn change_members(&self, change: MemberChange) -> Answer {
         let Some(control) = &self.control else { return Err(no_leader(OPERATION_SEARCH, "an agent holds no state")) };
+        self.admit_removal(control, &change).await?;
         match self.to_leader(control, &Call::Members(change), OPERATION_SEARCH, OPERATION_LIMIT).await {
             Forwarded::Answered(answer) => answer,
             Forwarded::TimedOut { was_sent: true, .. } => Err(Rejection::Unknown),

@@ -16,6 +16,7 @@ mod caller;
 mod changes;
 mod confirm;
 mod events;
+mod files;
 mod forward;
 mod items;
 mod logs;
@@ -44,6 +45,7 @@ pub use self::long_reads::LongReads;
 pub use self::permissions::may_open;
 use crate::control::Control;
 use crate::directory::Directory;
+use crate::files::NodeFiles;
 use crate::freshness::FreshnessTracker;
 use crate::local::LocalChildren;
 use crate::memory::Memory;
@@ -72,6 +74,8 @@ pub struct Api<R: AsyncRuntime, N> {
     pub directory: Directory,
     /// What runs here.
     pub children: LocalChildren,
+    /// The files of specs.
+    pub files: NodeFiles,
     /// Where traces of messages go.
     pub traces: Traces,
     /// Who knows the leases while this node leads; `None` on an agent.

@@ -11,6 +11,7 @@
 //! again. Nothing is gained by telling it the client's role: it would have that word from the same node, and a node may write
 //! into the log whatever it likes. A viewer cannot get round its node, because it may open no other channel than a client's.
 
+use pando_protocol::files::FileCall;
 use pando_protocol::ids::{ClientId, NodeName, Path};
 use pando_protocol::message::{Call, Change, Channel, Query, Write};
 use pando_protocol::operation::Operation;
@@ -95,6 +96,9 @@ fn stays_within(call: &Call, within: &Path) -> bool {
         Call::Write(_) | Call::Writes(_) => call.writes().iter().all(|write| is_within(changed_path(&write.change))),
         Call::Read { query, .. } => is_within(read_path(query)),
         Call::Kill { path, .. } | Call::Logs { path, .. } => path.is_within(within),
+        // A stored file has no effect until a spec names it.
+        Call::Files(FileCall::Missing(_) | FileCall::Store(_)) => true,
+        Call::Files(FileCall::Download { child, .. }) => child.is_within(within),
         // The stream leaves out the events of other paths.
         Call::Events { .. } => true,
         _ => false,
@@ -145,6 +149,7 @@ fn asks_as(call: &Call) -> Vec<&NodeName> {
         | Call::Logs { .. }
         | Call::Kill { .. }
         | Call::Transfer { .. }
+        | Call::Files(_)
         | Call::Members(_) => Vec::new(),
     }
 }
@@ -180,6 +185,8 @@ fn deed(call: &Call) -> Deed {
             Query::Asked { .. } => Deed::Produce,
             Query::Tokens(_) => Deed::Operate,
         },
+        // Files may hold secrets, so a viewer cannot read them either.
+        Call::Files(_) => Deed::Operate,
         Call::Events { .. } | Call::Logs { .. } => Deed::Look,
         Call::Write(_) | Call::Writes(_) => {
             call.writes().iter().map(|write| deed_of(&write.change)).max().unwrap_or(Deed::Produce)

@@ -140,6 +140,7 @@ impl Grove {
             cluster: "grove".into(),
             control: Some(control),
             freshness: None,
+            files: NodeFiles::new(&PathBuf::new()),
             peers: self.network.clone(),
             directory: Directory::new(BTreeMap::new()),
             children: LocalChildren::new(own.clone(), PathBuf::new(), RunnerHandle::to_nobody()),

@@ -41,7 +41,10 @@ pub(super) fn is_plain<R: AsyncRuntime>(control: &Control<R>, change: &Change) -
         || (codec::newest_demand(change).is_none() && added::of_change(change).is_none_or(|kind| kind.since <= current))
 }
 
-async fn await_rules<R: AsyncRuntime>(control: &Control<R>, feature: added::Feature) -> Result<(), Rejection> {
+pub(super) async fn await_rules<R: AsyncRuntime>(
+    control: &Control<R>,
+    feature: added::Feature,
+) -> Result<(), Rejection> {
     let (needed, mut published) = (feature.since, control.published.clone());
     let (current, membership) = {
         let now = published.borrow();

@@ -21,6 +21,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     pub(super) async fn write(&self, mut write: Write) -> Answer {
         let Some(control) = &self.control else { return Err(Rejection::BadRequest("an agent applies nothing".into())) };
         versions::admit(control, &write.change).await?;
+        self.admit_files(control, &write.change).await?;
         let sending = self.traces.send(&mut write);
         let answer = match self.to_leader(control, &Call::Write(write), SEARCH_LIMIT, WRITE_LIMIT).await {
             Forwarded::Answered(answer) => answer,

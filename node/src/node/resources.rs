@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::{Config, Network};
 use crate::directory::Directory;
 use crate::disk::remedy;
+use crate::files::NodeFiles;
 use crate::guard::{GuardLock, mark, sweep};
 use crate::memory::Memory;
 use crate::runner::record::SessionRecord;
@@ -42,6 +43,8 @@ pub struct Resources {
     pub peers: Peers,
     /// The voters that it knows.
     pub directory: Directory,
+    /// The files of specs.
+    pub files: NodeFiles,
     /// Its memory limit.
     pub memory: Memory,
     /// Where its traces go.
@@ -81,9 +84,23 @@ impl Resources {
         tasks.spawn(directory.clone().keep(config.data.clone(), stop.clone()));
         let memory = Memory::new(config.memory_limit);
         tracing::info!(limit = %memory.reading(), "the memory of this node");
+        let files = NodeFiles::new(&config.data).connected(config.name.clone(), peers.clone(), directory.clone());
         let endpoint = bound.endpoint;
         Ok((
-            Self { config, cluster, folder, endpoint, tuning, credentials, peers, directory, memory, traces, stop },
+            Self {
+                config,
+                cluster,
+                folder,
+                endpoint,
+                tuning,
+                credentials,
+                peers,
+                directory,
+                files,
+                memory,
+                traces,
+                stop,
+            },
             claim,
         ))
     }

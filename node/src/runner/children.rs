@@ -14,6 +14,7 @@ mod guard_link;
 mod guard_loss;
 mod guard_queue;
 mod oom;
+mod preparing;
 mod probe;
 mod ready;
 mod run;
@@ -27,6 +28,7 @@ use std::time::Duration;
 use pando_protocol::ids::NodeName;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::files::NodeFiles;
 use crate::guard::words::VoterAddress;
 use crate::guard::{BootTime, GuardLock, OBITUARY_LIMIT};
 use crate::runner::{ChildEvent, ChildOrder, Processes};
@@ -53,6 +55,8 @@ pub struct ChildOptions {
     pub program: PathBuf,
     /// The folder with the node's certificate and key, for the obituary.
     pub identity: PathBuf,
+    /// The source of the files of children. By default it has only the files in the data folder.
+    pub files: NodeFiles,
     /// The voters that the guard tells of this node's death.
     pub voters: Vec<VoterAddress>,
     /// For how long it tries. Default [`OBITUARY_LIMIT`].
@@ -71,6 +75,7 @@ impl ChildOptions {
     pub fn new(node: NodeName, data: PathBuf, mark: String, lock: GuardLock) -> io::Result<Self> {
         Ok(Self {
             identity: data.clone(),
+            files: NodeFiles::new(&data),
             node,
             data,
             mark,

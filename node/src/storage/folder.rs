@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 /// Makes `folder` and those above it where they are missing, durably.
-pub(super) fn make(folder: &Path) -> io::Result<()> {
+pub(crate) fn make(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
     }
@@ -19,7 +19,7 @@ pub(super) fn make(folder: &Path) -> io::Result<()> {
 }
 
 /// Makes new files in `folder`, and new names of files, durable.
-pub(super) fn sync(folder: &Path) -> io::Result<()> {
+pub(crate) fn sync(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 

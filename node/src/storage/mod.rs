@@ -13,7 +13,7 @@
 
 mod damage;
 mod error;
-mod folder;
+pub(crate) mod folder;
 pub mod format;
 pub mod identity;
 pub mod log;

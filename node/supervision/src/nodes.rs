@@ -7,4 +7,5 @@ mod loss;
 pub(crate) mod moves;
 pub mod sessions;
 mod shutdown;
+mod suspects;
 pub(crate) mod unreachable;

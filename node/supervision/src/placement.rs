@@ -9,4 +9,5 @@ pub(crate) mod fit;
 pub(crate) mod gathering;
 mod queue;
 pub(crate) mod reservations;
+mod trials;
 pub(crate) mod waiting;

@@ -67,7 +67,7 @@ pub fn in_words(error: io::Error) -> io::Error {
 
 /// The cryptography of all connections.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but it is what released nodes use")]
-pub(super) fn provider() -> CryptoProvider {
+pub fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 

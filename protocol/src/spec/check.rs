@@ -12,6 +12,7 @@ use super::{
     MIN_BACKOFF, MailboxSpec, OnDisconnect, Pool, ProcessSpec, Ready, Restart, Shutdown, SupervisorSpec, TreeSpec,
     Work, budget,
 };
+use crate::files::MAX_TREE_FILES;
 use crate::ids::{MAX_DEPTH, Path};
 use crate::mail::MAX_MAIL_BYTES;
 
@@ -35,7 +36,7 @@ impl TreeSpec {
     /// # Errors
     /// Every mistake, in the order of the spec; at least one, and not more than a thousand.
     pub fn check(&self) -> Result<(), Vec<SpecMistake>> {
-        let mut check = Check { members: 0, mistakes: Vec::new(), colocated_by: None, grouped_by: None };
+        let mut check = Check { members: 0, files: 0, mistakes: Vec::new(), colocated_by: None, grouped_by: None };
         let root = Path::root(&self.name);
         check.supervisor(&root, &self.root);
         let members = check.members;
@@ -51,6 +52,7 @@ impl TreeSpec {
 
 struct Check {
     members: usize,
+    files: usize,
     mistakes: Vec<SpecMistake>,
     /// The outermost supervisor above that keeps everything below it on one node.
     colocated_by: Option<Path>,
@@ -201,6 +203,20 @@ impl Check {
             let what =
                 "not a folder name: it is empty or contains NUL; leave the key out for a folder of the child's own";
             self.refuse(at, "cwd", what);
+        }
+        if let Some(what) = spec.mistake_in_files() {
+            self.refuse(at, "files", what);
+        }
+        self.files += spec.files.len();
+        if self.files > MAX_TREE_FILES && self.files - spec.files.len() <= MAX_TREE_FILES {
+            self.refuse(
+                at,
+                "files",
+                format!("a tree may have at most {MAX_TREE_FILES} files: pack them into an archive"),
+            );
+        }
+        if let Some(Attempts::Limited(most)) = spec.max_node_losses {
+            self.count(at, "max_node_losses", most, super::NODE_LOSSES);
         }
         if spec.slots == 0 {
             self.refuse(at, "slots", "a child takes at least 1 slot");

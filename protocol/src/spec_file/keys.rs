@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::document::Element;
 use super::values::SpecReader;
+use crate::files::Checksum;
 use crate::spec::{
     AutoShutdown, Backoff, ChildSpec, Command, ExitAction, Intensity, MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER,
     MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, OnDisconnect, Place, ProcessSpec, Restart, Signal,
@@ -51,6 +52,8 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("on_disconnect" => process.on_disconnect = choice(ON_DISCONNECT))),
     (PROCESSES, key!("env" => process.env = environment())),
     (PROCESSES, key!("cwd" => process.cwd = working_folder())),
+    (PROCESSES, key!("files" => process.files = files())),
+    (PROCESSES, key!("max_node_losses" => process.max_node_losses = node_losses())),
     (PROCESSES, key!("slots" => process.slots = integer(1..=u32::MAX))),
     (PROCESSES, key!("ready" => process.ready = ready())),
     (PROCESSES, key!("place" => process.place = place())),
@@ -89,6 +92,13 @@ pub(super) const ON_EXIT: &[SpecKey<ExitRuleKeys>] = &[
     key!("code" => code = integer(0..=u8::MAX)),
     key!("signal" => signal = signal()),
     key!("do" => action = choice(ACTIONS)),
+];
+
+pub(super) const FILES: &[SpecKey<FileKeys>] = &[
+    key!("from" => from = string("a path such as \"app.py\", or a URL")),
+    key!("to" => to = string("a path such as \"bin/app\"")),
+    key!("sha256" => sha256 = checksum()),
+    key!("mode" => mode = file_mode()),
 ];
 
 pub(super) const MAILBOX: &[SpecKey<MailboxSpec>] = &[
@@ -222,6 +232,15 @@ pub(super) struct ExitRuleKeys {
     pub code: Option<u8>,
     pub signal: Option<Signal>,
     pub action: Option<ExitAction>,
+}
+
+/// The values of [`FILES`].
+#[derive(Default)]
+pub(super) struct FileKeys {
+    pub from: Option<String>,
+    pub to: Option<String>,
+    pub sha256: Option<Checksum>,
+    pub mode: Option<u32>,
 }
 
 /// Stands in for a command that is missing or has a mistake. The spec is refused in both cases.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::document::{Element, ElementValue, KeyValue, TextSpan, shortened};
 use super::mistake::RawMistake;
 use super::places::Places;
+use super::sources::FileSources;
 use super::{duration, spelling};
 use crate::ids::Path;
 
@@ -17,6 +18,7 @@ pub(super) struct SpecReader<'t> {
     pub at: Path,
     pub findings: Vec<RawMistake>,
     pub places: Places,
+    pub sources: FileSources,
 }
 
 /// The entries of a table.
@@ -42,7 +44,7 @@ impl<'n> TableEntries<'n> {
 
 impl<'t> SpecReader<'t> {
     pub fn new(text: &'t str, at: Path) -> Self {
-        Self { text, at, findings: Vec::new(), places: Places::default() }
+        Self { text, at, findings: Vec::new(), places: Places::default(), sources: FileSources::default() }
     }
 
     /// Notes a mistake.

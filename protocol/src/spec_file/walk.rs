@@ -1,8 +1,10 @@
 //! From a document to the spec of a tree: supervisors and their children.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::SpecBundle;
 use super::document::{Element, ElementValue, TextSpan};
 use super::keys::{self, MemberKeys, MemberKind};
 use super::mistake::RawMistake;
@@ -11,11 +13,13 @@ use super::values::{SpecReader, TableEntries};
 use crate::ids::{ChildId, Path, TreeName};
 use crate::spec::{Backoff, ChildSpec, Intensity, Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
 
+mod files;
 mod process;
 
 /// The tree that the document describes, checked as a whole; or every mistake in it.
-pub(super) fn tree(text: &str, document: &Element) -> Result<TreeSpec, Vec<RawMistake>> {
+pub(super) fn tree(text: &str, document: &Element, folder: Option<PathBuf>) -> Result<SpecBundle, Vec<RawMistake>> {
     let mut reader = SpecReader::new(text, Path::root(&placeholder(0)));
+    reader.sources.folder = folder;
     let Some(fields) = reader.table(document, "a table with name and children") else {
         return Err(reader.findings);
     };
@@ -33,7 +37,7 @@ pub(super) fn tree(text: &str, document: &Element) -> Result<TreeSpec, Vec<RawMi
     if let Err(mistakes) = spec.check() {
         findings.extend(reader.places.locate(mistakes, &findings));
     }
-    if findings.is_empty() { Ok(spec) } else { Err(findings) }
+    if findings.is_empty() { Ok(SpecBundle { spec, contents: reader.sources.contents }) } else { Err(findings) }
 }
 
 impl SpecReader<'_> {

@@ -36,6 +36,7 @@ pub fn calls() -> Vec<Call> {
         Call::Members(MemberChange::Remove(node())),
         Call::Writes(vec![self::write(Change::Start(path())), self::write(Change::Stop(path()))]),
     ]);
+    calls.extend(super::files::calls().map(Call::Files));
     calls
 }
 
@@ -115,6 +116,7 @@ pub fn answers() -> Vec<Answer> {
         mail::mail_changed().into_iter().map(|mail| Ok(Reply::Changed(Changed { mail: Some(mail), ..changed() }))),
     );
     answers.push(Err(Rejection::Busy { node: node(), why: "too many large reads are waiting".into() }));
+    answers.extend(super::files::replies().map(|reply| Ok(Reply::Files(reply))));
     answers
 }
 

@@ -100,6 +100,7 @@ fn head() -> Head {
         id_bytes: 80_000,
         reply_bytes: 90_000,
         message_numbers: 0,
+        loss_watch: Arc::default(),
         standing: standing().into(),
     }
 }
@@ -159,6 +160,7 @@ fn member(body: Body) -> Member {
     let mut rate = Rate::default();
     rate.count(Duration::from_secs(61));
     Member {
+        fatal_runs: None,
         handover: None,
         exits: Default::default(),
         restart: Restart::Permanent,

@@ -14,13 +14,14 @@ use tokio::time::timeout;
 use super::guard_link::{Buffer, GuardLink};
 use super::guard_loss;
 use super::guard_queue::GuardQueue;
+use super::preparing::PreparingRuns;
 use super::table::RunTable;
 use super::{ChildOptions, ChildrenError};
 use crate::guard::GuardLock;
 use crate::guard::sentinel::Sentinel;
 use crate::guard::socket::{self, Parcel};
 use crate::guard::words::{Configuration, FromGuard, ToGuard};
-use crate::runner::messages::{ChildEvent, ChildOrder, RunReport};
+use crate::runner::messages::{ChildEvent, ChildOrder, RunReport, RunStart};
 
 /// How long a guard may take to come up.
 const GUARD_START_LIMIT: Duration = Duration::from_secs(10);
@@ -30,6 +31,7 @@ enum DriverInput {
     Order(Option<ChildOrder>),
     Report(Incarnation, RunReport),
     Sent(io::Result<()>),
+    Prepared(Result<RunStart, Box<ChildEvent>>),
     Published,
     NobodyListens,
 }
@@ -51,6 +53,7 @@ pub struct ChildDriver {
     events: mpsc::Sender<ChildEvent>,
     reports: mpsc::UnboundedReceiver<(Incarnation, RunReport)>,
     table: RunTable,
+    preparing: PreparingRuns,
     outbox: GuardQueue,
     configuration: Configuration,
     data: PathBuf,
@@ -91,6 +94,7 @@ impl ChildDriver {
             events,
             reports,
             table: RunTable::new(&options, report)?,
+            preparing: PreparingRuns::new(options.files),
             lock: Some(options.lock),
             outbox: GuardQueue::default(),
             configuration,
@@ -156,6 +160,7 @@ impl ChildDriver {
                 },
                 order = self.orders.recv() => DriverInput::Order(order),
                 Some((incarnation, report)) = self.reports.recv() => DriverInput::Report(incarnation, report),
+                Some(prepared) = self.preparing.next() => DriverInput::Prepared(prepared),
             };
             if let Some(ending) = self.take(input) {
                 return ending;
@@ -184,6 +189,8 @@ impl ChildDriver {
             DriverInput::NobodyListens if !self.leaving.is_empty() => self.table.events.clear(),
             DriverInput::Order(None) | DriverInput::NobodyListens => return Some(DriverEnd::NodeGone),
             DriverInput::Report(incarnation, report) => self.table.take_report(incarnation, report, &mut self.outbox),
+            DriverInput::Prepared(Ok(start)) => self.table.start(start, &mut self.outbox),
+            DriverInput::Prepared(Err(failure)) => self.table.events.push_back(*failure),
             DriverInput::Published => {}
         }
         if !self.leaving.is_empty() && !self.left && self.table.is_empty() {
@@ -194,6 +201,7 @@ impl ChildDriver {
     }
 
     fn obey(&mut self, order: ChildOrder) {
+        let Some(order) = self.preparing.filter(order, &mut self.table.events) else { return };
         match order {
             ChildOrder::Start(start) => self.table.start(start, &mut self.outbox),
             ChildOrder::Adapt(incarnation, spec) => self.table.adapt(incarnation, spec),

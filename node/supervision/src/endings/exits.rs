@@ -45,6 +45,9 @@ impl Transition<'_> {
             RunEnd::NeverStarted | RunEnd::Stopped { .. } => {}
             RunEnd::Lost { .. } => *self.member(path).node_losses.entry(run.node.clone()).or_default() += 1,
         }
+        if matches!(over, RunEnd::Exited { .. }) && run.stopping != Some(StopReason::Group) {
+            self.member(path).clear_suspicion(); // Its node has outlived it.
+        }
         let cause = cause_of(self.cluster, path, &run, &over, &spec);
         let text = format!("{path} ended on {}: {}", run.node, cause.message);
         self.event(EventKind::ChildExited, Some(path), Some(&run.node), text);
@@ -123,6 +126,8 @@ impl Transition<'_> {
             Some("nobody: it was removed")
         } else if parent != Some(true) {
             Some("nobody: its supervisor stops")
+        } else if member.conviction().is_some() {
+            Some("nobody: it is quarantined, because it takes its nodes down")
         } else if member.is_held() {
             Some("nobody: an operator stopped it")
         } else if is_taken_down(self.cluster, path) && !own_end {

@@ -2,6 +2,8 @@
 //!
 //! If a session has more runs than fit into one step, it is silent until later steps have ended them all.
 
+use std::collections::BTreeMap;
+
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::spec::Restart;
 
@@ -15,12 +17,13 @@ use crate::state::text::{clipped, first_few};
 use crate::state::transition::Transition;
 
 const LEASE_EXPIRED: &str = "silent beyond its lease";
+const OBITUARY: &str = "(obituary)";
 
 impl Transition<'_> {
     /// The leader has proof that a session is over.
     pub fn session_over(&mut self, node: &NodeName, id: SessionId, proof: EndProof) -> Done {
         match proof {
-            EndProof::Obituary(how) => self.end_session(node, id, &format!("{} (obituary)", clipped(&how, MAX_WHY))),
+            EndProof::Obituary(how) => self.end_session(node, id, &format!("{} {OBITUARY}", clipped(&how, MAX_WHY))),
             EndProof::Lease => self.lease_expired(node, id),
         }
         Done::Ended
@@ -103,6 +106,11 @@ impl Transition<'_> {
             DepartureKind::Stopped | DepartureKind::NeverBegan => None,
         };
         let runs = self.next_runs(&departure);
+        // Only the first step sees the session as it was at its loss.
+        let mut evidence = match how.filter(|_| after.is_none()) {
+            Some(how) => self.weigh_loss(name, *id, &runs, how == LEASE_EXPIRED || how.ends_with(OBITUARY)),
+            None => BTreeMap::new(),
+        };
         let has_expired = *kind == DepartureKind::LeaseExpired;
         if (has_expired || is_ending(self.cluster, *id))
             && let Some(session) = self.session(name, *id)
@@ -125,7 +133,10 @@ impl Transition<'_> {
         }
         for path in &ended {
             let over = match (how, delays.next()) {
-                (Some(how), Some(brake)) => RunEnd::Lost { how: how.to_owned(), brake },
+                (Some(how), Some(brake)) => {
+                    let pause = evidence.remove(*path).map(|evidence| self.act_on_evidence(path, evidence));
+                    RunEnd::Lost { how: how.to_owned(), brake: brake.max(pause.unwrap_or_default()) }
+                }
                 (None, Some(brake)) => RunEnd::Stopped { brake },
                 (_, None) => RunEnd::NeverStarted,
             };

@@ -9,6 +9,7 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::placement::colocation::colocation;
 use crate::placement::fit::{has_labels, has_room, obstacle, rank, takes};
+use crate::placement::trials::best_for_trial;
 use crate::state::cluster::{Cluster, DownReason, Node, Process, ProcessPhase, Reservation, Run};
 use crate::state::colocated::CachedView;
 use crate::state::groups::colocated_by;
@@ -27,6 +28,7 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
     let Some(fits) = fits else {
         return Err(nothing_fits(cluster, process, |name, node| colocation.as_ref()?.obstacle(name, node)));
     };
+    let fits = best_for_trial(cluster, path, process, fits);
     let crowds = match &process.spec.place.spread {
         Some(key) => cluster.siblings_near(path, key, &fits),
         None => vec![0; fits.len()],

@@ -33,7 +33,7 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
     let avoided = start_failures::start_failures(entries_within(&cluster.members, path), cluster.head.now);
     let window = covering_window(cluster, path, member);
     Some(Explanation {
-        now: now_sentence(cluster, path, member),
+        now: with_evidence(now_sentence(cluster, path, member), cluster, path),
         next: next_sentence(cluster, path, member, &row, rows.as_slice()),
         gives_up: gives_up(cluster, path, member),
         last: last_ending(cluster, path).cloned(),
@@ -135,6 +135,14 @@ fn now_sentence(cluster: &Cluster, path: &Path, member: &Member) -> String {
             SupervisorPhase::Stopping { .. } => "is stopping its children in reverse start order".into(),
             SupervisorPhase::Failed(cause) => format!("has failed: {cause}"),
         },
+    }
+}
+
+fn with_evidence(now: String, cluster: &Cluster, path: &Path) -> String {
+    match (cluster.member(path).and_then(Member::conviction), cluster.suspicion(path)) {
+        (Some(evidence), _) => format!("is quarantined, because it takes its nodes down: {evidence}"),
+        (None, Some(evidence)) => format!("{now}; it is suspected of taking nodes down: {evidence}"),
+        (None, None) => now,
     }
 }
 

@@ -150,6 +150,10 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
     if let Some(pending) = pending_for(cluster, path) {
         return Some(match &pending.waits_for {
             Some(stored) => missing.reasons.current(cluster, path, stored),
+            None if cluster.suspicion(path).is_some() => {
+                let left = human(pending.not_before.saturating_sub(now));
+                format!("it may take nodes down, and is tried alone in {left}")
+            }
             None => format!("its delay ends in {}", human(pending.not_before.saturating_sub(now))),
         });
     }

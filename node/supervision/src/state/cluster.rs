@@ -21,6 +21,7 @@ use crate::state::deferred::{Cooldown, Departure};
 use crate::state::index::Index;
 use crate::state::mailbox::{Delivery, Mailbox};
 use crate::state::subtree::ByText;
+use crate::state::suspicion::LossWatch;
 
 pub use crate::state::replies::ClientReplies;
 
@@ -100,6 +101,9 @@ pub struct Head {
     /// Mailboxes have reserved the message numbers up to this one.
     #[serde(default, with = "added::MessageNumbers")]
     pub message_numbers: u64,
+    /// The last node losses, and the children that are suspected of causing losses.
+    #[serde(default, with = "added::WatchedLosses")]
+    pub loss_watch: Arc<LossWatch>,
     /// Who leads and who votes, as it was told last.
     pub standing: Arc<Leadership>,
 }
@@ -118,6 +122,7 @@ impl Default for Head {
             id_bytes: 0,
             reply_bytes: 0,
             message_numbers: 0,
+            loss_watch: Arc::default(),
             standing: Arc::default(),
         }
     }

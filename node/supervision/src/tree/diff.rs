@@ -207,6 +207,8 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         command,
         env,
         cwd,
+        files,
+        max_node_losses,
         shutdown,
         stop_signal,
         normal_exit,
@@ -222,6 +224,8 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     push_if(keys, known.command != *command, "command");
     push_if(keys, known.env != *env, "env");
     push_if(keys, known.cwd != *cwd, "cwd");
+    push_if(keys, known.files != *files, "files");
+    push_if(keys, known.max_node_losses != *max_node_losses, "max_node_losses");
     push_if(keys, known.shutdown != *shutdown, "shutdown");
     push_if(keys, known.stop_signal != *stop_signal, "stop_signal");
     push_if(keys, known.normal_exit != *normal_exit, "normal_exit");
@@ -238,6 +242,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
 /// Whether a process must start afresh for a new spec. `keys` are the keys that differ.
 pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSpec, keys: &[String]) -> bool {
     keys.iter().any(|key| match (key.as_str(), &known.phase) {
+        ("files", _) => true,
         ("mailbox", _) => known.spec.mailbox.is_some() != spec.mailbox.is_some(),
         // The guard learns of `on_disconnect` only when it starts the process.
         ("command" | "env" | "cwd" | "redirect_stderr" | "on_disconnect", _) => true,

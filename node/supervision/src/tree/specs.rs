@@ -332,6 +332,7 @@ impl Transition<'_> {
             node_losses: Default::default(),
             endings: Default::default(),
             body,
+            fatal_runs: None,
             handover: self.to_postpone.contains(path).then_some(Handover::Postponed),
             exits: Default::default(),
         };
@@ -416,6 +417,7 @@ impl Transition<'_> {
 
     /// Forgives what a member did: its own account, its delays, and its crashes in its supervisor's window.
     pub fn forgive(&mut self, path: &Path) {
+        self.member(path).clear_suspicion();
         self.forget_failures(path);
         if let Some(parent) = path.parent() {
             self.supervisor(&parent).window.forgive(path);

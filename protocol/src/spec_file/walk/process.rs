@@ -179,6 +179,13 @@ impl SpecReader<'_> {
         Some(Attempts::Unlimited)
     }
 
+    pub fn node_losses(&mut self, element: &Element) -> Option<Attempts> {
+        match element.value {
+            ElementValue::Text(_) => self.choice(element, &[("unlimited", Attempts::Unlimited)]),
+            _ => self.integer(element, crate::spec::NODE_LOSSES).map(Attempts::Limited),
+        }
+    }
+
     pub fn mailbox_bytes(&mut self, element: &Element) -> Option<u64> {
         let text = self.text(element, "a text such as \"64MiB\"")?;
         match size::parse(text) {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Children, Tail};
 use crate::state::intensity::{Rate, Window};
+use crate::state::suspicion::LossEvidence;
 
 /// A supervisor or child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +51,9 @@ pub struct Member {
     /// How often its runs ended, in more detail than `endings`.
     #[serde(default, with = "added::Exits")]
     pub exits: BTreeMap<ExitKind, u64>,
+    /// The evidence that it takes nodes down.
+    #[serde(default, with = "added::FatalRuns")]
+    pub fatal_runs: Option<Arc<LossEvidence>>,
 }
 
 /// The part of a member in the change from an old spec to a new one.

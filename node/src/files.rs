@@ -1,0 +1,256 @@
+//! The content of the files that specs name. See `docs/design.md#files`.
+//!
+//! ```text
+//!   pando apply ──► files/stored on the voters ──┬──► work/PATH, the child's own folder
+//!                        │ on other nodes        │
+//!   a URL ──────────► files/cache ───────────────┘
+//! ```
+
+mod download;
+mod folder;
+mod install;
+pub mod upkeep;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Path as FilePath, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use pando_protocol::files::{Checksum, ChildFile};
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::spec::ProcessSpec;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, Notify, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+
+use self::download::Downloads;
+pub use self::folder::FileFolder;
+use self::install::ChildFolder;
+use crate::directory::Directory;
+use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
+use crate::threads::{self, Pool};
+use crate::transport::Peers;
+
+/// What one node asks another about files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PeerFileCall {
+    /// Asks which of these files the node stores. It keeps them for at least another hour.
+    Has(BTreeSet<Checksum>),
+    /// Stores a file durably.
+    Put(Bytes),
+    /// Reads a stored file.
+    Get(Checksum),
+    /// Downloads a file into the cache. If that takes long, the node answers early and continues.
+    Download(ChildFile),
+}
+
+/// The answer to a [`PeerFileCall`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PeerFileAnswer {
+    /// The node has these of the files now.
+    Has(BTreeSet<Checksum>),
+    /// The content of the file.
+    Content(Bytes),
+    /// Why the node failed.
+    Failed(String),
+}
+
+/// The files of this node. It is cheap to clone.
+#[derive(Clone)]
+pub struct NodeFiles {
+    data: PathBuf,
+    stored: FileFolder,
+    cache: FileFolder,
+    downloads: Downloads,
+    others: Option<(NodeName, Peers, Directory)>,
+    /// A child always takes the same lock, so two of its runs never write to its folder at once.
+    installing: Arc<[Arc<Mutex<()>>; INSTALLS_AT_ONCE]>,
+    /// One file at a time comes from the voters, so that the workers of a pool do not all fetch the same one.
+    fetching: Arc<Mutex<()>>,
+    /// Wakes the upkeep if a stored file may be missing or surplus.
+    changed: Arc<Notify>,
+}
+
+impl NodeFiles {
+    /// The files in the data folder `data`. Folders are created when they are first needed.
+    pub fn new(data: &FilePath) -> Self {
+        let cache = FileFolder::cache(data);
+        Self {
+            data: data.to_owned(),
+            stored: FileFolder::stored(data),
+            downloads: Downloads::new(cache.clone()),
+            cache,
+            others: None,
+            installing: Arc::default(),
+            fetching: Arc::default(),
+            changed: Arc::default(),
+        }
+    }
+
+    /// Lets the node `own` fetch the files that it lacks from the voters.
+    pub fn connected(self, own: NodeName, peers: Peers, directory: Directory) -> Self {
+        Self { others: Some((own, peers, directory)), ..self }
+    }
+
+    /// Answers another node, or this node's own api.
+    pub async fn answer(&self, call: PeerFileCall) -> PeerFileAnswer {
+        let stored = self.stored.clone();
+        let has = match call {
+            PeerFileCall::Has(asked) => {
+                Ok(Pool::Read.blocking(move || asked.into_iter().filter(|file| stored.renew(*file)).collect()).await)
+            }
+            PeerFileCall::Put(content) => {
+                let put = Pool::Read.blocking(move || stored.put(&content)).await;
+                self.changed.notify_one();
+                put.map(|file| [file].into()).map_err(|error| format!("cannot store the file: {error}"))
+            }
+            PeerFileCall::Get(file) => match self.read_stored(file).await {
+                Some(content) => return PeerFileAnswer::Content(content),
+                None => Ok(BTreeSet::new()),
+            },
+            PeerFileCall::Download(file) => match timeout(DOWNLOAD_POLL, self.downloads.finish(&file)).await {
+                Ok(done) => done.map(|()| [file.checksum].into()),
+                Err(_) => Ok(BTreeSet::new()),
+            },
+        };
+        has.map_or_else(PeerFileAnswer::Failed, PeerFileAnswer::Has)
+    }
+
+    /// The content of a stored file, from this node or from a voter.
+    ///
+    /// # Errors
+    /// No voter that answers has the file.
+    pub async fn fetch(&self, file: Checksum) -> Result<Bytes, String> {
+        let content = match self.read_stored(file).await {
+            None => self.read_elsewhere(file).await,
+            here => here,
+        };
+        content.ok_or_else(|| format!("no voter that answers has the file {file}; apply its spec again to send it"))
+    }
+
+    /// Makes sure that the child's own folder has the files of its spec.
+    ///
+    /// # Errors
+    /// A file cannot be obtained or written. The text is the cause of the failed start.
+    pub async fn install(&self, child: &Path, spec: Arc<ProcessSpec>) -> Result<(), String> {
+        for file in self.in_folder(child, move |folder| folder.update_list(&spec.files)).await? {
+            // A damaged source is deleted when it is read, so the second try gets a new one.
+            if self.copy(child, &file, self.source(&file).await?).await.is_err() {
+                self.copy(child, &file, self.source(&file).await?).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn copy(&self, child: &Path, file: &ChildFile, from: FileFolder) -> Result<(), String> {
+        let file = file.clone();
+        self.in_folder(child, move |folder| folder.copy(&file, &from)).await
+    }
+
+    /// Brings a file onto this node, and returns the folder that has it.
+    async fn source(&self, file: &ChildFile) -> Result<FileFolder, String> {
+        if file.url.is_some() {
+            return self.downloads.finish(file).await.map(|()| self.cache.clone());
+        }
+        let end = Instant::now() + FETCH_PATIENCE;
+        loop {
+            match self.sent_source(file.checksum).await {
+                Err(_) if Instant::now() < end => sleep(FETCH_AGAIN).await,
+                done => return done.map_err(|why| format!("cannot get its file {:?}: {why}", file.to)),
+            }
+        }
+    }
+
+    async fn sent_source(&self, file: Checksum) -> Result<FileFolder, String> {
+        let here = || {
+            let folders = [self.stored.clone(), self.cache.clone()];
+            Pool::Read.blocking(move || folders.into_iter().find(|folder| folder.renew(file)))
+        };
+        if let Some(folder) = here().await {
+            return Ok(folder);
+        }
+        let _turn = self.fetching.lock().await;
+        if let Some(folder) = here().await {
+            return Ok(folder);
+        }
+        let (content, cache) = (self.fetch(file).await?, self.cache.clone());
+        Pool::Read.blocking(move || cache.put(&content).map(|_| cache)).await.map_err(|error| error.to_string())
+    }
+
+    async fn in_folder<T: Send + 'static>(
+        &self,
+        child: &Path,
+        step: impl FnOnce(ChildFolder) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        let lock = &self.installing[crc32c::crc32c(child.as_str().as_bytes()) as usize % INSTALLS_AT_ONCE];
+        let (turn, folder) = (lock.clone().lock_owned().await, ChildFolder::new(&self.data, child));
+        on_own_thread(move || {
+            let _turn = turn; // The step continues even if its run is cancelled.
+            step(folder)
+        })
+        .await
+    }
+
+    async fn read_stored(&self, file: Checksum) -> Option<Bytes> {
+        let (stored, mut content) = (self.stored.clone(), Vec::new());
+        let read = Pool::Read.blocking(move || stored.copy_to(file, &mut content).map(|()| content.into())).await;
+        read.inspect_err(|_| self.changed.notify_one()).ok()
+    }
+
+    /// Reads from the first voter that says that it has the file, so a dead voter causes no delay.
+    async fn read_elsewhere(&self, file: Checksum) -> Option<Bytes> {
+        let (own, peers, directory) = self.others.as_ref()?;
+        let (has, get) =
+            (&PeerCall::Files(PeerFileCall::Has([file].into())), &PeerCall::Files(PeerFileCall::Get(file)));
+        let mut answers = FuturesUnordered::new();
+        for (name, address) in directory.members().into_iter().filter(|(name, _)| name != own) {
+            answers.push(async move { (peers.ask(&name, &address, has, QUESTION_LIMIT).await, name, address) });
+        }
+        while let Some((answer, name, address)) = answers.next().await {
+            if matches!(answer, Ok(PeerAnswer::Files(PeerFileAnswer::Has(files))) if !files.is_empty())
+                && let Ok(PeerAnswer::Files(PeerFileAnswer::Content(content))) =
+                    peers.ask(&name, &address, get, TRANSFER_LIMIT).await
+                && Checksum::of(&content) == file
+            {
+                return Some(content);
+            }
+        }
+        None
+    }
+}
+
+impl fmt::Debug for NodeFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeFiles").field("data", &self.data).finish_non_exhaustive()
+    }
+}
+
+/// Runs a step that may take minutes, and so must not occupy one of the few shared threads.
+async fn on_own_thread<T: Send + 'static>(
+    step: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let (send, done) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("pando-files".into()).spawn(move || {
+        threads::lower_priority(threads::WORK);
+        _ = send.send(step());
+    });
+    thread.map_err(|error| format!("cannot start a thread for its files: {error}"))?;
+    done.await.map_err(|_| "the thread for its files panicked, which is a bug")?
+}
+
+/// A node has this long to say which files it has.
+pub const QUESTION_LIMIT: Duration = Duration::from_secs(2);
+/// A file has this long to travel between two nodes.
+pub const TRANSFER_LIMIT: Duration = Duration::from_secs(10);
+/// A node answers after this time if its download is not finished. It is shorter than [`QUESTION_LIMIT`].
+const DOWNLOAD_POLL: Duration = Duration::from_secs(1);
+/// A start fails if the voters do not hand out a file for this long. A voter can restart in that time.
+const FETCH_PATIENCE: Duration = Duration::from_secs(10);
+/// The pause between two of those tries.
+const FETCH_AGAIN: Duration = Duration::from_millis(250);
+/// The most children whose folders are written at once. Others wait.
+const INSTALLS_AT_ONCE: usize = 8;

@@ -1,0 +1,148 @@
+//! Copies files into a child's own folder. All functions block.
+//!
+//! The child can change that folder, and the node may run as root. So no symbolic link below `work/` is followed, and a
+//! file is replaced by a rename instead of being written in place.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path as FilePath, PathBuf};
+
+use pando_protocol::files::{Checksum, ChildFile};
+use pando_protocol::ids::Path;
+use rustix::fs::{AtFlags, Mode, OFlags, mkdirat, openat, renameat, unlinkat};
+use rustix::io::Errno;
+
+use super::folder::{FileFolder, SparingWriter, copy_checked};
+
+/// The name of a file while it is being written.
+const PARTIAL: &str = ".pando-partial";
+/// A pipe in place of a file must not block the node.
+const CAREFUL: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC).union(OFlags::NONBLOCK);
+
+pub(super) struct ChildFolder {
+    work: PathBuf,
+    child: Path,
+    /// The folder with one list for each child. A list names the files of the child's last start.
+    lists: PathBuf,
+}
+
+impl ChildFolder {
+    pub fn new(data: &FilePath, child: &Path) -> Self {
+        Self { work: data.join("work"), child: child.clone(), lists: data.join("files/installed") }
+    }
+
+    /// Removes the files that only the previous spec had, and returns those that are missing or differ.
+    pub fn update_list(&self, files: &[ChildFile]) -> Result<Vec<ChildFile>, String> {
+        let list = self.lists.join(Checksum::of(self.child.as_str().as_bytes()).to_string());
+        let old = fs::read_to_string(&list).unwrap_or_default();
+        let new: String = files.iter().map(|file| format!("{} {}\n", file.checksum, file.to)).collect();
+        if old != new {
+            for (checksum, path) in old.lines().filter_map(|line| line.split_once(' ')) {
+                // A file that the child has changed is the child's data now.
+                let is_unchanged = || checksum.parse().is_ok_and(|checksum| self.mode_of(path, checksum).is_some());
+                if files.iter().all(|file| file.to != path) && is_unchanged() {
+                    _ = self.remove(path, AtFlags::empty());
+                }
+            }
+            let written = fs::create_dir_all(&self.lists).and_then(|()| fs::write(&list, new));
+            written.map_err(|error| format!("cannot write to {}: {error}", self.lists.display()))?;
+        }
+        Ok(files.iter().filter(|file| self.mode_of(&file.to, file.checksum) != Some(file.mode)).cloned().collect())
+    }
+
+    pub fn copy(&self, file: &ChildFile, from: &FileFolder) -> Result<(), String> {
+        let copied = self.parent(&file.to, true).and_then(|(folder, name)| {
+            let remove_partial = || _ = unlinkat(&folder, PARTIAL, AtFlags::empty());
+            remove_partial();
+            let flags = CAREFUL | OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
+            let target = File::from(openat(&folder, PARTIAL, flags, Mode::RUSR | Mode::WUSR)?);
+            from.copy_to(file.checksum, &mut SparingWriter(&target))
+                .and_then(|()| target.set_permissions(Permissions::from_mode(file.mode)))
+                .and_then(|()| Ok(renameat(&folder, PARTIAL, &folder, name)?))
+                .inspect_err(|_| remove_partial())
+        });
+        copied.map_err(|error| format!("cannot write {:?} in {}{}: {error}", file.to, self.work.display(), self.child))
+    }
+
+    /// The mode of the file at `path`, if that is a regular file with this checksum.
+    fn mode_of(&self, path: &str, checksum: Checksum) -> Option<u32> {
+        let (folder, name) = self.parent(path, false).ok()?;
+        let file = File::from(openat(folder, name, CAREFUL, Mode::empty()).ok()?);
+        let metadata = file.metadata().ok().filter(fs::Metadata::is_file)?;
+        copy_checked(checksum, file, &mut io::sink()).ok()?;
+        Some(metadata.permissions().mode() & 0o7777)
+    }
+
+    /// Removes a file, and the folders above it that become empty.
+    fn remove(&self, path: &str, flags: AtFlags) -> io::Result<()> {
+        let (folder, name) = self.parent(path, false)?;
+        unlinkat(folder, name, flags)?;
+        path.rsplit_once('/').map_or(Ok(()), |(above, _)| self.remove(above, AtFlags::REMOVEDIR))
+    }
+
+    /// Opens the folder that holds `path`, and also returns the last part of `path`.
+    fn parent<'p>(&self, path: &'p str, creates: bool) -> io::Result<(OwnedFd, &'p str)> {
+        if creates {
+            fs::create_dir_all(&self.work)?;
+        }
+        let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
+        let mut folder = OwnedFd::from(File::open(&self.work)?);
+        for part in self.child.as_str().split('/').chain(above.split('/')).filter(|part| !part.is_empty()) {
+            if creates
+                && let Err(error) = mkdirat(&folder, part, Mode::from_raw_mode(0o755))
+                && error != Errno::EXIST
+            {
+                return Err(error.into());
+            }
+            folder = match openat(&folder, part, CAREFUL | OFlags::DIRECTORY, Mode::empty()) {
+                Err(Errno::NOTDIR | Errno::LOOP) => {
+                    return Err(io::Error::other(format!("{part:?} is a file or a symbolic link: remove it")));
+                }
+                opened => opened?,
+            };
+        }
+        Ok((folder, name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    fn install(data: &FilePath, paths: &[&str]) -> Result<(), String> {
+        let (stored, folder) = (FileFolder::stored(data), ChildFolder::new(data, &"/t/a".parse().unwrap()));
+        let checksum = stored.put(b"sent").unwrap();
+        let files =
+            Vec::from_iter(paths.iter().map(|to| ChildFile { to: (*to).into(), checksum, mode: 0o640, url: None }));
+        folder.update_list(&files)?.iter().try_for_each(|file| folder.copy(file, &stored))
+    }
+
+    #[test]
+    fn a_new_spec_removes_old_files_but_not_what_the_child_wrote() {
+        let data = tempfile::tempdir().unwrap();
+        let own = data.path().join("work/t/a");
+        install(data.path(), &["lib/old", "edited", "kept"]).unwrap();
+        for name in ["edited", "kept", "own"] {
+            fs::write(own.join(name), "written").unwrap();
+        }
+        install(data.path(), &["lib", "kept"]).unwrap();
+        let contents = ["lib", "kept", "edited", "own"].map(|name| fs::read_to_string(own.join(name)).unwrap());
+        assert_eq!(contents, ["sent", "sent", "written", "written"]);
+    }
+
+    #[test]
+    fn symbolic_links_do_not_lead_out_of_the_folder() {
+        let (data, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        install(data.path(), &["first"]).unwrap();
+        for (link, target) in [("folder", ""), ("file", "file"), (PARTIAL, "partial")] {
+            symlink(outside.path().join(target), data.path().join("work/t/a").join(link)).unwrap();
+        }
+        install(data.path(), &["file"]).unwrap();
+        assert!(install(data.path(), &["folder/file"]).unwrap_err().contains("symbolic link"));
+        assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
+    }
+}

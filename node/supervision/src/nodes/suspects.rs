@@ -1,0 +1,178 @@
+//! Finds children that take their nodes down. See `docs/quarantine.md`.
+//!
+//! ```text
+//!   five losses in a row ──► suspect ── a pause, then a trial ──► lost alone on two nodes ──► quarantined
+//!                               └── outlives its earlier runs, or ends in another way ──► cleared
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use imbl::OrdSet;
+use pando_protocol::ids::{NodeName, Path, SessionId};
+use pando_protocol::spec::{Attempts, NODE_LOSSES};
+
+use crate::command::EventKind;
+use crate::state::cluster::{Cluster, Hold, Run, Session, Stage};
+use crate::state::groups::is_group;
+use crate::state::queries::{is_held_or_removed, is_temporary};
+use crate::state::subtree::upwards;
+use crate::state::suspicion::{FatalRun, LONGEST_FUSE, LossEvidence, LossWatch, SAME_OUTAGE};
+use crate::state::text::human;
+use crate::state::transition::Transition;
+use crate::versions::RULES_5;
+
+/// The default of `max_node_losses`. Whoever kills a node four times to watch the failover sees no difference.
+const DEFAULT_LOSSES: u32 = 7;
+/// The different nodes that must be lost in trials. A single one may be a broken machine.
+const TRIALS: usize = 2;
+/// The most children on trial. Further ones restart as usual, so a false suspicion cannot hold back a whole cluster.
+const MAX_SUSPECTS: usize = 64;
+/// How often the pause doubles after trials that proved nothing. It gives lost machines time to boot.
+const MAX_DOUBLINGS: u32 = 3;
+/// The longest that a suspect waits for the trials of others. Beyond that, only placement keeps suspects apart.
+const LONGEST_QUEUE: Duration = Duration::from_secs(60);
+
+impl Transition<'_> {
+    /// Notes the loss of a session, and returns the new evidence against its `runs`. A loss `is_witnessed` if a working
+    /// cluster noticed it. After an outage of the whole cluster, the nodes report their own losses instead.
+    pub(super) fn weigh_loss(
+        &mut self,
+        node: &NodeName,
+        id: SessionId,
+        runs: &OrdSet<Path>,
+        is_witnessed: bool,
+    ) -> BTreeMap<Path, LossEvidence> {
+        let cluster = &*self.cluster;
+        let is_news = |session: &&Session| !session.silent && !session.leaving && cluster.follows(RULES_5);
+        let Some(session) = cluster.session(node, id).filter(is_news) else { return BTreeMap::new() };
+        let loss = NodeLoss::new(cluster, session, runs, is_witnessed);
+        let evidence = runs.iter().filter_map(|path| Some((path.clone(), loss.evidence_against(path)?))).collect();
+        let mut suspects = cluster.head.loss_watch.suspects.clone();
+        suspects.retain(|path| cluster.evidence(path).is_some());
+        suspects.iter().for_each(|path| self.void_recent_trial(path));
+        self.cluster.head.loss_watch = Arc::new(LossWatch { last_loss: Some(self.now()), suspects });
+        evidence
+    }
+
+    /// Stores the evidence against a child whose run is about to end as lost. Returns how long its next start must wait.
+    pub(super) fn act_on_evidence(&mut self, path: &Path, mut evidence: LossEvidence) -> Duration {
+        let suspects = &self.cluster.head.loss_watch.suspects;
+        let has_room = suspects.len() < MAX_SUSPECTS || suspects.contains(path);
+        let mut pause = Duration::ZERO;
+        if evidence.nodes_of_trials().len() >= TRIALS {
+            evidence.is_convicted = true;
+            self.member(path).hold = Hold::Quarantined;
+            self.mail().worker_replaced(path);
+            let text = format!("{path} is quarantined: {evidence}; `pando start {path}` lets it run again");
+            self.event(EventKind::MemberQuarantined, Some(path), None, text);
+        } else if has_room && is_suspicious(self.cluster, path, &evidence) {
+            pause = pause_before_trial(self.cluster, &evidence);
+            Arc::make_mut(&mut self.cluster.head.loss_watch).suspects.insert(path.clone());
+            let text = format!(
+                "{path} is suspected of taking nodes down, and is tried alone in {}: {evidence}; if it is innocent, \
+                 `pando restart {path}` clears it",
+                human(pause)
+            );
+            self.event(EventKind::ChildWaiting, Some(path), None, text);
+        }
+        self.member(path).fatal_runs = (!evidence.runs.is_empty()).then(|| Arc::new(evidence));
+        pause
+    }
+
+    /// A trial proves nothing if it turns out to have been the beginning of an outage.
+    fn void_recent_trial(&mut self, path: &Path) {
+        let now = self.now();
+        if let Some(evidence) = &mut self.member(path).fatal_runs
+            && let Some(last) = Arc::make_mut(evidence).runs.last_mut()
+        {
+            last.alone &= last.at + SAME_OUTAGE <= now;
+        }
+    }
+}
+
+/// The circumstances of one loss.
+struct NodeLoss<'c> {
+    cluster: &'c Cluster,
+    session: &'c Session,
+    is_witnessed: bool,
+    /// The time of the previous loss, if it was only just now.
+    recent: Option<Duration>,
+    /// Whether only one suspicious child or group ran on the node.
+    has_one_suspect: bool,
+    /// The workers that held messages. The rules for mailboxes look for the culprit among those.
+    busy: BTreeSet<&'c Path>,
+}
+
+impl<'c> NodeLoss<'c> {
+    fn new(cluster: &'c Cluster, session: &'c Session, runs: &OrdSet<Path>, is_witnessed: bool) -> Self {
+        let suspicious =
+            runs.iter().filter(|path| cluster.evidence(path).is_some_and(|known| is_suspicious(cluster, path, known)));
+        // The members of a group cannot run without each other, so they are tried as one.
+        let unit = |path: &Path| upwards(path).filter(|at| at == path || is_group(cluster, at)).last();
+        let units: BTreeSet<_> = suspicious.map(unit).collect();
+        Self {
+            cluster,
+            session,
+            is_witnessed,
+            recent: cluster.head.loss_watch.last_loss.filter(|at| cluster.head.now < *at + SAME_OUTAGE),
+            has_one_suspect: units.len() == 1 && runs.len() == session.assigned.len(),
+            busy: session.deliveries.values().map(|delivery| &delivery.worker).collect(),
+        }
+    }
+
+    fn evidence_against(&self, path: &Path) -> Option<LossEvidence> {
+        let (cluster, at) = (self.cluster, self.cluster.head.now);
+        let run = cluster.run(path)?;
+        let ran = run.lasted(at)?;
+        let is_exempt = suspected_after(cluster, path).is_none() || is_temporary(cluster, path);
+        if is_exempt || ran > LONGEST_FUSE || is_held_or_removed(cluster, path) {
+            return Some(LossEvidence::default());
+        }
+        let mut evidence = cluster.evidence(path).cloned().unwrap_or_default();
+        let is_trial = cluster.suspicion(path).is_some();
+        evidence.trials = evidence.trials.saturating_add(u32::from(is_trial));
+        if self.is_witnessed && !self.busy.contains(path) && !self.may_be_outage(run, &evidence) {
+            if evidence.runs.len() == *NODE_LOSSES.end() as usize {
+                evidence.runs.remove(0);
+            }
+            let alone = is_trial && self.has_one_suspect && self.recent.is_none();
+            evidence.runs.push(FatalRun { node: run.node.clone(), at, ran, alone });
+        }
+        Some(evidence)
+    }
+
+    /// Whether the node may have failed together with the previous one.
+    fn may_be_outage(&self, run: &Run, evidence: &LossEvidence) -> bool {
+        match (self.recent, run.stage) {
+            (None, _) => false,
+            (Some(previous), Stage::Started { .. } | Stage::Ready { .. }) => run.since < previous,
+            // The child was either faster than the report of its start, or sent to a node that was dead already.
+            (Some(previous), Stage::Assigned) => {
+                run.since < previous || evidence.runs.first().is_none_or(|first| self.session.since <= first.at)
+            }
+        }
+    }
+}
+
+fn is_suspicious(cluster: &Cluster, path: &Path, evidence: &LossEvidence) -> bool {
+    suspected_after(cluster, path).is_some_and(|losses| evidence.runs.len() >= losses) && evidence.nodes().len() > 1
+}
+
+fn suspected_after(cluster: &Cluster, path: &Path) -> Option<usize> {
+    match cluster.process(path)?.spec.max_node_losses.unwrap_or(Attempts::Limited(DEFAULT_LOSSES)) {
+        Attempts::Limited(losses) => Some((losses as usize).saturating_sub(TRIALS)),
+        Attempts::Unlimited => None,
+    }
+}
+
+/// The pause shows that nodes stay up without the suspect. If it can, it also lasts until other trials are over.
+fn pause_before_trial(cluster: &Cluster, evidence: &LossEvidence) -> Duration {
+    let in_vain = evidence.trials.saturating_sub(evidence.nodes_of_trials().len() as u32);
+    let pause = SAME_OUTAGE * (1 << in_vain.min(MAX_DOUBLINGS));
+    let end_of_trial = |other| Some(cluster.pending_at(other)?.not_before + cluster.evidence(other)?.refuted_after());
+    let last_end = cluster.head.loss_watch.suspects.iter().filter_map(end_of_trial).max();
+    let turn = last_end.unwrap_or_default().saturating_sub(cluster.head.now);
+    if turn <= pause + LONGEST_QUEUE { turn.max(pause) } else { pause }
+}

@@ -1,0 +1,29 @@
+//! Chooses the node for the trial of a child that may take nodes down.
+
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::session::NodeRole;
+
+use crate::state::cluster::{Cluster, Node, Process};
+use crate::state::queries::used;
+
+/// If the child is a suspect, this keeps the nodes whose loss would prove the most and harm the least.
+pub(super) fn best_for_trial<'c>(
+    cluster: &Cluster,
+    path: &Path,
+    process: &Process,
+    mut nodes: Vec<(&'c NodeName, &'c Node)>,
+) -> Vec<(&'c NodeName, &'c Node)> {
+    let Some(evidence) = cluster.suspicion(path) else { return nodes };
+    let others = cluster.head.loss_watch.suspects.iter().filter(|other| cluster.evidence(other).is_some());
+    let taken: Vec<&NodeName> = others.filter_map(|other| Some(&cluster.run(other)?.node)).collect();
+    let (tried, lost) = (evidence.nodes_of_trials(), evidence.nodes());
+    let rank = |(name, node): &(&NodeName, &Node)| {
+        let suspects = taken.iter().filter(|other| *other == name).count();
+        // Two broken machines can pass a child back and forth, so the deciding trial prefers a third one.
+        let proves_little = (tried.contains(name), !tried.is_empty() && lost.contains(name));
+        (process.refused_by.contains(*name), suspects, proves_little, used(node), node.role == NodeRole::Voter)
+    };
+    let best = nodes.iter().map(rank).min();
+    nodes.retain(|node| Some(rank(node)) == best);
+    nodes
+}

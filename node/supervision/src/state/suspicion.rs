@@ -1,0 +1,117 @@
+//! The evidence that a child takes its nodes down. `nodes/suspects.rs` collects it. See `docs/quarantine.md`.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use pando_protocol::ids::{NodeName, Path};
+use serde::{Deserialize, Serialize};
+
+use crate::state::cluster::{Cluster, Hold, Member, Run, Stage};
+use crate::state::text::human;
+
+/// A child that has run for longer than this is not blamed for the loss of its node.
+pub(crate) const LONGEST_FUSE: Duration = Duration::from_secs(10 * 60);
+/// Two losses within this time may have a common cause. It covers an election and a few leases.
+pub(crate) const SAME_OUTAGE: Duration = Duration::from_secs(10);
+/// Evidence expires if nothing is added for this long.
+const EXPIRES: Duration = Duration::from_secs(60 * 60);
+
+/// What the cluster remembers in order to judge the next node loss.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LossWatch {
+    /// When a node was last lost.
+    pub last_loss: Option<Duration>,
+    /// The children on trial. Some of them may have been cleared since that loss.
+    pub suspects: BTreeSet<Path>,
+}
+
+/// The runs of a child that ended with the loss of their nodes, one after the other.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LossEvidence {
+    /// The runs that count, the oldest first.
+    pub runs: Vec<FatalRun>,
+    /// How many trials ended with a loss, including those that proved nothing.
+    pub trials: u32,
+    /// Whether the child was quarantined for this evidence.
+    pub is_convicted: bool,
+}
+
+/// A run whose node was lost.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FatalRun {
+    /// The node.
+    pub node: NodeName,
+    /// When the node was lost.
+    pub at: Duration,
+    /// The time from the start of the run to the loss.
+    pub ran: Duration,
+    /// Whether the run was a trial, no other suspect ran on the node, and no other node was lost at about that time.
+    pub alone: bool,
+}
+
+impl LossEvidence {
+    /// A run that lasts this long refutes the evidence.
+    pub(crate) fn refuted_after(&self) -> Duration {
+        let longest = self.runs.iter().map(|run| run.ran).max().unwrap_or_default();
+        (longest * 2 + SAME_OUTAGE).min(LONGEST_FUSE)
+    }
+
+    /// The nodes that were lost under the child.
+    pub fn nodes(&self) -> BTreeSet<&NodeName> {
+        self.runs.iter().map(|run| &run.node).collect()
+    }
+
+    /// The nodes that were lost while the child was tried alone.
+    pub(crate) fn nodes_of_trials(&self) -> BTreeSet<&NodeName> {
+        self.runs.iter().filter(|run| run.alone).map(|run| &run.node).collect()
+    }
+}
+
+impl fmt::Display for LossEvidence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let describe = |FatalRun { node, ran, alone, .. }: &FatalRun| {
+            format!("{node} after {}{}", human(*ran), if *alone { " in a trial" } else { "" })
+        };
+        let runs: Vec<String> = self.runs.iter().map(describe).collect();
+        write!(f, "{} times in a row, its node was lost soon after its start ({})", runs.len(), runs.join(", "))
+    }
+}
+
+impl Cluster {
+    /// The evidence against a child that is on trial.
+    pub fn suspicion(&self, path: &Path) -> Option<&LossEvidence> {
+        self.head.loss_watch.suspects.get(path).and_then(|path| self.evidence(path))
+    }
+
+    /// The evidence against a child, unless it is refuted, has expired or has led to a quarantine already.
+    pub(crate) fn evidence(&self, path: &Path) -> Option<&LossEvidence> {
+        let (evidence, now) = (self.member(path)?.fatal_runs.as_deref()?, self.head.now);
+        let is_refuted = self.run(path).and_then(|run| run.lasted(now)) > Some(evidence.refuted_after());
+        (!is_refuted && !evidence.is_convicted && now < evidence.runs.last()?.at + EXPIRES).then_some(evidence)
+    }
+}
+
+impl Member {
+    /// The evidence for which Pando itself has quarantined this child.
+    pub fn conviction(&self) -> Option<&LossEvidence> {
+        self.fatal_runs.as_deref().filter(|evidence| evidence.is_convicted && self.hold == Hold::Quarantined)
+    }
+
+    /// Forgets the evidence, unless it explains a quarantine.
+    pub(crate) fn clear_suspicion(&mut self) {
+        if self.conviction().is_none() {
+            self.fatal_runs = None;
+        }
+    }
+}
+
+impl Run {
+    /// For how long its process may have run. It is `None` while the run waits out its delay.
+    pub(crate) fn lasted(&self, now: Duration) -> Option<Duration> {
+        now.checked_sub(match self.stage {
+            Stage::Assigned => self.since + self.delay,
+            Stage::Started { at, .. } | Stage::Ready { at, .. } => at,
+        })
+    }
+}

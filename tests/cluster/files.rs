@@ -1,0 +1,170 @@
+//! The files of a spec reach every node, and outlive the voters that first stored them.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex};
+
+use pando_protocol::files::{Checksum, MAX_SENT_FILE};
+use pando_protocol::view::State;
+use pando_tests::cluster::{Cluster, Options, SOON, repository};
+use pando_tests::needs;
+use pando_tests::wait::wait_until;
+
+use crate::members::{PATIENT, done, join, one_voter, pando, refused};
+
+fn write_spec(cluster: &Cluster, keys: &str) {
+    let spec = format!("name = 't'\n[[children]]\nid = 'a'\ncommand = ['./run']\n{keys}");
+    fs::write(cluster.folder().join("t.toml"), spec).unwrap();
+}
+
+fn script(version: &str) -> String {
+    format!("#!/bin/sh\necho {version} on $PANDO_NODE\nexec sleep 1000\n")
+}
+
+fn apply(cluster: &Cluster, version: &str, keys: &str) -> String {
+    fs::write(cluster.folder().join("run"), script(version)).unwrap();
+    write_spec(cluster, &format!("files = [{{ from = 'run', mode = '755' }}]\n{keys}"));
+    done(cluster, "apply t.toml --wait")
+}
+
+async fn prints(cluster: &Cluster, line: &str) {
+    wait_until(line, SOON, async || pando(cluster, "logs /t").1, |log| log.contains(line)).await;
+}
+
+#[tokio::test]
+async fn files_reach_an_agent_and_a_voter_that_was_down_and_need_a_majority() {
+    let own_flags = |node: &str| vec!["--label".into(), format!("name={node}")];
+    let flags = PATIENT.map(str::to_owned).to_vec();
+    let mut cluster = Cluster::with(Options { agents: 1, flags, own_flags, ..Options::default() }).await;
+    const ON_AGENT: &str = "place.require = ['name=n4']";
+    apply(&cluster, "one", ON_AGENT);
+    prints(&cluster, "one on n4").await;
+    assert!(apply(&cluster, "one", ON_AGENT).contains("nothing was changed"));
+
+    cluster.node("n3").kill();
+    assert!(apply(&cluster, "two", ON_AGENT).contains("restarted (files)"));
+    prints(&cluster, "two on n4").await;
+    cluster.node("n3").start();
+    let copy = cluster.node("n3").data().join(format!("files/stored/{}", Checksum::of(script("two").as_bytes())));
+    let read_copy = async || fs::read_to_string(&copy).ok();
+    wait_until("the copy on n3", SOON, read_copy, Option::is_some).await;
+
+    fs::write(&copy, "damaged").unwrap();
+    cluster.all_up().await;
+    apply(&cluster, "two", "place.require = ['name=n3']");
+    prints(&cluster, "two on n3").await;
+    wait_until("its repair", SOON, read_copy, |content| *content == Some(script("two"))).await;
+
+    for voter in ["n1", "n2"] {
+        let folder = cluster.node(voter).data().join("files");
+        fs::remove_dir_all(&folder).unwrap();
+        fs::write(folder, "no folder can be made here").unwrap();
+    }
+    let before = cluster.row("/t/a").await.incarnation;
+    fs::write(cluster.folder().join("run"), script("three")).unwrap();
+    refused(&cluster, "apply t.toml", "cannot store the file");
+    write_spec(
+        &cluster,
+        &format!("files = [{{ to = 'run', sha256 = '{}' }}]", Checksum::of(script("three").as_bytes())),
+    );
+    refused(&cluster, "apply t.toml", "no majority of the voters has");
+    assert_eq!(cluster.row("/t/a").await.incarnation, before);
+}
+
+#[tokio::test]
+async fn files_stay_out_of_the_log_and_survive_the_replacement_of_all_voters() {
+    let mut cluster = one_voter(0).await;
+    apply(&cluster, "one", "");
+    let largest = script("two") + &"#".repeat(MAX_SENT_FILE - script("two").len());
+    fs::write(cluster.folder().join("run"), largest).unwrap();
+    done(&cluster, "apply t.toml --wait");
+    let log = fs::read_dir(cluster.node("n1").data().join("log")).unwrap();
+    let log: Vec<u8> = log.flat_map(|file| fs::read(file.unwrap().path()).unwrap()).collect();
+    let log = String::from_utf8_lossy(&log);
+    assert!(log.contains("./run") && !log.contains("exec sleep"));
+
+    join(&mut cluster, "n2", "n1");
+    cluster.all_up().await;
+    let obstacle = cluster.node("n2").data().join("files");
+    fs::write(&obstacle, "no folder can be made here").unwrap();
+    done(&cluster, &format!("cluster members add n2 {}", cluster.address("n2")));
+    done(&cluster, "cluster members promote n2");
+    refused(&cluster, "cluster members remove n1", "have not copied all its files");
+    fs::remove_file(obstacle).unwrap();
+    wait_until("the removal", SOON, async || pando(&cluster, "cluster members remove n1"), |(code, _)| *code == 0)
+        .await;
+    cluster.node("n1").kill();
+    prints(&cluster, "two on n2").await;
+}
+
+/// Serves a script at `/run`, never finishes `/slow`, and lists the paths that were requested.
+fn serve() -> (String, Arc<Mutex<Vec<String>>>) {
+    let (listener, asked) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(Mutex::new(Vec::new())));
+    let server = (format!("http://{}", listener.local_addr().unwrap()), asked.clone());
+    std::thread::spawn(move || {
+        let mut open = Vec::new();
+        for mut stream in listener.incoming().flatten() {
+            let head: Vec<_> =
+                BufReader::new(&stream).lines().map_while(Result::ok).take_while(|l| !l.is_empty()).collect();
+            let (path, body) = (head[0].split(' ').nth(1).unwrap(), script("downloaded"));
+            asked.lock().unwrap().push(path.to_owned());
+            _ = match path {
+                "/run" => write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len()),
+                "/slow" => write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n"),
+                "/huge" => write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: 9000000000\r\n\r\n"),
+                _ => write!(stream, "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"),
+            };
+            open.push(stream);
+        }
+    });
+    server
+}
+
+#[tokio::test]
+async fn a_url_is_downloaded_once_and_a_wrong_one_stops_nothing() {
+    let (cluster, (server, asked)) = (one_voter(0).await, serve());
+    let use_url = |path: &str, version: &str| {
+        let sum = Checksum::of(script(version).as_bytes());
+        write_spec(
+            &cluster,
+            &format!("count = 3\nfiles = [{{ from = '{server}{path}', sha256 = '{sum}', mode = 755 }}]"),
+        );
+        fs::read_to_string(cluster.folder().join("t.toml")).unwrap()
+    };
+    // Unlike `pando apply`, this does not download ahead, so the three workers ask at once.
+    cluster.apply_once_rules_are_raised(&use_url("/run", "downloaded")).await;
+    cluster.whole("/t").await;
+    prints(&cluster, "downloaded on n1").await;
+    done(&cluster, "apply t.toml");
+    assert_eq!(*asked.lock().unwrap(), ["/run"]);
+
+    let before = cluster.row("/t/a/0").await.incarnation;
+    for (path, why) in [("/gone", "answered with 404"), ("/run", "its sha256 is"), ("/huge", "larger than 2 GiB")] {
+        use_url(path, "other");
+        refused(&cluster, "apply t.toml", why);
+    }
+    assert_eq!(cluster.row("/t/a/0").await.incarnation, before);
+
+    cluster.apply(&use_url("/slow", "other")).await;
+    wait_until("the download", SOON, async || asked.lock().unwrap().contains(&"/slow".into()), |is| *is).await;
+    done(&cluster, "stop /t/a");
+    wait_until("the stop", SOON, async || cluster.row("/t/a").await.state, |state| *state == State::Stopped).await;
+
+    cluster.apply(&use_url("/gone?token=secret", "other")).await;
+    done(&cluster, "start /t/a");
+    let history = wait_until("a failed start", SOON, async || done(&cluster, "history /t/a/0"), |h| h.contains("404"));
+    assert!(!history.await.contains("secret"));
+}
+
+#[tokio::test]
+async fn the_example_workers_run_as_typed() {
+    if !needs::programs(&["python3"]) {
+        return;
+    }
+    let cluster = one_voter(1).await;
+    cluster.done(&["apply", repository().join("examples/workers.toml").to_str().unwrap(), "--wait"]);
+    for worker in ["python", "shell"] {
+        assert!(done(&cluster, &format!("ask workers/{worker} order")).contains("handled order"));
+    }
+}
