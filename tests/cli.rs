@@ -19,6 +19,8 @@ mod logs;
 mod mail;
 #[path = "cli/node_flags.rs"]
 mod node_flags;
+#[path = "cli/policies.rs"]
+mod policies;
 #[path = "cli/reading.rs"]
 mod reading;
 #[path = "cli/released.rs"]

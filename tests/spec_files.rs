@@ -6,6 +6,8 @@ mod files;
 mod limits;
 #[path = "spec_files/mistakes.rs"]
 mod mistakes;
+#[path = "spec_files/policies.rs"]
+mod policies;
 #[path = "spec_files/reading.rs"]
 mod reading;
 #[path = "spec_files/surprises.rs"]

@@ -10,6 +10,8 @@ mod client_replies;
 mod damaged_states;
 #[path = "supervision/departures.rs"]
 mod departures;
+#[path = "supervision/dependencies.rs"]
+mod dependencies;
 #[path = "supervision/determinism.rs"]
 mod determinism;
 #[path = "supervision/endings.rs"]
@@ -21,6 +23,8 @@ mod groups;
 mod growth;
 #[path = "supervision/intensity.rs"]
 mod intensity;
+#[path = "supervision/isolation.rs"]
+mod isolation;
 #[cfg(feature = "probes")]
 #[path = "supervision/large_groups.rs"]
 mod large_groups;
@@ -55,6 +59,8 @@ mod properties;
 mod recorded_logs;
 #[path = "supervision/reports.rs"]
 mod reports;
+#[path = "supervision/rolling_updates.rs"]
+mod rolling_updates;
 #[path = "supervision/runner_plans.rs"]
 mod runner_plans;
 #[path = "supervision/snapshot_parts.rs"]

@@ -7,7 +7,7 @@ use pando_protocol::spec::{Intensity, SupervisorSpec, TreeSpec, Work};
 /// changes any budget gets none, because its author knows about budgets.
 pub fn on_default_budgets(spec: &TreeSpec) -> Vec<(Path, String)> {
     let (root, mut pools) = (Path::root(&spec.name), Vec::new());
-    if !has_only_defaults(&root, &spec.root, &mut pools) {
+    if !spec.policies.when_spent.is_empty() || !has_only_defaults(&root, &spec.root, &mut pools) {
         return Vec::new();
     }
     let has_independent_children = spec.root.children.len() > 1 && !spec.root.strategy.is_group();
@@ -16,7 +16,7 @@ pub fn on_default_budgets(spec: &TreeSpec) -> Vec<(Path, String)> {
     let warning = |(path, effect)| {
         let text = format!(
             "the children of {path} share the default restart budget: if one of them keeps crashing, {effect}. \
-             To restart each child on its own, set intensity = \"unlimited\" for {path}"
+             To keep only that child down, set when_spent = \"hold\" for {path}"
         );
         (path, text)
     };

@@ -9,14 +9,14 @@ use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::client::identity::Identity;
 use pando_protocol::client::{Client, ClientError, Items};
-use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::ids::{NodeName, Path, TreeName};
 use pando_protocol::message::{
     Call, Change, Changed, Difference, Found, Freshness, MemberChange, MembersChanged, Query, Reply, Settled, ViewAge,
 };
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{Signal, TreeSpec};
 use pando_protocol::token::TokenRow;
-use pando_protocol::view::{ClusterRow, Explanation, HistoryRow, MemberRow, NodeRow, TreeRow};
+use pando_protocol::view::{ClusterRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow};
 use tokio::time::{Instant, timeout};
 
 use crate::context::{self, Environment, Target};
@@ -172,6 +172,15 @@ impl Connection {
             }
             roots => roots,
         }
+    }
+
+    /// The kept specs of a tree.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn specs(&self, tree: TreeName) -> Result<Read<Vec<SpecRow>>, Failure> {
+        let take = |found| if let Found::Specs(rows) = found { Some(rows) } else { None };
+        self.read(Query::Specs(tree), Freshness::Linearizable, take).await
     }
 
     /// Why a member is as it is.

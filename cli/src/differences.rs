@@ -26,7 +26,7 @@ pub fn render(differences: &[Difference], same: &str, colour: bool) -> String {
 }
 
 fn line(difference: &Difference, width: usize, colour: bool) -> String {
-    let Difference { path, what, keys, waits_for } = difference;
+    let Difference { path, what, keys, waits_for, at_once } = difference;
     let (sign, style, word) = match what {
         DifferenceKind::Added => ("+", Style::Green, "added"),
         DifferenceKind::Removed => ("-", Style::Red, "removed"),
@@ -38,7 +38,7 @@ fn line(difference: &Difference, width: usize, colour: bool) -> String {
     };
     let keys = if keys.is_empty() { String::new() } else { format!(" ({})", keys.join(", ")) };
     let waits = match (what, waits_for) {
-        (_, None) => String::new(),
+        (_, None) => at_once.map(|count| format!("; in turn, {count} at a time")).unwrap_or_default(),
         (DifferenceKind::Changed, Some(above)) => format!("; it stays down until `pando start {above}`"),
         (_, Some(old)) if old == path => "; starts after the old process has ended".into(),
         (_, Some(old)) => format!("; starts after {old} and any other removed children have ended"),
@@ -58,6 +58,7 @@ mod tests {
             what,
             keys: keys.iter().map(ToString::to_string).collect(),
             waits_for: None,
+            at_once: None,
         };
         let differences = [
             difference("/shop/web", DifferenceKind::Restarted, &["command", "env"]),

@@ -31,6 +31,8 @@ pub enum WaitProgress<T> {
     There(T),
     /// It is not so yet; what is missing.
     NotYet(String),
+    /// Like `NotYet`, but the cluster works on it under its own deadline, so the limit begins again.
+    UnderWay(String),
     /// Nobody with authority answered; what came instead.
     Unsure(String),
 }
@@ -45,7 +47,7 @@ pub async fn until<T>(
     limit: Duration,
     mut look: impl AsyncFnMut() -> Result<WaitProgress<T>, Failure>,
 ) -> Result<T, Failure> {
-    let deadline = started + limit;
+    let mut deadline = started + limit;
     let first_deadline = Instant::now() + FIRST_LOOK;
     let mut progress = ProgressLine::new();
     let mut next_report = FIRST_REPORT;
@@ -55,6 +57,9 @@ pub async fn until<T>(
         match timeout_at(deadline.max(first_deadline), look()).await {
             Ok(Ok(WaitProgress::There(value))) => return Ok(value),
             Ok(Ok(WaitProgress::NotYet(seen))) => (code, last_seen) = (Code::Failed, seen),
+            Ok(Ok(WaitProgress::UnderWay(seen))) => {
+                (code, last_seen, deadline) = (Code::Failed, seen, Instant::now() + limit)
+            }
             Ok(Ok(WaitProgress::Unsure(seen))) => last_seen = seen,
             Ok(Err(Failure { code: Some(Code::Unreached), error })) => {
                 last_seen = error.map_or_else(|| "the cluster was not reached".into(), |error| format!("{error:#}"));
@@ -84,18 +89,33 @@ pub async fn until_whole(
     connection: &Connection,
     path: &Path,
     started: Instant,
-    limit: Duration,
+    limit: WaitLimit,
 ) -> Result<Settled, Failure> {
     let what = format!("{path} to be whole");
-    let mut steady = Steady { hold: HOLD.min(limit / 2), since: None };
-    until(&what, started, limit, async || {
+    let mut steady = Steady { hold: HOLD.min(limit.time() / 2), since: None };
+    until(&what, started, limit.time(), async || {
         let read = connection.settled(path.clone()).await?;
         if !read.view.confirmed {
             return Ok(WaitProgress::Unsure(unconfirmed(&read.view)));
         }
-        Ok(steady.judge(Instant::now(), judge(path, read.value)?))
+        let is_extended = read.value.updating && limit.0.is_none();
+        Ok(match steady.judge(Instant::now(), judge(path, read.value)?) {
+            WaitProgress::NotYet(seen) if is_extended => WaitProgress::UnderWay(seen),
+            other => other,
+        })
     })
     .await
+}
+
+/// The value of `--timeout`. Without one, the time in which a rolling update is in progress does not count.
+#[derive(Debug, Clone, Copy)]
+pub struct WaitLimit(pub Option<Duration>);
+
+impl WaitLimit {
+    /// The time that was given, or the default.
+    pub fn time(self) -> Duration {
+        self.0.unwrap_or(Duration::from_secs(60))
+    }
 }
 
 /// What a path that is whole is, in a sentence. What is stopped lacks nothing, and runs nothing.
@@ -139,6 +159,9 @@ fn judge(path: &Path, settled: Settled) -> Result<WaitProgress<Settled>, Failure
             tree = path.tree()
         )));
     }
+    if let Some(why) = &settled.stuck {
+        return Err(Failure::failed(anyhow!("{why}; `pando explain {path}` tells more")));
+    }
     if settled.whole {
         return Ok(WaitProgress::There(settled));
     }
@@ -156,7 +179,17 @@ mod tests {
     fn settled(ready: u32, failed: Option<&str>) -> Settled {
         let missing = if ready < 2 { vec!["/shop/web waits for a node with disk=ssd".to_owned()] } else { Vec::new() };
         let failed = failed.map(str::to_owned);
-        Settled { whole: ready == 2, failed, verdict: Verdict::Short, ready, configured: 2, missing }
+        Settled {
+            whole: ready == 2,
+            failed,
+            verdict: Verdict::Short,
+            ready,
+            configured: 2,
+            missing,
+            updating: false,
+            stuck: None,
+            reverted: None,
+        }
     }
 
     #[test]

@@ -2,6 +2,40 @@
 rule_files: [cluster.yml]
 evaluation_interval: 1m
 tests:
+  # A child fails, an update halts, and another one is reverted.
+  - interval: 1m
+    input_series:
+      - series: 'pando_children_failed{tree="shop"}'
+        values: "0 1 0"
+      - series: 'pando_updates_halted{tree="shop"}'
+        values: "0 1 0"
+      - series: 'pando_update_reverted{tree="shop"}'
+        values: "0 1 0"
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: PandoChildFailed
+        exp_alerts:
+          - exp_labels: { tree: shop, severity: critical }
+            exp_annotations:
+              summary: a child of tree shop has spent its restart budget and stays down
+              todo: pando tree /shop shows which; pando explain PATH says why; pando start PATH starts it again
+      - { eval_time: 2m, alertname: PandoChildFailed, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: PandoUpdateHalted
+        exp_alerts:
+          - exp_labels: { tree: shop, severity: warning }
+            exp_annotations:
+              summary: a rolling update of tree shop has halted
+              todo: pando explain /shop says why; pando revert shop restores the previous spec
+      - { eval_time: 2m, alertname: PandoUpdateHalted, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: PandoUpdateReverted
+        exp_alerts:
+          - exp_labels: { tree: shop, severity: warning }
+            exp_annotations:
+              summary: a rolling update of tree shop has failed and was reverted
+              todo: pando explain /shop says why; applying the previous or a corrected spec ends this alert
+      - { eval_time: 2m, alertname: PandoUpdateReverted, exp_alerts: [] }
   # A tree fails and is started again; two voters say so.
   - interval: 1m
     input_series:

@@ -12,6 +12,24 @@ groups:
         annotations:
           summary: "tree {{ $labels.tree }} has failed: the restart budget of its root is spent, and none of its children runs"
           todo: "pando explain /{{ $labels.tree }} says why; pando restart /{{ $labels.tree }} starts it afresh"
+      - alert: PandoChildFailed
+        expr: max by (cluster, job, tree) (pando_children_failed) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "a child of tree {{ $labels.tree }} has spent its restart budget and stays down"
+          todo: "pando tree /{{ $labels.tree }} shows which; pando explain PATH says why; pando start PATH starts it again"
+      - alert: PandoUpdateHalted
+        expr: max by (cluster, job, tree) (pando_updates_halted) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "a rolling update of tree {{ $labels.tree }} has halted"
+          todo: "pando explain /{{ $labels.tree }} says why; pando revert {{ $labels.tree }} restores the previous spec"
+      - alert: PandoUpdateReverted
+        expr: max by (cluster, job, tree) (pando_update_reverted) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "a rolling update of tree {{ $labels.tree }} has failed and was reverted"
+          todo: "pando explain /{{ $labels.tree }} says why; applying the previous or a corrected spec ends this alert"
       - alert: PandoChildrenMissing
         # Only roots are checked: a child that is missing below a supervisor is also missing from its tree.
         expr: max by (cluster, job, path) (pando_children_alive{path!~"/.*/.*"}) < max by (cluster, job, path) (pando_children_configured{path!~"/.*/.*"})

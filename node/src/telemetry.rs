@@ -1,6 +1,7 @@
 //! Metrics. They are read off the replicated state when they are asked for, so that every voter tells the same.
 
 mod mail;
+mod policies;
 mod strain;
 mod suspects;
 mod work;
@@ -78,6 +79,7 @@ pub fn metrics<R: AsyncRuntime>(state: Option<(&Control<R>, &FreshnessView<R>)>,
             of_members(&mut registry, &cluster);
             of_cluster(&mut registry, &cluster);
             suspects::of_suspects(&mut registry, &cluster);
+            policies::of_policies(&mut registry, &cluster);
             mail::of_mailboxes(&mut registry, &cluster);
         }
         of_voter(&mut registry, panics, control.leads(), view);
@@ -324,7 +326,7 @@ mod tests {
         let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
         let root =
             SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children };
-        TreeSpec { name: "t".parse().unwrap(), root }
+        TreeSpec::new("t".parse().unwrap(), root)
     }
 
     #[test]

@@ -62,6 +62,15 @@ fields! {
     // Limits, users and secrets: 120 to 139.
 
     // Rolling updates, dependencies and isolation: 140 to 179.
+    140 UpdateKey: Demand since 5, "the spec key update";
+    141 AfterKey: Demand since 5, "the spec key after";
+    142 WhenSpentKey: Demand since 5, "the spec key when_spent";
+    143 RunGate: Detail since 5, "whether a run waits for a dependency";
+    144 DifferencePace: Detail since 5, "the pace of a change";
+    145 SettledUpdating: Detail since 5, "whether a rolling update is in progress";
+    146 SettledStuck: Detail since 5, "a halted update or a failed child";
+    147 SettledReverted: Detail since 5, "the reason for an automatic revert";
+    148 ExplainedUpdate: Detail since 5, "the progress of a rolling update";
 
     // Files, and children that take nodes down: 180 to 189.
     180 Files: Demand since 5, "the spec key files";
@@ -101,6 +110,7 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         | Change::RemoveDeadNode(_)
         | Change::Quarantine(_) => return None,
         Change::Token(_) => return Some(TOKENS),
+        Change::Revert { .. } => (5, "reverting a tree"),
         Change::Scale { .. } => (2, "scaling a pool"),
         Change::ApplyLeaving(..)
         | Change::DeleteLeaving(..)
@@ -135,6 +145,7 @@ pub fn of_observation(observation: &Observation) -> Option<Feature> {
 fn of_query(query: &Query) -> Option<Feature> {
     let (since, name) = match query {
         Query::Tokens(_) => return Some(TOKENS),
+        Query::Specs(_) => (5, "listing the specs of a tree"),
         Query::Roots => (3, "a summary of all trees"),
         Query::Messages { .. } | Query::Message { .. } => (4, "showing waiting messages"),
         _ => return None,

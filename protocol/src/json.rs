@@ -94,6 +94,9 @@ impl From<MemberRow> for MemberJson {
 /// What a change does to one supervisor or child.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DifferenceJson {
+    /// How many processes a rolling update replaces at a time. It is left out if the change does not wait for its turn.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at_once: Option<u32>,
     /// The keys of the spec that differ.
     keys: Vec<String>,
     path: Path,
@@ -104,8 +107,8 @@ pub struct DifferenceJson {
 }
 
 impl From<Difference> for DifferenceJson {
-    fn from(Difference { path, what, keys, waits_for }: Difference) -> Self {
-        Self { keys, path, waits_for, what }
+    fn from(Difference { path, what, keys, waits_for, at_once }: Difference) -> Self {
+        Self { at_once, keys, path, waits_for, what }
     }
 }
 

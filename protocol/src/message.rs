@@ -18,7 +18,7 @@ use crate::mail::{DeadLetterRow, Leftover, Letters, MailboxRow, MessageRow, NewM
 use crate::rejection::Rejection;
 use crate::spec::{Signal, TreeSpec};
 use crate::token::{TokenChange, TokenHash, TokenRow};
-use crate::view::{ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, TreeRow, Verdict};
+use crate::view::{ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow, Verdict};
 
 /// The current version of the protocol, as the ALPN of a connection.
 pub const ALPN: &[u8] = b"pando/2";
@@ -298,6 +298,15 @@ pub enum Change {
     },
     /// Creates or revokes a token.
     Token(TokenChange),
+    /// Applies a kept spec of a tree again.
+    Revert {
+        /// The tree.
+        tree: TreeName,
+        /// The number of the spec; `None` for the previous one.
+        to: Option<u64>,
+        /// What becomes of the messages of mailboxes that this spec does not have.
+        leftover: Leftover,
+    },
 }
 
 /// What a change did.
@@ -333,12 +342,15 @@ pub struct Difference {
     /// is one of the removed children that must end first.
     #[serde(default, with = "added::WaitsFor")]
     pub waits_for: Option<Path>,
+    /// If the change waits for its turn in a rolling update: how many processes that update replaces at a time.
+    #[serde(default, with = "added::DifferencePace")]
+    pub at_once: Option<u32>,
 }
 
 impl Difference {
     /// A difference without keys.
     pub fn new(path: Path, what: DifferenceKind) -> Self {
-        Self { path, what, keys: Vec::new(), waits_for: None }
+        Self { path, what, keys: Vec::new(), waits_for: None, at_once: None }
     }
 }
 
@@ -445,6 +457,8 @@ pub enum Query {
     },
     /// All tokens, or the one with this hash: [`Found::Tokens`].
     Tokens(Option<TokenHash>),
+    /// The kept specs of a tree: [`Found::Specs`].
+    Specs(TreeName),
 }
 
 /// The answer to a [`Call`] with one answer.
@@ -533,6 +547,8 @@ pub enum Found {
     Messages(Vec<MessageRow>),
     /// Tokens in order of name.
     Tokens(Vec<TokenRow>),
+    /// The kept specs of a tree, the oldest first.
+    Specs(Vec<SpecRow>),
 }
 
 /// What became of a message whose sender waits for a reply.
@@ -575,6 +591,15 @@ pub struct Settled {
     pub configured: u32,
     /// What is missing, for a line of progress: the first few members and what each waits for.
     pub missing: Vec<String>,
+    /// Whether a rolling update is replacing a process now.
+    #[serde(default, with = "added::SettledUpdating")]
+    pub updating: bool,
+    /// Why it will not become whole by itself although the tree runs: an update has halted, or a child has failed.
+    #[serde(default, with = "added::SettledStuck")]
+    pub stuck: Option<String>,
+    /// Why the last update of the tree was reverted automatically.
+    #[serde(default, with = "added::SettledReverted")]
+    pub reverted: Option<String>,
 }
 
 /// One item of a stream.

@@ -15,6 +15,7 @@ use crate::token::TokenChange;
 pub enum Operation<'a> {
     Apply(&'a TreeSpec, Leftover),
     Delete(&'a TreeName, Leftover),
+    Revert { tree: &'a TreeName, to: Option<u64>, leftover: Leftover },
     Start(&'a Path),
     Stop(&'a Path),
     Restart(&'a Path),
@@ -58,6 +59,7 @@ impl Change {
             Self::DeleteLeaving(tree, leftover) => Operation::Delete(tree, *leftover),
             Self::RemoveNode(node) => Operation::RemoveNode { node, is_dead: false },
             Self::RemoveDeadNode(node) => Operation::RemoveNode { node, is_dead: true },
+            Self::Revert { tree, to, leftover } => Operation::Revert { tree, to: *to, leftover: *leftover },
             Self::Start(path) => Operation::Start(path),
             Self::Stop(path) => Operation::Stop(path),
             Self::Restart(path) => Operation::Restart(path),

@@ -12,20 +12,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::added;
 use crate::files::ChildFile;
-use crate::ids::{ChildId, TreeName};
+use crate::ids::{ChildId, Path, TreeName};
 
 mod budget;
 mod check;
+mod cycles;
 mod files;
 mod flat;
 mod label;
 mod mailbox;
+mod policies;
 mod signal;
 mod warnings;
 
 pub use check::SpecMistake;
+pub use cycles::find_cycle;
 pub use label::Label;
 pub use mailbox::{Attempts, MailboxSpec};
+pub use policies::{MAX_DEPENDENCIES, Otherwise, TreePolicies, UpdatePolicy, WhenSpent};
 pub use signal::Signal;
 
 /// Most children and supervisors in one tree.
@@ -64,6 +68,31 @@ pub struct TreeSpec {
     pub name: TreeName,
     /// The root supervisor.
     pub root: SupervisorSpec,
+    /// The keys that cover a member and everything below it.
+    pub policies: TreePolicies,
+}
+
+impl TreeSpec {
+    /// A tree without policies.
+    pub fn new(name: TreeName, root: SupervisorSpec) -> Self {
+        Self { name, root, policies: TreePolicies::default() }
+    }
+
+    /// All children at any depth, in tree order. A pool counts as one child.
+    pub fn children(&self) -> Vec<(Path, &ChildSpec)> {
+        fn add<'s>(at: &Path, spec: &'s SupervisorSpec, found: &mut Vec<(Path, &'s ChildSpec)>) {
+            for child in &spec.children {
+                let path = at.child(&child.id);
+                found.push((path.clone(), child));
+                if let Work::Supervisor(below) = &child.work {
+                    add(&path, below, found);
+                }
+            }
+        }
+        let mut found = Vec::new();
+        add(&Path::root(&self.name), &self.root, &mut found);
+        found
+    }
 }
 
 /// An inner node of a tree.

@@ -39,6 +39,7 @@ mod walk;
 
 pub(crate) use keys::is_member_key;
 pub use mistake::Mistake;
+pub(crate) use spelling::nearest as nearest_word;
 
 /// Most bytes in a spec file: a larger one is refused before it is read.
 pub const MAX_FILE: u64 = 1 << 20;

@@ -39,7 +39,7 @@ pub enum State {
     Stopped,
     /// Ended, and not to be restarted.
     Finished,
-    /// A root whose budget is spent.
+    /// Its budget is spent, and it waits for an operator.
     Failed,
     /// It may run: its node is silent, and `on_disconnect = keep` has it replaced by nothing.
     Unreachable,
@@ -50,7 +50,7 @@ pub enum State {
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum Verdict {
-    /// The tree has failed and waits for an operator.
+    /// The tree or child has failed and waits for an operator.
     Failed,
     /// Stopped on purpose, or finished.
     Stopped,
@@ -115,6 +115,22 @@ pub struct MailboxDepth {
     pub in_flight: u64,
     /// Dead letters.
     pub dead: u64,
+}
+
+/// One kept spec of a tree, in `pando revert --list`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+pub struct SpecRow {
+    /// Counts the specs of the tree from 1.
+    pub number: u64,
+    /// When it was applied, in milliseconds since the Unix epoch. It is unknown if an older release applied it.
+    pub applied: Option<u64>,
+    /// Whether the tree has this spec now.
+    pub current: bool,
+    /// Whether a revert without a number restores this spec.
+    pub previous: bool,
+    /// Whether all its rolling updates have finished at some time.
+    pub complete: bool,
 }
 
 /// Equal endings of a member, folded.
@@ -189,6 +205,9 @@ pub struct Explanation {
     pub next: String,
     /// When it gives up, in a sentence.
     pub gives_up: String,
+    /// The state of the rolling update at or below it, in a sentence.
+    #[serde(default, with = "added::ExplainedUpdate")]
+    pub update: Option<String>,
     /// The newest ending at or below it, with all levels below that.
     pub last: Option<CauseChain>,
     /// The crashes that stand in the window of the budget that covers it: the oldest first.

@@ -40,13 +40,19 @@ mailbox = {}
 "#;
 
 /// Metrics of a voter beside those of mailboxes: their types, and their units where they have one.
-const FAMILIES: [(&str, &str, &str); 26] = [
+const FAMILIES: [(&str, &str, &str); 32] = [
     ("pando_restarts", "counter", ""),
     ("pando_endings", "counter", ""),
     ("pando_exits", "counter", ""),
     ("pando_children_alive", "gauge", ""),
     ("pando_children_configured", "gauge", ""),
     ("pando_tree_failed", "gauge", ""),
+    ("pando_children_failed", "gauge", ""),
+    ("pando_children_awaiting_dependency", "gauge", ""),
+    ("pando_children_outdated", "gauge", ""),
+    ("pando_updates_running", "gauge", ""),
+    ("pando_updates_halted", "gauge", ""),
+    ("pando_update_reverted", "gauge", ""),
     ("pando_node_losses", "counter", ""),
     ("pando_cluster_time_seconds", "gauge", "seconds"),
     ("pando_rule_panics", "counter", ""),

@@ -58,7 +58,7 @@ fn every_key() -> TreeSpec {
         colocate: false,
         children: vec![web(), ingest(), orders()],
     };
-    TreeSpec { name: "shop".parse().unwrap(), root }
+    TreeSpec::new("shop".parse().unwrap(), root)
 }
 
 fn web() -> ChildSpec {

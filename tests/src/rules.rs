@@ -22,6 +22,7 @@ pub mod names;
 pub mod payers;
 pub mod picture;
 pub mod places;
+pub mod policies;
 pub mod replay;
 pub mod runner;
 pub mod sim;

@@ -7,6 +7,7 @@ use pando_protocol::message::Change;
 use pando_protocol::spec::{Restart, Strategy};
 use pando_supervision::cluster::{Body, DownReason, Hold, Member, Node, Process, ProcessPhase, Reservation, Run};
 use pando_supervision::mail::Mailbox;
+use pando_supervision::state::gates::GateStage;
 use pando_supervision::{Cluster, Command, Done, EventKind, RULES, Stamp, apply};
 use pando_tests::invariants::{check, check_step};
 use pando_tests::rules::sizes::{running, workers};
@@ -57,6 +58,7 @@ const DAMAGES: &[Damage] = &[
     ("incarnations are given once", |cluster| run(cluster).incarnation.0 = 1),
     ("incarnations of a path grow", |cluster| run(cluster).incarnation.0 = 0),
     ("a run keeps its place", |cluster| run(cluster).node = "n9".parse().expect("a name")),
+    ("updates and gates lose nothing", |cluster| run(cluster).gate = GateStage::Waiting),
     ("what an operator stopped does not run", |cluster| member(cluster, "/t/p/0").hold = Hold::Quarantined),
     ("nothing waits for its turn", |cluster| {
         process(cluster, "/t/p/2").phase = ProcessPhase::Down(DownReason::Supervisor);

@@ -4,9 +4,9 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use pando_tests::rules::coverage::Coverage;
+use pando_tests::rules::coverage::{Coverage, OF_POLICIES};
 use pando_tests::rules::generator;
-use pando_tests::rules::is_long_run;
+use pando_tests::rules::{is_long_run, policies};
 
 /// Commands of one sequence, before its healing.
 const COMMANDS: usize = 200;
@@ -85,4 +85,22 @@ fn sequences_that_found_a_fault_of_the_rules_pass() {
             run(seed, raised_after).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
         }
     }
+}
+
+#[test]
+fn random_sequences_with_updates_dependencies_and_holds_break_no_rule_and_heal() {
+    let first = number("PANDO_SEED").unwrap_or(1);
+    let count = number("PANDO_SEQUENCES").unwrap_or(if is_long_run() { SEQUENCES / 5 } else { FEW_SEQUENCES / 2 });
+    let (mut reached, mut failures) = (OF_POLICIES.map(|kind| (kind, 0)), Vec::new());
+    for seed in first..first + count {
+        match catch_unwind(|| policies::run(seed, COMMANDS)).unwrap_or_else(|_| Err("the rules panicked".into())) {
+            Ok(sim) => reached
+                .iter_mut()
+                .for_each(|(kind, times)| *times += sim.events.iter().filter(|event| event.kind == *kind).count()),
+            Err(broken) => failures.push(format!("PANDO_SEED={seed} PANDO_SEQUENCES=1: {broken}")),
+        }
+    }
+    println!("{reached:?}");
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    assert!(count < 100 || reached.iter().all(|(_, times)| *times >= 10), "not reached often enough: {reached:?}");
 }

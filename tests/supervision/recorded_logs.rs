@@ -21,7 +21,7 @@ use pando_tests::mail::machines::{Health, Kind};
 use pando_tests::mail::sim::{MailSim, Wanted, at};
 use pando_tests::rules::dice::Dice;
 use pando_tests::rules::replay::replay;
-use pando_tests::rules::specs::{budget, nested, permanent, process, tree, with_restart};
+use pando_tests::rules::specs::{budget, nested, permanent, process, tree, with_restart, written};
 use pando_tests::rules::world::World;
 
 /// Records anew where it says `rewrite`, as for golden bytes.
@@ -31,8 +31,14 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 5] =
-    [("trees", trees), ("groups", groups), ("losses", losses), ("drains", drains), ("mail", mail)];
+const STORIES: [(&str, Story); 6] = [
+    ("trees", trees),
+    ("groups", groups),
+    ("losses", losses),
+    ("drains", drains),
+    ("mail", mail),
+    ("policies", policies),
+];
 
 #[test]
 fn a_recorded_log_comes_to_the_state_that_it_came_to_when_its_version_of_the_rules_was_new() {
@@ -141,6 +147,23 @@ fn trees() -> Log {
     advance(&mut world, 5);
     world.change(Change::Delete("u".parse().expect("a name"))).expect("it is there");
     world.settle();
+    world.sim.log
+}
+
+/// An update that finishes, one that is reverted, a dependency that goes down, and a child that fails alone.
+fn policies() -> Log {
+    let mut world = world(&[("n1", 9), ("n2", 9)]);
+    for version in ["a", "b", "c"] {
+        let web = format!("count = 3\ncwd = '{version}'\nafter = 'db'\nupdate.otherwise = 'revert'");
+        advance(&mut world, 40);
+        world.apply(&written("name = 't'\nwhen_spent = 'hold'", &[("db", ""), ("web", &web)]));
+    }
+    world.crash_times("/t/web/0", 6);
+    world.crash_times("/t/db", 6);
+    world.crash("/t/web/1", 1);
+    world.crash("/t/web/2", 1);
+    world.start("/t/db");
+    advance(&mut world, 5);
     world.sim.log
 }
 

@@ -9,13 +9,14 @@ use pando_protocol::files::{Checksum, ChildFile};
 use pando_protocol::golden::Golden;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{Duplicates, Sent};
-use pando_protocol::message::Difference;
+use pando_protocol::message::{Difference, Settled};
 use pando_protocol::session::{Build, Ending, RunnerWord};
-use pando_protocol::spec::{ProcessSpec, Shutdown, Signal};
+use pando_protocol::spec::{ProcessSpec, Shutdown, Signal, TreePolicies, UpdatePolicy, WhenSpent};
 use pando_protocol::view::{BuildRow, ClusterRow, Explanation, NodeRow, StartFailure};
 use pando_protocol::{added, codec};
 use pando_supervision::cluster::{Handover, Head, Member, Node, Refusal, Run};
 use pando_supervision::mail::{EventThrottle, Failures, Mailbox, Worker};
+use pando_supervision::state::gates::GateStage;
 use pando_supervision::state::suspicion::{FatalRun, LossEvidence, LossWatch};
 use serde::Serialize;
 
@@ -78,7 +79,23 @@ pub fn compare(golden: &mut Golden) {
         line(182, |of: Member| of.fatal_runs, Some(Arc::new(evidence))),
         line(183, |of: Head| of.loss_watch, Arc::new(watch)),
     ];
-    golden.bytes("added", &lines);
+    golden.bytes("added", &[&lines[..], &of_policies()].concat());
+}
+
+fn of_policies() -> Vec<(String, Vec<u8>)> {
+    let (path, text) = (|| "/shop/web".parse::<Path>().unwrap(), || Some(String::from("text")));
+    vec![
+        line(140, |of: TreePolicies| of.update, [(path(), UpdatePolicy::default())].into()),
+        line(141, |of: TreePolicies| of.after, [(path(), [path()].into())].into()),
+        line(142, |of: TreePolicies| of.when_spent, [(path(), WhenSpent::Hold)].into()),
+        line(143, |of: Run| of.gate, GateStage::Waiting),
+        line(143, |of: Run| of.gate, GateStage::Passed),
+        line(144, |of: Difference| of.at_once, Some(2)),
+        line(145, |of: Settled| of.updating, true),
+        line(146, |of: Settled| of.stuck, text()),
+        line(147, |of: Settled| of.reverted, text()),
+        line(148, |of: Explanation| of.update, text()),
+    ]
 }
 
 /// The row and a value of one field. The closure only makes sure that the value has the type of that field.

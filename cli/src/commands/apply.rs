@@ -15,6 +15,7 @@ use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::stderr;
 use crate::values::LeftoverFlags;
+use crate::waiting::WaitLimit;
 use crate::{advice, differences, human, output, waiting};
 
 /// Creates or updates a tree from a spec file: starts, stops, adds and removes children to match it
@@ -27,12 +28,12 @@ pub struct ApplyCommand {
     dry_run: bool,
     #[command(flatten)]
     leaving: LeftoverFlags,
-    /// Wait until every child that should run is ready; fail if the tree fails
+    /// Wait until every child that should run is ready and updated; fail if the tree, a child or an update fails
     #[arg(long)]
     wait: bool,
-    /// How long --wait waits, not counting the transfer of files
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = human::parse_duration)]
-    timeout: Duration,
+    /// How long --wait waits, not counting the transfer of files [default: 60s, or longer during a rolling update]
+    #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]
+    timeout: Option<Duration>,
 }
 
 impl ApplyCommand {
@@ -60,7 +61,7 @@ impl ApplyCommand {
         let begun = Instant::now();
         let change = Change::apply(spec, self.leaving.leftover());
         let changed = match self.wait {
-            true => connection.change_within(change, self.timeout).await?,
+            true => connection.change_within(change, WaitLimit(self.timeout).time()).await?,
             false => connection.change(change).await?,
         };
         let same = format!("{root} already matches the spec: nothing was changed");
@@ -73,7 +74,12 @@ impl ApplyCommand {
         if !self.wait {
             return Ok(());
         }
-        let settled = waiting::until_whole(connection, &root, begun, self.timeout).await?;
+        let settled = waiting::until_whole(connection, &root, begun, WaitLimit(self.timeout)).await?;
+        if let Some(why) = &settled.reverted {
+            return Err(Failure::failed(anyhow::anyhow!(
+                "the update was reverted, because {why}; {root} runs its previous spec again"
+            )));
+        }
         output::emit(&waiting::whole(&root, &settled))
     }
 }

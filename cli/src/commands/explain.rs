@@ -44,10 +44,11 @@ impl ExplainCommand {
 
 /// The explanation in words.
 pub fn render(explanation: &Explanation, colour: bool) -> String {
-    let Explanation { row, now, next, gives_up, last, window, node_losses, start_failures, avoided_nodes } =
+    let Explanation { row, now, next, gives_up, update, last, window, node_losses, start_failures, avoided_nodes } =
         explanation;
     let mut text = headline(row, colour);
-    for (label, sentence) in [("now", now), ("next", next), ("gives up", gives_up)] {
+    let update = &update.clone().unwrap_or_default();
+    for (label, sentence) in [("now", now), ("next", next), ("gives up", gives_up), ("update", update)] {
         if !sentence.is_empty() {
             text.push_str(&format!("  {label:<10}{}\n", one_line(sentence)));
         }
@@ -215,6 +216,7 @@ mod tests {
             now: "failed: its restart budget is spent, and all below it is stopped".into(),
             next: "nothing: `pando restart shop` or a new spec clears it".into(),
             gives_up: String::new(),
+            update: None,
             last: Some(chain),
             window: Vec::new(),
             node_losses: Vec::new(),
@@ -243,6 +245,7 @@ what ended last
             now: "ready for 2 m".into(),
             next: "a crash is restarted after 50 to 100 ms".into(),
             gives_up: "5 more crashes within 10 s escalate to /shop".into(),
+            update: None,
             last: None,
             window: vec![crash("/shop/web", 6, "not shown")],
             node_losses: vec![("n2".parse().unwrap(), 2), ("n3".parse().unwrap(), 1)],

@@ -19,6 +19,7 @@ pub mod man;
 pub mod node;
 pub mod quarantine;
 pub mod restart;
+pub mod revert;
 pub mod scale;
 pub mod send;
 pub mod start;

@@ -10,19 +10,21 @@ use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::Format;
+use crate::waiting::WaitLimit;
 use crate::{human, output, values, waiting};
 
 /// Waits until every child that should run at or below a path is ready
 ///
-/// Exits with 0 once they are ready. Exits with 1 if the tree fails (the causes are printed) or the timeout expires.
+/// Exits with 0 once they are ready. Exits with 1 if the tree or a child fails (the causes are printed), a rolling update
+/// halts, or the timeout expires.
 #[derive(Debug, Args)]
 pub struct WaitCommand {
     /// Tree, supervisor or child
     #[arg(value_parser = values::path)]
     path: Path,
-    /// How long to wait
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = human::parse_duration)]
-    timeout: Duration,
+    /// How long to wait [default: 60s, or longer while a rolling update is in progress]
+    #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]
+    timeout: Option<Duration>,
     /// How the outcome is shown
     #[arg(long, value_enum, default_value_t)]
     output: Format,
@@ -37,7 +39,8 @@ impl WaitCommand {
         let Self { path, timeout, output } = self;
         let begun = Instant::now();
         let settled =
-            with(target, async |connection| waiting::until_whole(connection, &path, begun, timeout).await).await?;
+            with(target, async |connection| waiting::until_whole(connection, &path, begun, WaitLimit(timeout)).await)
+                .await?;
         match output {
             Format::Table => output::emit(&waiting::whole(&path, &settled)),
             Format::Json => output::emit_json(&settled),

@@ -115,6 +115,7 @@ fn read_path(query: &Query) -> Option<Path> {
         | Query::DeadLetter { of, .. }
         | Query::Asked { of, .. } => Some(of.clone()),
         Query::Diff(spec) => Some(Path::root(&spec.name)),
+        Query::Specs(tree) => Some(Path::root(tree)),
         _ => None,
     }
 }
@@ -122,7 +123,7 @@ fn read_path(query: &Query) -> Option<Path> {
 fn changed_path(change: &Change) -> Option<Path> {
     match change.operation() {
         Operation::Apply(spec, ..) => Some(Path::root(&spec.name)),
-        Operation::Delete(tree, _) => Some(Path::root(tree)),
+        Operation::Delete(tree, _) | Operation::Revert { tree, .. } => Some(Path::root(tree)),
         Operation::Start(path)
         | Operation::Stop(path)
         | Operation::Restart(path)
@@ -170,6 +171,7 @@ fn deed(call: &Call) -> Deed {
         Call::Read { query, freshness: _ } => match query {
             Query::Tree(_)
             | Query::Roots
+            | Query::Specs(_)
             | Query::Explain(_)
             | Query::History(_)
             | Query::Nodes
@@ -199,6 +201,7 @@ fn deed_of(change: &Change) -> Deed {
     match change.operation() {
         Operation::Apply(..)
         | Operation::Delete(..)
+        | Operation::Revert { .. }
         | Operation::Start(_)
         | Operation::Stop(_)
         | Operation::Restart(_)

@@ -19,6 +19,7 @@ pub(super) fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> 
         Query::Tree(Some(path)) => {
             Found::Tree(existing(cluster, &path, |cluster, path| Some(report::tree(cluster, Some(path))))?)
         }
+        Query::Specs(tree) => Found::Specs(report::kept_specs(cluster, &tree)?),
         Query::Roots => Found::Tree(report::roots(cluster)),
         Query::Explain(path) => Found::Explanation(Box::new(existing(cluster, &path, report::explain)?)),
         Query::History(path) => Found::History(existing(cluster, &path, report::history)?),
@@ -75,7 +76,7 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
             is_searched(of) || cluster.mailbox(of).is_some_and(|mailbox| mailbox.dead.len() > FEW)
         }
         Query::Diff(spec) => members(&spec.root) > FEW as u64 || has_many(&Path::root(&spec.name)),
-        Query::Nodes | Query::Members | Query::Cluster | Query::Tokens(_) => false,
+        Query::Nodes | Query::Members | Query::Cluster | Query::Tokens(_) | Query::Specs(_) => false,
     }
 }
 

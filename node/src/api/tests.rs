@@ -219,7 +219,7 @@ fn write() -> Write {
     let children = vec![ChildSpec { id, restart, backoff, significant: false, work }];
     let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
     let root = SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children };
-    let change = Change::Apply(TreeSpec { name: "shop".parse().unwrap(), root });
+    let change = Change::Apply(TreeSpec::new("shop".parse().unwrap(), root));
     Write { client: ClientId(7), sequence: 1, lowest_unanswered: 1, change, by: None }
 }
 

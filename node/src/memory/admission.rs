@@ -10,6 +10,7 @@ use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{MAX_MEMBERS, SupervisorSpec, TreeSpec, Work};
 use pando_supervision::Cluster;
+use pando_supervision::tree::revert::spec_to_restore;
 
 use super::capacity::{Capacities, Capacity, MEMBER_BYTES, weight};
 
@@ -93,6 +94,10 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
                 cluster.trees.get(&spec.name).map_or((0, 0), |tree| (members(&tree.root), bytes(tree) + SMALL_EDIT));
             more(members(&spec.root), count) + bytes(spec).saturating_sub(size)
         }
+        Operation::Revert { tree, to, .. } => {
+            let specs = spec_to_restore(cluster, tree, to).ok().zip(cluster.trees.get(tree));
+            specs.map_or(0, |(kept, current)| more(members(&kept.spec.root), members(&current.root)))
+        }
         Operation::Scale { pool, count } => {
             cluster.supervisor(pool).map_or(0, |pool| more(u64::from(count), pool.children.len() as u64))
         }
@@ -171,7 +176,7 @@ mod tests {
             colocate: false,
             children: vec![child],
         };
-        let tree = write(1, Change::Apply(TreeSpec { name: "t".parse().unwrap(), root }));
+        let tree = write(1, Change::Apply(TreeSpec::new("t".parse().unwrap(), root)));
         let mut cluster = Cluster::default();
         for command in [
             Command::RaiseRules(RULES),

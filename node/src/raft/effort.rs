@@ -49,6 +49,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
     };
     match change.operation() {
         Operation::Apply(spec, _) => members(&spec.root).max(of_tree(&spec.name)),
+        Operation::Revert { .. } => MOST,
         Operation::Delete(tree, _) => of_tree(tree),
         Operation::Start(path) | Operation::Stop(path) | Operation::Restart(path) | Operation::Quarantine(path) => {
             at(path)

@@ -276,6 +276,7 @@ fn weight(command: &Command) -> usize {
         Command::Write(write) => match write.change.operation() {
             Operation::Apply(spec, _) => codec::encode::<FRAME_LIMIT>(spec).map_or(FRAME_LIMIT, |bytes| bytes.len()),
             Operation::Delete(..)
+            | Operation::Revert { .. }
             | Operation::Start(_)
             | Operation::Stop(_)
             | Operation::Restart(_)

@@ -256,7 +256,7 @@ fn tree(children: &[&str], argument: &str) -> Change {
         colocate: false,
         children: children.iter().map(child).collect(),
     };
-    Change::Apply(TreeSpec { name: "t".parse().unwrap(), root })
+    Change::Apply(TreeSpec::new("t".parse().unwrap(), root))
 }
 
 fn names(spans: &[Span]) -> Vec<(&str, u128)> {

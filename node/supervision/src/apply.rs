@@ -13,6 +13,10 @@ use crate::command::{Applied, Command, Done, EventKind, Outcome, Stamp};
 use crate::state::clients::{earlier_reply, remember};
 use crate::state::cluster::Cluster;
 use crate::state::transition::Transition;
+use crate::tree::dependencies::advance_gates;
+use crate::tree::revert::revert;
+use crate::tree::rollouts::advance_rollouts;
+use crate::tree::specs::SpecOrigin;
 use crate::versions::RULES_3;
 
 /// Bytes of differences in one reply: what stands in it has to fit into a frame.
@@ -41,10 +45,18 @@ pub fn next_deadline(cluster: &Cluster) -> Option<Duration> {
     let first = |timers: &imbl::OrdSet<(Duration, Path)>| timers.get_min().map(|(at, _)| *at);
     let departure = cluster.departures.first().map(|_| cluster.head.now);
     let cooldown = cluster.cooldown.as_ref().filter(|cooldown| cooldown.skipped).map(|cooldown| cooldown.until);
-    [first(&cluster.timers), first(&cluster.mail_timers), cluster.queue_resumes, departure, cooldown]
-        .into_iter()
-        .flatten()
-        .min()
+    [
+        first(&cluster.timers),
+        first(&cluster.mail_timers),
+        first(&cluster.rollouts.timers),
+        first(&cluster.gates.timers),
+        cluster.queue_resumes,
+        departure,
+        cooldown,
+    ]
+    .into_iter()
+    .flatten()
+    .min()
 }
 
 impl Transition<'_> {
@@ -55,8 +67,15 @@ impl Transition<'_> {
         loop {
             self.start_postponed();
             self.place_waiting();
-            let Some(path) = self.unsettled.pop_last() else { break };
-            self.advance_groups(&path);
+            if let Some(path) = self.unsettled.pop_last() {
+                self.advance_groups(&path);
+            } else if self.to_pace.is_empty() {
+                break;
+            } else {
+                let changed = std::mem::take(&mut self.to_pace);
+                advance_rollouts(self, &changed);
+                advance_gates(self, &changed);
+            }
         }
         self.announce_waiting();
         self.begin_step();
@@ -109,7 +128,8 @@ impl Transition<'_> {
             if let Change::Send { messages, .. } = &mut request { std::mem::take(messages) } else { Vec::new() };
         let moved = |count| (Vec::new(), Some(MailChanged::Moved(count)));
         let (differences, mail) = match request.operation() {
-            Operation::Apply(spec, leftover) => (self.apply_spec(spec.clone(), leftover)?, None),
+            Operation::Apply(spec, leftover) => (self.apply_spec(spec.clone(), leftover, SpecOrigin::Apply)?, None),
+            Operation::Revert { tree, to, leftover } => (revert(self, tree, to, leftover)?, None),
             Operation::Delete(tree, leftover) => (self.delete(tree, leftover)?, None),
             Operation::Scale { pool, count } => (self.scale(pool, count)?, None),
             Operation::Start(path) => (self.operator_start(path)?, None),
@@ -160,7 +180,8 @@ impl Transition<'_> {
 /// Leaves differences out that are too many for one reply: the longest paths of a large tree alone are.
 fn within_bounds(mut changed: Changed) -> Changed {
     let mut bytes = 0;
-    let fit = changed.differences.iter().take_while(|Difference { path, what: _, keys, waits_for }| {
+    let fit = changed.differences.iter().take_while(|Difference { path, what: _, keys, waits_for, at_once }| {
+        bytes += at_once.map_or(0, |_| 12);
         bytes += waits_for.as_ref().map_or(0, |path| path.as_str().len() + 8);
         bytes += path.as_str().len() + keys.iter().map(|key| key.len() + 1).sum::<usize>() + 3;
         bytes <= DIFFERENCE_BYTES

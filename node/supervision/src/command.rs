@@ -243,6 +243,16 @@ event_kinds! {
     TokenRevoked = "token_revoked",
     /// An operator asked to delete a tree or to purge a mailbox, and that is not complete yet.
     RemovalRequested = "removal_requested",
+    /// A rolling update begins, or tries again.
+    UpdateStarted = "update_started",
+    /// A rolling update has replaced all its processes.
+    UpdateFinished = "update_finished",
+    /// A rolling update has failed.
+    UpdateHalted = "update_halted",
+    /// A tree has returned to an earlier spec.
+    TreeReverted = "tree_reverted",
+    /// A child has spent its budget and stays down, while its siblings keep running.
+    ChildFailed = "child_failed",
 }
 
 /// Who leads and who takes part in Raft.

@@ -15,9 +15,12 @@ use crate::command::Event;
 use crate::mail::{Accusation, DeadLetter, Delivery, Mailbox, Message, StoredReply, Worker};
 use crate::state::cluster::{Body, ClientRecord, Cluster, Head, HistoryEntry, Member, Node, Session};
 use crate::state::deferred::{Cooldown, Departure};
+use crate::state::gates::StartGate;
 use crate::state::index::Index;
 use crate::state::intensity::{Crash, Window};
+use crate::state::rollouts::{Replacement, Rollout};
 use crate::state::sharing::{share, share_with};
+use crate::state::spec_history::KeptSpec;
 
 /// A piece of the state. Variants are only ever appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +77,16 @@ pub enum Part {
     Cooldown(Cooldown),
     /// A token. Since version 5 of the rules.
     Token(TokenHash, Arc<TokenRow>),
+    /// A kept spec of a tree, the oldest first. This and the next four exist since version 5 of the rules.
+    KeptSpec(KeptSpec),
+    /// A rolling update.
+    Rollout(Path, Rollout),
+    /// The part of a process in a rolling update.
+    Replacement(Path, Replacement),
+    /// The gate of a dependency.
+    Gate(Path, StartGate),
+    /// A child that waits at a gate: the child, the end of its delay, and the dependency.
+    Gated(Path, Duration, Path),
 }
 
 /// The state, piece by piece, in an order that [`from_parts`] takes back. Holds a cheap clone; costs nothing until iterated.
@@ -81,6 +94,9 @@ pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
     let Cluster {
         head,
         trees,
+        spec_history,
+        rollouts,
+        gates,
         members,
         nodes,
         pending,
@@ -108,6 +124,11 @@ pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         .chain(clients.into_iter().map(|(id, record)| Part::Client(id, record)))
         .chain(mail.into_iter().flat_map(|(path, mailbox)| mailbox_parts(path, &mailbox)))
         .chain(tokens.into_iter().map(|(hash, token)| Part::Token(hash, token)))
+        .chain(spec_history.into_iter().flat_map(|(_, all)| all).map(Part::KeptSpec))
+        .chain(rollouts.scopes.into_iter().map(|(scope, rollout)| Part::Rollout(scope, rollout)))
+        .chain(rollouts.processes.into_iter().map(|(path, replacement)| Part::Replacement(path, replacement)))
+        .chain(gates.gates.into_iter().map(|(at, gate)| Part::Gate(at, gate)))
+        .chain(gates.waiting.into_iter().map(|(child, (not_before, gate))| Part::Gated(child, not_before, gate)))
         .chain(apart.into_iter().map(Part::Apart))
         .chain(queue_resumes.map(Part::QueueResumes))
         .chain(departures.into_iter().map(Part::Departure))
@@ -178,6 +199,14 @@ pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, Stri
             }
             Part::Risky(path, number, node) => _ = mailbox(&mut cluster, &path)?.risky.insert(number, node),
             Part::Token(hash, token) => _ = cluster.tokens.insert(hash, token),
+            Part::KeptSpec(mut kept) => {
+                share(Arc::make_mut(&mut kept.spec), &cluster);
+                cluster.spec_history.entry(kept.spec.name.clone()).or_default().push(kept);
+            }
+            Part::Rollout(scope, rollout) => cluster.rollouts.set_scope(&scope, Some(rollout)),
+            Part::Replacement(path, replacement) => cluster.rollouts.set_process(&path, replacement),
+            Part::Gate(at, gate) => _ = cluster.gates.set_gate(&at, Some(gate)),
+            Part::Gated(child, not_before, gate) => cluster.gates.join(child, not_before, gate),
             Part::Apart(path) => _ = cluster.apart.insert(path),
             Part::QueueResumes(at) => cluster.queue_resumes = Some(at),
             Part::Departure(departure) => cluster.departures.push(departure),

@@ -1,9 +1,11 @@
 //! What people see of the state. Nothing here changes it.
 
 pub(crate) mod explain;
+mod policies;
 mod start_failures;
 pub mod views;
 pub(crate) mod waiting;
 
 pub use explain::explain;
+pub use policies::kept_specs;
 pub use views::*;

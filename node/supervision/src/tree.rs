@@ -1,9 +1,14 @@
 //! Supervision trees: specs, supervisors, restart strategies and the commands of operators.
 
+pub(crate) mod dependencies;
 pub(crate) mod diff;
 pub mod escalation;
 mod handover;
+pub(crate) mod isolation;
 pub(crate) mod operators;
+pub mod revert;
+mod rollout_plan;
+pub(crate) mod rollouts;
 pub mod specs;
 pub(crate) mod stopping;
 pub(crate) mod strategies;

@@ -46,6 +46,9 @@ impl TreeSpec {
             );
             check.refuse(&root, "children", what);
         }
+        if check.mistakes.is_empty() {
+            check.mistakes.extend(self.policy_mistakes().into_iter().take(MAX_MISTAKES));
+        }
         if check.mistakes.is_empty() { Ok(()) } else { Err(check.mistakes) }
     }
 }
@@ -451,7 +454,7 @@ mod tests {
 
     /// Every mistake of a tree with this root, as `path key`.
     fn mistakes(root: SupervisorSpec) -> Vec<String> {
-        let tree = TreeSpec { name: "t".parse().unwrap(), root };
+        let tree = TreeSpec::new("t".parse().unwrap(), root);
         let mistakes = tree.check().err().unwrap_or_default();
         mistakes.iter().map(|mistake| format!("{} {}", mistake.at, mistake.key)).collect()
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AutoShutdown, Backoff, ChildSpec, Intensity, MAX_MEMBERS, Pool, ProcessSpec, Restart, Strategy, SupervisorSpec,
-    TreeSpec, Work,
+    TreePolicies, TreeSpec, Work,
 };
 use crate::ids::{ChildId, MAX_DEPTH, TreeName};
 
@@ -16,6 +16,7 @@ pub(super) struct FlatTree {
     name: TreeName,
     root: FlatSupervisor,
     members: Vec<FlatMember>,
+    policies: TreePolicies,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -48,7 +49,7 @@ impl From<TreeSpec> for FlatTree {
     fn from(tree: TreeSpec) -> Self {
         let mut members = Vec::new();
         let root = flatten(tree.root, 0, &mut members);
-        Self { name: tree.name, root, members }
+        Self { name: tree.name, root, members, policies: tree.policies }
     }
 }
 
@@ -77,7 +78,7 @@ impl TryFrom<FlatTree> for TreeSpec {
         let mut members = flat.members.into_iter().peekable();
         let root = nest(flat.root, 0, &mut members)?;
         match members.next() {
-            None => Ok(Self { name: flat.name, root }),
+            None => Ok(Self { name: flat.name, root, policies: flat.policies }),
             Some(stray) => Err(format!("member {} at depth {} has no supervisor", stray.id, stray.depth)),
         }
     }
@@ -129,7 +130,7 @@ mod tests {
     fn a_nested_tree_comes_back_equal() {
         let inner = supervisor(vec![leaf("x"), leaf("y")]);
         let root = supervisor(vec![leaf("a"), child("b", Work::Supervisor(inner)), leaf("c")]);
-        let tree = TreeSpec { name: "t".parse().unwrap(), root };
+        let tree = TreeSpec::new("t".parse().unwrap(), root);
         let bytes = encode::<FRAME_LIMIT>(&tree).unwrap();
         assert_eq!(decode::<TreeSpec, FRAME_LIMIT>(&bytes).unwrap(), tree);
     }
@@ -140,7 +141,7 @@ mod tests {
         for _ in 0..100 {
             root = supervisor(vec![child("s", Work::Supervisor(root))]);
         }
-        let bytes = encode::<FRAME_LIMIT>(&TreeSpec { name: "t".parse().unwrap(), root }).unwrap();
+        let bytes = encode::<FRAME_LIMIT>(&TreeSpec::new("t".parse().unwrap(), root)).unwrap();
         let error = decode::<TreeSpec, FRAME_LIMIT>(&bytes).unwrap_err().to_string();
         assert!(error.contains("deeper than 16 levels"), "{error}");
     }
@@ -148,7 +149,7 @@ mod tests {
     #[test]
     fn a_tree_of_too_many_members_is_refused_by_the_reader() {
         let root = supervisor(vec![leaf("x"); MAX_MEMBERS + 1]);
-        let bytes = encode::<FRAME_LIMIT>(&TreeSpec { name: "t".parse().unwrap(), root }).unwrap();
+        let bytes = encode::<FRAME_LIMIT>(&TreeSpec::new("t".parse().unwrap(), root)).unwrap();
         let error = decode::<TreeSpec, FRAME_LIMIT>(&bytes).unwrap_err().to_string();
         assert!(error.contains("10001 members"), "{error}");
     }

@@ -2,15 +2,17 @@
 //!
 //! To add a key, add its field to the spec and one row here.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::document::Element;
 use super::values::SpecReader;
 use crate::files::Checksum;
+use crate::ids::Path;
 use crate::spec::{
     AutoShutdown, Backoff, ChildSpec, Command, ExitAction, Intensity, MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER,
-    MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, OnDisconnect, Place, ProcessSpec, Restart, Signal,
-    Strategy,
+    MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, OnDisconnect, Otherwise, Place, ProcessSpec, Restart,
+    Signal, Strategy, UpdatePolicy, WhenSpent,
 };
 
 /// A key of a table that is read into a `T`.
@@ -61,6 +63,9 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("count" => count = integer(0..=u32::MAX))),
     (PROCESSES, key!("mailbox" => process.mailbox = mailbox())),
     (PROCESSES, key!("redirect_stderr" => process.redirect_stderr = boolean())),
+    (ALL, key!("update" => update = update())),
+    (ALL, key!("after" => after = dependencies())),
+    (ALL, key!("when_spent" => when_spent = choice(WHEN_SPENT))),
     (SUPERVISORS, key!("children" => children = children())),
 ];
 
@@ -80,6 +85,13 @@ pub(super) const READY: &[SpecKey<ReadyKeys>] = &[
     key!("notify" => notify = boolean()),
     key!("within" => within = duration("10s")),
     key!("interval" => interval = duration("200ms")),
+];
+
+pub(super) const UPDATE: &[SpecKey<UpdatePolicy>] = &[
+    key!("at_once" => at_once = integer(1..=u32::MAX)),
+    key!("healthy_for" => healthy_for = duration("10s")),
+    key!("within" => within = duration("5m")),
+    key!("otherwise" => otherwise = choice(OTHERWISE)),
 ];
 
 pub(super) const PLACE: &[SpecKey<Place>] = &[
@@ -125,6 +137,8 @@ const AUTO_SHUTDOWNS: &[(&str, AutoShutdown)] = &[
 const RESTARTS: &[(&str, Restart)] =
     &[("permanent", Restart::Permanent), ("transient", Restart::Transient), ("temporary", Restart::Temporary)];
 const ON_DISCONNECT: &[(&str, OnDisconnect)] = &[("stop", OnDisconnect::Stop), ("keep", OnDisconnect::Keep)];
+const OTHERWISE: &[(&str, Otherwise)] = &[("halt", Otherwise::Halt), ("revert", Otherwise::Revert)];
+const WHEN_SPENT: &[(&str, WhenSpent)] = &[("escalate", WhenSpent::Escalate), ("hold", WhenSpent::Hold)];
 const ACTIONS: &[(&str, ExitAction)] = &[
     ("ignore", ExitAction::Ignore),
     ("restart", ExitAction::Restart),
@@ -178,6 +192,9 @@ pub(super) struct MemberKeys {
     pub strategy: Strategy,
     pub auto_shutdown: AutoShutdown,
     pub colocate: Option<bool>,
+    pub update: Option<UpdatePolicy>,
+    pub after: BTreeSet<Path>,
+    pub when_spent: Option<WhenSpent>,
     pub children: Vec<ChildSpec>,
     pub process: ProcessSpec,
     pub count: Option<u32>,
@@ -193,6 +210,9 @@ impl Default for MemberKeys {
             strategy: Strategy::OneForOne,
             auto_shutdown: AutoShutdown::Never,
             colocate: None,
+            update: None,
+            after: BTreeSet::new(),
+            when_spent: None,
             children: Vec::new(),
             process: ProcessSpec::new(unread_command()),
             count: None,

@@ -1,7 +1,7 @@
 //! Suggestions for misspelled keys and values.
 
 /// The known word that looks most like `word`, if one does.
-pub(super) fn nearest<'w>(word: &str, known: impl Iterator<Item = &'w str>) -> Option<String> {
+pub(crate) fn nearest<'w>(word: &str, known: impl Iterator<Item = &'w str>) -> Option<String> {
     // A word much longer than any of ours is no slip of the finger, and the measure takes the square of its length.
     let word: String = word.chars().take(40).collect::<String>().to_lowercase();
     known

@@ -18,6 +18,7 @@ impl SpecReader<'_> {
             self.places.key(&self.at, entry.key.clone(), entry);
             (key.read)(self, &entry.element, &mut member);
         }
+        self.collect_policies(&member);
         member
     }
 

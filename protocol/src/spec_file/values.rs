@@ -10,6 +10,7 @@ use super::places::Places;
 use super::sources::FileSources;
 use super::{duration, spelling};
 use crate::ids::Path;
+use crate::spec::TreePolicies;
 
 /// What is found while a document is read. Its methods answer `None` after they have noted a mistake.
 pub(super) struct SpecReader<'t> {
@@ -18,6 +19,7 @@ pub(super) struct SpecReader<'t> {
     pub at: Path,
     pub findings: Vec<RawMistake>,
     pub places: Places,
+    pub policies: TreePolicies,
     pub sources: FileSources,
 }
 
@@ -44,7 +46,14 @@ impl<'n> TableEntries<'n> {
 
 impl<'t> SpecReader<'t> {
     pub fn new(text: &'t str, at: Path) -> Self {
-        Self { text, at, findings: Vec::new(), places: Places::default(), sources: FileSources::default() }
+        Self {
+            text,
+            at,
+            findings: Vec::new(),
+            places: Places::default(),
+            policies: TreePolicies::default(),
+            sources: FileSources::default(),
+        }
     }
 
     /// Notes a mistake.

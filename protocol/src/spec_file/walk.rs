@@ -14,6 +14,7 @@ use crate::ids::{ChildId, Path, TreeName};
 use crate::spec::{Backoff, ChildSpec, Intensity, Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
 
 mod files;
+mod policies;
 mod process;
 
 /// The tree that the document describes, checked as a whole; or every mistake in it.
@@ -32,7 +33,7 @@ pub(super) fn tree(text: &str, document: &Element, folder: Option<PathBuf>) -> R
         reader.places.unread_children(&reader.at);
     }
     let root = supervisor(reader.member(fields, MemberKind::Root));
-    let spec = TreeSpec { name, root };
+    let spec = TreeSpec { name, root, policies: reader.policies };
     let mut findings = reader.findings;
     if let Err(mistakes) = spec.check() {
         findings.extend(reader.places.locate(mistakes, &findings));

@@ -17,7 +17,7 @@ use pando_supervision::cluster::{
 };
 use pando_supervision::state::clients::REPLY_BYTES_KEPT;
 
-use super::{Broken, drains, mail, processes};
+use super::{Broken, drains, mail, policies, processes};
 
 /// Checks what must hold between a state and the one after it.
 ///
@@ -33,7 +33,7 @@ pub fn check_step(before: &Cluster, after: &Cluster) -> Result<(), Vec<Broken>> 
 type StepInvariant = fn(&Cluster, &Cluster) -> Result<(), Broken>;
 
 /// Every invariant of a step, by its name.
-const ALL: [(&str, StepInvariant); 21] = [
+const ALL: [(&str, StepInvariant); 24] = [
     ("what clients were answered is weighed", what_clients_were_answered_is_weighed),
     ("incarnations of a path grow", incarnations_of_a_path_grow),
     ("a run keeps its place", a_run_keeps_its_place),
@@ -50,6 +50,12 @@ const ALL: [(&str, StepInvariant); 21] = [
     ("what ends on a drained node can go back", what_ends_on_a_drained_node_can_go_back),
     ("a move has its place before it begins", a_move_has_its_place_before_it_begins),
     ("a temporary child ends with the last of its group", drains::a_temporary_child_ends_with_the_last_of_its_group),
+    ("an update keeps its pace", policies::an_update_keeps_its_pace),
+    ("an isolated process spends no shared budget", policies::an_isolated_process_spends_no_shared_budget),
+    (
+        "a run starts only while its dependencies are ready",
+        policies::a_run_starts_only_while_its_dependencies_are_ready,
+    ),
     ("charged never falls within a life", mail::charged_never_falls_within_a_life),
     ("counts of a mailbox only grow", mail::counts_of_a_mailbox_only_grow),
     ("each attempt that failed is counted once", mail::each_attempt_that_failed_is_counted_once),

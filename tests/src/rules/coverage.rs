@@ -39,6 +39,15 @@ const ACCEPTED: [&str; 26] = [
     "observation stopping",
 ];
 
+/// The events that only the sequences with policies reach.
+pub const OF_POLICIES: [EventKind; 5] = [
+    EventKind::UpdateStarted,
+    EventKind::UpdateFinished,
+    EventKind::UpdateHalted,
+    EventKind::TreeReverted,
+    EventKind::ChildFailed,
+];
+
 /// How often each was accepted and made a difference, and how often each kind of event happened.
 #[derive(Debug, Clone, Default)]
 pub struct Coverage {
@@ -103,7 +112,7 @@ impl Coverage {
         let kinds = EventKind::ALL.iter().filter(|kind| **kind != EventKind::RulePanicked && !is_of_mail(**kind));
         // The generator makes no tokens and names no authors: `tests/supervision/access.rs` covers them.
         let of_access = [EventKind::TokenCreated, EventKind::TokenRevoked, EventKind::RemovalRequested];
-        let kinds = kinds.filter(|kind| !of_access.contains(kind));
+        let kinds = kinds.filter(|kind| !of_access.contains(kind) && !OF_POLICIES.contains(kind));
         let events = kinds.map(|kind| format!("event {}", kind.as_str()));
         let reached = |name: &String| self.counts.get(name).copied().unwrap_or(0);
         accepted.chain(events).filter(|name| reached(name) < least).collect()

@@ -12,7 +12,7 @@ use pando_supervision::RULES;
 use pando_supervision::cluster::Supervisor;
 use pando_supervision::cluster::Tail;
 use pando_supervision::desired::{Local, desired};
-use pando_supervision::{Command, EndProof, Leadership, next_deadline};
+use pando_supervision::{Cluster, Command, EndProof, Leadership, next_deadline};
 
 use super::dice::Dice;
 use super::healing::heal;
@@ -26,6 +26,8 @@ use super::trees::{LABELS, draw, draw_wide, vary};
 pub struct Generator {
     /// The cluster and its machines.
     pub sim: Sim,
+    /// Replaces each change that an operator is about to ask for.
+    pub rewrite: fn(&mut Dice, &Cluster, Change) -> Change,
     dice: Dice,
     is_wide: bool,
     /// Every run ends because its reaper is killed: the endings that nobody pays for, again and again.
@@ -68,7 +70,7 @@ pub fn run_upgraded(seed: u64, commands: usize, raised_after: usize) -> Result<S
 }
 
 /// The newest commands and events, for whoever looks into a failure.
-fn story(sim: &Sim) -> String {
+pub(super) fn story(sim: &Sim) -> String {
     let commands = sim.log.iter().rev().take(3).map(|(stamp, command)| format!("{:?} {command:?}", stamp.at));
     let events = sim.events.iter().rev().take(25).map(|event| format!("{:?} {}", event.at, event.text));
     let lines = |lines: Vec<String>| lines.into_iter().rev().collect::<Vec<_>>().join("\n");
@@ -93,6 +95,7 @@ impl Generator {
         let (specs, heard) = (BTreeMap::new(), BTreeMap::new());
         Self {
             sim,
+            rewrite: |_, _, change| change,
             dice,
             is_wide,
             reapers_die,
@@ -301,6 +304,7 @@ impl Generator {
 
     fn write(&mut self) -> Result<(), String> {
         let change = self.change();
+        let change = (self.rewrite)(&mut self.dice, &self.sim.cluster, change);
         let client = 1 + self.dice.below(3) as u128;
         let write = self.sim.write(client, change);
         self.writes.push(write.clone());

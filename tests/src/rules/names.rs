@@ -8,6 +8,7 @@ pub fn change_name(change: &Change) -> &'static str {
     match change {
         Change::Apply(_) => "apply",
         Change::Delete(_) => "delete",
+        Change::Revert { .. } => "revert",
         Change::Start(_) => "start",
         Change::Stop(_) => "stop",
         Change::Restart(_) => "restart",

@@ -288,7 +288,9 @@ fn goes_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
     for other in cluster.members.keys().filter(|other| other.is_within(&by) && *other != path) {
         let Some(process) = cluster.process(other) else { continue };
         match &process.phase {
-            ProcessPhase::Down(DownReason::Held | DownReason::Finished | DownReason::Rule) => continue,
+            ProcessPhase::Down(DownReason::Held | DownReason::Finished | DownReason::Rule | DownReason::Failed) => {
+                continue;
+            }
             ProcessPhase::Assigned(run) if run.stopping.is_none() && !(other.is_within(&parent) && restarts(other)) => {
                 return None;
             }

@@ -24,7 +24,7 @@ pub fn replay(log: &[(Stamp, Command)], each: usize, restored: Option<usize>) ->
     Ok(hashes)
 }
 
-fn restore(cluster: &Cluster) -> Result<Cluster, String> {
+pub(super) fn restore(cluster: &Cluster) -> Result<Cluster, String> {
     let bytes: Result<Vec<Vec<u8>>, _> = parts(cluster).map(|part| encode::<SECTION_LIMIT>(&part)).collect();
     let bytes = bytes.map_err(|error| error.to_string())?;
     let back: Result<Vec<Part>, _> = bytes.iter().map(|part| decode::<Part, SECTION_LIMIT>(part)).collect();

@@ -8,12 +8,20 @@ use pando_protocol::spec::{
     AutoShutdown, Backoff, ChildSpec, Command, Intensity, ProcessSpec, Restart, Strategy, SupervisorSpec, TreeSpec,
     Work,
 };
+use pando_protocol::spec_file::{self, Format};
 
 /// A tree: a root with these children.
 pub fn tree(name: &str, edit: impl FnOnce(&mut SupervisorSpec), children: Vec<ChildSpec>) -> TreeSpec {
     let mut root = plain_supervisor(children);
     edit(&mut root);
-    TreeSpec { name: name.parse().expect("a name"), root }
+    TreeSpec::new(name.parse().expect("a name"), root)
+}
+
+/// A tree from TOML: the keys of its root, then the id and the further keys of each process.
+pub fn written(root: &str, children: &[(&str, &str)]) -> TreeSpec {
+    let children = children.iter().map(|(id, keys)| format!("\n[[children]]\nid = '{id}'\ncommand = ['true']\n{keys}"));
+    let text = root.to_owned() + &children.collect::<String>();
+    spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// A process.

@@ -10,7 +10,7 @@ use pando_protocol::message::{
 };
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{Signal, SpecMistake};
-use pando_protocol::view::{EventRow, Explanation, MemberRole, MemberRow, NodeRow, StartFailure, Verdict};
+use pando_protocol::view::{EventRow, Explanation, MemberRole, MemberRow, NodeRow, SpecRow, StartFailure, Verdict};
 
 use super::rows::{cluster_row, explanation, history_row, member_row, node_rows, tree_rows};
 use super::specs::trees;
@@ -58,6 +58,11 @@ pub fn changes() -> Vec<Change> {
         Change::RemoveDeadNode(node()),
     ]);
     changes.extend(mail::changes());
+    changes.push(Change::Revert {
+        tree: "shop".parse().unwrap(),
+        to: Some(3),
+        leftover: pando_protocol::mail::Leftover::Purge,
+    });
     changes
 }
 
@@ -75,6 +80,7 @@ fn queries() -> Vec<Query> {
         Query::Roots,
     ];
     queries.extend(mail::queries());
+    queries.push(Query::Specs("shop".parse().unwrap()));
     queries
 }
 
@@ -111,6 +117,8 @@ pub fn answers() -> Vec<Answer> {
     ]);
     answers.push(found(Found::Tokens(tokens::rows())));
     answers.extend(tokens::refusals().map(Err));
+    let kept = SpecRow { number: 3, applied: Some(300), current: true, previous: false, complete: true };
+    answers.push(found(Found::Specs(vec![kept])));
     answers.extend(mail::found().into_iter().map(found));
     answers.extend(
         mail::mail_changed().into_iter().map(|mail| Ok(Reply::Changed(Changed { mail: Some(mail), ..changed() }))),
@@ -191,7 +199,13 @@ pub fn changed() -> Changed {
 }
 
 fn difference() -> Difference {
-    Difference { path: path(), what: DifferenceKind::Restarted, keys: vec!["command".into()], waits_for: None }
+    Difference {
+        path: path(),
+        what: DifferenceKind::Restarted,
+        keys: vec!["command".into()],
+        waits_for: None,
+        at_once: None,
+    }
 }
 
 fn differences() -> Vec<Difference> {
@@ -217,6 +231,9 @@ pub fn view_age() -> ViewAge {
 
 fn settled() -> Settled {
     Settled {
+        updating: false,
+        stuck: None,
+        reverted: None,
         whole: false,
         failed: Some("/shop: 6 crashes in 10 s".into()),
         verdict: Verdict::Short,

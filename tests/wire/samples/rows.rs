@@ -105,6 +105,7 @@ pub fn explanation() -> Explanation {
         now: "it runs".into(),
         next: "nothing".into(),
         gives_up: "at the sixth crash".into(),
+        update: None,
         last: Some(CauseChain::of(cause()).below(cause())),
         window: vec![cause()],
         node_losses: vec![(node(), 1)],

@@ -99,5 +99,5 @@ pub fn tree(children: Vec<ChildSpec>) -> TreeSpec {
         colocate: false,
         children,
     };
-    TreeSpec { name: "t".parse().unwrap(), root }
+    TreeSpec::new("t".parse().unwrap(), root)
 }

@@ -19,6 +19,8 @@ use pando_supervision::{Event, EventKind, Leadership};
 
 #[path = "state/mail.rs"]
 mod mail;
+#[path = "state/policies.rs"]
+mod policies;
 
 use mail::held;
 pub use mail::whole as whole_mailbox;
@@ -34,6 +36,7 @@ pub fn parts() -> Vec<Part> {
     members.extend(supervisor_phases().into_iter().map(|phase| member(Body::Supervisor(supervisor(phase)))));
     vary(&mut members);
     members.extend([Handover::Postponed, Handover::Converting].map(with_added_fields));
+    members.push(member(Body::Process(process(ProcessPhase::Down(DownReason::Failed)))));
     for (number, member) in (10..).zip(members) {
         parts.push(Part::Member(path(number), Arc::new(member)));
         parts.push(Part::Ended(path(number), Arc::new(history())));
@@ -52,6 +55,7 @@ pub fn parts() -> Vec<Part> {
     parts.push(Part::Client(ClientId(u128::MAX / 3), Arc::new(client())));
     parts.extend(mail::parts());
     parts.push(Part::Token(super::tokens::HASH, Arc::new(super::tokens::rows().remove(0))));
+    parts.extend(policies::parts());
     parts.push(Part::Apart(path(20)));
     parts.push(Part::QueueResumes(Duration::from_secs(2)));
     let web: Path = "/shop/web".parse().unwrap();
@@ -245,6 +249,7 @@ fn process_phases() -> Vec<ProcessPhase> {
         stage,
         stopping,
         keep: stopping.is_some(),
+        gate: Default::default(),
     };
     let at = Duration::from_millis(8_004);
     let stages = [Stage::Assigned, Stage::Started { pid: 4_242, at }, Stage::Ready { pid: 4_242, at }];

@@ -194,7 +194,7 @@ mod tests {
         let moving: BTreeSet<Path> = moving.iter().map(|text| path(text)).collect();
         match judge(&drained.name, &moving, std::slice::from_ref(&drained), rows).unwrap() {
             WaitProgress::There(moved) => Ok(moved.to_string()),
-            WaitProgress::NotYet(why) | WaitProgress::Unsure(why) => Err(why),
+            WaitProgress::NotYet(why) | WaitProgress::UnderWay(why) | WaitProgress::Unsure(why) => Err(why),
         }
     }
 

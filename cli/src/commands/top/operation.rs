@@ -62,7 +62,7 @@ fn restarting(path: &Path, trees: &[TreeRow]) -> String {
     let row = trees.iter().find(|row| row.path == *path);
     let fresh = "with an empty restart budget and the shortest delay";
     match row {
-        Some(row) if row.state == State::Failed => {
+        Some(row) if row.state == State::Failed && path.depth() == 1 => {
             format!("The tree {path} has failed: this clears it, and all of it is started again, {fresh}.")
         }
         Some(row) if row.kind == Kind::Supervisor => {

@@ -247,6 +247,7 @@ fn no_size_of_a_terminal_and_nothing_that_is_open_breaks_the_drawing() {
         now: "ready for 2 m, in a sentence that is longer than the screen is wide".into(),
         next: String::new(),
         gives_up: String::new(),
+        update: None,
         last: None,
         window: Vec::new(),
         node_losses: Vec::new(),

@@ -33,7 +33,7 @@ async fn with_worker(plane: &Plane) -> SessionId {
     let children = vec![ChildSpec { id, restart, backoff, significant: false, work: Work::Process(spec.into()) }];
     let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
     let root = SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children };
-    write(plane, 1, Change::Apply(TreeSpec { name: "t".parse().unwrap(), root })).await;
+    write(plane, 1, Change::Apply(TreeSpec::new("t".parse().unwrap(), root))).await;
     let path: pando_protocol::ids::Path = "/t/a".parse().unwrap();
     let incarnation = plane.control.cluster().run(&path).unwrap().incarnation;
     let readiness = Readiness { starts: true, prefetch: 16 };

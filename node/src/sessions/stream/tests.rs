@@ -53,7 +53,7 @@ fn one_child() -> TreeSpec {
     let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
     let children = vec![ChildSpec { id, restart, backoff, significant: false, work }];
     let root = SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children };
-    TreeSpec { name: "t".parse().unwrap(), root }
+    TreeSpec::new("t".parse().unwrap(), root)
 }
 
 fn exited(desired: &Desired) -> Observation {

@@ -61,7 +61,7 @@ fn one_by_one(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
 fn give_up(cluster: &mut Cluster, wall: u64, timer: &DueTimer) -> Vec<Event> {
     let mut change = Transition::new(cluster, wall);
     let path = match timer {
-        DueTimer::Member(_, path) | DueTimer::Mailbox(_, path) => path,
+        DueTimer::Member(_, path) | DueTimer::Mailbox(_, path) | DueTimer::Pace(path) => path,
         DueTimer::Departure(Departure { node, .. }) => {
             let text = format!("a rule panicked while the children of {node} ended: please report this bug");
             change.event(EventKind::RulePanicked, None, Some(node), text);
@@ -94,6 +94,8 @@ fn attempt(cluster: &mut Cluster, wall: u64, step: impl FnOnce(&mut Transition<'
 enum DueTimer {
     /// A delay of a member is over.
     Member(Duration, Path),
+    /// The rolling update or the gate of a member.
+    Pace(Path),
     /// Something of a mailbox.
     Mailbox(Duration, Path),
     /// The next step of a session that ends.
@@ -105,6 +107,10 @@ impl DueTimer {
         match self {
             Self::Member(at, path) => _ = cluster.timers.remove(&(*at, path.clone())),
             Self::Mailbox(at, path) => _ = cluster.mail_timers.remove(&(*at, path.clone())),
+            Self::Pace(path) => {
+                cluster.rollouts.set_timer(path, None);
+                cluster.gates.stop_timer(path);
+            }
             Self::Departure(_) => _ = cluster.departures.remove(0),
         }
     }
@@ -112,6 +118,10 @@ impl DueTimer {
     fn run(&self, change: &mut Transition<'_>) {
         match self {
             Self::Departure(departure) => change.continue_departure(departure.clone()),
+            Self::Pace(path) => {
+                change.work += CHILD;
+                change.to_pace.insert(path.clone());
+            }
             Self::Member(_, path) => change.delay_is_over(path),
             Self::Mailbox(_, path) => change.mail().mail_due(path),
         }
@@ -123,6 +133,8 @@ fn first_timer(cluster: &Cluster) -> Option<DueTimer> {
         |timers: &imbl::OrdSet<(Duration, Path)>| timers.get_min().filter(|(at, _)| *at <= cluster.head.now).cloned();
     let member = due(&cluster.timers).map(|(at, path)| DueTimer::Member(at, path));
     let member = member.or_else(|| cluster.departures.first().cloned().map(DueTimer::Departure));
+    let pace = || due(&cluster.rollouts.timers).or_else(|| due(&cluster.gates.timers));
+    let member = member.or_else(|| pace().map(|(_, path)| DueTimer::Pace(path)));
     member.or_else(|| due(&cluster.mail_timers).map(|(at, path)| DueTimer::Mailbox(at, path)))
 }
 

@@ -11,13 +11,16 @@ use crate::command::EventKind;
 use crate::endings::causes::{RunEnd, action_for, cause_of, is_service_stop};
 use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone, has_place};
 use crate::state::cluster::{Cluster, DownReason, ProcessPhase, Refusal, Run, Stage, StopReason};
+use crate::state::gates::GateStage;
 use crate::state::groups::{is_group, is_taken_down, is_taken_down_with};
 use crate::state::history::{chain, escalated};
 use crate::state::intensity::{Budget, Crash, delay, dice};
 use crate::state::queries::{is_drained, is_held_or_removed, is_temporary};
 use crate::state::text::{budget, crashes_in, human, when};
 use crate::state::transition::Transition;
+use crate::tree::dependencies::excuse;
 use crate::tree::escalation::Escalation;
+use crate::tree::isolation::hold_down;
 use crate::tree::strategies::{group_decision, is_paid_for};
 use crate::versions::RULES_4;
 
@@ -235,7 +238,7 @@ impl Transition<'_> {
 
     fn lost(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, brake: Duration) {
         let was_to_restart = matches!(run.stopping, Some(StopReason::Restart | StopReason::Update));
-        if is_temporary(self.cluster, path) && !was_to_restart {
+        if is_temporary(self.cluster, path) && !was_to_restart && run.gate != GateStage::Waiting {
             return self.cut_short(path, cause);
         }
         let owed = if was_to_restart { Duration::ZERO } else { owed(self.cluster, run) };
@@ -327,6 +330,7 @@ impl Transition<'_> {
                 self.release_place(path);
                 self.process(path).phase = ProcessPhase::Down(DownReason::Rule);
             }
+            (Some(ExitAction::Escalate), _) if self.cluster.rollouts.is_unproven(path) => hold_down(self, path, &cause),
             (Some(ExitAction::Escalate), _) => {
                 self.reserve_way_back(path, run); // Its supervisor may start it again.
                 self.escalate_at_once(path, cause);
@@ -383,7 +387,15 @@ impl Transition<'_> {
             self.restart_group(&parent, path, wait, true);
             return self.reserve_with_group(path, run, &cause);
         }
+        if let Some(payer) = excuse(self.cluster, path, run) {
+            let wait = self.unpaid_delay(path);
+            return match is_group(self.cluster, &parent) {
+                true => self.start_again_as_member(path, run, &cause, &payer, wait),
+                false => self.start_again_in_place(path, run, &cause, &payer, wait),
+            };
+        }
         match self.charge_own(path, &cause) {
+            OwnCharge::Passed(cause, _) if self.cluster.is_isolated(path) => hold_down(self, path, &cause),
             OwnCharge::Paid(payer) => self.restart_process(path, run, &cause, payer),
             OwnCharge::Passed(cause, own) => match self.charge(&parent, path, cause.clone()) {
                 Ok(payer) => {
@@ -401,8 +413,8 @@ impl Transition<'_> {
 
     pub(super) fn charge_own(&mut self, path: &Path, cause: &Arc<CauseChain>) -> OwnCharge {
         let at = self.now();
+        let Some(intensity) = self.cluster.own_budget(path) else { return OwnCharge::Passed(cause.clone(), None) };
         let process = self.process(path);
-        let Some(intensity) = process.spec.intensity else { return OwnCharge::Passed(cause.clone(), None) };
         let crash = Crash { at, child: path.clone(), cause: cause.clone() };
         match process.window.charge(intensity, crash) {
             Budget::Pays { spent } => {

@@ -77,7 +77,13 @@ impl Transition<'_> {
             *member.restarts.entry(own.class).or_default() += 1;
         }
         member.rate.count(now);
+        let isolated = self.cluster.is_isolated(path).then(|| self.process(path).window.clone());
         let (paid, cause) = match self.charge_own(path, cause) {
+            // The worker runs again by now. Its budget stays full, so it fails if it crashes again soon.
+            OwnCharge::Passed(..) if let Some(full) = isolated => {
+                self.process(path).window = full;
+                (Ok("its own budget, which is spent".into()), cause.clone())
+            }
             OwnCharge::Paid(payer) => (Ok(payer), cause.clone()),
             OwnCharge::Passed(cause, _) => (self.charge(&parent, path, cause.clone()), cause),
         };

@@ -133,6 +133,7 @@ impl Mail<'_> {
             what: DifferenceKind::Changed,
             keys: vec!["paused".into()],
             waits_for: None,
+            at_once: None,
         }])
     }
 }

@@ -4,11 +4,13 @@
 //! runs, so that a new leader, a reconnecting runner and a restarted node need no path of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::session::{Desired, Ending, Wanted};
 
 use crate::state::cluster::Cluster;
+use crate::state::gates::GateStage;
 
 /// What should run on `node` under `session`, from a state with the log index `index`. `None` where the session is over.
 pub fn desired(cluster: &Cluster, node: &NodeName, session: SessionId, index: u64) -> Option<Desired> {
@@ -37,7 +39,7 @@ impl Assignment {
 
 /// What the cluster wants of the run at `path`, if there is one.
 pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
-    let (process, run) = (cluster.process(path)?, cluster.run(path)?);
+    let (process, run) = (cluster.process(path)?, cluster.run(path).filter(|run| !run.is_gated())?);
     let (path, incarnation) = (path.clone(), run.incarnation);
     Some(match run.stopping {
         Some(_) => Assignment::End(Ending { path, incarnation, stop: run.stop }),
@@ -45,7 +47,7 @@ pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
             path,
             incarnation,
             after: run.after,
-            delay: run.delay,
+            delay: if run.gate == GateStage::Passed { Duration::ZERO } else { run.delay },
             spec: process.spec.clone(),
         }),
     })

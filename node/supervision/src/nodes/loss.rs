@@ -12,6 +12,7 @@ use crate::endings::causes::{MAX_WHY, RunEnd};
 use crate::placement::brake::{brakes, further_brakes};
 use crate::state::cluster::{Cluster, ProcessPhase, Stage, StopReason};
 use crate::state::deferred::{Departure, DepartureKind};
+use crate::state::gates::GateStage;
 use crate::state::steps::children_per_step;
 use crate::state::text::{clipped, first_few};
 use crate::state::transition::Transition;
@@ -155,6 +156,7 @@ impl Transition<'_> {
         let (at, is_temporary) = (self.now(), self.member(path).restart == Restart::Temporary);
         if let ProcessPhase::Assigned(run) = &mut self.process(path).phase
             && is_temporary
+            && run.gate != GateStage::Waiting
             && run.stage == Stage::Assigned
         {
             run.stage = Stage::Started { pid: 0, at };
@@ -169,7 +171,7 @@ pub(super) fn is_ending(cluster: &Cluster, id: SessionId) -> bool {
 }
 
 fn outlives_lease(cluster: &Cluster, path: &Path) -> bool {
-    cluster.run(path).is_some_and(|run| run.keep)
+    cluster.run(path).is_some_and(|run| run.keep && run.gate != GateStage::Waiting)
 }
 
 /// The first few runs of a lost node, and how many more there were.

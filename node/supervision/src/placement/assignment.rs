@@ -11,6 +11,7 @@ use crate::placement::choice::{choose, has_place};
 use crate::placement::drained::{beside_those_that_wait_for_it, has_way_back, keeps_way_back, ways_back};
 use crate::placement::reservations::no_place;
 use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, Stage};
+use crate::state::gates::GateStage;
 use crate::state::groups::{Requirements, colocated_by, processes_to_start, stays_with};
 use crate::state::queries::is_drained;
 use crate::state::steps::CHILD;
@@ -103,6 +104,8 @@ impl Transition<'_> {
         if !self.to_gather_later.is_empty() {
             self.to_gather.extend(upwards(path).filter(|by| self.to_gather_later.remove(by)));
         }
+        let gate = if self.cluster.dependencies(path).is_empty() { GateStage::Ungated } else { GateStage::Waiting };
+        self.to_pace.extend((gate == GateStage::Waiting).then(|| path.clone()));
         let since = self.now();
         self.take_place(path);
         let process = self.process(path);
@@ -118,6 +121,7 @@ impl Transition<'_> {
             stage: Stage::Assigned,
             stopping: None,
             keep,
+            gate,
             stop: None,
         };
         process.phase = ProcessPhase::Assigned(run);

@@ -142,7 +142,9 @@ fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
     for below in cluster.walk(&by).into_iter().filter(|below| below != path) {
         let Some(process) = cluster.process(&below) else { continue };
         match &process.phase {
-            ProcessPhase::Down(DownReason::Held | DownReason::Finished | DownReason::Rule) => continue,
+            ProcessPhase::Down(DownReason::Held | DownReason::Finished | DownReason::Rule | DownReason::Failed) => {
+                continue;
+            }
             ProcessPhase::Assigned(run) if run.stopping.is_none() => {
                 if !name_below(&below, &parent).is_some_and(restarts) {
                     return None;

@@ -7,6 +7,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::spec::{Intensity, Restart};
 use pando_protocol::view::{Explanation, State, TreeRow};
 
+use crate::report::policies::update_story;
 use crate::report::start_failures;
 use crate::report::views::{rows, state};
 use crate::report::waiting::{WaitReasons, awaited, is_back, waiting};
@@ -36,6 +37,7 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
         now: with_evidence(now_sentence(cluster, path, member), cluster, path),
         next: next_sentence(cluster, path, member, &row, rows.as_slice()),
         gives_up: gives_up(cluster, path, member),
+        update: update_story(cluster, path),
         last: last_ending(cluster, path).cloned(),
         window,
         node_losses: member.node_losses.iter().map(|(node, count)| (node.clone(), *count)).collect(),
@@ -99,7 +101,7 @@ fn covering_window(cluster: &Cluster, path: &Path, member: &Member) -> Vec<Cause
     };
     match &member.body {
         Body::Supervisor(supervisor) => causes(&supervisor.window, supervisor.intensity),
-        Body::Process(process) => match process.spec.intensity {
+        Body::Process(process) => match cluster.own_budget(path) {
             Some(own) => causes(&process.window, own),
             None => match path.parent().and_then(|parent| cluster.supervisor(&parent)) {
                 Some(parent) => causes(&parent.window, parent.intensity),
@@ -179,6 +181,7 @@ fn down_sentence(cluster: &Cluster, path: &Path, reason: DownReason) -> String {
         }
         DownReason::Held => "is stopped by an operator".into(),
         DownReason::Finished => "has ended and is not restarted".into(),
+        DownReason::Failed => "has spent its restart budget and stays down, while its siblings keep running".into(),
         DownReason::Rule => "was stopped by one of its on_exit rules".into(),
         DownReason::Supervisor if awaited(cluster, path).is_some() => {
             "was added, and starts after the removed children of its tree have ended".into()
@@ -244,7 +247,8 @@ fn next_of_children(row: &TreeRow, below: &[TreeRow]) -> String {
     }
     let is_missing = |row: &&TreeRow| row.state != State::Running;
     let first = below.iter().filter(is_missing).find_map(|row| Some((&row.path, row.waiting.as_ref()?)));
-    let why = first.map(|(path, waiting)| format!("; {path} waits: {waiting}")).unwrap_or_default();
+    let failed = below.iter().find(|row| row.state == State::Failed).map(|row| format!("; {} has failed", row.path));
+    let why = failed.or(first.map(|(path, waiting)| format!("; {path} waits: {waiting}"))).unwrap_or_default();
     format!("waits until its children are ready: {alive} of {configured} are ready so far{why}")
 }
 
@@ -263,6 +267,7 @@ fn next_of_down(cluster: &Cluster, path: &Path, member: &Member) -> String {
             "" => format!("waits for {above}, which decides what happens to everything below it"),
             _ => format!("nothing, until `pando start {path}`"),
         },
+        None if member.has_failed_alone() => format!("nothing, until `pando start {path}` or a spec that changes it"),
         None if member.is_held() => format!("nothing, until `pando start {path}`"),
         None => format!("nothing by itself; `pando restart {path}` starts it"),
     }
@@ -295,17 +300,18 @@ fn gives_up(cluster: &Cluster, path: &Path, member: &Member) -> String {
         };
     };
     let Some(above) = cluster.supervisor(&parent) else { return String::new() };
+    let alone = cluster.is_isolated(path).then(|| "it stays down as failed, and its siblings keep running".to_owned());
     match &member.body {
         Body::Supervisor(own) => {
-            let then = format!("it fails, and {parent} decides");
+            let then = alone.unwrap_or_else(|| format!("it fails, and {parent} decides"));
             spent(cluster, &own.window, own.intensity, "its budget", then)
         }
         Body::Process(_) if member.restart == Restart::Temporary => {
             "at its first ending: a temporary child is never restarted".into()
         }
-        Body::Process(process) => match process.spec.intensity {
+        Body::Process(process) => match cluster.own_budget(path) {
             Some(own) => {
-                let then = format!("one crash is charged to the budget of {parent}");
+                let then = alone.unwrap_or_else(|| format!("one crash is charged to the budget of {parent}"));
                 spent(cluster, &process.window, own, "its own budget", then)
             }
             None => {

@@ -12,12 +12,14 @@ use pando_protocol::view::{
 
 use crate::command::Event;
 use crate::mail::Mailbox;
+use crate::report::policies::{add_outlook, update_progress, update_stage};
 use crate::report::start_failures::start_failures;
 use crate::report::waiting::{WaitReasons, pending_for, turn, waiting};
 use crate::state::cluster::{
     Body, Cluster, DownReason, HistoryEntry, Hold, Member, Process, ProcessPhase, Run, Stage, Supervisor,
     SupervisorPhase,
 };
+use crate::state::gates::GateStage;
 use crate::state::text::millis;
 use crate::versions::RULES_3;
 
@@ -91,6 +93,9 @@ fn add_below(cluster: &Cluster, member: &Member, rows: &mut Vec<TreeRow>, missin
     let row = &mut rows[own];
     (row.alive, row.configured) = (sums.alive, sums.configured);
     row.restart_rate += sums.rate;
+    if cluster.rollouts.scopes.get(&row.path).is_some_and(|rollout| rollout.halted.is_some()) {
+        sums.worst = sums.worst.into_iter().chain([Verdict::Waiting]).min_by_key(|verdict| rank(*verdict));
+    }
     row.verdict = supervisor_verdict(row, &sums);
 }
 
@@ -142,8 +147,8 @@ impl SubtreeTotals {
         self.alive += row.alive;
         self.configured += row.configured;
         self.rate += row.restart_rate;
-        // What is down on purpose says nothing about its supervisor.
-        if !matches!(row.verdict, Verdict::Stopped | Verdict::Quarantined) {
+        // What is down on purpose says nothing about its supervisor. A failed child only makes it short.
+        if !matches!(row.verdict, Verdict::Stopped | Verdict::Quarantined | Verdict::Failed) {
             self.worst = self.worst.into_iter().chain([row.verdict]).min_by_key(|verdict| rank(*verdict));
         }
     }
@@ -201,7 +206,9 @@ fn row(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReason
         restart_rate: member.rate.per_minute(now),
         alive: u32::from(kind == Kind::Process && state == State::Running),
         configured: u32::from(kind == Kind::Process && is_meant_to_run(cluster, path)),
-        waiting: waiting(cluster, path, member, missing),
+        waiting: waiting(cluster, path, member, missing)
+            .or_else(|| update_progress(cluster, path))
+            .or_else(|| update_stage(cluster, path)),
         mailbox: cluster.mailbox(path).map(mailbox_depth),
     };
     let is_failing = state == State::Running
@@ -243,7 +250,8 @@ fn is_looping(member: &Member, row: &TreeRow) -> bool {
 /// finished.
 pub(crate) fn is_meant_to_run(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return false };
-    let is_over = member.down_reason().is_some_and(|reason| reason != DownReason::Supervisor);
+    let is_over =
+        member.down_reason().is_some_and(|reason| !matches!(reason, DownReason::Supervisor | DownReason::Failed));
     let is_meant = !member.is_held() && !member.removed && !is_over;
     is_meant && path.parent().is_none_or(|parent| is_meant_to_run(cluster, &parent))
 }
@@ -254,6 +262,7 @@ pub(crate) fn state(cluster: &Cluster, path: &Path, member: &Member) -> State {
         return if pending.waits_for.is_some() { State::Waiting } else { State::BackingOff };
     }
     match &member.body {
+        _ if member.has_failed_alone() => State::Failed,
         _ if turn(cluster, path).is_some() => State::Waiting,
         Body::Process(Process { phase, .. }) => match phase {
             ProcessPhase::Down(DownReason::Finished) => State::Finished,
@@ -262,7 +271,8 @@ pub(crate) fn state(cluster: &Cluster, path: &Path, member: &Member) -> State {
             ProcessPhase::Assigned(run) if cluster.is_unreachable(run) => State::Unreachable,
             ProcessPhase::Assigned(Run { stopping: Some(_), .. }) => State::Stopping,
             ProcessPhase::Assigned(run) => match run.stage {
-                Stage::Assigned if run.delay.is_zero() => State::Starting,
+                Stage::Assigned if run.is_gated() => State::Waiting,
+                Stage::Assigned if run.delay.is_zero() || run.gate == GateStage::Passed => State::Starting,
                 Stage::Assigned => State::BackingOff,
                 Stage::Started { .. } => State::Started,
                 Stage::Ready { .. } => State::Running,
@@ -335,14 +345,19 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
             None => format!("{} is {:?}", row.path, row.state).to_lowercase() + &last,
         }
     };
-    Some(Settled {
+    let mut settled = Settled {
         whole: failed.is_none() && missing.is_empty(),
         failed,
         verdict: top.verdict,
         ready: top.alive,
         configured: top.configured,
         missing: missing.iter().take(SHOWN).map(why).collect(),
-    })
+        updating: false,
+        stuck: None,
+        reverted: None,
+    };
+    add_outlook(cluster, path, &rows, &mut settled);
+    Some(settled)
 }
 
 /// The nodes, in order of name.

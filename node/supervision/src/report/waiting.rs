@@ -11,6 +11,7 @@ use crate::placement::colocation::colocation;
 use crate::placement::gathering::ColocatedSet;
 use crate::placement::reservations::no_place;
 use crate::placement::waiting::ITS_TURN;
+use crate::report::policies::awaited_dependency;
 use crate::report::views::is_meant_to_run;
 use crate::state::cluster::{
     Body, Cluster, Group, Member, Pending, Process, ProcessPhase, Run, Stage, Supervisor, SupervisorPhase,
@@ -168,6 +169,7 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
             ProcessPhase::Assigned(_) if let Some(first) = missing.stops_before(cluster, path) => {
                 Some(turn_to_stop(&first))
             }
+            ProcessPhase::Assigned(run) if run.is_gated() => awaited_dependency(cluster, path),
             ProcessPhase::Assigned(run) => match run.stage {
                 Stage::Assigned if run.delay.is_zero() => Some(format!("{} reports its start", run.node)),
                 Stage::Assigned => Some(format!("{} starts it {} after the last exit", run.node, human(run.delay))),

@@ -18,8 +18,11 @@ use serde::{Deserialize, Serialize};
 use crate::command::{Event, Leadership};
 use crate::probes::look;
 use crate::state::deferred::{Cooldown, Departure};
+use crate::state::gates::StartGates;
 use crate::state::index::Index;
 use crate::state::mailbox::{Delivery, Mailbox};
+use crate::state::rollouts::Rollouts;
+use crate::state::spec_history::KeptSpec;
 use crate::state::subtree::ByText;
 use crate::state::suspicion::LossWatch;
 
@@ -41,6 +44,12 @@ pub struct Cluster {
     pub head: Head,
     /// The trees, as they were applied.
     pub trees: OrdMap<TreeName, Arc<TreeSpec>>,
+    /// The last specs of each tree, the oldest first.
+    pub spec_history: OrdMap<TreeName, Vec<KeptSpec>>,
+    /// The rolling updates that have not finished.
+    pub rollouts: Rollouts,
+    /// The runs that wait for a dependency.
+    pub gates: StartGates,
     /// Every supervisor and child, those that are being removed included.
     pub members: OrdMap<Path, Arc<Member>>,
     /// Every node that ever had a session.

@@ -39,7 +39,10 @@ pub fn returns_with_its_group(cluster: &Cluster, path: &Path) -> bool {
         Body::Process(process) => matches!(process.phase, ProcessPhase::Pending(_)),
         Body::Supervisor(supervisor) => matches!(supervisor.phase, SupervisorPhase::Delayed { .. }),
     } || is_down_for(member, DownReason::Supervisor);
-    is_waiting || (member.restart != Restart::Temporary && !is_down_for(member, DownReason::Rule))
+    is_waiting
+        || (member.restart != Restart::Temporary
+            && !is_down_for(member, DownReason::Rule)
+            && !member.has_failed_alone())
 }
 
 pub(crate) fn is_taken_down(cluster: &Cluster, child: &Path) -> bool {

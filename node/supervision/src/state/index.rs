@@ -199,6 +199,9 @@ fn turn_to_leave(cluster: &Cluster, path: &Path) -> Option<Ticket> {
 impl Transition<'_> {
     /// Notes that the indexes have to look at a member again.
     pub fn reindex(&mut self, path: &Path) {
+        if !self.cluster.rollouts.scopes.is_empty() || !self.cluster.gates.gates.is_empty() {
+            self.to_pace.insert(path.clone());
+        }
         for changed in [&mut self.unindexed, &mut self.unsearched] {
             if !changed.iter().rev().take(2).any(|recent| recent == path) {
                 changed.push(path.clone());

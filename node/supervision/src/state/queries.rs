@@ -11,7 +11,7 @@ use crate::state::cluster::{
 /// good. One that ended starts again where the supervisor above it does.
 pub(crate) fn is_to_run(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else { return false };
-    let has_ended = is_down_for(member, DownReason::Finished) || is_down_for(member, DownReason::Rule);
+    let has_ended = matches!(member.down_reason(), Some(DownReason::Finished | DownReason::Rule | DownReason::Failed));
     let is_over = has_ended && parent_is_up(cluster, path);
     !member.is_held() && !member.removed && !is_over && path.parent().is_none_or(|parent| is_to_run(cluster, &parent))
 }

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use equivalent::{Comparable, Equivalent};
 use imbl::{OrdMap, OrdSet};
-use pando_protocol::ids::{ChildId, Path};
+use pando_protocol::ids::{ChildId, Path, TreeName};
 
 /// The name that sorts before all others. A range cannot begin at `/a` itself, because `/a-b` sorts between `/a` and `/a/b`.
 static LEAST_NAME: LazyLock<ChildId> = LazyLock::new(|| "-".parse().unwrap_or_else(|_| unreachable!("a legal name")));
@@ -52,4 +52,4 @@ macro_rules! found_by_text {
         }
     )*};
 }
-found_by_text!(Path, ChildId);
+found_by_text!(Path, ChildId, TreeName);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pando_protocol::cause::CauseChain;
 use pando_protocol::ids::{NodeName, Path, SessionId};
+use pando_protocol::spec::ProcessSpec;
 
 use crate::command::{Event, EventKind};
 use crate::probes::look;
@@ -50,6 +51,10 @@ pub(crate) struct Transition<'a> {
     pub compared: Compared,
     /// The members that the spec being applied adds, and that must wait for removed ones.
     pub to_postpone: BTreeSet<Path>,
+    /// The processes that keep this old spec instead of getting the one that is being applied.
+    pub kept_back: BTreeMap<Path, Arc<ProcessSpec>>,
+    /// Changed members that a rolling update or the gate of a dependency may wait for.
+    pub to_pace: BTreeSet<Path>,
     /// The roots of trees whose last removed member may have ended.
     pub to_hand_over: BTreeSet<Path>,
     /// The work done so far, in the units of `steps.rs`.
@@ -75,6 +80,8 @@ impl<'a> Transition<'a> {
             unsearched: Vec::new(),
             compared: Compared::default(),
             to_postpone: BTreeSet::new(),
+            kept_back: BTreeMap::new(),
+            to_pace: BTreeSet::new(),
             to_hand_over: BTreeSet::new(),
             work: 0,
         }

@@ -1,34 +1,70 @@
 //! What differs between a spec and what there is: for `diff`, `--dry-run`, and to see that nothing does.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::{ChildSpec, ProcessSpec, Ready, SupervisorSpec, TreeSpec, Work};
+use pando_protocol::spec::{ChildSpec, ProcessSpec, Ready, SupervisorSpec, TreeSpec, Work, find_cycle};
 
 use crate::placement::fit::has_labels;
 use crate::state::cluster::{Body, Cluster, DownReason, Member, Node, Process, ProcessPhase, Stage, Supervisor};
 use crate::state::sharing::Compared;
-use crate::state::subtree::within;
+use crate::state::subtree::{upwards, within};
+use crate::tree::rollout_plan::{RolloutPlan, plan_rollouts};
+use crate::tree::specs::SpecOrigin;
 use crate::versions::RULES_4;
 
 /// The key that turns a process into a pool.
 const CONVERSION: &str = "count";
 
-/// Compares a spec with its tree, in tree order. It does not know yet which of the changed children have to move.
-pub(crate) fn compare(cluster: &Cluster, spec: &TreeSpec) -> Result<Vec<Difference>, Rejection> {
+/// Compares a spec with its tree, in tree order, and plans its rolling updates.
+/// It does not know yet which of the changed children have to move.
+pub(crate) fn compare(
+    cluster: &Cluster,
+    spec: &TreeSpec,
+    origin: SpecOrigin,
+) -> Result<(Vec<Difference>, RolloutPlan), Rejection> {
     let root = Path::root(&spec.name);
     if cluster.member(&root).is_some_and(|member| member.removed) {
         return Err(Rejection::BeingDeleted(spec.name.clone()));
+    }
+    if let Some(cycle) = find_cycle(spec, |name| cluster.trees.get(name).map(Arc::as_ref)) {
+        return Err(Rejection::BadSpec { tree: spec.name.clone(), mistakes: vec![cycle] });
     }
     let mut found = Vec::new();
     compare_supervisor(cluster, &root, &spec.root, None, &mut found)?;
     if cluster.follows(RULES_4) {
         postpone_additions(cluster, &root, &mut found);
     }
-    Ok(found)
+    let plan = plan_rollouts(cluster, spec, origin, &mut found);
+    if let Some(current) = cluster.trees.get(&spec.name).filter(|current| current.policies != spec.policies) {
+        compare_policies(current, spec, &mut found);
+    }
+    Ok((found, plan))
+}
+
+/// Adds the changes of `update`, `after` and `when_spent`. None of them restarts a process.
+fn compare_policies(current: &TreeSpec, spec: &TreeSpec, found: &mut Vec<Difference>) {
+    let (old, new) = (&current.policies, &spec.policies);
+    let paths = std::iter::once(Path::root(&spec.name)).chain(spec.children().into_iter().map(|(path, _)| path));
+    let order: BTreeMap<Path, usize> = paths.zip(0..).collect();
+    let lines: BTreeMap<Path, usize> = found.iter().map(|one| one.path.clone()).zip(0..).collect();
+    for path in order.keys() {
+        let mut keys = Vec::new();
+        push_if(&mut keys, old.update.get(path) != new.update.get(path), "update");
+        push_if(&mut keys, old.after.get(path) != new.after.get(path), "after");
+        push_if(&mut keys, old.when_spent.get(path) != new.when_spent.get(path), "when_spent");
+        match lines.get(path).map(|line| &mut found[*line]).filter(|one| one.what != DifferenceKind::Started) {
+            Some(one) if one.what != DifferenceKind::Added => one.keys.extend(keys),
+            None if !keys.is_empty() => {
+                found.push(Difference { keys, ..Difference::new(path.clone(), DifferenceKind::Changed) })
+            }
+            Some(_) | None => {}
+        }
+    }
+    found.sort_by_cached_key(|one| (upwards(&one.path).find_map(|at| order.get(&at)), one.path.depth()));
 }
 
 /// Makes the added members wait if a removed process still runs, whether this spec removes it or an earlier one did.
@@ -66,7 +102,13 @@ fn compare_supervisor(
             if member.removed {
                 found.push(Difference::new(path.clone(), DifferenceKind::Added));
             } else if !keys.is_empty() {
-                found.push(Difference { path: path.clone(), what: DifferenceKind::Changed, keys, waits_for: None });
+                found.push(Difference {
+                    path: path.clone(),
+                    what: DifferenceKind::Changed,
+                    keys,
+                    waits_for: None,
+                    at_once: None,
+                });
             }
             let named = names(spec);
             for gone in known.children.iter().filter(|id| !named.contains(id)).map(|id| path.child(id)) {
@@ -153,7 +195,7 @@ fn compare_process(
         if affects_placement(&keys) {
             refuse_to_strand(cluster, path, spec)?;
         }
-        found.push(Difference { path: path.clone(), what, keys, waits_for: None });
+        found.push(Difference { path: path.clone(), what, keys, waits_for: None, at_once: None });
     }
     Ok(())
 }
@@ -248,7 +290,7 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
         ("command" | "env" | "cwd" | "redirect_stderr" | "on_disconnect", _) => true,
         _ if !cluster.follows(RULES_4) => true,
         // A child that waits to start has no process to spare, and it should not wait out its backoff.
-        (_, ProcessPhase::Pending(_) | ProcessPhase::Down(DownReason::Supervisor)) => true,
+        (_, ProcessPhase::Pending(_) | ProcessPhase::Down(DownReason::Supervisor | DownReason::Failed)) => true,
         (_, ProcessPhase::Assigned(run)) if run.stage == Stage::Assigned && !run.delay.is_zero() => true,
         // These keys decided that the child stays down.
         ("restart" | "normal_exit" | "on_exit", ProcessPhase::Down(DownReason::Finished | DownReason::Rule)) => true,

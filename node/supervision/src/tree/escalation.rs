@@ -16,6 +16,7 @@ use crate::state::intensity::{Budget, Crash, delay, dice};
 use crate::state::queries::is_finished;
 use crate::state::text::{budget, crashes_in, human, listed};
 use crate::state::transition::Transition;
+use crate::tree::isolation::hold_down;
 use crate::tree::strategies::{group_decision, is_paid_for};
 
 /// Crashes that the record of an escalation keeps of those in the window before it, the newest. A budget may count a thousand,
@@ -99,6 +100,9 @@ impl Transition<'_> {
             self.set_down(path, DownReason::Finished);
             return self.significant_ended(path);
         }
+        if self.cluster.is_isolated(path) {
+            return hold_down(self, path, &cause);
+        }
         self.restart_supervisor(path, &parent, cause, was_up);
     }
 
@@ -166,6 +170,10 @@ impl Transition<'_> {
                 let until = self.now().saturating_add(wait);
                 self.supervisor(path).phase = SupervisorPhase::Delayed { until };
                 self.cluster.timers.insert((until, path.clone()));
+            }
+            Err(_) if self.cluster.is_isolated(path) => {
+                self.supervisor(parent).window.forgive(path);
+                hold_down(self, path, &cause);
             }
             Err(escalation) => {
                 let payer = format!("budget of {parent}, which is spent");

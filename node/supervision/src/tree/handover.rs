@@ -2,8 +2,10 @@
 //!
 //! The rules cannot tell a renamed child from a new one. Without this order, a rename would run two copies.
 
+use std::sync::Arc;
+
 use pando_protocol::ids::Path;
-use pando_protocol::spec::{ChildSpec, Work};
+use pando_protocol::spec::{ChildSpec, Pool, ProcessSpec, Work};
 
 use crate::state::cluster::{Cluster, DownReason, Handover, Member, Supervisor};
 use crate::state::index::Sought;
@@ -61,6 +63,20 @@ impl Cluster {
             None if path.depth() == 2 => &self.trees.get(&path.tree())?.root.children,
             Some(Work::Process(_) | Work::Pool(_)) | None => return None,
         };
-        siblings.iter().find(|child| child.id.as_str() == path.name())
+        // The position usually matches the spec, which spares the search.
+        let position = self.supervisor(&path.parent()?).and_then(|parent| parent.children.position(path.name()));
+        position
+            .and_then(|at| siblings.get(at))
+            .into_iter()
+            .chain(siblings)
+            .find(|child| child.id.as_str() == path.name())
+    }
+
+    /// What the spec that was applied last says about a process, a pool or a worker.
+    pub fn wanted_spec(&self, path: &Path) -> Option<&Arc<ProcessSpec>> {
+        match &self.child_spec(path).or_else(|| self.child_spec(&path.parent()?))?.work {
+            Work::Process(process) | Work::Pool(Pool { process, .. }) => Some(process),
+            Work::Supervisor(_) => None,
+        }
     }
 }

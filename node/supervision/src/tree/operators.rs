@@ -14,6 +14,7 @@ use crate::state::nearest::nearest;
 use crate::state::queries::is_finished;
 use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
+use crate::tree::isolation::retry_failed_below;
 use crate::versions::RULES_4;
 
 impl Transition<'_> {
@@ -29,7 +30,7 @@ impl Transition<'_> {
         }
         let was_held = self.member(path).is_held();
         if !was_held && !self.member(path).is_down() {
-            return Ok(Vec::new());
+            return Ok(retry_failed_below(self, path));
         }
         let parent_up = path.parent().is_none_or(|parent| self.supervisor(&parent).is_up());
         let root = Path::root(&path.tree());

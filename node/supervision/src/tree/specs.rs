@@ -21,35 +21,52 @@ use crate::state::cluster::{
 use crate::state::intensity::{Rate, Window};
 use crate::state::queries::is_down_for;
 use crate::state::sharing::share;
-use crate::state::subtree::upwards;
+use crate::state::subtree::{entries_within, upwards};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
 use crate::tree::diff::{affects_placement, changes_kind, compare, needs_restart, own_keys};
-use crate::versions::RULES_4;
+use crate::tree::isolation::retry_failed;
+use crate::tree::rollouts::begin_rollouts;
+use crate::versions::{RULES_4, RULES_5};
 
 pub use crate::state::nearest::nearest;
 
 /// Paths that a cluster can hold.
 pub const MAX_PATHS: usize = 100_000;
 
+/// Why a tree gets a spec.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SpecOrigin {
+    Apply,
+    /// Only the size of a pool differs. This is no new spec in the history, and a halted update stays halted.
+    Scale,
+    /// It is the kept spec with this number.
+    Revert(u64),
+}
+
 /// What applying a spec would do, in tree order. It is empty if the tree matches the spec.
 ///
 /// # Errors
 /// The reason for which the tree cannot be changed in this way.
 pub fn differences(cluster: &Cluster, spec: &TreeSpec) -> Result<Vec<Difference>, Rejection> {
-    let found = compare(cluster, spec)?;
+    let (found, _) = compare(cluster, spec, SpecOrigin::Apply)?;
     if !found.iter().any(|difference| affects_placement(&difference.keys)) {
         return Ok(found);
     }
     // Which children move depends on all the others, so a copy of the state tries it out.
-    Transition::new(&mut cluster.clone(), 0).apply_spec(spec.clone(), Leftover::DeadLetter)
+    Transition::new(&mut cluster.clone(), 0).apply_spec(spec.clone(), Leftover::DeadLetter, SpecOrigin::Apply)
 }
 
 impl Transition<'_> {
-    pub fn apply_spec(&mut self, mut spec: TreeSpec, leftover: Leftover) -> Result<Vec<Difference>, Rejection> {
+    pub fn apply_spec(
+        &mut self,
+        mut spec: TreeSpec,
+        leftover: Leftover,
+        origin: SpecOrigin,
+    ) -> Result<Vec<Difference>, Rejection> {
         spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
         refuse_before_its_rules(self.cluster, &spec)?;
-        let mut differences = compare(self.cluster, &spec)?;
+        let (mut differences, mut plan) = compare(self.cluster, &spec, origin)?;
         let root = Path::root(&spec.name);
         if leftover == Leftover::Refuse {
             self.mail().refuse_to_lose_mail(&root, Some(&spec.root))?;
@@ -60,11 +77,32 @@ impl Transition<'_> {
             let what = format!("{paths} paths in the cluster (`pando delete` makes room)");
             return Err(Rejection::TooMany { what, limit: MAX_PATHS as u64 });
         }
-        if differences.is_empty() {
+        if origin == SpecOrigin::Apply {
+            self.cluster.edit_current_spec(&spec.name, |kept| kept.restored_because = None);
+        }
+        // A spec can match all processes and still be new, if it calls off an update that has not replaced any yet.
+        let is_new =
+            self.cluster.follows(RULES_5) && self.cluster.trees.get(&spec.name).is_none_or(|old| **old != spec);
+        if differences.is_empty() && !is_new && !matches!(origin, SpecOrigin::Revert(_)) {
             return Ok(differences);
         }
         share(&mut spec, self.cluster);
         let spec = Arc::new(spec);
+        match origin {
+            SpecOrigin::Apply if is_new => self.cluster.keep_spec(&spec, self.wall),
+            SpecOrigin::Apply | SpecOrigin::Scale => {
+                self.cluster.edit_current_spec(&spec.name, |kept| kept.spec = spec.clone())
+            }
+            SpecOrigin::Revert(number) => {
+                self.cluster.make_current(&spec.name, number);
+                self.event(
+                    EventKind::TreeReverted,
+                    Some(&root),
+                    None,
+                    format!("tree {} returns to its spec {number}", spec.name),
+                );
+            }
+        }
         self.cluster.trees.insert(spec.name.clone(), spec.clone());
         let text =
             format!("tree {} applied: {}", spec.name, quantity(self.cluster, differences.len(), "difference[|s]"));
@@ -72,12 +110,20 @@ impl Transition<'_> {
         let before = self.cluster.follows(RULES_4).then(|| self.cluster.clone());
         self.to_postpone =
             differences.iter().filter_map(|one| one.waits_for.as_ref().map(|_| one.path.clone())).collect();
+        self.kept_back = std::mem::take(&mut plan.kept_back);
         self.put_supervisor(&root, &spec.root, None);
         if let Some(before) = before {
-            differences.iter_mut().filter(|one| affects_placement(&one.keys)).for_each(|one| self.refit(one, &before));
+            differences
+                .iter_mut()
+                .filter(|one| one.at_once.is_none() && affects_placement(&one.keys))
+                .for_each(|one| self.refit(one, &before));
             self.update_stops(&root, &spec.root, &before);
             self.to_hand_over.insert(root.clone());
         }
+        self.kept_back.clear();
+        begin_rollouts(self, &root, plan);
+        // Their dependencies may have changed.
+        self.to_pace.extend(entries_within(&self.cluster.gates.waiting, &root).map(|(path, _)| path.clone()));
         self.mail().put_mailboxes(&root, Some(&spec.root), leftover);
         self.start_root(&root);
         self.end_delays(&differences);
@@ -109,7 +155,7 @@ impl Transition<'_> {
         if let Some(found) = pool_of(&mut spec.root, &root, pool) {
             found.count = count;
         }
-        self.apply_spec(spec, Leftover::Refuse)
+        self.apply_spec(spec, Leftover::Refuse, SpecOrigin::Scale)
     }
 
     /// A new tree starts, and a new spec gives one that failed or ended another try.
@@ -144,6 +190,7 @@ impl Transition<'_> {
                 if self.cluster.member(&at).is_some_and(Member::is_held) {
                     break; // It waits for an operator.
                 }
+                retry_failed(self, &at);
                 let is_delayed = |above: &Supervisor| matches!(above.phase, SupervisorPhase::Delayed { .. });
                 if self.cluster.supervisor(&at).is_some_and(is_delayed) {
                     self.start(&at);
@@ -235,6 +282,7 @@ impl Transition<'_> {
     }
 
     fn put_process(&mut self, path: &Path, child: &ChildSpec, spec: &Arc<ProcessSpec>) {
+        let spec = &self.kept_back.get(path).unwrap_or(spec).clone();
         if self.cluster.member(path).is_none() {
             return self.add(path, Some(child), Body::Process(new_process(spec)));
         }
@@ -281,7 +329,9 @@ impl Transition<'_> {
                 self.wait_for_place(path, Duration::ZERO);
             }
             // A new spec gives one that ended, or that a rule stopped, another try.
-            ProcessPhase::Down(DownReason::Finished | DownReason::Rule | DownReason::Supervisor) => {
+            ProcessPhase::Down(
+                DownReason::Finished | DownReason::Rule | DownReason::Failed | DownReason::Supervisor,
+            ) => {
                 process.phase = ProcessPhase::Down(DownReason::Supervisor);
             }
             ProcessPhase::Down(DownReason::Held) => {}
@@ -374,6 +424,7 @@ impl Transition<'_> {
             self.mail().refuse_to_lose_mail(&root, None)?;
         }
         self.mail().put_mailboxes(&root, None, leftover);
+        self.cluster.rollouts.remove_tree(&root);
         self.remove(&root, None);
         Ok(vec![Difference::new(root, DifferenceKind::Removed)])
     }
@@ -395,6 +446,7 @@ impl Transition<'_> {
         let Some(parent) = path.parent() else {
             let tree = path.tree();
             self.cluster.trees.remove(&tree);
+            self.cluster.spec_history.remove(&tree);
             return self.event(EventKind::TreeDeleted, Some(path), None, format!("tree {tree} is gone"));
         };
         if let Some(former) = converting {

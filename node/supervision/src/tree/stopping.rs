@@ -194,7 +194,7 @@ impl Transition<'_> {
         self.unsettled.insert(path.clone());
         let member = self.member(path);
         let reason = if member.is_held() { DownReason::Held } else { reason };
-        if matches!(reason, DownReason::Held | DownReason::Finished) {
+        if matches!(reason, DownReason::Held | DownReason::Finished | DownReason::Failed) {
             self.release_places_below(path); // It does not start again by itself, so nothing of it goes back.
             self.room_changed |= colocated_by(self.cluster, path).is_some(); // What stays together needs less as a whole.
         }

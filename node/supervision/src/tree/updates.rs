@@ -59,9 +59,11 @@ impl Transition<'_> {
         }
     }
 
-    fn update_stop(&mut self, path: &Path, new: &ProcessSpec, before: &Cluster) {
+    /// The same for one run.
+    pub fn update_stop(&mut self, path: &Path, new: &ProcessSpec, before: &Cluster) {
         let Some(old) = before.process(path).map(|process| &process.spec) else { return };
         if (old.stop_signal, old.shutdown) != (new.stop_signal, new.shutdown)
+            && !self.kept_back.contains_key(path)
             && before.run(path).is_some_and(|run| run.stopping.is_none())
             && let ProcessPhase::Assigned(run) = &mut self.process(path).phase
         {

@@ -11,6 +11,7 @@ use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, ProcessSpec, Restar
 use serde::{Deserialize, Serialize};
 
 use super::{Children, Tail};
+use crate::state::gates::GateStage;
 use crate::state::intensity::{Rate, Window};
 use crate::state::suspicion::LossEvidence;
 
@@ -192,6 +193,9 @@ pub struct Run {
     pub stopping: Option<StopReason>,
     /// Whether it outlives the lease of its node (`on_disconnect = keep`), whatever its spec says by now.
     pub keep: bool,
+    /// Whether it waits for a dependency.
+    #[serde(default, with = "added::RunGate")]
+    pub gate: GateStage,
     /// How to stop it, if a new spec has changed that since its start.
     #[serde(default, with = "added::RunStop")]
     pub stop: Option<(Signal, Shutdown)>,
@@ -252,6 +256,8 @@ pub enum DownReason {
     Finished,
     /// A rule of `on_exit` stopped it.
     Rule,
+    /// It has spent its budget, and its siblings keep running. Since version 5 of the rules.
+    Failed,
 }
 
 /// An inner node.
@@ -374,6 +380,13 @@ impl Process {
     }
 }
 
+impl Run {
+    /// Whether it waits for a dependency. Its runner then knows nothing about it.
+    pub fn is_gated(&self) -> bool {
+        self.gate == GateStage::Waiting && self.stopping.is_none()
+    }
+}
+
 impl Supervisor {
     /// Whether it keeps its children running.
     pub fn is_up(&self) -> bool {
@@ -442,6 +455,11 @@ impl Member {
     /// Whether an operator has stopped or quarantined it.
     pub fn is_held(&self) -> bool {
         matches!(self.hold, Hold::Stopped | Hold::Quarantined)
+    }
+
+    /// Whether it stays down as failed without its supervisor failing too.
+    pub fn has_failed_alone(&self) -> bool {
+        self.down_reason() == Some(DownReason::Failed)
     }
 
     /// Whether it waits for removed members to end.

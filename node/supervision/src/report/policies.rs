@@ -1,0 +1,123 @@
+//! What people see of rolling updates, kept specs, dependencies and failed children.
+
+use std::collections::BTreeSet;
+
+use pando_protocol::ids::{Path, TreeName};
+use pando_protocol::message::Settled;
+use pando_protocol::rejection::Rejection;
+use pando_protocol::view::{SpecRow, State, TreeRow};
+
+use crate::state::cluster::Cluster;
+use crate::state::rollouts::{ReplacementStage, Rollout};
+use crate::state::subtree::{entries_within, upwards};
+use crate::state::text::human;
+
+/// The kept specs of a tree, the oldest first.
+///
+/// # Errors
+/// There is no such tree.
+pub fn kept_specs(cluster: &Cluster, tree: &TreeName) -> Result<Vec<SpecRow>, Rejection> {
+    let all = cluster.specs_of(tree);
+    let current = all.iter().find(|kept| kept.is_current).ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?;
+    let rows = all.iter().map(|kept| SpecRow {
+        number: kept.number,
+        applied: kept.applied,
+        current: kept.is_current,
+        previous: current.previous == Some(kept.number),
+        complete: kept.is_complete,
+    });
+    Ok(rows.collect())
+}
+
+/// The progress of the update that has this scope.
+pub(super) fn update_progress(cluster: &Cluster, scope: &Path) -> Option<String> {
+    let (rollout, queues) = (cluster.rollouts.scopes.get(scope)?, cluster.rollouts.queues.get(scope)?);
+    let what = if rollout.is_revert { "revert" } else { "update" };
+    let done = format!("{} of {} done", queues.passed.len(), queues.total());
+    let missing = queues.outdated.get_min().and_then(|(.., next)| cluster.missing_dependency(next));
+    Some(match (&rollout.halted, missing) {
+        (Some(why), _) => format!("{what} halted, {done}: {why}"),
+        (None, Some(missing)) => format!("{what} paused, {done}: the dependency {missing} is not ready"),
+        (None, None) => format!("{what} in progress, {done}"),
+    })
+}
+
+/// The part of a process in an update.
+pub(super) fn update_stage(cluster: &Cluster, path: &Path) -> Option<String> {
+    let is_halted = covering_update(cluster, path)?.1.halted.is_some();
+    match cluster.rollouts.stage(path)? {
+        ReplacementStage::Outdated { .. } if is_halted => Some("keeps the old version".into()),
+        ReplacementStage::Outdated { .. } => Some("its turn to be updated".into()),
+        ReplacementStage::OnTrial { passes: Some((_, at)), .. } if !is_halted => {
+            Some(format!("it must stay healthy for up to {} more", human(at.saturating_sub(cluster.head.now))))
+        }
+        ReplacementStage::OnTrial { .. } | ReplacementStage::Passed => None,
+    }
+}
+
+fn covering_update<'c>(cluster: &'c Cluster, path: &Path) -> Option<(&'c Path, &'c Rollout)> {
+    cluster.rollouts.scopes.get_key_value(&cluster.rollouts.processes.get(path)?.scope)
+}
+
+/// The updates that replace processes at or below `path`.
+fn updates_of<'c>(cluster: &'c Cluster, path: &'c Path) -> impl Iterator<Item = (&'c Path, &'c Rollout)> {
+    let scopes = entries_within(&cluster.rollouts.processes, path).map(|(_, replacement)| &replacement.scope);
+    BTreeSet::from_iter(scopes).into_iter().filter_map(|scope| cluster.rollouts.scopes.get_key_value(scope))
+}
+
+/// What `explain` adds about the updates at or below a member.
+pub(super) fn update_story(cluster: &Cluster, path: &Path) -> Option<String> {
+    let Some((scope, rollout)) = updates_of(cluster, path).min_by_key(|(_, rollout)| rollout.halted.is_none()) else {
+        let why = cluster.current_spec(&path.tree())?.restored_because.as_ref().filter(|_| path.depth() == 1)?;
+        return Some(format!("the last update was reverted, because {why}"));
+    };
+    let version = match cluster.rollouts.stage(path) {
+        Some(ReplacementStage::Outdated { .. }) => "this process has the old version; ",
+        Some(ReplacementStage::OnTrial { .. } | ReplacementStage::Passed) => "this process has the new version; ",
+        None => "",
+    };
+    let advice = rollout
+        .halted
+        .as_ref()
+        .map(|_| format!("; `pando revert {}` restores the previous spec, and `pando apply` tries again", path.tree()));
+    Some(format!("{version}{scope}: {}{}", update_progress(cluster, scope)?, advice.unwrap_or_default()))
+}
+
+/// What a run waits for at the gate of a dependency.
+pub(super) fn awaited_dependency(cluster: &Cluster, path: &Path) -> Option<String> {
+    let (not_before, at) = cluster.gates.waiting.get(path)?;
+    let gate = cluster.gates.gates.get(at)?;
+    Some(match &gate.scout {
+        _ if cluster.member(at).is_none() => format!("its dependency {at} does not exist"),
+        _ if gate.wake.is_none() => format!("its dependency {at} is not ready"),
+        Some((scout, ..)) => format!("{scout} tries their dependency {at} first"),
+        None if *not_before > cluster.head.now => {
+            format!("its delay ends in {}", human(*not_before - cluster.head.now))
+        }
+        None => format!("its turn among the children that depend on {at}"),
+    })
+}
+
+/// Adds to the answer for `wait` what the updates and the failed children among these rows mean for it.
+pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], settled: &mut Settled) {
+    const SHOWN: usize = 3;
+    let updates: Vec<_> = updates_of(cluster, path).collect();
+    let has_trial = |scope: &Path| cluster.rollouts.queues.get(scope).is_some_and(|queues| !queues.on_trial.is_empty());
+    settled.whole &= updates.is_empty();
+    settled.updating = updates.iter().any(|(scope, rollout)| rollout.halted.is_none() && has_trial(scope));
+    settled.reverted = cluster.current_spec(&path.tree()).and_then(|kept| kept.restored_because.clone());
+    let progress =
+        updates.iter().filter_map(|(scope, _)| Some(format!("{scope}: {}", update_progress(cluster, scope)?)));
+    settled.missing.splice(..0, progress.take(SHOWN));
+    if updates.iter().any(|(_, rollout)| rollout.halted.is_some()) {
+        settled.stuck = update_story(cluster, path);
+    } else if !settled.updating {
+        let below = rows.iter().filter(|row| row.state == State::Failed).map(|row| row.path.clone());
+        settled.stuck = below.chain(upwards(path)).find_map(|at| {
+            let cause = cluster.member(&at).filter(|member| member.has_failed_alone())?.last_cause()?;
+            Some(format!(
+                "{at} has failed and stays down: {cause}; `pando start {at}` or a corrected spec starts it again"
+            ))
+        });
+    }
+}

@@ -1,0 +1,82 @@
+//! What the keys `after` and `when_spent` say about one member.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pando_protocol::cause::{CauseChain, CauseClass};
+use pando_protocol::ids::Path;
+use pando_protocol::spec::{Intensity, TreePolicies, WhenSpent};
+
+use crate::state::cluster::{Body, Cluster, Member, Run, Stage};
+use crate::state::groups::is_group;
+use crate::state::queries::is_finished;
+use crate::state::subtree::{ByText, upwards};
+
+impl Cluster {
+    fn policies(&self, path: &Path) -> Option<&TreePolicies> {
+        self.trees.get(&ByText(path.as_str()[1..].split('/').next()?)).map(|tree| &tree.policies)
+    }
+
+    /// The members that must be ready before the process at `path` starts.
+    pub fn dependencies(&self, path: &Path) -> BTreeSet<Path> {
+        let after = self.policies(path).map(|policies| &policies.after).filter(|after| !after.is_empty());
+        after.into_iter().flat_map(|after| upwards(path).filter_map(|at| after.get(&at))).flatten().cloned().collect()
+    }
+
+    /// The first dependency of a process that is not ready.
+    pub fn missing_dependency(&self, path: &Path) -> Option<Path> {
+        self.dependencies(path).into_iter().find(|needed| !self.is_available(needed))
+    }
+
+    /// Whether the children that depend on this member may start. A pool needs one ready worker. Another supervisor needs
+    /// all its children. A job that has ended normally counts as ready.
+    pub(crate) fn is_available(&self, path: &Path) -> bool {
+        let Some(member) = self.member(path).filter(|member| !member.removed) else { return false };
+        match &member.body {
+            _ if is_finished(member) => has_succeeded(member),
+            Body::Process(_) => self.healthy_run(path).is_some(),
+            Body::Supervisor(supervisor) if !supervisor.is_up() => false,
+            Body::Supervisor(supervisor) => {
+                let mut children = supervisor.children.iter().map(|id| path.child(id));
+                if supervisor.is_pool {
+                    children.any(|worker| self.is_available(&worker))
+                } else {
+                    // The last child usually becomes ready last, which ends the search early.
+                    children.rev().all(|child| self.is_available(&child))
+                }
+            }
+        }
+    }
+
+    /// The run at `path`, if it is ready and is meant to go on.
+    pub fn healthy_run(&self, path: &Path) -> Option<&Run> {
+        let run = self.run(path).filter(|run| matches!(run.stage, Stage::Ready { .. }))?;
+        (run.stopping.is_none() && !self.is_unreachable(run)).then_some(run)
+    }
+
+    /// Whether a member fails alone: it has `when_spent = "hold"`, or it runs a version that is still being rolled out.
+    pub fn is_isolated(&self, path: &Path) -> bool {
+        let policy = self.policies(path).and_then(|policies| nearest_policy(&policies.when_spent, path));
+        let holds = matches!(policy, Some((_, WhenSpent::Hold)));
+        (holds && path.parent().is_some_and(|parent| !is_group(self, &parent))) || self.rollouts.is_unproven(path)
+    }
+
+    /// The budget that only the crashes of this process count against. An isolated process gets a copy of its supervisor's.
+    pub(crate) fn own_budget(&self, path: &Path) -> Option<Intensity> {
+        let copy = || Some(self.supervisor(&self.is_isolated(path).then(|| path.parent())??)?.intensity);
+        self.process(path)?.spec.intensity.or_else(copy)
+    }
+}
+
+/// The policy of the member itself, or of the nearest supervisor above it that has one.
+pub(crate) fn nearest_policy<'p, P>(policies: &'p BTreeMap<Path, P>, path: &Path) -> Option<(&'p Path, &'p P)> {
+    (!policies.is_empty()).then(|| upwards(path).find_map(|at| policies.get_key_value(&at)))?
+}
+
+/// Whether the last run of a member ended normally.
+pub(crate) fn has_succeeded(member: &Member) -> bool {
+    matches!(last_class(member), Some(CauseClass::Normal | CauseClass::AutoShutdown))
+}
+
+pub(crate) fn last_class(member: &Member) -> Option<CauseClass> {
+    member.last_cause().and_then(CauseChain::outermost).map(|cause| cause.class)
+}

@@ -1,0 +1,148 @@
+//! The rolling updates that have not finished. `tree/rollouts.rs` has the rules.
+
+use std::time::Duration;
+
+use imbl::{OrdMap, OrdSet};
+use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::spec::UpdatePolicy;
+use serde::{Deserialize, Serialize};
+
+use crate::state::subtree::entries_within;
+
+/// All unfinished rolling updates.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollouts {
+    /// The updates by their scope, which is the member that has the key `update`.
+    pub scopes: OrdMap<Path, Rollout>,
+    /// The processes that these updates replace.
+    pub processes: OrdMap<Path, Replacement>,
+    /// The processes of each scope by their stage. Derived from `processes`.
+    pub(crate) queues: OrdMap<Path, RolloutQueues>,
+    /// Derived from `scopes`.
+    pub(crate) timers: OrdSet<(Duration, Path)>,
+}
+
+/// One rolling update.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollout {
+    /// Its pace. A revert keeps the pace of the spec that it takes back.
+    pub policy: UpdatePolicy,
+    /// Whether it restores an earlier spec. Such an update is never reverted automatically.
+    pub is_revert: bool,
+    /// Why it has halted.
+    pub halted: Option<String>,
+    /// When it has to be looked at again.
+    pub wake: Option<Duration>,
+}
+
+/// The part of one process in a rolling update.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replacement {
+    /// The scope of the update.
+    pub scope: Path,
+    /// The position of the process in its tree.
+    pub order: u32,
+    /// How far it is.
+    pub stage: ReplacementStage,
+    /// How often it has crashed after it had passed.
+    pub relapses: u32,
+}
+
+/// How far the replacement of one process is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplacementStage {
+    /// It keeps its old spec, also if it restarts.
+    Outdated {
+        /// Whether it is down anyway. It then goes first.
+        is_down: bool,
+        /// Whether its old spec has been reverted, or comes from an update that never finished.
+        is_unproven: bool,
+    },
+    /// It has the new spec, and has not been healthy for long enough.
+    OnTrial {
+        /// When the update fails.
+        deadline: Duration,
+        /// The run that is healthy, and when it passes if it stays so.
+        passes: Option<(Incarnation, Duration)>,
+    },
+    /// It has been healthy for long enough, or it is not meant to run.
+    Passed,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RolloutQueues {
+    /// The outdated processes in the order of their turns.
+    pub outdated: OrdSet<(bool, u32, Path)>,
+    /// The processes on trial, by the time at which they pass or fail.
+    pub on_trial: OrdSet<(Duration, Path)>,
+    pub passed: OrdSet<Path>,
+}
+
+impl RolloutQueues {
+    pub fn total(&self) -> usize {
+        self.outdated.len() + self.on_trial.len() + self.passed.len()
+    }
+
+    /// Adds the entry of a process if it is missing, and removes it otherwise.
+    fn toggle(&mut self, path: Path, replacement: &Replacement) {
+        fn toggle<T: Ord + Clone>(set: &mut OrdSet<T>, entry: T) {
+            if set.remove(&entry).is_none() {
+                set.insert(entry);
+            }
+        }
+        match replacement.stage {
+            ReplacementStage::Outdated { is_down, .. } => {
+                toggle(&mut self.outdated, (!is_down, replacement.order, path))
+            }
+            ReplacementStage::OnTrial { deadline, passes } => {
+                toggle(&mut self.on_trial, (passes.map_or(deadline, |(_, at)| at.min(deadline)), path));
+            }
+            ReplacementStage::Passed => toggle(&mut self.passed, path),
+        }
+    }
+}
+
+impl Rollouts {
+    /// How far a process is, if an update covers it.
+    pub fn stage(&self, path: &Path) -> Option<ReplacementStage> {
+        self.processes.get(path).map(|replacement| replacement.stage)
+    }
+
+    /// Whether a process runs a version that may be broken. Its crashes then spend no shared budget.
+    pub fn is_unproven(&self, path: &Path) -> bool {
+        self.stage(path).is_some_and(|stage| !matches!(stage, ReplacementStage::Outdated { is_unproven: false, .. }))
+    }
+
+    pub(crate) fn set_scope(&mut self, scope: &Path, rollout: Option<Rollout>) {
+        if let Some(wake) = self.scopes.remove(scope).and_then(|former| former.wake) {
+            self.timers.remove(&(wake, scope.clone()));
+        }
+        if let Some(rollout) = rollout {
+            self.timers.extend(rollout.wake.map(|wake| (wake, scope.clone())));
+            self.scopes.insert(scope.clone(), rollout);
+        }
+    }
+
+    pub(crate) fn set_timer(&mut self, scope: &Path, wake: Option<Duration>) {
+        self.set_scope(scope, self.scopes.get(scope).map(|rollout| Rollout { wake, ..rollout.clone() }));
+    }
+
+    pub(crate) fn set_process(&mut self, path: &Path, replacement: Replacement) {
+        for entry in self.processes.insert(path.clone(), replacement.clone()).into_iter().chain([replacement]) {
+            self.queues.entry(entry.scope.clone()).or_default().toggle(path.clone(), &entry);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, scope: &Path) {
+        self.set_scope(scope, None);
+        let RolloutQueues { outdated, on_trial, passed } = self.queues.remove(scope).unwrap_or_default();
+        let unfinished = outdated.into_iter().map(|(.., path)| path).chain(on_trial.into_iter().map(|(_, path)| path));
+        for path in unfinished.chain(passed) {
+            self.processes.remove(&path);
+        }
+    }
+
+    pub(crate) fn remove_tree(&mut self, root: &Path) {
+        entries_within(&self.scopes.clone(), root).for_each(|(scope, _)| self.remove(scope));
+    }
+}

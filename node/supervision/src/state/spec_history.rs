@@ -1,0 +1,96 @@
+//! The last specs of each tree.
+
+use std::sync::Arc;
+
+use pando_protocol::ids::{Path, TreeName};
+use pando_protocol::spec::TreeSpec;
+use serde::{Deserialize, Serialize};
+
+use crate::state::cluster::Cluster;
+use crate::state::subtree::entries_within;
+
+/// The specs that are kept of each tree, including the current one.
+pub const SPECS_KEPT: usize = 10;
+
+/// A spec that was applied.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptSpec {
+    /// Counts the specs of one tree from 1.
+    pub number: u64,
+    /// The wall-clock time at which it was applied. It is `None` if older rules applied it.
+    pub applied: Option<u64>,
+    /// The spec, with the pool sizes that it had last.
+    pub spec: Arc<TreeSpec>,
+    /// The spec that a revert restores: the last one before it that was complete.
+    pub previous: Option<u64>,
+    /// Whether the tree has this spec now.
+    pub is_current: bool,
+    /// Whether all its rolling updates have finished at some time.
+    pub is_complete: bool,
+    /// Why the tree has returned to this spec by itself. The next apply or revert clears it.
+    pub restored_because: Option<String>,
+}
+
+impl Cluster {
+    /// Every spec that a tree has or can return to.
+    pub fn kept_specs(&self) -> impl Iterator<Item = &Arc<TreeSpec>> {
+        let former = self.spec_history.values().flatten().filter(|kept| !kept.is_current);
+        self.trees.values().chain(former.map(|kept| &kept.spec))
+    }
+
+    /// The kept specs of a tree, the oldest first. A tree that older rules applied has only its current spec.
+    pub(crate) fn specs_of(&self, tree: &TreeName) -> Vec<KeptSpec> {
+        let only = |spec: &Arc<TreeSpec>| vec![KeptSpec { is_complete: true, ..KeptSpec::first(spec.clone()) }];
+        self.spec_history.get(tree).cloned().or_else(|| self.trees.get(tree).map(only)).unwrap_or_default()
+    }
+
+    pub(crate) fn current_spec(&self, tree: &TreeName) -> Option<&KeptSpec> {
+        self.spec_history.get(tree)?.iter().find(|kept| kept.is_current)
+    }
+
+    pub(crate) fn edit_current_spec(&mut self, tree: &TreeName, edit: impl FnMut(&mut KeptSpec)) {
+        self.spec_history.get_mut(tree).into_iter().flatten().filter(|kept| kept.is_current).for_each(edit);
+    }
+
+    /// Adds a spec that is about to replace the current one.
+    pub(crate) fn keep_spec(&mut self, spec: &Arc<TreeSpec>, wall: u64) {
+        let mut all = self.specs_of(&spec.name);
+        let current = all.iter().find(|kept| kept.is_current);
+        let previous = current.and_then(|kept| if kept.is_complete { Some(kept.number) } else { kept.previous });
+        let number = all.last().map_or(1, |newest| newest.number + 1);
+        if all.len() >= SPECS_KEPT {
+            // However many broken specs follow it, the last complete one stays.
+            all.remove(usize::from(Some(all[0].number) == previous));
+        }
+        all.push(KeptSpec { number, applied: Some(wall), previous, ..KeptSpec::first(spec.clone()) });
+        self.spec_history.insert(spec.name.clone(), all);
+        self.make_current(&spec.name, number);
+    }
+
+    pub(crate) fn make_current(&mut self, tree: &TreeName, number: u64) {
+        for kept in self.spec_history.get_mut(tree).into_iter().flatten() {
+            (kept.is_current, kept.restored_because) = (kept.number == number, None);
+        }
+    }
+
+    /// Marks the current spec of a tree as complete if no update of that tree is left.
+    pub(crate) fn note_completion(&mut self, tree: &TreeName) {
+        if entries_within(&self.rollouts.scopes, &Path::root(tree)).next().is_none() {
+            self.edit_current_spec(tree, |kept| kept.is_complete = true);
+        }
+    }
+}
+
+impl KeptSpec {
+    fn first(spec: Arc<TreeSpec>) -> Self {
+        Self {
+            number: 1,
+            applied: None,
+            spec,
+            previous: None,
+            is_current: true,
+            is_complete: false,
+            restored_because: None,
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! `after`: a run starts only while its dependencies are ready. See `docs/dependencies.md`.
+//!
+//! ```text
+//!   dependency is down ──► it is ready: one scout starts ──► the scout stays up: the others follow in steps
+//!                                ▲                                   │
+//!                                └────────── a child crashes ────────┘
+//! ```
+//!
+//! A waiting run is assigned to its node like any other, so it keeps its slots and its working folder. Its runner learns about
+//! it only when it has passed the gate.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pando_protocol::ids::Path;
+
+use crate::state::cluster::{Cluster, ProcessPhase, Run, Stage};
+use crate::state::gates::{GateStage, StartGate};
+use crate::state::steps::{CHILD, NEXT_STEP};
+use crate::state::subtree::upwards;
+use crate::state::transition::Transition;
+
+/// A scout must run for so long. A child without a probe is ready at once, even if it then fails to connect.
+const SCOUT_RUNS: Duration = Duration::from_secs(1);
+/// The others wait for a scout at most so long. This is more than the default time in which a child must be ready.
+const SCOUT_PATIENCE: Duration = Duration::from_secs(15);
+/// The time between two starts after the scout.
+const SPACING: Duration = Duration::from_millis(100);
+/// A longer line lets one child start for each so many that wait. 10,000 children then need half a minute.
+const LONG_LINE: usize = 50;
+
+/// Lets the runs start that may do so now that these members have changed.
+pub(crate) fn advance_gates(change: &mut Transition<'_>, changed: &BTreeSet<Path>) {
+    let mut keeper = Gatekeeper { change, available: BTreeMap::new(), to_advance: BTreeSet::new() };
+    for path in changed {
+        keeper.sort_in(path);
+        let cluster = &keeper.change.cluster;
+        let related = upwards(path).chain(cluster.dependencies(path));
+        keeper.to_advance.extend(related.filter(|at| cluster.gates.gates.contains_key(at)));
+    }
+    while let Some(at) = keeper.to_advance.pop_first() {
+        let Some(mut gate) = keeper.change.cluster.gates.set_gate(&at, None) else { continue };
+        gate.wake = keeper.advance(&at, &mut gate);
+        let gates = &mut keeper.change.cluster.gates;
+        if gate.scout.is_some() || gates.lines.contains_key(&at) {
+            gates.set_gate(&at, Some(gate));
+        }
+    }
+}
+
+/// Says why no budget pays for the crash of this run, if a dependency is the likely cause.
+pub(crate) fn excuse(cluster: &Cluster, path: &Path, run: &Run) -> Option<String> {
+    if let Some(missing) = cluster.missing_dependency(path) {
+        return Some(format!("nobody: its dependency {missing} is not ready"));
+    }
+    // Children often notice an outage before Pando does. Only the first of them pays, and then each scout that fails.
+    let Stage::Ready { at: started, .. } = run.stage else { return None };
+    let began_later = |needed: &Path| cluster.gates.gates.get(needed).is_some_and(|gate| gate.since > started);
+    let shared = cluster.dependencies(path).into_iter().find(began_later)?;
+    Some(format!("nobody: other children that depend on {shared} are restarting too"))
+}
+
+struct Gatekeeper<'t, 'c> {
+    change: &'t mut Transition<'c>,
+    /// Thousands of children may ask about the same dependency.
+    available: BTreeMap<Path, bool>,
+    to_advance: BTreeSet<Path>,
+}
+
+impl Gatekeeper<'_, '_> {
+    fn is_available(&mut self, needed: &Path) -> bool {
+        *self.available.entry(needed.clone()).or_insert_with(|| self.change.cluster.is_available(needed))
+    }
+
+    fn missing(&mut self, child: &Path) -> Option<Path> {
+        self.change.cluster.dependencies(child).into_iter().find(|needed| !self.is_available(needed))
+    }
+
+    /// Puts a child into the line in which it belongs, if any.
+    fn sort_in(&mut self, child: &Path) {
+        let (now, former) = (self.change.now(), self.change.cluster.gates.leave(child));
+        self.to_advance.extend(former.iter().map(|(_, gate)| gate.clone()));
+        let Some(run) = self.change.cluster.run(child).filter(|run| run.is_gated()) else { return };
+        let (not_before, has_crashed) = (run.since.saturating_add(run.delay), former.is_none() && !run.delay.is_zero());
+        let needs = self.change.cluster.dependencies(child);
+        let same = former.map(|(_, gate)| gate).filter(|gate| needs.contains(gate));
+        let after_delay = needs.first().filter(|_| not_before > now).cloned();
+        let Some(at) = self.missing(child).or(same).or(after_delay) else { return self.let_pass(child) };
+        let gates = &mut self.change.cluster.gates;
+        let gate = gates.gates.entry(at.clone()).or_insert_with(|| StartGate { since: now, ..StartGate::default() });
+        gate.is_proven &= !has_crashed;
+        if gate.scout.take_if(|(scout, ..)| scout == child).is_some() {
+            gate.opens = not_before.min(now + SCOUT_RUNS); // The next scout must not skip the backoff.
+        }
+        gates.join(child.clone(), not_before, at.clone());
+        self.to_advance.insert(at);
+    }
+
+    /// Lets the next children through a gate. Returns when to look again, unless only a change of a member can help.
+    fn advance(&mut self, at: &Path, gate: &mut StartGate) -> Option<Duration> {
+        let now = self.change.now();
+        if !self.is_available(at) {
+            (gate.scout, gate.is_proven) = (None, false);
+            return None;
+        }
+        let mut batch = self.change.cluster.gates.lines.get(at).map_or(0, |line| line.len() / LONG_LINE);
+        loop {
+            match scout_succeeds_at(self.change.cluster, gate) {
+                Some(then) if then > now => return Some(then),
+                ended => (gate.scout, gate.is_proven) = (None, gate.is_proven || ended.is_some()),
+            }
+            let (not_before, child) = self.change.cluster.gates.first_in_line(at)?;
+            let turn = not_before.max(gate.opens);
+            if turn > now || self.change.is_step_over() {
+                return Some(turn.max(now + NEXT_STEP));
+            }
+            self.change.work += CHILD;
+            if self.missing(&child).is_some() {
+                self.sort_in(&child);
+                continue;
+            }
+            self.let_pass(&child);
+            // A new version may be broken itself, and the old ones must not wait for it.
+            if !gate.is_proven && !self.change.cluster.rollouts.is_unproven(&child) {
+                gate.scout = self.change.cluster.run(&child).map(|run| (child.clone(), run.incarnation, now));
+            } else if batch > 1 {
+                batch -= 1;
+            } else {
+                gate.opens = now + SPACING;
+            }
+        }
+    }
+
+    fn let_pass(&mut self, child: &Path) {
+        self.change.cluster.gates.leave(child);
+        let ProcessPhase::Assigned(run) = &mut self.change.process(child).phase else { return };
+        run.gate = GateStage::Passed;
+        let (node, session) = (run.node.clone(), run.session);
+        self.change.touch(&node, session);
+    }
+}
+
+/// When the others may follow the scout. It is `None` if there is no scout, or if its run has ended.
+fn scout_succeeds_at(cluster: &Cluster, gate: &StartGate) -> Option<Duration> {
+    let (scout, incarnation, since) = gate.scout.as_ref()?;
+    let run = cluster.run(scout).filter(|run| run.incarnation == *incarnation && run.stopping.is_none())?;
+    Some(match run.stage {
+        Stage::Ready { at, .. } => at + SCOUT_RUNS,
+        Stage::Assigned | Stage::Started { .. } => *since + SCOUT_PATIENCE,
+    })
+}

@@ -1,0 +1,50 @@
+//! `when_spent = "hold"`: a member that has spent its budget stays down alone. See `docs/isolation.md`.
+
+use std::sync::Arc;
+
+use pando_protocol::cause::CauseChain;
+use pando_protocol::ids::Path;
+use pando_protocol::message::{Difference, DifferenceKind};
+
+use crate::command::EventKind;
+use crate::state::cluster::{DownReason, Member, Supervisor};
+use crate::state::queries::is_startable;
+use crate::state::transition::Transition;
+
+/// Keeps a member down as failed. Nothing at or below it may still run.
+pub(crate) fn hold_down(change: &mut Transition<'_>, path: &Path, cause: &Arc<CauseChain>) {
+    let decision = "stays down as failed; its siblings keep running".into();
+    change.conclude(path, cause, true, "its own budget, which is spent".into(), decision);
+    change.set_down(path, DownReason::Failed);
+    change.event(EventKind::ChildFailed, Some(path), None, format!("{path} has failed and stays down: {cause}"));
+}
+
+/// Gives a failed member another try. Returns whether it had failed.
+pub(crate) fn retry_failed(change: &mut Transition<'_>, path: &Path) -> bool {
+    let has_failed = change.cluster.member(path).is_some_and(Member::has_failed_alone);
+    if has_failed {
+        change.forgive(path);
+        change.set_down(path, DownReason::Supervisor);
+        start_if_wanted(change, path);
+    }
+    has_failed
+}
+
+/// Starts the failed members below a supervisor that runs.
+pub(crate) fn retry_failed_below(change: &mut Transition<'_>, top: &Path) -> Vec<Difference> {
+    let mut started = change.cluster.walk(top);
+    started.retain(|path| retry_failed(change, path));
+    if !started.is_empty() {
+        let text = format!("the failed children of {top} were started by an operator");
+        change.event(EventKind::MemberStarted, Some(top), None, text);
+    }
+    started.into_iter().map(|path| Difference::new(path, DifferenceKind::Started)).collect()
+}
+
+/// Starts a member if it waits only for its supervisor, and that supervisor is up.
+pub(super) fn start_if_wanted(change: &mut Transition<'_>, path: &Path) {
+    let parent = path.parent().and_then(|parent| change.cluster.supervisor(&parent));
+    if parent.is_some_and(Supervisor::is_up) && is_startable(change.cluster, path) {
+        change.start_in_turn(path);
+    }
+}

@@ -1,0 +1,39 @@
+//! Returns a tree to one of its kept specs.
+
+use pando_protocol::ids::{Path, TreeName};
+use pando_protocol::mail::Leftover;
+use pando_protocol::message::Difference;
+use pando_protocol::rejection::Rejection;
+
+use crate::state::cluster::Cluster;
+use crate::state::spec_history::{KeptSpec, SPECS_KEPT};
+use crate::state::transition::Transition;
+use crate::tree::specs::SpecOrigin;
+
+/// Applies the spec with the number `to`, or the previous one.
+pub(crate) fn revert(
+    change: &mut Transition<'_>,
+    tree: &TreeName,
+    to: Option<u64>,
+    leftover: Leftover,
+) -> Result<Vec<Difference>, Rejection> {
+    let KeptSpec { number, spec, .. } = spec_to_restore(change.cluster, tree, to)?;
+    change.apply_spec(spec.as_ref().clone(), leftover, SpecOrigin::Revert(number))
+}
+
+/// The spec that a revert would apply.
+///
+/// # Errors
+/// There is no such tree or spec.
+pub fn spec_to_restore(cluster: &Cluster, tree: &TreeName, to: Option<u64>) -> Result<KeptSpec, Rejection> {
+    let all = cluster.specs_of(tree);
+    let current = all.iter().find(|kept| kept.is_current).ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?;
+    let why = match to.or(current.previous) {
+        Some(number) if let Some(kept) = all.iter().find(|kept| kept.number == number) => return Ok(kept.clone()),
+        Some(number) => {
+            format!("has no spec {number}: Pando keeps {SPECS_KEPT} specs, and `pando revert {tree} --list` shows them")
+        }
+        None => "has no earlier spec to return to: apply a corrected spec instead".into(),
+    };
+    Err(Rejection::WrongState { path: Path::root(tree), why })
+}

@@ -1,0 +1,205 @@
+//! Decides which processes a new spec replaces in turn, and what becomes of the updates that are under way.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use pando_protocol::ids::{ChildId, Path};
+use pando_protocol::message::{Difference, DifferenceKind};
+use pando_protocol::spec::{ChildSpec, OnDisconnect, ProcessSpec, SupervisorSpec, TreeSpec, UpdatePolicy, Work};
+
+use crate::state::cluster::{Cluster, DownReason};
+use crate::state::policies::nearest_policy;
+use crate::state::queries::goes_on;
+use crate::state::rollouts::{Replacement, ReplacementStage, Rollout};
+use crate::state::subtree::{entries_within, upwards};
+use crate::tree::diff::{affects_placement, own_keys};
+use crate::tree::specs::SpecOrigin;
+
+/// After so many crashes in a row, an old version is not worth keeping until its turn.
+const CRASH_LOOP: u32 = 3;
+
+/// The rolling updates of one tree after a new spec.
+#[derive(Default)]
+pub(crate) struct RolloutPlan {
+    pub scopes: BTreeMap<Path, Rollout>,
+    pub processes: BTreeMap<Path, Replacement>,
+    /// The old spec of each process that waits for its turn.
+    pub kept_back: BTreeMap<Path, Arc<ProcessSpec>>,
+    /// The scopes that begin, get new work or try again.
+    pub started: BTreeSet<Path>,
+}
+
+/// Plans the updates for a spec. Marks the differences that happen in turn, and drops those that are queued already.
+pub(crate) fn plan_rollouts(
+    cluster: &Cluster,
+    spec: &TreeSpec,
+    origin: SpecOrigin,
+    differences: &mut Vec<Difference>,
+) -> RolloutPlan {
+    let policies = paces(cluster, spec, origin);
+    if policies.is_empty() {
+        return RolloutPlan::default();
+    }
+    let children = spec.children();
+    let mut planner = RolloutPlanner {
+        cluster,
+        origin,
+        differences: differences.iter_mut().map(|one| (one.path.clone(), one)).collect(),
+        queued: BTreeSet::new(),
+        binding: binding_supervisors(spec, &children),
+        plan: RolloutPlan::default(),
+    };
+    for (path, child) in &children {
+        if let Some((scope, policy)) = nearest_policy(&policies, path) {
+            planner.add_child(path, child, scope, *policy);
+        }
+    }
+    let RolloutPlanner { mut plan, queued, .. } = planner;
+    differences.retain(|one| !queued.contains(&one.path));
+    for (scope, rollout) in &plan.scopes {
+        let was_halted = cluster.rollouts.scopes.get(scope).is_some_and(|former| former.halted.is_some());
+        if was_halted && rollout.halted.is_none() && plan.started.insert(scope.clone()) {
+            differences.push(Difference {
+                keys: vec!["update".into()],
+                ..Difference::new(scope.clone(), DifferenceKind::Started)
+            });
+        }
+    }
+    plan
+}
+
+/// The update policies that apply. A new tree has none, because it has nothing to replace.
+fn paces(cluster: &Cluster, spec: &TreeSpec, origin: SpecOrigin) -> BTreeMap<Path, UpdatePolicy> {
+    let Some(current) = cluster.trees.get(&spec.name) else { return BTreeMap::new() };
+    let (mut policies, root) = (spec.policies.update.clone(), Path::root(&spec.name));
+    if origin != SpecOrigin::Apply {
+        policies.extend(current.policies.update.clone());
+        policies
+            .extend(entries_within(&cluster.rollouts.scopes, &root).map(|(at, rollout)| (at.clone(), rollout.policy)));
+    }
+    policies
+}
+
+/// The supervisors whose children restart together or stay together.
+fn binding_supervisors(spec: &TreeSpec, children: &[(Path, &ChildSpec)]) -> BTreeSet<Path> {
+    let binds = |spec: &SupervisorSpec| spec.colocate || spec.strategy.is_group();
+    let below = children.iter().filter(|(_, child)| matches!(&child.work, Work::Supervisor(spec) if binds(spec)));
+    below.map(|(path, _)| path.clone()).chain(binds(&spec.root).then(|| Path::root(&spec.name))).collect()
+}
+
+struct RolloutPlanner<'a> {
+    cluster: &'a Cluster,
+    origin: SpecOrigin,
+    differences: BTreeMap<Path, &'a mut Difference>,
+    /// The processes that already wait for exactly this change.
+    queued: BTreeSet<Path>,
+    binding: BTreeSet<Path>,
+    plan: RolloutPlan,
+}
+
+impl RolloutPlanner<'_> {
+    fn add_child(&mut self, at: &Path, child: &ChildSpec, scope: &Path, policy: UpdatePolicy) {
+        let cluster = self.cluster;
+        let (paths, new) = match &child.work {
+            Work::Process(spec) => (vec![at.clone()], spec),
+            Work::Pool(pool) => {
+                ((0..pool.count).map(|index| at.child(&ChildId::index(index))).collect(), &pool.process)
+            }
+            Work::Supervisor(_) => return,
+        };
+        let is_same = cluster.wanted_spec(at) == Some(new);
+        let covered = || entries_within(&cluster.rollouts.processes, at).map(|(path, _)| path);
+        let is_rolling = !is_same || covered().next().is_some();
+        // A pool that only grows during an update gets workers of the version that is known to work.
+        let proven = covered()
+            .find(|path| is_same && !cluster.rollouts.is_unproven(path))
+            .and_then(|path| cluster.process(path));
+        let on_trial = ReplacementStage::OnTrial { deadline: cluster.head.now + policy.within, passes: None };
+        for path in paths {
+            let former = cluster.rollouts.stage(&path);
+            let is_queued = is_same && matches!(former, Some(ReplacementStage::Outdated { .. }));
+            let difference = self
+                .differences
+                .remove(&path)
+                .filter(|one| is_queued || one.what != DifferenceKind::Changed || affects_placement(&one.keys));
+            let stage = match difference {
+                Some(one) if one.what == DifferenceKind::Added => match proven {
+                    Some(sibling) if self.may_keep(&path, &sibling.spec, new) => {
+                        Some(self.keep_back(&path, &sibling.spec, false))
+                    }
+                    Some(_) | None => is_rolling.then_some(on_trial),
+                },
+                Some(one) => match cluster.process(&path).filter(|old| self.may_keep(&path, &old.spec, new)) {
+                    Some(old) if is_queued || (old.spec != *new && !self.is_useless(&path)) => {
+                        one.at_once = Some(policy.at_once);
+                        if is_queued
+                            && cluster.member(&path).is_some_and(|member| own_keys(member, Some(child)).is_empty())
+                        {
+                            self.queued.insert(path.clone());
+                        }
+                        let is_reverted = !is_queued && matches!(self.origin, SpecOrigin::Revert(_));
+                        Some(self.keep_back(&path, &old.spec, is_reverted || cluster.rollouts.is_unproven(&path)))
+                    }
+                    Some(_) | None if one.what == DifferenceKind::Changed => self.carry_over(&path, on_trial),
+                    Some(_) | None => Some(on_trial),
+                },
+                None => self.carry_over(&path, on_trial),
+            };
+            let Some(mut stage) = stage else { continue };
+            if !is_same && Some(stage) != former {
+                self.plan.started.insert(scope.clone());
+            }
+            // What an operator has stopped cannot prove anything, so the update does not wait for it.
+            let is_stopped = upwards(&path).any(|at| cluster.member(&at).is_some_and(|member| member.is_held()));
+            if stage == on_trial && is_stopped && self.origin != SpecOrigin::Scale {
+                stage = ReplacementStage::Passed;
+            }
+            self.add_process(path, stage, scope, policy);
+        }
+    }
+
+    fn add_process(&mut self, path: Path, stage: ReplacementStage, scope: &Path, policy: UpdatePolicy) {
+        let former = Some(&self.cluster.rollouts).filter(|_| self.origin == SpecOrigin::Scale);
+        let is_revert = matches!(self.origin, SpecOrigin::Revert(_));
+        self.plan.scopes.entry(scope.clone()).or_insert_with(|| {
+            let same = former.and_then(|former| former.scopes.get(scope).cloned());
+            same.unwrap_or(Rollout { policy, is_revert, halted: None, wake: None })
+        });
+        let relapses = former.and_then(|former| former.processes.get(&path)).map_or(0, |known| known.relapses);
+        let order = u32::try_from(self.plan.processes.len()).unwrap_or(u32::MAX);
+        self.plan.processes.insert(path, Replacement { scope: scope.clone(), order, stage, relapses });
+    }
+
+    fn keep_back(&mut self, path: &Path, old: &Arc<ProcessSpec>, is_unproven: bool) -> ReplacementStage {
+        self.plan.kept_back.insert(path.clone(), old.clone());
+        ReplacementStage::Outdated { is_down: false, is_unproven }
+    }
+
+    /// The stage of a process that the new spec does not restart. If its update had halted, its trial begins again.
+    fn carry_over(&self, path: &Path, on_trial: ReplacementStage) -> Option<ReplacementStage> {
+        let Replacement { scope, stage, .. } = self.cluster.rollouts.processes.get(path)?;
+        let retries = self.origin != SpecOrigin::Scale && self.cluster.rollouts.scopes.get(scope)?.halted.is_some();
+        match stage {
+            ReplacementStage::Outdated { .. } => None,
+            ReplacementStage::OnTrial { .. } if retries => Some(on_trial),
+            ReplacementStage::OnTrial { .. } | ReplacementStage::Passed => Some(*stage),
+        }
+    }
+
+    /// Whether the old spec of a process is still valid in the new tree.
+    fn may_keep(&self, path: &Path, old: &ProcessSpec, new: &ProcessSpec) -> bool {
+        let is_bound = || upwards(path).any(|at| self.binding.contains(&at));
+        old.mailbox.is_some() == new.mailbox.is_some() && !(old.on_disconnect == OnDisconnect::Keep && is_bound())
+    }
+
+    /// Whether nothing is lost if a process gets the new spec at once.
+    fn is_useless(&self, path: &Path) -> bool {
+        let cluster = self.cluster;
+        let Some(member) = cluster.member(path).filter(|_| cluster.healthy_run(path).is_none()) else { return false };
+        matches!(self.origin, SpecOrigin::Revert(_))
+            || member.delays >= CRASH_LOOP
+            || member.down_reason().is_some_and(|why| why != DownReason::Supervisor)
+            || !goes_on(cluster, path)
+            || cluster.rollouts.is_unproven(path)
+    }
+}

@@ -1,0 +1,235 @@
+//! Rolling updates: changed processes get their new spec a few at a time. See `docs/rolling-updates.md`.
+//!
+//! ```text
+//!              its turn             healthy for long enough
+//!   Outdated ───────────► OnTrial ─────────────────────────► Passed
+//!                          │   ▲                               │
+//!   halt or revert ◄───────┘   └────── no longer healthy ──────┘
+//! ```
+//!
+//! An outdated process simply keeps its old spec in the state. All other rules therefore restart and move it in the old version.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use pando_protocol::cause::CauseClass;
+use pando_protocol::ids::Path;
+use pando_protocol::mail::Leftover;
+use pando_protocol::message::{Difference, DifferenceKind};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::spec::{ChildSpec, Otherwise, UpdatePolicy, Work};
+
+use crate::command::EventKind;
+use crate::state::cluster::{Cluster, DownReason, Member, Run};
+use crate::state::policies::{has_succeeded, last_class};
+use crate::state::queries::is_to_run;
+use crate::state::rollouts::{Replacement, ReplacementStage, Rollout};
+use crate::state::steps::{CHILD, NEXT_STEP};
+use crate::state::text::{human, quantity};
+use crate::state::transition::Transition;
+use crate::tree::isolation::start_if_wanted;
+use crate::tree::revert::revert;
+use crate::tree::rollout_plan::RolloutPlan;
+
+/// An update fails if one process crashes so often after it had passed. Otherwise its trials could repeat forever.
+const MAX_RELAPSES: u32 = 3;
+/// How often an update looks at what does not wake it: a dependency that is down, or a worker whose messages fail.
+const RECHECK: Duration = Duration::from_secs(1);
+
+/// Replaces the updates of a tree with those that were planned for its new spec.
+pub(crate) fn begin_rollouts(change: &mut Transition<'_>, root: &Path, plan: RolloutPlan) {
+    change.cluster.rollouts.remove_tree(root);
+    for (path, replacement) in plan.processes {
+        let is_outdated = matches!(replacement.stage, ReplacementStage::Outdated { .. });
+        if !is_outdated
+            && plan.started.contains(&replacement.scope)
+            && change.cluster.member(&path).is_some_and(has_given_up)
+        {
+            change.forgive(&path);
+            change.set_down(&path, DownReason::Supervisor);
+            start_if_wanted(change, &path);
+        }
+        change.cluster.rollouts.set_process(&path, replacement);
+        change.to_pace.insert(path);
+    }
+    for (scope, rollout) in plan.scopes {
+        if plan.started.contains(&scope) {
+            let total = quantity(change.cluster, change.cluster.rollouts.queues[&scope].total(), "process[|es]");
+            let text = format!("the update of {scope} begins: {total}, {} at a time", rollout.policy.at_once);
+            change.event(EventKind::UpdateStarted, Some(&scope), None, text);
+        }
+        change.cluster.rollouts.set_scope(&scope, Some(rollout));
+    }
+    change.cluster.note_completion(&root.tree());
+}
+
+/// Takes the next steps of the updates that these members belong to.
+pub(crate) fn advance_rollouts(change: &mut Transition<'_>, changed: &BTreeSet<Path>) {
+    let mut scopes = BTreeSet::new();
+    for path in changed {
+        let rollouts = &change.cluster.rollouts;
+        scopes.extend(rollouts.scopes.contains_key(path).then(|| path.clone()));
+        scopes.extend(rollouts.processes.get(path).map(|replacement| replacement.scope.clone()));
+        review(change, path);
+    }
+    for scope in scopes {
+        let wake = advance(change, &scope);
+        change.cluster.rollouts.set_timer(&scope, wake);
+    }
+}
+
+/// Returns when to look at the update again, unless it has finished or halted.
+fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
+    let now = change.now();
+    loop {
+        let policy = running(change.cluster, scope)?.policy;
+        let queues = change.cluster.rollouts.queues.get(scope)?;
+        let has_room = queues.on_trial.len() < policy.at_once as usize;
+        let next = queues.outdated.get_min().filter(|_| has_room).map(|(.., path)| path.clone());
+        match (queues.on_trial.get_min().cloned(), next) {
+            _ if change.is_step_over() => return Some(now + NEXT_STEP),
+            (Some((due, path)), _) if due <= now => review(change, &path),
+            // The old version may still be of use, whereas the new one could not even start.
+            (trial, Some(next)) if change.cluster.missing_dependency(&next).is_some() => {
+                return trial.into_iter().map(|(due, _)| due).chain([now + RECHECK]).min();
+            }
+            (_, Some(next)) => replace(change, &next, policy),
+            (Some((due, _)), None) => return Some(due),
+            (None, None) => {
+                change.cluster.rollouts.remove(scope);
+                change.cluster.note_completion(&scope.tree());
+                change.event(
+                    EventKind::UpdateFinished,
+                    Some(scope),
+                    None,
+                    format!("the update of {scope} has finished"),
+                );
+            }
+        }
+        change.work += CHILD;
+    }
+}
+
+fn running<'c>(cluster: &'c Cluster, scope: &Path) -> Option<&'c Rollout> {
+    cluster.rollouts.scopes.get(scope).filter(|rollout| rollout.halted.is_none())
+}
+
+/// Gives an outdated process its new spec, just as a spec without `update` would.
+fn replace(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) {
+    let before = change.cluster.clone();
+    if let (Some(member), Some(old), Some(new)) = (before.member(path), before.process(path), before.wanted_spec(path))
+    {
+        let Member { restart, backoff, significant, .. } = *member;
+        let id = path.name().parse().unwrap_or_else(|_| unreachable!("a path consists of legal names"));
+        change.put_child(path, &ChildSpec { id, restart, backoff, significant, work: Work::Process(new.clone()) });
+        if (&old.spec.place, old.spec.slots) != (&new.place, new.slots) {
+            change.refit(&mut Difference::new(path.clone(), DifferenceKind::Changed), &before);
+        }
+        change.update_stop(path, new, &before);
+        start_if_wanted(change, path);
+        change.room_changed = true;
+    }
+    let cluster = &mut *change.cluster;
+    let stage = match cluster.healthy_run(path).is_some() || !is_to_run(cluster, path) {
+        true => ReplacementStage::Passed,
+        false => ReplacementStage::OnTrial { deadline: cluster.head.now + policy.within, passes: None },
+    };
+    cluster.rollouts.set_process(path, Replacement { stage, ..cluster.rollouts.processes[path].clone() });
+}
+
+/// Brings the stage of a process up to date, and ends its update if it has failed.
+fn review(change: &mut Transition<'_>, path: &Path) {
+    let Some(mut replacement) = change.cluster.rollouts.processes.get(path).cloned() else { return };
+    let Some(rollout) = running(change.cluster, &replacement.scope).cloned() else { return };
+    let (failure, scope) = (judge(change.cluster, path, &mut replacement, rollout.policy), replacement.scope.clone());
+    change.cluster.rollouts.set_process(path, replacement);
+    if let Some(what) = failure {
+        let last = change.cluster.member(path).and_then(|member| member.last_cause()?.innermost());
+        let last = last.filter(|cause| cause.class != CauseClass::Stopped);
+        let evidence = last.map(|cause| format!(" (last run: {})", cause.message)).unwrap_or_default();
+        fail(change, &scope, rollout, format!("{path} {what}{evidence}"));
+    }
+}
+
+/// Moves a process to its next stage. Returns what went wrong if the update has to end.
+fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: UpdatePolicy) -> Option<String> {
+    let (now, healthy) = (cluster.head.now, cluster.healthy_run(path).map(|run| run.incarnation));
+    // While a process turns into a pool or back, the new process does not exist yet.
+    let member = cluster.member(path).filter(|member| !member.removed);
+    let gave_up = member.is_some_and(has_given_up);
+    match &mut replacement.stage {
+        ReplacementStage::Outdated { is_down, .. } => {
+            *is_down = healthy.is_none() && !cluster.run(path).is_some_and(Run::is_gated);
+            return None;
+        }
+        ReplacementStage::Passed if healthy.is_some() || !(gave_up || is_to_run(cluster, path)) => {}
+        ReplacementStage::Passed => {
+            let has_ended = cluster.run(path).is_none_or(|run| run.since == now);
+            let has_crashed =
+                !matches!(member.and_then(last_class), None | Some(CauseClass::Stopped | CauseClass::NodeLost));
+            replacement.relapses += u32::from(has_ended && has_crashed);
+            replacement.stage = ReplacementStage::OnTrial { deadline: now + policy.within, passes: None };
+        }
+        ReplacementStage::OnTrial { deadline, passes } => {
+            let known = passes.filter(|(run, _)| Some(*run) == healthy);
+            *passes = known.or(healthy.map(|run| (run, now + policy.healthy_for)));
+            if let Some((_, at)) = passes.as_mut().filter(|(_, at)| *at <= now && fails_its_messages(cluster, path)) {
+                *at = now + RECHECK;
+            }
+            let has_finished = !gave_up && member.and_then(Member::down_reason) == Some(DownReason::Finished);
+            if has_finished || passes.is_some_and(|(_, at)| at <= now) {
+                replacement.stage = ReplacementStage::Passed;
+            } else if *deadline <= now {
+                return Some(format!(
+                    "was not healthy for {} within {}",
+                    human(policy.healthy_for),
+                    human(policy.within)
+                ));
+            }
+        }
+    }
+    if replacement.relapses >= MAX_RELAPSES {
+        return Some(format!("has crashed {MAX_RELAPSES} times after it had been healthy"));
+    }
+    gave_up.then(|| "has failed".into())
+}
+
+/// Whether a process has ended badly and will not start again by itself.
+fn has_given_up(member: &Member) -> bool {
+    match member.down_reason() {
+        Some(DownReason::Failed | DownReason::Rule) => true,
+        Some(DownReason::Finished) => !has_succeeded(member),
+        Some(DownReason::Held | DownReason::Supervisor) | None => false,
+    }
+}
+
+fn fails_its_messages(cluster: &Cluster, worker: &Path) -> bool {
+    cluster
+        .mailbox_of(worker)
+        .and_then(|at| cluster.mailbox(&at))
+        .is_some_and(|mailbox| mailbox.failing.contains(worker))
+}
+
+/// Halts an update, and reverts its tree if the policy says so.
+fn fail(change: &mut Transition<'_>, scope: &Path, rollout: Rollout, why: String) {
+    let halted = |why| Some(Rollout { halted: Some(why), wake: None, ..rollout });
+    change.cluster.rollouts.set_scope(scope, halted(why.clone()));
+    change.event(EventKind::UpdateHalted, Some(scope), None, format!("the update of {scope} has halted: {why}"));
+    let tree = scope.tree();
+    let is_new = !rollout.is_revert && change.cluster.current_spec(&tree).is_some_and(|kept| !kept.is_complete);
+    if rollout.policy.otherwise == Otherwise::Halt || !is_new {
+        return;
+    }
+    change.room_changed = true;
+    match revert(change, &tree, None, Leftover::Refuse) {
+        Ok(_) => change.cluster.edit_current_spec(&tree, |kept| kept.restored_because = Some(why.clone())),
+        Err(refusal) => {
+            // The text of a refusal may change between builds, so only texts of the rules go into the state.
+            let reason = match refusal {
+                Rejection::WrongState { path, why } => format!(": {path} {why}"),
+                _ => String::new(),
+            };
+            change.cluster.rollouts.set_scope(scope, halted(format!("{why}, and the revert was refused{reason}")));
+        }
+    }
+}

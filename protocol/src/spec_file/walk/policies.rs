@@ -1,0 +1,42 @@
+//! The values of the keys `update`, `after` and `when_spent`.
+
+use std::collections::BTreeSet;
+
+use super::super::document::{Element, ElementValue};
+use super::super::keys::{self, MemberKeys};
+use super::super::values::SpecReader;
+use crate::ids::Path;
+use crate::spec::UpdatePolicy;
+
+impl SpecReader<'_> {
+    pub fn update(&mut self, element: &Element) -> Option<UpdatePolicy> {
+        let expected = "a table such as { at_once = 1, healthy_for = \"10s\" }, or {} for the defaults";
+        self.subtable(element, "update", keys::UPDATE, expected).map(|(policy, _)| policy)
+    }
+
+    pub fn dependencies(&mut self, element: &Element) -> Option<BTreeSet<Path>> {
+        let items = match element.value {
+            ElementValue::Text(_) => std::slice::from_ref(element),
+            _ => self.array(element, "an array of paths such as [\"/db/postgres\"]")?,
+        };
+        Some(items.iter().filter_map(|item| self.dependency(item)).collect())
+    }
+
+    /// A single name means a sibling. The first slash of a path is optional, as on the command line.
+    fn dependency(&mut self, element: &Element) -> Option<Path> {
+        let text = self.text(element, "a path such as \"/db/postgres\", or the id of a sibling")?;
+        let path = match self.at.parent().filter(|_| !text.contains('/')) {
+            Some(parent) => text.parse().map(|id| parent.child(&id)),
+            None => format!("/{}", text.trim_matches('/')).parse::<Path>(),
+        };
+        path.map_err(|error| self.refuse(&element.span, error.to_string())).ok()
+    }
+
+    /// Adds the policies of the current member to those of the tree.
+    pub fn collect_policies(&mut self, member: &MemberKeys) {
+        let at = || self.at.clone();
+        self.policies.update.extend(member.update.map(|policy| (at(), policy)));
+        self.policies.after.extend((!member.after.is_empty()).then(|| (at(), member.after.clone())));
+        self.policies.when_spent.extend(member.when_spent.map(|policy| (at(), policy)));
+    }
+}

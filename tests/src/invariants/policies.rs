@@ -1,0 +1,101 @@
+//! What must hold of rolling updates, dependencies and isolated children.
+
+use pando_protocol::ids::Path;
+use pando_supervision::cluster::{Cluster, Run};
+use pando_supervision::state::gates::GateStage;
+use pando_supervision::state::rollouts::ReplacementStage;
+use pando_supervision::state::spec_history::SPECS_KEPT;
+
+use super::{Broken, processes};
+
+fn is_outdated(cluster: &Cluster, path: &Path) -> bool {
+    matches!(cluster.rollouts.stage(path), Some(ReplacementStage::Outdated { .. }))
+}
+
+pub(super) fn updates_and_gates_lose_nothing(cluster: &Cluster) -> Result<(), Broken> {
+    for (path, member, process) in processes(cluster) {
+        let is_old = !member.removed && cluster.wanted_spec(path) != Some(&process.spec);
+        if is_old != is_outdated(cluster, path) {
+            return Err(format!(
+                "{path} has an old spec: {is_old}, and its stage is {:?}",
+                cluster.rollouts.stage(path)
+            ));
+        }
+        if cluster.run(path).is_some_and(Run::is_gated) && !cluster.gates.waiting.contains_key(path) {
+            return Err(format!("{path} is gated and stands in no line"));
+        }
+    }
+    for (path, (_, at)) in &cluster.gates.waiting {
+        let goes_on = cluster.gates.gates.get(at).is_some_and(|gate| gate.wake.is_some());
+        if !cluster.run(path).is_some_and(Run::is_gated) || (!goes_on && cluster.missing_dependency(path).is_none()) {
+            return Err(format!("{path} waits for {at} without a reason"));
+        }
+    }
+    if let Some((scope, _)) = cluster.rollouts.scopes.iter().find(|(_, one)| one.halted.is_some() == one.wake.is_some())
+    {
+        return Err(format!("the update of {scope} must either have halted or have a timer"));
+    }
+    for (tree, all) in &cluster.spec_history {
+        let current = all.iter().filter(|kept| kept.is_current).map(|kept| &kept.spec);
+        if all.len() > SPECS_KEPT || !current.eq(cluster.trees.get(tree)) {
+            return Err(format!("the {} kept specs of {tree} do not match that tree", all.len()));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
+    let has_new_spec =
+        after.events.range(before.head.next_event..).any(|(_, event)| event.kind.as_str() == "tree_applied");
+    for (path, new) in after.rollouts.processes.iter().filter(|_| !has_new_spec) {
+        let (Some(old), Some(rollout)) = (before.rollouts.stage(path), before.rollouts.scopes.get(&new.scope)) else {
+            return Err(format!("{path} joins an update without a new spec"));
+        };
+        if rollout.halted.is_some() && old != new.stage {
+            return Err(format!("{path} goes from {old:?} to {:?} in a halted update", new.stage));
+        }
+        // A process that had passed may have to move for this one, and is then on trial again.
+        let on_trial = after.rollouts.processes.iter().filter(|(other, one)| {
+            let had_passed = !is_outdated(before, other)
+                && before.healthy_run(other).is_some()
+                && after.healthy_run(other).is_none();
+            one.scope == new.scope && matches!(one.stage, ReplacementStage::OnTrial { .. }) && !had_passed
+        });
+        if is_outdated(before, path) && !is_outdated(after, path) && on_trial.count() > rollout.policy.at_once as usize
+        {
+            return Err(format!("{path} is replaced while {} others are on trial", rollout.policy.at_once));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn an_isolated_process_spends_no_shared_budget(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
+    for (path, ..) in processes(before).filter(|(path, ..)| before.is_isolated(path)) {
+        let crashes = |cluster: &Cluster| {
+            let parent = path.parent().and_then(|parent| cluster.supervisor(&parent));
+            parent.map_or(0, |parent| parent.window.crashes.iter().filter(|crash| crash.child == *path).count())
+        };
+        if crashes(after) > crashes(before) {
+            return Err(format!("the supervisor of {path} pays for it"));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn a_run_starts_only_while_its_dependencies_are_ready(
+    before: &Cluster,
+    after: &Cluster,
+) -> Result<(), Broken> {
+    for (path, ..) in processes(after) {
+        let free = |cluster: &Cluster| {
+            cluster.run(path).filter(|run| run.gate != GateStage::Waiting).map(|run| run.incarnation)
+        };
+        if free(after).is_some()
+            && free(after) != free(before)
+            && let Some(missing) = after.missing_dependency(path)
+        {
+            return Err(format!("{path} may start while {missing} is not ready"));
+        }
+    }
+    Ok(())
+}

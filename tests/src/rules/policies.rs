@@ -1,0 +1,155 @@
+//! Random sequences whose trees have `update`, `after` and `when_spent`, and are scaled and reverted.
+
+use std::sync::Arc;
+
+use pando_protocol::ids::Path;
+use pando_protocol::mail::Leftover;
+use pando_protocol::message::Change;
+use pando_protocol::spec::{Otherwise, Pool, SupervisorSpec, TreePolicies, TreeSpec, UpdatePolicy, WhenSpent, Work};
+use pando_supervision::{Cluster, Command, RULES};
+
+use super::dice::Dice;
+use super::generator::{Generator, story};
+use super::healing::heal;
+use super::replay::restore;
+use super::sim::Sim;
+use super::specs::{budget, ms};
+use super::trees::vary;
+
+/// Runs one sequence of at least `commands` commands. Then it heals the cluster and lets every update finish.
+///
+/// # Errors
+/// What does not hold, with the evidence.
+pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
+    let mut generator = Generator::new(seed);
+    generator.rewrite = with_policies;
+    match play(&mut generator, Dice::new(!seed), commands).and_then(|()| finish(&mut generator.sim)) {
+        Ok(()) => Ok(generator.sim),
+        Err(broken) => Err(format!("{broken}\n\n{}", story(&generator.sim))),
+    }
+}
+
+fn play(generator: &mut Generator, mut dice: Dice, commands: usize) -> Result<(), String> {
+    generator.sim.step(Command::RaiseRules(RULES))?;
+    for node in generator.sim.runners.clone().keys() {
+        generator.sim.join(node, Vec::new())?;
+    }
+    while generator.sim.log.len() < commands {
+        generator.act()?;
+        let sim = &mut generator.sim;
+        match dice.below(40) {
+            // Without calm moments, hardly any update would get past its first process.
+            0..3 => sim.advance_to(sim.now + ms(300))?,
+            3 => {
+                let restored = restore(&sim.cluster)?;
+                if std::mem::replace(&mut sim.cluster, restored) != sim.cluster {
+                    return Err("a snapshot changes the state".into());
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// A child may rightly wait forever for a stopped dependency, so the dependencies are removed first.
+fn finish(sim: &mut Sim) -> Result<(), String> {
+    for _ in 0..2 {
+        for tree in sim.cluster.trees.clone().values() {
+            let mut spec = tree.as_ref().clone();
+            spec.policies.after.clear();
+            spec.policies.update.values_mut().for_each(|policy| policy.otherwise = Otherwise::Halt);
+            let write = sim.write(1, Change::Apply(spec));
+            sim.step(Command::Write(write))?;
+        }
+        let has_dependencies = sim.cluster.kept_specs().any(|spec| !spec.policies.after.is_empty());
+        match heal(sim, None) {
+            // Before the first healing, a spec can be refused because no node is up.
+            Err(broken)
+                if has_dependencies && broken.contains("its dependency") && broken.starts_with("after healing") => {}
+            healed => return healed,
+        }
+    }
+    Err("children still wait for dependencies that were removed".into())
+}
+
+fn with_policies(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
+    let trees: Vec<&Arc<TreeSpec>> = cluster.trees.values().collect();
+    let is_pool = |path: &&Path| cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool);
+    let pools: Vec<&Path> = cluster.members.keys().filter(is_pool).collect();
+    let mut spec = match (dice.below(12), dice.pick(&trees), change) {
+        (0, Some(tree), _) => {
+            let to = dice.once_in(3).then(|| dice.below(6) as u64);
+            return Change::Revert { tree: tree.name.clone(), to, leftover: Leftover::Refuse };
+        }
+        (1, ..) if let Some(pool) = dice.pick(&pools) => {
+            return Change::Scale { pool: (*pool).clone(), count: [1, 2, 4][dice.below(3)] };
+        }
+        (2, Some(tree), _) => return Change::Apply(tree.as_ref().clone()),
+        (3..6, Some(tree), _) => {
+            let mut spec = tree.as_ref().clone();
+            new_version(dice, &mut spec.root, false);
+            return Change::Apply(spec);
+        }
+        (_, _, Change::Apply(mut spec)) => match cluster.trees.get(&spec.name) {
+            Some(current) => vary(dice, &TreeSpec::new(spec.name, current.root.clone())),
+            None => {
+                spec.root.children.truncate(6);
+                new_version(dice, &mut spec.root, true);
+                spec
+            }
+        },
+        (_, _, other) => return other,
+    };
+    draw_policies(dice, cluster, &mut spec);
+    Change::Apply(spec)
+}
+
+/// Changes the commands of most processes. With `makes_pools`, some of them become pools.
+fn new_version(dice: &mut Dice, spec: &mut SupervisorSpec, makes_pools: bool) {
+    for child in &mut spec.children {
+        match &mut child.work {
+            Work::Supervisor(below) => {
+                below.children.truncate(6);
+                new_version(dice, below, makes_pools);
+            }
+            Work::Process(process) if makes_pools && !child.significant && dice.once_in(3) => {
+                child.work = Work::Pool(Pool { count: 3, intensity: budget(1, 10), process: process.clone() });
+            }
+            Work::Process(process) | Work::Pool(Pool { process, .. }) => {
+                Arc::make_mut(process).command.program = format!("v{}", dice.below(3));
+            }
+        }
+    }
+}
+
+fn draw_policies(dice: &mut Dice, cluster: &Cluster, spec: &mut TreeSpec) {
+    let own: Vec<Path> = spec.children().into_iter().map(|(path, _)| path).chain([Path::root(&spec.name)]).collect();
+    let all: Vec<&Path> = own.iter().chain(cluster.members.keys()).collect();
+    for (path, key) in own.iter().flat_map(|path| [0, 1, 2].map(|key| (path, key))) {
+        let valid = spec.policies.clone();
+        let TreePolicies { update, after, when_spent } = &mut spec.policies;
+        match key {
+            0 if dice.once_in(5) != (path.depth() == 1) => {
+                let policy = UpdatePolicy {
+                    at_once: [1, 1, 2][dice.below(3)],
+                    healthy_for: ms([0, 50, 200][dice.below(3)]),
+                    within: ms([1_000, 5_000][dice.below(2)]),
+                    otherwise: [Otherwise::Halt, Otherwise::Revert][dice.below(2)],
+                };
+                update.insert(path.clone(), policy);
+            }
+            1 if dice.once_in(3) => {
+                let needs = (0..=dice.below(2)).filter_map(|_| dice.pick(&all).copied().cloned());
+                after.insert(path.clone(), needs.collect());
+            }
+            2 if dice.once_in(3) => {
+                when_spent.insert(path.clone(), if dice.once_in(4) { WhenSpent::Escalate } else { WhenSpent::Hold });
+            }
+            _ => continue,
+        }
+        if spec.check().is_err() {
+            spec.policies = valid;
+        }
+    }
+}

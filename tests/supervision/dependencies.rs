@@ -1,0 +1,86 @@
+//! The key `after`.
+
+use pando_protocol::message::Change;
+use pando_protocol::view::State;
+use pando_supervision::EndProof;
+use pando_tests::rules::specs::{ms, written};
+use pando_tests::rules::world::World;
+
+/// A database, and twenty workers of another tree that need it.
+fn twenty_clients() -> (World, Vec<String>) {
+    let mut world = World::new(&["n1", "n2"]);
+    world.apply(&written("name = 'db'", &[("pg", "")]));
+    world.apply(&written("name = 't'", &[("w", "count = 20\nafter = ['/db/pg']")]));
+    world.advance(ms(1_000));
+    (world, (0..20).map(|index| format!("/t/w/{index}")).collect())
+}
+
+fn ready_after(world: &mut World, millis: u64) -> u32 {
+    world.advance(ms(millis));
+    world.row("/t").alive
+}
+
+#[test]
+fn children_wait_for_free_and_return_to_their_nodes_one_after_the_other() {
+    let (mut world, workers) = twenty_clients();
+    let nodes = |world: &World| workers.iter().map(|worker| world.node_of(worker)).collect::<Vec<_>>();
+    let before = nodes(&world);
+    world.stop("/db/pg");
+    assert_eq!(ready_after(&mut world, 0), 20, "running children are left alone");
+    workers.iter().for_each(|worker| world.crash(worker, 1));
+    assert_eq!((ready_after(&mut world, 60_000), world.sim.next_time()), (0, None));
+    assert_eq!(world.row("/t/w/7").waiting.unwrap(), "its dependency /db/pg is not ready");
+    assert!(workers.iter().all(|worker| !world.last(worker).charged));
+    world.start("/db/pg");
+    assert_eq!([999, 1, 1_000, 800].map(|time| ready_after(&mut world, time)), [1, 2, 12, 20]);
+    assert_eq!((nodes(&world), world.sim.next_time()), (before, None));
+}
+
+#[test]
+fn if_the_dependency_only_looks_ready_one_child_at_a_time_tries_it_and_pays() {
+    let (mut world, workers) = twenty_clients();
+    workers.iter().for_each(|worker| world.crash(worker, 1));
+    for tries in 1..=3 {
+        assert_eq!((ready_after(&mut world, 500), world.row("/t/w").restart_rate), (1, tries));
+        let scout = workers.iter().find(|worker| world.is_ready(worker)).unwrap();
+        world.crash(scout, 1);
+    }
+    assert_eq!(ready_after(&mut world, 4_000), 20);
+}
+
+#[test]
+fn a_child_needs_its_own_dependencies_and_those_of_its_supervisors() {
+    let mut world = World::new(&["n1"]);
+    world.apply(&written("name = 't'\nafter = ['/a']", &[("x", "after = ['b/pool']")]));
+    world.apply(&written("name = 'a'", &[("job", "restart = 'transient'")]));
+    assert_eq!(world.row("/t/x").waiting.unwrap(), "its dependency /b/pool does not exist");
+    world.apply(&written("name = 'b'", &[("pool", "count = 2")]));
+    world.crash("/a/job", 0);
+    world.stop("/b/pool/0");
+    world.restart("/t/x");
+    assert!(world.is_ready("/t/x"), "a finished job and one worker of a pool are enough");
+    world.stop("/b/pool/1");
+    world.restart("/t/x");
+    assert_eq!(world.row("/t/x").state, State::Waiting);
+    world.apply(&written("name = 't'", &[("x", "")]));
+    assert!(world.is_ready("/t/x"));
+}
+
+#[test]
+fn a_waiting_child_has_never_run_so_it_survives_the_loss_of_its_node() {
+    for keys in ["restart = 'temporary'", "on_disconnect = 'keep'"] {
+        let mut world = World::new(&["n1"]);
+        world.apply(&written("name = 't'", &[("other", ""), ("x", &format!("after = '/db'\n{keys}"))]));
+        world.join("n2", 10, &[]);
+        world.sim.lose(&"n1".parse().unwrap(), EndProof::Lease).unwrap();
+        world.apply(&written("name = 'db'", &[("pg", "")]));
+        assert!(world.is_ready("/t/x"), "{keys}");
+    }
+}
+
+#[test]
+fn a_cycle_through_another_tree_is_refused() {
+    let (mut world, _) = twenty_clients();
+    let refusal = world.change(Change::Apply(written("name = 'db'", &[("pg", "after = '/t/w/3'")]))).unwrap_err();
+    assert!(refusal.to_string().contains("/db/pg → /t/w/3 → /t/w → /db/pg"), "{refusal}");
+}

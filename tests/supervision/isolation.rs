@@ -1,0 +1,56 @@
+//! `when_spent = "hold"`.
+
+use pando_protocol::spec::TreeSpec;
+use pando_protocol::view::{State, Verdict};
+use pando_supervision::report;
+use pando_tests::rules::specs::{ms, path, written};
+use pando_tests::rules::world::World;
+
+fn site(version: &str) -> TreeSpec {
+    let cwd = format!("cwd = '{version}'");
+    let members = format!("[{{ id = 'x', command = ['x'], {cwd} }}, {{ id = 'y', command = ['y'] }}]");
+    let group = format!("[[children]]\nid = 'g'\nstrategy = 'one_for_all'\nchildren = {members}");
+    let children = [("a", &*cwd), ("p", &format!("count = 2\n{cwd}")), ("vital", "when_spent = 'escalate'")];
+    written(&format!("name = 't'\nwhen_spent = 'hold'\n{group}"), &children)
+}
+
+fn running() -> World {
+    let mut world = World::new(&["n1"]);
+    world.apply(&site("old"));
+    world
+}
+
+#[test]
+fn a_process_a_worker_or_a_group_stays_down_alone_until_it_is_started_or_changed() {
+    let remedies: [fn(&mut World, &str); 4] =
+        [World::start, World::restart, |world, _| world.start("/t"), |world, _| _ = world.apply(&site("new"))];
+    for (crashing, failed, left) in [("/t/a", "/t/a", 5), ("/t/p/1", "/t/p/1", 5), ("/t/g/x", "/t/g", 4)] {
+        let mut world = running();
+        for remedy in remedies {
+            world.crash_times(crashing, 6);
+            world.advance(ms(100_000));
+            let root = world.row("/t");
+            assert_eq!((world.row(failed).state, root.verdict, root.alive), (State::Failed, Verdict::Short, left));
+            let stuck = report::settled(&world.sim.cluster, &path("/t")).unwrap().stuck.unwrap();
+            assert!(
+                stuck.contains("6 crashes in 10 s") && stuck.contains(&format!("`pando start {failed}`")),
+                "{stuck}"
+            );
+            remedy(&mut world, failed);
+            assert_eq!((world.row("/t").alive, world.history("/t/vital").len()), (6, 0));
+        }
+    }
+}
+
+#[test]
+fn each_child_counts_only_its_own_crashes_and_one_may_still_escalate() {
+    let mut world = running();
+    for child in ["/t/p/0", "/t/p/1", "/t/a", "/t/vital"] {
+        world.crash_times(child, 5);
+    }
+    world.advance_to_run("/t/vital");
+    assert_eq!(world.row("/t").alive, 6);
+    world.crash("/t/vital", 1);
+    world.settle();
+    assert_eq!(world.row("/t").state, State::Failed);
+}

@@ -1,0 +1,47 @@
+//! Kept specs, rolling updates and the gates of dependencies.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::ids::Incarnation;
+use pando_protocol::spec::{Otherwise, UpdatePolicy};
+use pando_supervision::parts::Part;
+use pando_supervision::state::gates::StartGate;
+use pando_supervision::state::rollouts::{Replacement, ReplacementStage, Rollout};
+use pando_supervision::state::spec_history::KeptSpec;
+
+use super::path;
+
+pub fn parts() -> Vec<Part> {
+    let (time, why) = (Duration::from_millis(1_500), || Some("it has failed".to_owned()));
+    let spec = Arc::new(super::super::trees().remove(1));
+    let rollout = |otherwise| Rollout {
+        policy: UpdatePolicy { otherwise, ..UpdatePolicy::default() },
+        is_revert: true,
+        halted: why(),
+        wake: Some(time),
+    };
+    let replacement = |stage| Replacement { scope: path(10), order: 3, stage, relapses: 1 };
+    let scout = Some((path(11), Incarnation(5), time));
+    vec![
+        Part::KeptSpec(KeptSpec {
+            number: 3,
+            applied: Some(300),
+            spec,
+            previous: Some(2),
+            is_current: true,
+            is_complete: false,
+            restored_because: why(),
+        }),
+        Part::Rollout(path(10), rollout(Otherwise::Halt)),
+        Part::Rollout(path(11), rollout(Otherwise::Revert)),
+        Part::Replacement(path(12), replacement(ReplacementStage::Outdated { is_down: true, is_unproven: false })),
+        Part::Replacement(
+            path(13),
+            replacement(ReplacementStage::OnTrial { deadline: time * 2, passes: Some((Incarnation(5), time)) }),
+        ),
+        Part::Replacement(path(14), replacement(ReplacementStage::Passed)),
+        Part::Gate(path(10), StartGate { since: time, scout, is_proven: true, opens: time * 2, wake: Some(time * 3) }),
+        Part::Gated(path(12), time, path(10)),
+    ]
+}
