@@ -13,6 +13,8 @@ mod changing;
 mod dev;
 #[path = "cli/exit_codes.rs"]
 mod exit_codes;
+#[path = "cli/health_checks.rs"]
+mod health_checks;
 #[path = "cli/logs.rs"]
 mod logs;
 #[path = "cli/mail.rs"]
@@ -31,6 +33,8 @@ mod roles;
 mod top;
 #[path = "cli/updates.rs"]
 mod updates;
+#[path = "cli/users.rs"]
+mod users;
 #[path = "cli/work.rs"]
 mod work;
 

@@ -1,5 +1,7 @@
 //! Spec files: what is read from them, and where each mistake is found.
 
+#[path = "spec_files/checks_and_limits.rs"]
+mod checks_and_limits;
 #[path = "spec_files/files.rs"]
 mod files;
 #[path = "spec_files/limits.rs"]

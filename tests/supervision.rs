@@ -30,6 +30,8 @@ mod isolation;
 mod large_groups;
 #[path = "supervision/limits.rs"]
 mod limits;
+#[path = "supervision/liveness.rs"]
+mod liveness;
 #[path = "supervision/long_lives.rs"]
 mod long_lives;
 #[path = "supervision/mail_blame.rs"]

@@ -157,6 +157,20 @@ impl Connection {
             .await
     }
 
+    /// The same as [`Self::tree`], with the memory and CPU of each child if the cluster is new enough.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn usage(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<TreeRow>>, Failure> {
+        let take = |found| if let Found::Tree(rows) = found { Some(rows) } else { None };
+        match self.read(Query::Usage(at.clone()), freshness, take).await {
+            Err(failure) if matches!(failure.rejection(), Some(Rejection::BadRequest(_))) => {
+                self.tree(at, freshness).await
+            }
+            rows => rows,
+        }
+    }
+
     /// The first row of each tree.
     ///
     /// # Errors
@@ -302,7 +316,19 @@ impl Connection {
     /// # Errors
     /// The cluster cannot be reached, or refuses.
     pub async fn kill(&self, path: Path, signal: Signal) -> Result<Killed, Failure> {
-        match self.client.call(Call::Kill { path, signal }, CALL_LIMIT).await? {
+        self.signal(Call::Kill { path, signal }).await
+    }
+
+    /// Sends a child its reload signal.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn reload(&self, path: Path) -> Result<Killed, Failure> {
+        self.signal(Call::Reload(path)).await
+    }
+
+    async fn signal(&self, call: Call) -> Result<Killed, Failure> {
+        match self.client.call(call, CALL_LIMIT).await? {
             Reply::Killed { incarnation, node, pid } => Ok(Killed { incarnation: incarnation.0, node, pid }),
             other => Err(unexpected(&other)),
         }

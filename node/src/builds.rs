@@ -28,18 +28,23 @@ pub fn own() -> &'static Build {
     declare(pando_supervision::RULES)
 }
 
+/// The build of this process with the limits that it can enforce, as its runner announces it.
+pub fn announced() -> Build {
+    Build { enforces: crate::cgroups::enforcement(), ..own().clone() }
+}
+
 /// States which version of the rules this program knows. Only the first call counts.
 pub fn declare(rules: u32) -> &'static Build {
     static OWN: OnceLock<Build> = OnceLock::new();
     OWN.get_or_init(|| {
         let id = executable_id().map(|id| format!("+{id:08x}")).unwrap_or_default();
-        Build { name: format!("{}{id}", env!("CARGO_PKG_VERSION")), rules }
+        Build { name: format!("{}{id}", env!("CARGO_PKG_VERSION")), rules, enforces: None }
     })
 }
 
 /// A build of protocol version 1 cannot introduce itself. It knows version 3 of the rules if its connections state a purpose.
 pub fn of_protocol_1(states_purpose: bool) -> Build {
-    Build { name: "0.1.0".into(), rules: if states_purpose { 3 } else { 2 } }
+    Build { name: "0.1.0".into(), rules: if states_purpose { 3 } else { 2 }, enforces: None }
 }
 
 /// The beginning of the build id that the linker wrote into the first page of the executable.

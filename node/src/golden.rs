@@ -15,11 +15,12 @@ use pando_protocol::codec;
 use pando_protocol::files::{Checksum, ChildFile};
 use pando_protocol::golden::Golden;
 use pando_protocol::ids::{Incarnation, SessionId};
+use pando_protocol::live::{LiveRun, ResourceUsage};
 use pando_protocol::logs::LogPosition;
 use pando_protocol::message::{Call, LogLine};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{self, Members, Obituary};
-use pando_protocol::spec::Signal;
+use pando_protocol::spec::{ResourceLimits, Signal};
 use pando_supervision::{Batch, Cluster, Command, Stamp, apply};
 
 use crate::directory::{self, Directory, KnownMembers};
@@ -131,6 +132,8 @@ fn words_between_nodes(golden: &mut Golden) {
     let calls = [
         PeerCall::Lead(call),
         PeerCall::Signal { path: path.clone(), signal: Signal(10) },
+        PeerCall::Reload(path.clone()),
+        PeerCall::Live { below: Some(path.clone()), with_usage: true },
         PeerCall::Logs { path, tail: 100, follow: true, options: None },
         PeerCall::Capacity,
         PeerCall::Files(PeerFileCall::Has([checksum].into())),
@@ -139,12 +142,16 @@ fn words_between_nodes(golden: &mut Golden) {
         PeerCall::Files(PeerFileCall::Download(file)),
     ];
     golden.values("PeerCall", &calls);
+    let limits = ResourceLimits { memory: Some(1), millicores: Some(2), processes: Some(3), open_files: Some(4) };
+    let usage = Some(ResourceUsage { memory_bytes: 5, cpu_ms: 6, cpu_percent: 7, limits });
+    let live = LiveRun { status: Some("busy".into()), reloading: true, stopping: false, reloads: Some(8), usage };
     let answers = [
         PeerAnswer::Led(Err(Rejection::Unknown)),
         PeerAnswer::NotLeader,
         PeerAnswer::Signalled { incarnation: Incarnation(300), pid: 4_242 },
         PeerAnswer::NotSignalled("it does not run here".into()),
         PeerAnswer::Lost,
+        PeerAnswer::Live(vec![(Incarnation(4), live)]),
         PeerAnswer::Capacity(Capacity { planned: 300, now: 200, limit: "128 MiB".into() }),
         PeerAnswer::Files(PeerFileAnswer::Has([checksum].into())),
         PeerAnswer::Files(PeerFileAnswer::Content("content".into())),

@@ -126,6 +126,7 @@ async fn metrics(State(node_state): State<Arc<HttpState>>) -> Response {
     let here = telemetry::Here {
         presence: node_state.children.presence(),
         lease: node_state.lease,
+        runs: node_state.children.board().read(None, true).await,
         room: node_state.children.room(),
         certificate_end: node_state.credentials.now().valid_until(),
         memory: node_state.memory.clone(),

@@ -12,6 +12,7 @@
 
 pub mod api;
 pub mod builds;
+pub mod cgroups;
 pub mod config;
 pub mod control;
 pub mod directory;

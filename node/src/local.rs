@@ -9,9 +9,14 @@ use pando_protocol::spec::Signal;
 
 use crate::disk::{self, DiskSpace};
 use crate::peer::PeerItem;
+use crate::runner::children::RunBoard;
 pub use crate::runner::{Presence, Signalled};
 use crate::runner::{RunnerHandle, logs};
 use crate::threads::Pool;
+
+/// Why [`LocalChildren::reload`] sends no signal.
+pub const CANNOT_RELOAD: &str =
+    "does not handle SIGHUP, so it was not signalled: set its reload_signal, or use `pando restart`";
 
 /// The children of this node. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -19,12 +24,13 @@ pub struct LocalChildren {
     node: NodeName,
     data: PathBuf,
     runner: RunnerHandle,
+    board: RunBoard,
 }
 
 impl LocalChildren {
     /// Those of `node`, with logs in the folder `data`.
-    pub fn new(node: NodeName, data: PathBuf, runner: RunnerHandle) -> Self {
-        Self { node, data, runner }
+    pub fn new(node: NodeName, data: PathBuf, runner: RunnerHandle, board: RunBoard) -> Self {
+        Self { node, data, runner, board }
     }
 
     /// The name of this node.
@@ -48,6 +54,23 @@ impl LocalChildren {
     /// Where nothing runs here at that path, or the kernel refuses.
     pub async fn signal(&self, path: Path, signal: Signal) -> io::Result<Signalled> {
         self.runner.signal(path, signal).await
+    }
+
+    /// Sends the default reload signal, unless that would kill the process or have no effect.
+    ///
+    /// # Errors
+    /// If nothing runs here at that path, or the process does not handle the signal.
+    pub async fn reload(&self, path: Path) -> io::Result<Signalled> {
+        const SIGHUP: Signal = Signal(1);
+        if self.board.lacks_handler(&path, SIGHUP) {
+            return Err(io::Error::other(CANNOT_RELOAD));
+        }
+        self.signal(path, SIGHUP).await
+    }
+
+    /// The status and the resource usage of the runs here.
+    pub fn board(&self) -> &RunBoard {
+        &self.board
     }
 
     /// The lines on this node that `request` asks for, the oldest first.

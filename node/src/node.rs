@@ -86,7 +86,12 @@ impl StartedNode {
             tasks.spawn_on(follow, &Pool::Work.handle());
         }
         let runner = RunnerParts::start(claim, sessions.clone(), &resources, &mut tasks).await?;
-        let local = LocalChildren::new(config.name.clone(), config.data.clone(), runner.handle.clone());
+        let local = LocalChildren::new(
+            config.name.clone(),
+            config.data.clone(),
+            runner.handle.clone(),
+            runner.children.board(),
+        );
         let freshness = serve_api(voter.as_ref(), sessions, &local, &resources, &mut tasks);
         if let Some(web) = web {
             serve_http(web, control.zip(freshness.clone()), local, &resources, &mut tasks);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pando_protocol::added;
 use pando_protocol::ids::{Incarnation, NodeName, Path};
+use pando_protocol::live::LiveRun;
 use pando_protocol::logs::{LogPositions, LogReadOptions};
 use pando_protocol::message::{Answer, Call, Channel, LogLine, Query};
 use pando_protocol::spec::Signal;
@@ -42,6 +43,15 @@ pub enum PeerCall {
     Capacity,
     /// Store, read or download a file.
     Files(PeerFileCall),
+    /// Send SIGHUP to what runs on you, if it handles that.
+    Reload(Path),
+    /// Say what your runs report about themselves.
+    Live {
+        /// Only the runs at and below this path.
+        below: Option<Path>,
+        /// Whether to measure their memory and CPU.
+        with_usage: bool,
+    },
 }
 
 /// The answer to a [`PeerCall`] with one answer.
@@ -66,6 +76,8 @@ pub enum PeerAnswer {
     Capacity(Capacity),
     /// The answer to [`PeerCall::Files`].
     Files(PeerFileAnswer),
+    /// The status and the resource usage of runs.
+    Live(Vec<(Incarnation, LiveRun)>),
 }
 
 /// One item of a stream between nodes.

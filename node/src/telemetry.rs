@@ -4,6 +4,7 @@ mod mail;
 mod policies;
 mod strain;
 mod suspects;
+mod usage;
 mod work;
 
 use std::fmt::Write as _;
@@ -28,6 +29,7 @@ use crate::disk::DiskSpace;
 use crate::freshness::FreshnessView;
 use crate::local::Presence;
 use crate::memory::Memory;
+use crate::runner::children::RunFigures;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct OfPath {
@@ -63,6 +65,8 @@ pub struct Here {
     pub certificate_end: SystemTime,
     /// Its memory.
     pub memory: Memory,
+    /// What its children use.
+    pub runs: Vec<RunFigures>,
 }
 
 /// The metrics of the cluster as this voter knows it, where it is one, and of this node, in the text format of OpenMetrics.
@@ -86,6 +90,7 @@ pub fn metrics<R: AsyncRuntime>(state: Option<(&Control<R>, &FreshnessView<R>)>,
         work::of_work(&mut registry, control);
     }
     of_node(&mut registry, here);
+    usage::of_runs(&mut registry, &here.runs);
     strain::of_strain(&mut registry, here);
     let mut text = String::new();
     if encode(&mut text, &registry).is_err() {
@@ -133,6 +138,8 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
         "Children of a tree that ended three times in a row at their longest delay, or fail on every message",
         looping.clone(),
     );
+    let unhealthy = Family::<OfTree, Gauge>::default();
+    registry.register("children_unhealthy", "Children of a tree that fail their liveness check", unhealthy.clone());
     for row in report::tree(cluster, None) {
         let of_tree = || OfTree { tree: row.path.tree().to_string() };
         unreachable
@@ -141,6 +148,9 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
         looping
             .get_or_create(&of_tree())
             .inc_by(i64::from(row.kind == Kind::Process && row.verdict == Verdict::Looping));
+        let is_failing =
+            row.pid.is_some() && row.alive == 0 && cluster.run(&row.path).is_some_and(|run| run.failing.is_some());
+        unhealthy.get_or_create(&of_tree()).inc_by(i64::from(is_failing));
         let path = row.path.to_string();
         if row.kind == Kind::Supervisor {
             alive.get_or_create(&OfPath { path: path.clone() }).set(i64::from(row.alive));
@@ -209,7 +219,7 @@ fn of_voter<R: AsyncRuntime>(registry: &mut Registry, panics: u64, leads: bool, 
     );
 }
 
-fn of_node(registry: &mut Registry, Here { presence, lease, room, certificate_end, memory: _ }: &Here) {
+fn of_node(registry: &mut Registry, Here { presence, lease, room, certificate_end, memory: _, runs: _ }: &Here) {
     let expires: Gauge = Gauge::default();
     let end = certificate_end.duration_since(UNIX_EPOCH).unwrap_or_default();
     expires.set(i64::try_from(end.as_secs()).unwrap_or(i64::MAX));
@@ -315,6 +325,7 @@ mod tests {
             room: None,
             certificate_end: UNIX_EPOCH,
             memory: Memory::new(None),
+            runs: Vec::new(),
         }
     }
 

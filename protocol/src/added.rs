@@ -58,8 +58,24 @@ fields! {
     85 RedirectStderr: Demand since 4, "the spec key redirect_stderr";
 
     // Health checks and notifications: 100 to 119.
+    100 ReadyNetwork: Demand since 5, "the spec keys ready.http and ready.tcp";
+    101 AliveKey: Demand since 5, "the spec key alive";
+    102 PortKey: Demand since 5, "the spec key port";
+    103 ReloadSignal: Demand since 5, "the spec key reload_signal";
+    104 RunFailing: Detail since 5, "the failing liveness check of a run";
+    105 PoolRecovering: Detail since 5, "the unhealthy workers of a pool";
+    106 RowLive: Detail since 5, "the status and resource usage of a child";
 
     // Limits, users and secrets: 120 to 139.
+    120 LimitKeys: Demand since 5, "a resource limit";
+    121 RunAsKeys: Demand since 5, "the spec keys user and group";
+    122 UmaskKey: Demand since 5, "the spec key umask";
+    123 EnvFiles: Demand since 5, "a variable from a file";
+    124 BuildEnforces: Detail since 5, "the limits that a node announces";
+    125 KnownEnforces: Detail since 5, "the limits that the leader records for a node";
+    126 NodeEnforces: Detail since 5, "the limits that a node can enforce";
+    127 RowEnforces: Detail since 5, "the limits that a node shows";
+    128 ExitLimit: Detail since 5, "the limit that a run reached";
 
     // Rolling updates, dependencies and isolation: 140 to 179.
     140 UpdateKey: Demand since 5, "the spec key update";
@@ -95,6 +111,12 @@ pub const NODE_KNOWS: Feature = Feature { since: 4, name: "recording the version
 pub const TOKENS: Feature = Feature { since: 5, name: "using tokens" };
 /// The requests that move the files of a spec.
 pub const FILES: Feature = Feature { since: 5, name: "the spec key files" };
+
+/// The part of [`NODE_KNOWS`] that says what the node can enforce.
+pub const LIMITS_KNOWN: Feature = Feature { since: 5, name: "recording the limits of a node" };
+
+/// The call behind `pando reload`.
+pub const RELOAD: Feature = Feature { since: 5, name: "reloading a child" };
 
 /// The feature that brought this kind of change. It is `None` if every version has it.
 pub fn of_change(change: &Change) -> Option<Feature> {
@@ -137,6 +159,7 @@ pub fn of_observation(observation: &Observation) -> Option<Feature> {
         | Observation::Kept { .. }
         | Observation::Stopping { .. } => return None,
         Observation::WorkerReady { .. } | Observation::Settled(_) => (2, "a report about workers"),
+        Observation::Checked { .. } => (5, "a report about a liveness check"),
     };
     Some(Feature { since, name })
 }
@@ -146,6 +169,7 @@ fn of_query(query: &Query) -> Option<Feature> {
     let (since, name) = match query {
         Query::Tokens(_) => return Some(TOKENS),
         Query::Specs(_) => (5, "listing the specs of a tree"),
+        Query::Usage(_) => (5, "showing the resource usage"),
         Query::Roots => (3, "a summary of all trees"),
         Query::Messages { .. } | Query::Message { .. } => (4, "showing waiting messages"),
         _ => return None,
@@ -159,6 +183,7 @@ pub fn beyond_protocol_1(call: &Call) -> Option<Feature> {
     let kind = match call {
         Call::Read { query, .. } => of_query(query),
         Call::Files(_) => Some(FILES),
+        Call::Reload(_) => Some(RELOAD),
         _ => call.writes().iter().filter_map(|write| of_change(&write.change)).max(),
     };
     kind.max(codec::newest_demand(call)).filter(|feature| feature.since > LAST_RULES_OF_PROTOCOL_1)

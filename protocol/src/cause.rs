@@ -37,6 +37,9 @@ pub struct Exit {
     /// For a worker: a sentence about the last of its lines that the node refused.
     #[serde(default, with = "added::RefusedLine")]
     pub refused_line: Option<String>,
+    /// The resource limit that it ran into.
+    #[serde(default, with = "added::ExitLimit")]
+    pub limit: Option<ReachedLimit>,
 }
 
 impl Exit {
@@ -51,8 +54,18 @@ impl Exit {
             left_behind: 0,
             probe_failure: None,
             refused_line: None,
+            limit: None,
         }
     }
+}
+
+/// A resource limit that a run ran into.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReachedLimit {
+    /// The kernel killed it at so many bytes.
+    Memory(u64),
+    /// The kernel refused it more processes than these.
+    Processes(u32),
 }
 
 /// What ended a run.
@@ -83,7 +96,7 @@ pub enum OutOfMemory {
     No,
     /// The kernel killed some process at about that time. Only nodes of the first release report this.
     Likely,
-    /// The kernel's log names this process as the victim.
+    /// The kernel's log or the cgroup of the run says so.
     Yes,
 }
 
@@ -96,7 +109,7 @@ pub enum CauseClass {
     Normal,
     /// Another exit code, or a signal.
     Crash,
-    /// Not ready in time.
+    /// Not ready in time, or failed its liveness check.
     Unhealthy,
     /// Could not be started.
     StartFailed,
@@ -162,6 +175,8 @@ pub enum ExitKind {
     Stopped,
     /// The node was lost.
     NodeLost,
+    /// The process failed its liveness check.
+    NotAlive,
 }
 
 impl ExitKind {
@@ -170,6 +185,7 @@ impl ExitKind {
         match exit.how {
             _ if class == CauseClass::Stopped => Self::Stopped,
             _ if exit.out_of_memory == OutOfMemory::Yes => Self::OutOfMemory,
+            ExitHow::Code(_) | ExitHow::Signal(_) if class == CauseClass::Unhealthy => Self::NotAlive,
             ExitHow::Hung(_) | ExitHow::Idle(_) => Self::Hung,
             ExitHow::Misbehaved(_) => Self::Protocol,
             _ if blames_message => Self::Message,
@@ -191,6 +207,7 @@ impl ExitKind {
             Self::OutOfMemory => "out_of_memory",
             Self::Message => "message",
             Self::NotReady => "not_ready",
+            Self::NotAlive => "not_alive",
             Self::Hung => "hung",
             Self::Protocol => "protocol",
             Self::StartFailed => "start_failed",

@@ -113,6 +113,11 @@ pub struct Path(Arc<str>);
 written_as_text!(Path);
 
 impl Path {
+    /// The index of a worker in its pool. It is `None` if the name is not a number.
+    pub fn index(&self) -> Option<u32> {
+        self.name().parse().ok()
+    }
+
     /// The root supervisor of a tree.
     pub fn root(tree: &TreeName) -> Self {
         Self(["/", tree.as_str()].concat().into())

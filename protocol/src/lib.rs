@@ -23,6 +23,7 @@ pub mod ids;
 pub mod input;
 #[cfg(feature = "json")]
 pub mod json;
+pub mod live;
 pub mod logs;
 pub mod mail;
 pub mod message;

@@ -128,6 +128,8 @@ pub enum Call {
     Writes(Vec<Write>),
     /// Moves the files of a spec; answered with [`Reply::Files`]. Role: admin.
     Files(FileCall),
+    /// Sends a child its reload signal. The answer is [`Reply::Killed`].
+    Reload(Path),
 }
 
 /// A change of who takes part in Raft.
@@ -459,6 +461,8 @@ pub enum Query {
     Tokens(Option<TokenHash>),
     /// The kept specs of a tree: [`Found::Specs`].
     Specs(TreeName),
+    /// The same as [`Self::Tree`], with the memory and CPU that each child uses.
+    Usage(Option<Path>),
 }
 
 /// The answer to a [`Call`] with one answer.

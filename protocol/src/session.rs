@@ -21,7 +21,7 @@ use crate::added;
 use crate::cause::Exit;
 use crate::ids::{Incarnation, NodeName, Path, SessionId};
 use crate::mail::{Hand, Readiness, Settlement};
-use crate::spec::{Label, ProcessSpec, Shutdown, Signal};
+use crate::spec::{Enforcement, Label, ProcessSpec, Shutdown, Signal};
 
 /// From a runner to each voter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +70,9 @@ pub struct Build {
     pub name: String,
     /// The newest version of the rules that the program knows.
     pub rules: u32,
+    /// The limits that the node can enforce.
+    #[serde(default, with = "added::BuildEnforces")]
+    pub enforces: Option<Arc<Enforcement>>,
 }
 
 /// What a node brings when it asks for a session.
@@ -177,6 +180,15 @@ pub enum Observation {
         path: Path,
         /// The run.
         incarnation: Incarnation,
+    },
+    /// A run has failed its liveness check too often, or has passed it for the first time since its start or since then.
+    Checked {
+        /// The child.
+        path: Path,
+        /// The run.
+        incarnation: Incarnation,
+        /// What the check did, as the rest of a sentence that begins with "the check". `None` if it passed.
+        failure: Option<String>,
     },
 }
 

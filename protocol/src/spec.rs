@@ -19,7 +19,9 @@ mod check;
 mod cycles;
 mod files;
 mod flat;
+mod health;
 mod label;
+mod limits;
 mod mailbox;
 mod policies;
 mod signal;
@@ -27,7 +29,9 @@ mod warnings;
 
 pub use check::SpecMistake;
 pub use cycles::find_cycle;
+pub use health::{LivenessCheck, LivenessSpec, NetworkCheck};
 pub use label::Label;
+pub use limits::{Enforcement, NodeAbilities, ResourceLimits, RunAs};
 pub use mailbox::{Attempts, MailboxSpec};
 pub use policies::{MAX_DEPENDENCIES, Otherwise, TreePolicies, UpdatePolicy, WhenSpent};
 pub use signal::Signal;
@@ -177,6 +181,27 @@ pub struct ProcessSpec {
     pub on_disconnect: OnDisconnect,
     /// What it is fed from. `None`: it is no worker.
     pub mailbox: Option<MailboxSpec>,
+    /// How it is checked once it is ready. `None`: it counts as alive while it runs.
+    #[serde(default, with = "added::AliveKey")]
+    pub alive: Option<Box<LivenessSpec>>,
+    /// The value of `$PORT`. A worker of a pool adds its index.
+    #[serde(default, with = "added::PortKey")]
+    pub port: Option<u16>,
+    /// The signal for `pando reload`. `None`: SIGHUP, but only if the process handles it.
+    #[serde(default, with = "added::ReloadSignal")]
+    pub reload_signal: Option<Signal>,
+    /// Its resource limits; `None` if it has none.
+    #[serde(default, with = "added::LimitKeys")]
+    pub limits: Option<Box<ResourceLimits>>,
+    /// Its user and group. `None`: those of the node.
+    #[serde(default, with = "added::RunAsKeys")]
+    pub run_as: Option<Box<RunAs>>,
+    /// Its umask. `None`: that of the node.
+    #[serde(default, with = "added::UmaskKey")]
+    pub umask: Option<u16>,
+    /// Environment variables, each with the file on the node that holds its value.
+    #[serde(default, with = "added::EnvFiles")]
+    pub env_files: BTreeMap<String, String>,
     /// Whether standard error goes into the pipe of standard output, which keeps their order. Default false.
     #[serde(default, with = "added::RedirectStderr")]
     pub redirect_stderr: bool,
@@ -308,6 +333,16 @@ pub enum Ready {
         /// Not ready after this long since the start: killed as unhealthy. Default 10 s.
         within: Duration,
     },
+    /// When an HTTP request or a TCP connection first succeeds.
+    Network {
+        /// The probe. It is an added field, so that this variant never reaches a program that cannot read it.
+        #[serde(default, with = "added::ReadyNetwork")]
+        check: Box<NetworkCheck>,
+        /// Not ready after this long since the start: killed as unhealthy. Default 10 s.
+        within: Duration,
+        /// Pause between two probes. Default 200 ms.
+        interval: Duration,
+    },
 }
 
 /// Where a process may and should run.
@@ -430,6 +465,13 @@ impl ProcessSpec {
             mailbox: None,
             files: Box::default(),
             max_node_losses: None,
+            alive: None,
+            port: None,
+            reload_signal: None,
+            limits: None,
+            run_as: None,
+            umask: None,
+            env_files: BTreeMap::new(),
             redirect_stderr: false,
         }
     }

@@ -5,7 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::added;
 use crate::cause::{Cause, CauseChain, CauseClass};
 use crate::ids::{Incarnation, NodeName, Path, SessionId};
+use crate::live::LiveRun;
 use crate::session::NodeRole;
+use crate::spec::Enforcement;
 
 /// What a member is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +31,7 @@ pub enum State {
     BackingOff,
     /// Assigned to a node, not started yet.
     Starting,
-    /// Started, not ready yet.
+    /// Started, but not ready yet or failing its liveness check.
     Started,
     /// Ready; for a supervisor: up.
     Running,
@@ -91,6 +93,9 @@ pub struct TreeRow {
     pub pid: Option<u32>,
     /// Milliseconds of cluster time since the run was reported started.
     pub uptime_ms: Option<u64>,
+    /// Its status and resource usage, if its node was asked and has answered.
+    #[serde(default, with = "added::RowLive")]
+    pub live: Option<Box<LiveRun>>,
     /// Charged restarts since it was added.
     pub restarts: u64,
     /// Charged restarts in the last 60 s; of a supervisor: of all below it.
@@ -264,6 +269,9 @@ pub struct NodeRow {
     pub slots: u32,
     /// Its labels, `key=value`.
     pub labels: Vec<String>,
+    /// The limits that it can enforce. It is `None` for a node of an older version.
+    #[serde(default, with = "added::RowEnforces")]
+    pub enforces: Option<Box<Enforcement>>,
     /// How often it was lost.
     pub losses: u64,
     /// Where it answers.

@@ -214,7 +214,7 @@ impl Bed {
         for node in NODES {
             bed = bed.after(bed.request(node));
             let (node, session) = (name(node), bed.session(&name(node)));
-            bed = bed.after(Command::NodeKnows { node, session, rules: pando_supervision::RULES });
+            bed = bed.after(Command::NodeKnows { node, session, enforces: None, rules: pando_supervision::RULES });
         }
         for spec in [thousand(), group(), workers()] {
             bed = bed.after(bed.write(Change::Apply(spec)));
@@ -342,6 +342,7 @@ impl Bed {
             out_of_memory: OutOfMemory::No,
             left_behind: 0,
             probe_failure: None,
+            limit: None,
             refused_line: None,
             stderr,
         };

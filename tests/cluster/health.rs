@@ -129,7 +129,9 @@ fn are_those_of_the_manual(metrics: &Answer) {
     let listed: BTreeSet<&str> = names.map(|name| name.strip_suffix("_total").unwrap_or(name)).collect();
     let kinds = metrics.body.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let told: BTreeSet<&str> = kinds.filter_map(|line| line.split(' ').next()).chain([ONLY_WITH_SUSPECTS]).collect();
-    assert_eq!(listed, told);
+    // A node has these only while it runs such a child.
+    let missing = listed.difference(&told).filter(|name| !name.starts_with("pando_child_"));
+    assert_eq!(missing.chain(told.difference(&listed)).copied().collect::<Vec<_>>(), [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,6 +168,8 @@ async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_t
         has_all_that_alerts_and_dashboard_ask_for(&metrics);
         are_those_of_the_manual(&metrics);
     }
+    let home = cluster.home("/shop/web").await;
+    sample(&cluster, &home, r#"pando_child_memory_bytes{path="/shop/web"}"#, |bytes| bytes > Some(0.0)).await;
     until(&cluster, "n4", "/readyz", 200, "ok: n4 holds session").await;
     until(&cluster, "n4", "/readyz/shop", 404, "n4 is not a voter and holds no state: ask a voter").await;
     let agent = cluster.get("n4", "/metrics").await.expect("metrics");

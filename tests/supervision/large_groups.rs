@@ -121,6 +121,7 @@ fn exits(world: &mut World, path: &Path) {
         out_of_memory: OutOfMemory::No,
         left_behind: 0,
         probe_failure: None,
+        limit: None,
         refused_line: None,
         stderr: None,
     };

@@ -31,13 +31,14 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 6] = [
+const STORIES: [(&str, Story); 7] = [
     ("trees", trees),
     ("groups", groups),
     ("losses", losses),
     ("drains", drains),
     ("mail", mail),
     ("policies", policies),
+    ("liveness", super::liveness::story),
 ];
 
 #[test]

@@ -75,6 +75,7 @@ fn pool() -> Member {
         intensity: Intensity::Limited { max_restarts: MAX_MAX_RESTARTS, within: Duration::MAX },
         auto_shutdown: AutoShutdown::Never,
         colocate: false,
+        recovery: None,
         is_pool: true,
         children: children.collect(),
         window: Window { crashes: std::iter::repeat_n(crash, MAX_MAX_RESTARTS as usize + 1).collect() },
@@ -135,6 +136,7 @@ fn node(deliveries: u32) -> Node {
         current: Some(SessionId(1)),
         sessions: BTreeMap::from([(SessionId(1), session)]),
         drained: false,
+        enforces: None,
         losses: 0,
     }
 }

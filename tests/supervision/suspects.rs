@@ -22,7 +22,7 @@ fn world(nodes: usize, child: ChildSpec, bystanders: usize) -> World {
 
 fn announce_versions(world: &mut World) {
     for (node, known) in world.sim.cluster.nodes.clone() {
-        world.command(Command::NodeKnows { node, session: known.current.unwrap(), rules: RULES });
+        world.command(Command::NodeKnows { node, session: known.current.unwrap(), enforces: None, rules: RULES });
     }
 }
 

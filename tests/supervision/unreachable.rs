@@ -261,6 +261,7 @@ fn a_lease_that_is_told_over_again_changes_nothing_and_the_last_report_ends_the_
         out_of_memory: pando_protocol::cause::OutOfMemory::No,
         left_behind: 0,
         probe_failure: None,
+        limit: None,
         refused_line: None,
         stderr: None,
     };

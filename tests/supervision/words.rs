@@ -26,6 +26,7 @@ fn exited(incarnation: Incarnation) -> Observation {
         out_of_memory: OutOfMemory::No,
         left_behind: 0,
         probe_failure: None,
+        limit: None,
         refused_line: None,
         stderr: None,
     };
@@ -166,6 +167,7 @@ fn the_largest_numbers_are_taken_like_any_other() {
         out_of_memory: OutOfMemory::Yes,
         left_behind: 0,
         probe_failure: None,
+        limit: None,
         refused_line: None,
         stderr: Some("\n".repeat(9_999)),
     };

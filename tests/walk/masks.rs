@@ -7,6 +7,9 @@ pub fn masked(text: &str) -> String {
 
 fn masked_line(line: &str) -> String {
     let words: Vec<&str> = line.split_whitespace().collect();
+    if words.starts_with(&["uses", "memory"]) {
+        return "uses memory and CPU".into();
+    }
     // A step that `pando dev` proposes: which node it names hangs on who leads.
     let proposes_node = words.starts_with(&["pando", "dev"]);
     let mut masked: Vec<String> = Vec::new();

@@ -24,7 +24,7 @@ pub fn compare(golden: &mut Golden) {
     let (node, path): (NodeName, Path) = ("n1".parse().unwrap(), "/shop/web".parse().unwrap());
     let (time, text) = (Duration::from_millis(1_500), || String::from("text"));
     let stop = Some((Signal::TERM, Shutdown::Grace(time)));
-    let build = BuildRow { node: node.clone(), build: Some(Build { name: text(), rules: 4 }) };
+    let build = BuildRow { node: node.clone(), build: Some(Build { name: text(), enforces: None, rules: 4 }) };
     let failure = StartFailure { node, path: path.clone(), children: 1, why: text(), since_ms: 2, avoided_for_ms: 3 };
     let exits = {
         use ExitKind::*;
@@ -79,7 +79,7 @@ pub fn compare(golden: &mut Golden) {
         line(182, |of: Member| of.fatal_runs, Some(Arc::new(evidence))),
         line(183, |of: Head| of.loss_watch, Arc::new(watch)),
     ];
-    golden.bytes("added", &[&lines[..], &of_policies()].concat());
+    golden.bytes("added", &[&lines[..], &of_policies(), &health_and_limits()].concat());
 }
 
 fn of_policies() -> Vec<(String, Vec<u8>)> {
@@ -95,6 +95,52 @@ fn of_policies() -> Vec<(String, Vec<u8>)> {
         line(146, |of: Settled| of.stuck, text()),
         line(147, |of: Settled| of.reverted, text()),
         line(148, |of: Explanation| of.update, text()),
+    ]
+}
+
+fn health_and_limits() -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::cause::ReachedLimit;
+    use pando_protocol::live::LiveRun;
+    use pando_protocol::spec::{
+        Command, Enforcement, LivenessCheck, LivenessSpec, NetworkCheck, NodeAbilities, ResourceLimits, RunAs,
+    };
+    use pando_protocol::view::TreeRow;
+    use pando_supervision::cluster::{FailingCheck, PoolRecovery, Supervisor};
+
+    let (time, text) = (Duration::from_millis(1_500), || String::from("text"));
+    let network = NetworkCheck::http("http://host/up").unwrap();
+    let alive = |check| {
+        line(
+            101,
+            |of: ProcessSpec| of.alive,
+            Some(Box::new(LivenessSpec { check, every: time, timeout: time * 2, failures: 4 })),
+        )
+    };
+    let limits = ResourceLimits { memory: Some(1), millicores: Some(2), processes: Some(3), open_files: Some(4) };
+    let abilities = NodeAbilities { memory: true, cpu: false, processes: true, open_files: 9, user: false };
+    let enforces = Enforcement { abilities, cgroup_problem: Some(text()) };
+    let recovery = PoolRecovery { restarting: "/t/p/0".parse().ok(), waiting: [(time, 1_u32)].into_iter().collect() };
+    vec![
+        line(24, |of: Member| of.exits, [(ExitKind::NotAlive, 1)].into()),
+        line(100, |check: Box<NetworkCheck>| check, Box::new(network.clone())),
+        alive(LivenessCheck::Exec(Command { program: text(), args: vec![text()] })),
+        alive(LivenessCheck::Network(network)),
+        alive(LivenessCheck::Notify),
+        line(102, |of: ProcessSpec| of.port, Some(8080)),
+        line(103, |of: ProcessSpec| of.reload_signal, Some(Signal(10))),
+        line(104, |of: Run| of.failing, Some(Box::new(FailingCheck { why: text(), since: time, is_stopped: true }))),
+        line(105, |of: Supervisor| of.recovery, Some(Box::new(recovery))),
+        line(106, |of: TreeRow| of.live, Some(Box::new(LiveRun { status: Some(text()), ..LiveRun::default() }))),
+        line(120, |of: ProcessSpec| of.limits, Some(Box::new(limits))),
+        line(121, |of: ProcessSpec| of.run_as, Some(Box::new(RunAs { user: Some(text()), group: Some("7".into()) }))),
+        line(122, |of: ProcessSpec| of.umask, Some(0o27)),
+        line(123, |of: ProcessSpec| of.env_files, [(text(), "/file".into())].into()),
+        line(124, |of: Build| of.enforces, Some(Arc::new(enforces.clone()))),
+        line(125, |of: Node| of.enforces, Some(Arc::new(enforces.clone()))),
+        line(126, |of: Node| of.enforces, Some(Arc::new(enforces.clone()))),
+        line(127, |of: NodeRow| of.enforces, Some(Box::new(enforces))),
+        line(128, |of: Exit| of.limit, Some(ReachedLimit::Memory(300))),
+        line(128, |of: Exit| of.limit, Some(ReachedLimit::Processes(300))),
     ]
 }
 

@@ -48,7 +48,12 @@ pub fn render(explanation: &Explanation, colour: bool) -> String {
         explanation;
     let mut text = headline(row, colour);
     let update = &update.clone().unwrap_or_default();
-    for (label, sentence) in [("now", now), ("next", next), ("gives up", gives_up), ("update", update)] {
+    let live = row.live.clone().unwrap_or_default();
+    let uses = live.usage.map(|usage| format!("memory {}, CPU {}", usage.memory_text(), usage.cpu_text()));
+    let (status, uses) = (&live.status_text(), &uses.unwrap_or_default());
+    for (label, sentence) in
+        [("now", now), ("status", status), ("uses", uses), ("next", next), ("gives up", gives_up), ("update", update)]
+    {
         if !sentence.is_empty() {
             text.push_str(&format!("  {label:<10}{}\n", one_line(sentence)));
         }

@@ -18,6 +18,7 @@ pub mod mailbox;
 pub mod man;
 pub mod node;
 pub mod quarantine;
+pub mod reload;
 pub mod restart;
 pub mod revert;
 pub mod scale;

@@ -11,6 +11,7 @@ use crate::human;
 use crate::output::{self, Cell, Format, Style, Table};
 
 mod drain;
+mod limits;
 mod remove;
 mod undrain;
 
@@ -28,6 +29,11 @@ enum NodeVerb {
         #[command(flatten)]
         reading: Reading,
     },
+    /// Shows which resource limits each node can enforce, and whether it can change the user of a child
+    Limits {
+        #[command(flatten)]
+        reading: Reading,
+    },
     Drain(drain::Drain),
     Undrain(undrain::Undrain),
     Remove(remove::Remove),
@@ -39,8 +45,9 @@ impl NodeCommand {
     /// # Errors
     /// The cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
+        let render = if matches!(self.verb, NodeVerb::Limits { .. }) { limits::render } else { render };
         let reading = match self.verb {
-            NodeVerb::Ls { reading } => reading,
+            NodeVerb::Ls { reading } | NodeVerb::Limits { reading } => reading,
             NodeVerb::Drain(drain) => return drain.run(target).await,
             NodeVerb::Undrain(undrain) => return undrain.run(target).await,
             NodeVerb::Remove(remove) => return remove.run(target).await,
@@ -94,6 +101,7 @@ pub fn cells(row: &NodeRow) -> [Cell; 10] {
         used,
         slots,
         labels,
+        enforces: _,
         losses,
         address,
         start_failures: _,
@@ -145,6 +153,7 @@ mod tests {
             children: 2,
             used: 3,
             slots: 64,
+            enforces: None,
             labels: vec!["zone=a".into()],
             losses: 0,
             address: "127.0.0.1:7601".into(),

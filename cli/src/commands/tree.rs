@@ -25,6 +25,9 @@ pub struct TreeCommand {
     /// Redraw in place as things happen, until Ctrl-C
     #[arg(long, short)]
     watch: bool,
+    /// Also show the memory and CPU that each child uses
+    #[arg(long, conflicts_with = "watch")]
+    usage: bool,
     #[command(flatten)]
     reading: Reading,
 }
@@ -35,12 +38,15 @@ impl TreeCommand {
     /// # Errors
     /// There is no such path, or the cluster cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let Self { path, watch, reading } = self;
+        let Self { path, watch, usage, reading } = self;
         with(target, async |connection| {
             if watch {
                 return watch::run(connection, path, reading).await;
             }
-            let read = connection.tree(path, reading.freshness()).await?;
+            let read = match usage {
+                true => connection.usage(path, reading.freshness()).await?,
+                false => connection.tree(path, reading.freshness()).await?,
+            };
             match reading.output {
                 Format::Table => output::emit(&render(&read.value, output::wants_colour()))?,
                 Format::Json => output::emit_json(&read.value)?,

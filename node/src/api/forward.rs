@@ -161,7 +161,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
             // Each is asked for by itself.
             Call::Writes(_) => Led::NotLeader,
             Call::Files(_) => Led::NotLeader,
-            Call::Kill { .. } | Call::Events { .. } | Call::Logs { .. } => Led::NotLeader,
+            Call::Kill { .. } | Call::Reload(_) | Call::Events { .. } | Call::Logs { .. } => Led::NotLeader,
         }
     }
 }

@@ -17,6 +17,7 @@ use pando_protocol::rejection::Rejection;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::live::RecentLiveRuns;
 use super::read::as_of_now;
 use super::{NodeApi, reports};
 use crate::control::Control;
@@ -36,11 +37,16 @@ const FAR_BEHIND: u64 = 1_000;
 pub struct LongReads {
     pub(super) queue: ReadQueue,
     transfers: Arc<Semaphore>,
+    pub(super) live: RecentLiveRuns,
 }
 
 impl Default for LongReads {
     fn default() -> Self {
-        Self { queue: ReadQueue::new(PATIENCE), transfers: Arc::new(Semaphore::new(TRANSFERS)) }
+        Self {
+            queue: ReadQueue::new(PATIENCE),
+            transfers: Arc::new(Semaphore::new(TRANSFERS)),
+            live: RecentLiveRuns::default(),
+        }
     }
 }
 
@@ -78,13 +84,16 @@ impl NodeApi {
         let view = self.catch_up(control, freshness).await?;
         let question = codec::encode::<ANSWER_LIMIT>(&(&query, &view))
             .map_err(|error| Rejection::BadRequest(error.to_string()))?;
+        let live = self.recent_live_runs(control.cluster(), &query).await;
         let (control, memory) = (control.clone(), self.memory.clone());
         let read = move || {
             let cluster = as_of_now(&control);
-            if matches!(query, Query::Tree(None) | Query::Mailboxes(None)) {
+            if matches!(query, Query::Tree(None) | Query::Usage(None) | Query::Mailboxes(None)) {
                 reports::ensure_memory(&cluster, 3, &memory)?;
             }
-            Ok(encoded(&reports::find(&cluster, query).map(|found| Reply::Found { found, view })))
+            let mut found = reports::find(&cluster, query);
+            found.iter_mut().for_each(|found| live.add_to(found));
+            Ok(encoded(&found.map(|found| Reply::Found { found, view })))
         };
         self.reads.queue.shared(question, read).await.map_err(|busy| self.busy(busy))
     }

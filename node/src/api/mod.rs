@@ -19,6 +19,7 @@ mod events;
 mod files;
 mod forward;
 mod items;
+mod live;
 mod logs;
 mod long_reads;
 mod members;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, Instant};
+use pando_protocol::added::RELOAD;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::{Answer, Call, Found, Freshness, Query, Reply};
 use pando_protocol::rejection::Rejection;
@@ -13,6 +14,7 @@ use super::Api;
 use super::forward::{Forwarded, OPERATION_LIMIT, OPERATION_SEARCH};
 use super::write::no_leader;
 use crate::control::Control;
+use crate::local::CANNOT_RELOAD;
 use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
 
 /// A signal has this long to reach the node that runs the child.
@@ -20,11 +22,12 @@ const SIGNAL_LIMIT: Duration = Duration::from_secs(3);
 
 impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     /// Sends a signal to the process that runs at `path`, on whichever node that is by this node's state.
-    pub(super) async fn kill(&self, path: Path, signal: Signal) -> Answer {
+    /// Without a signal, the child gets its reload signal.
+    pub(super) async fn kill(&self, path: Path, signal: Option<Signal>) -> Answer {
         let Some(control) = &self.control else { return Err(no_leader(SIGNAL_LIMIT, "an agent holds no state")) };
         // By the leader's state where it can be had: this node may not have heard yet of what a client saw there.
         let asked = R::Instant::now();
-        let (row, confirmed) = match self.read(Query::Tree(Some(path.clone())), Freshness::Linearizable).await? {
+        let (row, confirmed) = match self.read_state(Query::Tree(Some(path.clone())), Freshness::Linearizable).await? {
             Reply::Found { found: Found::Tree(rows), view } => {
                 (rows.into_iter().find(|row| row.path == path), view.confirmed)
             }
@@ -51,16 +54,22 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
             };
             return Err(refuse(path, why));
         };
+        let cluster = control.cluster();
+        let signal = signal.or_else(|| cluster.process(&path)?.spec.reload_signal);
+        if signal.is_none() && control.builds.of(&node).is_some_and(|build| build.rules < RELOAD.since) {
+            return Err(RELOAD.refused_by(node));
+        }
         let sent = if node == self.own {
-            self.children
-                .signal(path.clone(), signal)
-                .await
-                .map(|sent| (sent.incarnation, sent.pid))
-                .map_err(|e| e.to_string())
+            let sent = match signal {
+                Some(signal) => self.children.signal(path.clone(), signal).await,
+                None => self.children.reload(path.clone()).await,
+            };
+            sent.map(|sent| (sent.incarnation, sent.pid)).map_err(|e| e.to_string())
         } else {
-            let known = control.published.borrow().cluster.nodes.get(&node).map(|node| node.address.clone());
+            let known = cluster.nodes.get(&node).map(|node| node.address.clone());
             let address = known.or_else(|| self.directory.voters().remove(&node)).unwrap_or_default();
-            let question = PeerCall::Signal { path: path.clone(), signal };
+            let question =
+                signal.map_or(PeerCall::Reload(path.clone()), |signal| PeerCall::Signal { path: path.clone(), signal });
             match self.peers.ask(&node, &address, &question, SIGNAL_LIMIT).await {
                 Ok(PeerAnswer::Signalled { incarnation, pid }) => Ok((incarnation, pid)),
                 Ok(PeerAnswer::NotSignalled(why)) => Err(why),
@@ -72,6 +81,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
         };
         match sent {
             Ok((incarnation, pid)) => Ok(Reply::Killed { incarnation, node, pid }),
+            Err(why) if why == CANNOT_RELOAD => Err(refuse(path, why)),
             Err(why) => {
                 let why = format!("was not signalled on {node}: {why}; `pando tree` shows where it runs now");
                 Err(refuse(path, why))

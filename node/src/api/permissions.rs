@@ -95,10 +95,10 @@ fn stays_within(call: &Call, within: &Path) -> bool {
     match call {
         Call::Write(_) | Call::Writes(_) => call.writes().iter().all(|write| is_within(changed_path(&write.change))),
         Call::Read { query, .. } => is_within(read_path(query)),
-        Call::Kill { path, .. } | Call::Logs { path, .. } => path.is_within(within),
         // A stored file has no effect until a spec names it.
         Call::Files(FileCall::Missing(_) | FileCall::Store(_)) => true,
         Call::Files(FileCall::Download { child, .. }) => child.is_within(within),
+        Call::Kill { path, .. } | Call::Reload(path) | Call::Logs { path, .. } => path.is_within(within),
         // The stream leaves out the events of other paths.
         Call::Events { .. } => true,
         _ => false,
@@ -107,7 +107,7 @@ fn stays_within(call: &Call, within: &Path) -> bool {
 
 fn read_path(query: &Query) -> Option<Path> {
     match query {
-        Query::Tree(path) | Query::Mailboxes(path) => path.clone(),
+        Query::Tree(path) | Query::Usage(path) | Query::Mailboxes(path) => path.clone(),
         Query::Explain(path) | Query::History(path) | Query::Settled(path) => Some(path.clone()),
         Query::Messages { of, .. }
         | Query::Message { of, .. }
@@ -149,6 +149,7 @@ fn asks_as(call: &Call) -> Vec<&NodeName> {
         | Call::Events { .. }
         | Call::Logs { .. }
         | Call::Kill { .. }
+        | Call::Reload(_)
         | Call::Transfer { .. }
         | Call::Files(_)
         | Call::Members(_) => Vec::new(),
@@ -172,6 +173,7 @@ fn deed(call: &Call) -> Deed {
             Query::Tree(_)
             | Query::Roots
             | Query::Specs(_)
+            | Query::Usage(_)
             | Query::Explain(_)
             | Query::History(_)
             | Query::Nodes
@@ -193,7 +195,7 @@ fn deed(call: &Call) -> Deed {
         Call::Write(_) | Call::Writes(_) => {
             call.writes().iter().map(|write| deed_of(&write.change)).max().unwrap_or(Deed::Produce)
         }
-        Call::Kill { .. } | Call::Transfer { .. } | Call::Members(_) => Deed::Operate,
+        Call::Kill { .. } | Call::Reload(_) | Call::Transfer { .. } | Call::Members(_) => Deed::Operate,
     }
 }
 

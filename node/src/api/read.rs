@@ -10,6 +10,7 @@ use pando_protocol::view::{ClusterRow, NodeRow};
 use pando_supervision::{Cluster, report};
 
 use super::forward::{Forwarded, Led};
+use super::live::LiveScope;
 use super::write::no_leader;
 use super::{Api, reports, versions};
 use crate::control::{Control, members_of};
@@ -21,6 +22,18 @@ const READ_LIMIT: Duration = Duration::from_secs(2);
 impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     /// Answers a query as fresh as it asks.
     pub(super) async fn read(&self, query: Query, freshness: Freshness) -> Answer {
+        let scope = LiveScope::of(&query);
+        // The leader only has to answer what is in the state.
+        let query = if let Query::Usage(below) = query { Query::Tree(below) } else { query };
+        let mut reply = self.read_state(query, freshness).await?;
+        if let (Some(scope), Some(control), Reply::Found { found, .. }) = (scope, &self.control, &mut reply) {
+            self.add_live_runs(&control.cluster(), scope, found).await;
+        }
+        Ok(reply)
+    }
+
+    /// The same without what only the nodes of the children know.
+    pub(super) async fn read_state(&self, query: Query, freshness: Freshness) -> Answer {
         let Some(control) = &self.control else { return Err(no_leader(READ_LIMIT, "an agent holds no state")) };
         let asked = R::Instant::now();
         if freshness == Freshness::Linearizable {

@@ -15,8 +15,8 @@ const FEW: usize = 500;
 /// Answers a query. The caller answers those about nodes and Raft.
 pub(super) fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
     Ok(match query {
-        Query::Tree(None) => Found::Tree(report::tree(cluster, None)),
-        Query::Tree(Some(path)) => {
+        Query::Tree(None) | Query::Usage(None) => Found::Tree(report::tree(cluster, None)),
+        Query::Tree(Some(path)) | Query::Usage(Some(path)) => {
             Found::Tree(existing(cluster, &path, |cluster, path| Some(report::tree(cluster, Some(path))))?)
         }
         Query::Specs(tree) => Found::Specs(report::kept_specs(cluster, &tree)?),
@@ -63,10 +63,12 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
     let is_searched = |path: &Path| is_large && cluster.member(path).is_none();
     let has_many = |path: &Path| is_large && below(cluster, path).nth(FEW).is_some();
     match query {
-        Query::Tree(None) | Query::Roots | Query::Mailboxes(None) => is_large,
-        Query::Tree(Some(path)) | Query::Explain(path) | Query::Settled(path) | Query::Mailboxes(Some(path)) => {
-            is_searched(path) || has_many(path)
-        }
+        Query::Tree(None) | Query::Usage(None) | Query::Roots | Query::Mailboxes(None) => is_large,
+        Query::Tree(Some(path))
+        | Query::Usage(Some(path))
+        | Query::Explain(path)
+        | Query::Settled(path)
+        | Query::Mailboxes(Some(path)) => is_searched(path) || has_many(path),
         Query::History(path) | Query::DeadLetter { of: path, .. } | Query::Asked { of: path, .. } => is_searched(path),
         Query::Message { of, .. } => is_searched(of),
         Query::Messages { of, .. } => {

@@ -97,6 +97,11 @@ impl NodeApi {
                 Ok(sent) => PeerAnswer::Signalled { incarnation: sent.incarnation, pid: sent.pid },
                 Err(error) => PeerAnswer::NotSignalled(error.to_string()),
             },
+            PeerCall::Reload(path) => match self.children.reload(path).await {
+                Ok(sent) => PeerAnswer::Signalled { incarnation: sent.incarnation, pid: sent.pid },
+                Err(error) => PeerAnswer::NotSignalled(error.to_string()),
+            },
+            PeerCall::Live { below, with_usage } => PeerAnswer::Live(self.own_live_runs(below, with_usage).await),
             PeerCall::Logs { path, tail, follow, options } => {
                 return self.own_logs(path, tail, follow, options, stream).await;
             }

@@ -143,7 +143,7 @@ impl Grove {
             files: NodeFiles::new(&PathBuf::new()),
             peers: self.network.clone(),
             directory: Directory::new(BTreeMap::new()),
-            children: LocalChildren::new(own.clone(), PathBuf::new(), RunnerHandle::to_nobody()),
+            children: LocalChildren::new(own.clone(), PathBuf::new(), RunnerHandle::to_nobody(), Default::default()),
             traces: Traces::off(),
             leases: None,
         });

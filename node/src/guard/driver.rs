@@ -19,6 +19,7 @@ use super::socket::{self, Parcel};
 use super::sys::{self, Fork};
 use super::tree;
 use super::words::{Configuration, FromGuard, FromReaper, RunId, StartOrder, ToGuard, ToReaper, WORD_LIMIT};
+use crate::cgroups::RunCgroup;
 
 /// Words of the node heard in one round, so that a flood of them cannot hold up a fence.
 const WORDS_A_ROUND: usize = 32;
@@ -51,6 +52,8 @@ pub struct Driver {
     outgoing: VecDeque<Parcel>,
     /// How often orphans were looked at since they fell to the guard; `None` where there are none.
     orphans: Option<u32>,
+    /// The cgroups of lost reapers that still have processes.
+    abandoned: Vec<RunCgroup>,
     finished: Option<Vec<SessionId>>,
     buffer: Vec<u8>,
     open_files: Option<Rlimit>,
@@ -64,6 +67,7 @@ struct ReaperHandle {
     /// `None` once its end was seen.
     socket: Option<OwnedFd>,
     reaped: bool,
+    cgroup: Option<RunCgroup>,
 }
 
 impl Driver {
@@ -96,6 +100,7 @@ impl Driver {
             outputs: BTreeMap::new(),
             outgoing: VecDeque::new(),
             orphans: None,
+            abandoned: Vec::new(),
             finished: None,
             buffer: vec![0; WORD_LIMIT],
             open_files: raise_open_files(),
@@ -190,7 +195,8 @@ impl Driver {
         }
         let gone = self.reapers.iter().filter(|(_, reaper)| reaper.reaped && reaper.socket.is_none());
         for run in gone.map(|(run, _)| *run).collect::<Vec<_>>() {
-            self.reapers.remove(&run);
+            let cgroup = self.reapers.remove(&run).and_then(|reaper| reaper.cgroup);
+            self.abandoned.extend(cgroup.filter(|cgroup| !cgroup.try_remove()));
             self.step(GuardInput::ReaperGone(run));
         }
     }
@@ -231,8 +237,9 @@ impl Driver {
         *rounds = rounds.saturating_add(1);
         let spared: BTreeSet<i32> =
             self.reapers.values().filter(|reaper| !reaper.reaped).map(|r| r.pid.as_raw_nonzero().get()).collect();
+        self.abandoned.retain(|cgroup| !cgroup.try_remove());
         // Killed ones are children still until they are reaped, so nothing is missed between two looks.
-        if !tree::kill_children(&spared) {
+        if !tree::kill_children(&spared) && self.abandoned.is_empty() {
             self.orphans = None;
             self.step(GuardInput::OrphansGone);
         }
@@ -289,7 +296,13 @@ impl Driver {
         let lock = self.lock.as_ref().ok_or_else(|| io::Error::other("the guard has no lock"))?;
         epoll::add(&self.sockets, &ours, epoll::EventData::new_u64(key_of(&ours)), epoll::EventFlags::IN)?;
         match sys::fork()? {
-            Fork::Parent(pid) => Ok(ReaperHandle { pid, main: None, socket: Some(ours), reaped: false }),
+            Fork::Parent(pid) => Ok(ReaperHandle {
+                pid,
+                main: None,
+                socket: Some(ours),
+                reaped: false,
+                cgroup: order.confinement.cgroup.clone(),
+            }),
             Fork::Child => reaper::run(&ReaperSetup {
                 order,
                 socket: &theirs,

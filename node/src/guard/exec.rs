@@ -8,6 +8,7 @@ use std::path::Path;
 
 use rustix::process::{Pid, Resource, Rlimit, Signal};
 
+use super::confinement::PreparedConfinement;
 use super::sweep::{self, MARK_VARIABLE};
 use super::sys::{self, Strings};
 use super::words::StartOrder;
@@ -27,6 +28,8 @@ pub struct PreparedProgram {
     make_folder: bool,
     /// The resource limit by which a sweep finds the process.
     mark: u64,
+    confinement: PreparedConfinement,
+    is_probe: bool,
 }
 
 /// Where a program without a slash in its name is looked for.
@@ -65,16 +68,20 @@ enum ExecStep {
     Folder = 2,
     Exec = 3,
     Interpreter = 4,
+    Limits = 5,
+    User = 6,
 }
 
 impl PreparedProgram {
     /// Prepares an order.
     ///
     /// # Errors
-    /// The text for people where a part of it holds a NUL or the command is empty.
-    pub fn prepare(order: &StartOrder) -> Result<Self, String> {
+    /// The text for people if the command is not valid, or if its user, limits or secrets cannot be prepared.
+    pub fn prepare(order: &StartOrder, output: &[OwnedFd]) -> Result<Self, String> {
         let name = order.command.first().filter(|name| !name.is_empty()).ok_or("the command is empty")?;
-        let search_path = (!name.contains('/')).then(|| variable(&order.environment, b"PATH="));
+        let mut environment = order.environment.clone();
+        let confinement = PreparedConfinement::prepare(order, output, &mut environment)?;
+        let search_path = (!name.contains('/')).then(|| variable(&environment, b"PATH="));
         let candidates = match search_path {
             None => vec![text(name.as_bytes())?],
             Some(path) => candidates(path, name)?,
@@ -88,9 +95,11 @@ impl PreparedProgram {
             candidates,
             search,
             arguments: texts(order.command.iter().map(String::as_bytes))?,
-            environment: texts(order.environment.iter().map(Vec::as_slice))?,
+            environment: texts(environment.iter().map(Vec::as_slice))?,
             folder: text(&order.folder)?,
             make_folder: order.make_folder,
+            confinement,
+            is_probe: order.run.probe > 0,
             mark: sweep::limit_of(variable(&order.environment, format!("{MARK_VARIABLE}=").as_bytes())),
         })
     }
@@ -112,11 +121,20 @@ impl PreparedProgram {
         if let Err(error) = isolate(surroundings) {
             return (ExecStep::Isolation, error);
         }
+        // On older kernels this needs a free descriptor, which `open_files` may not leave.
+        sys::close_descriptors_on_exec();
+        if let Err(error) = self.confinement.apply_limits() {
+            return (ExecStep::Limits, error);
+        }
+        // The kernel forgets the death signal when the user changes.
+        if let Err(error) = self.confinement.become_user().and_then(|()| die_with(surroundings.parent)) {
+            return (ExecStep::User, error);
+        }
         if let Err(error) = self.enter_folder() {
             return (ExecStep::Folder, error);
         }
+        self.confinement.apply_umask();
         sys::reset_signals();
-        sys::close_descriptors_on_exec();
         let mut worst = io::Error::from_raw_os_error(libc::ENOENT);
         for candidate in &self.candidates {
             let error = sys::exec(candidate, &self.arguments, &self.environment);
@@ -143,10 +161,16 @@ impl PreparedProgram {
     }
 
     fn enter_folder(&self) -> io::Result<()> {
+        let folder = Path::new(OsStr::from_bytes(self.folder.as_bytes()));
+        let way = self.confinement.way_to(folder);
         if self.make_folder {
-            std::fs::create_dir_all(OsStr::from_bytes(self.folder.as_bytes()))?;
+            std::fs::create_dir_all(&way)?;
         }
-        Ok(rustix::process::chdir(&self.folder)?)
+        rustix::process::chdir(&way)?;
+        if way != folder && !self.is_probe {
+            warn_if_unreachable();
+        }
+        Ok(())
     }
 
     /// The text for people of what [`PreparedProgram::become_it`] reported; `None` where it reported nothing.
@@ -159,6 +183,10 @@ impl PreparedProgram {
             format!("cannot enter the working folder {}: {error}", quoted_if_needed(&self.folder.to_string_lossy()))
         } else if *step == ExecStep::Isolation as u8 {
             format!("cannot prepare the process of {name}: {error}")
+        } else if *step == ExecStep::Limits as u8 {
+            format!("cannot apply the limits of {name}: {error}")
+        } else if *step == ExecStep::User as u8 {
+            format!("cannot change the user or group of {name}: {error}")
         } else if *step == ExecStep::Interpreter as u8 {
             format!("cannot run {name}: the interpreter that its first line or its format names does not exist")
         } else {
@@ -200,13 +228,28 @@ fn shell_hint(name: &str) -> String {
     format!("; no shell is involved: {advice}")
 }
 
-/// Makes this process die with its parent, and takes away what it should not inherit.
-fn isolate(surroundings: &Surroundings<'_>) -> io::Result<()> {
+/// Many programs turn relative paths into absolute ones, and their own error would not say why those fail.
+fn warn_if_unreachable() {
+    let Ok(folder) = std::env::current_dir() else { return };
+    if let Some(closed) = folder.ancestors().find(|above| above.exists()).filter(|above| *above != folder) {
+        let warning =
+            format!("pando: this user may not enter {closed:?}, so only relative paths reach the working folder\n");
+        let _ = rustix::io::write(rustix::stdio::stderr(), warning.as_bytes());
+    }
+}
+
+fn die_with(parent: Pid) -> io::Result<()> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     // The parent may have died before it would have been noticed.
-    if rustix::process::getppid() != Some(surroundings.parent) {
+    if rustix::process::getppid() != Some(parent) {
         sys::exit_now(127);
     }
+    Ok(())
+}
+
+/// Makes this process die with its parent, and takes away what it should not inherit.
+fn isolate(surroundings: &Surroundings<'_>) -> io::Result<()> {
+    die_with(surroundings.parent)?;
     // A session of its own: a group to signal, and no terminal whose Ctrl-C would reach it.
     rustix::process::setsid()?;
     // Best effort: containers may forbid these.

@@ -25,10 +25,12 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 mod clock;
+mod confinement;
 mod driver;
 mod exec;
 mod lock;
 mod obituary;
+mod ownership;
 pub(crate) mod procfs;
 mod reaper;
 mod rules;
@@ -42,6 +44,7 @@ pub mod words;
 pub use clock::BootTime;
 pub use lock::{GuardLock, LOCK_FILE, LockError};
 pub use obituary::{LONGEST_OBITUARY, OBITUARY_LIMIT, ObituaryContext, SendObituary, deliver};
+pub(crate) use sweep::limit_of;
 pub use sweep::{MARK_VARIABLE, SweepError, find_marked, mark, sweep};
 
 /// How long before the end of a lease the guard kills. Covers clocks that differ by 0.1 %, a guard scheduled 100 ms late and

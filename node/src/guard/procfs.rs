@@ -18,6 +18,10 @@ pub struct Stat {
     pub started: u64,
     /// Whether all its threads have ended.
     pub is_dead: bool,
+    /// Clock ticks of CPU time, including those of the children that it has waited for.
+    pub cpu_ticks: u64,
+    /// Its resident memory, in pages.
+    pub pages: u64,
 }
 
 impl Stat {
@@ -33,7 +37,17 @@ impl Stat {
         let (state, parent, threads, started) = (*fields.first()?, fields.get(1)?, *fields.get(17)?, fields.get(19)?);
         // A process whose first thread has ended looks like a zombie, although its other threads still run.
         let is_dead = matches!(state, "Z" | "X") && matches!(threads, "0" | "1");
-        Some(Self { pid, name: name.to_owned(), parent: parse_pid(parent), started: started.parse().ok()?, is_dead })
+        let number = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
+        let (cpu_ticks, pages) = ((11..=14).map(number).sum(), number(21));
+        Some(Self {
+            pid,
+            name: name.to_owned(),
+            parent: parse_pid(parent),
+            started: started.parse().ok()?,
+            is_dead,
+            cpu_ticks,
+            pages,
+        })
     }
 }
 
@@ -66,6 +80,15 @@ pub fn read(pid: Pid, file: &str) -> io::Result<Option<String>> {
     }
 }
 
+/// The first value of a line in `/proc/PID/status`, such as `Uid:`.
+pub fn status(pid: Pid, key: &str) -> Option<String> {
+    read(pid, "status")
+        .ok()??
+        .lines()
+        .find_map(|line| line.strip_prefix(key)?.split_whitespace().next())
+        .map(String::from)
+}
+
 /// Parses a process id.
 pub fn parse_pid(text: &str) -> Option<Pid> {
     Pid::from_raw(text.parse().ok()?)
@@ -78,11 +101,22 @@ mod tests {
     #[test]
     fn a_zombie_is_dead_only_if_it_has_no_other_thread() {
         let stat = |threads: u32| {
-            let text = format!("1 (a) R (b) Z 7 1 1 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads} 0 4242 0 0");
+            let text = format!("1 (a) R (b) Z 7 1 1 0 -1 0 0 0 0 0 1 2 3 4 20 0 {threads} 0 4242 0 9");
             Stat::parse(Pid::INIT, &text).unwrap()
         };
         let name = "a) R (b".into();
-        assert_eq!(stat(1), Stat { pid: Pid::INIT, name, parent: Pid::from_raw(7), started: 4242, is_dead: true });
+        assert_eq!(
+            stat(1),
+            Stat {
+                pid: Pid::INIT,
+                name,
+                parent: Pid::from_raw(7),
+                started: 4242,
+                is_dead: true,
+                cpu_ticks: 10,
+                pages: 9
+            }
+        );
         assert!(!stat(2).is_dead);
     }
 }

@@ -26,7 +26,8 @@ use super::exec::{PreparedProgram, Surroundings};
 use super::socket::{self, Parcel};
 use super::sys;
 use super::tree;
-use super::words::{EndedHow, FromReaper, RunEnding, StartOrder, ToReaper};
+use super::words::{Confinement, EndedHow, FromReaper, RunEnding, StartOrder, ToReaper};
+use crate::cgroups::RunCgroup;
 
 /// Orders are a few bytes.
 const ORDER_BUFFER: usize = 256;
@@ -71,10 +72,19 @@ fn reap(assignment: &ReaperSetup<'_>) {
     // The node's own outputs: whoever reads them must see their end when the node is gone.
     let _ = rustix::stdio::dup2_stderr(assignment.null);
     let _ = rustix::thread::set_name(c"pando-reaper");
-    let ending = match Reaper::begin(assignment) {
-        Ok(reaper) => reaper.attend(),
+    let Confinement { cgroup, limits, .. } = assignment.order.confinement.as_ref();
+    let mut ending = match Reaper::begin(assignment) {
+        Ok(reaper) => reaper.attend(cgroup.as_ref()),
         Err(why) => never_ran(why),
     };
+    if let Some(cgroup) = cgroup {
+        ending.limit = cgroup.reached(*limits);
+        let is_victim = !ending.killed && ending.how == EndedHow::Signal(Signal::KILL);
+        ending.out_of_memory = (is_victim || limits.memory.is_some()) && cgroup.had_oom_kill();
+        while !cgroup.try_remove() {
+            std::thread::sleep(Duration::from_millis(2));
+        }
+    }
     tell(assignment.socket, &FromReaper::Ended(ending), Vec::new());
 }
 
@@ -104,7 +114,7 @@ struct Reaper<'a> {
 
 impl<'a> Reaper<'a> {
     fn begin(assignment: &ReaperSetup<'a>) -> Result<Self, String> {
-        let program = PreparedProgram::prepare(assignment.order)?;
+        let program = PreparedProgram::prepare(assignment.order, assignment.output)?;
         let cannot = |what: &'static str| move |error: io::Error| format!("cannot {what}: {error}");
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
             .map_err(|error| cannot("watch over the process")(error.into()))?;
@@ -146,7 +156,7 @@ impl<'a> Reaper<'a> {
     }
 
     /// Watches the run until its whole process tree is gone.
-    fn attend(mut self) -> RunEnding {
+    fn attend(mut self, cgroup: Option<&RunCgroup>) -> RunEnding {
         let mut any_left = true;
         while self.status.is_none() && !self.killed {
             any_left = self.step();
@@ -160,6 +170,7 @@ impl<'a> Reaper<'a> {
             self.send_stop_signal();
             while self.step() && !self.killed {}
         }
+        cgroup.into_iter().for_each(RunCgroup::kill);
         let mut left_behind = 0;
         tree::end_all(|pid, status| {
             left_behind += u32::from(main_ended && status.terminating_signal() == Some(libc::SIGKILL));
@@ -173,7 +184,7 @@ impl<'a> Reaper<'a> {
         // The status is missing only if the kernel never said how the main process ended.
         let (how, ran) =
             self.status.map_or((EndedHow::ReaperLost, self.began.elapsed()), |(status, ran)| (how(status), ran));
-        RunEnding { how, ran, killed, left_behind, service_stops: self.service_stops() }
+        RunEnding { ran, left_behind, service_stops: self.service_stops(), ..RunEnding::without_details(how, killed) }
     }
 
     /// Waits for the next event and handles it. Returns whether any process is left.
@@ -266,6 +277,7 @@ impl<'a> Reaper<'a> {
     fn obey(&mut self, order: ToReaper) {
         match order {
             ToReaper::Kill => self.killed = true,
+            ToReaper::Extend(time) => self.kill_at = self.kill_at.map(|at| at.max(Instant::now() + time)),
             ToReaper::Stop { signal, grace } => {
                 // A grace beyond what the clock can hold is for ever.
                 let grace = grace.or(self.status.map(|_| LONGEST_AFTER_MAIN));

@@ -156,6 +156,7 @@ impl GuardRules {
             ToGuard::Start(order) => self.start(now, order),
             ToGuard::Stop { run, signal, grace } => self.stop(now, run, signal, grace),
             ToGuard::Signal { run, signal } => self.order(run, ToReaper::Signal(signal)),
+            ToGuard::Extend { run, time } => self.order(run, ToReaper::Extend(time)),
             ToGuard::Kill { run } => self.kill(now, run),
             ToGuard::EndSession { session } => self.end_session(now, session),
             ToGuard::Leave => self.end_all(now, GuardEnd::NodeLeaves),

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, PidfdFlags, Resource, Rlimit, Signal};
 
 use super::procfs::{self, Stat};
+use crate::cgroups::RunCgroup;
 
 /// The variable that carries the mark.
 pub const MARK_VARIABLE: &str = "PANDO_MARK";
@@ -67,7 +68,7 @@ pub fn mark(data: &Path) -> io::Result<String> {
 
 /// The value of `RLIMIT_LOCKS` that stands for a mark: its FNV-1a hash, moved far above any real limit.
 /// Later builds must find the processes of this one, so the function must never change.
-pub(super) fn limit_of(mark: &[u8]) -> u64 {
+pub(crate) fn limit_of(mark: &[u8]) -> u64 {
     let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     (mark.iter().fold(0xcbf2_9ce4_8422_2325, mix) >> 2) | (1 << 62)
 }
@@ -86,9 +87,13 @@ pub(super) fn mark_this_process(limit: u64) {
 pub fn sweep(mark: &str) -> Result<usize, SweepError> {
     let mut first_kill = None;
     let mut found = HashSet::new();
+    let cgroup = crate::cgroups::left_over(mark);
     // One search misses a process that forks and exits at just that moment.
     let mut empty_searches = 0;
     while empty_searches < 2 {
+        // A process can drop both marks, but it stays in its cgroup.
+        let inside = cgroup.iter().flat_map(RunCgroup::processes).filter_map(|pid| Stat::of(pid).ok().flatten());
+        found.extend(inside.map(|process| (process.pid, process.started)));
         let left = search(mark, &found).map_err(SweepError::Proc)?;
         if left.is_empty() {
             empty_searches += 1;
@@ -96,12 +101,14 @@ pub fn sweep(mark: &str) -> Result<usize, SweepError> {
         }
         empty_searches = 0;
         left.iter().for_each(kill);
+        cgroup.iter().for_each(RunCgroup::kill);
         if first_kill.get_or_insert_with(Instant::now).elapsed() > SWEEP_LIMIT {
             return Err(SweepError::Left { pids: left.iter().map(|process| number(process.pid)).collect() });
         }
         found.extend(left.iter().map(|process| (process.pid, process.started)));
         std::thread::sleep(PAUSE);
     }
+    cgroup.iter().for_each(|cgroup| _ = cgroup.try_remove());
     Ok(found.len())
 }
 

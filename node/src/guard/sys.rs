@@ -2,6 +2,8 @@
 //! the launcher.
 #![allow(unsafe_code)]
 
+pub mod accounts;
+
 use std::ffi::{CStr, CString};
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};

@@ -5,14 +5,17 @@
 //!   node ◄─ FromGuard ─ guard ◄─ Word ──── reaper
 //! ```
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use pando_protocol::cause::ReachedLimit;
 use pando_protocol::ids::{Incarnation, NodeName, SessionId};
-use pando_protocol::spec::Signal;
+use pando_protocol::spec::{ResourceLimits, RunAs, Signal};
 use serde::{Deserialize, Serialize};
 
 use super::clock::BootTime;
+use crate::cgroups::RunCgroup;
 
 /// Most bytes in one word. A command and its environment have at most 64 KiB, and the default buffer of a socket holds
 /// 208 KiB.
@@ -84,6 +87,13 @@ pub enum ToGuard {
         /// The number of this call.
         number: u64,
     },
+    /// Postpones the SIGKILL of a stop.
+    Extend {
+        /// The run.
+        run: RunId,
+        /// The time that it gets from now on.
+        time: Duration,
+    },
 }
 
 /// Whom to tell of the node's death.
@@ -126,6 +136,29 @@ pub struct StartOrder {
     pub make_folder: bool,
     /// Whether it outlives its session. Only a stop or kill of its own, and the end of the node, end it then.
     pub keep: bool,
+    /// Its user, limits and secrets.
+    pub confinement: Box<Confinement>,
+}
+
+/// The parts of a start for which the reaper has to read or create something. Paths are bytes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Confinement {
+    /// The user and the group.
+    pub run_as: Option<RunAs>,
+    /// The umask.
+    pub umask: Option<u16>,
+    /// Variables, each with the file that holds its value.
+    pub env_files: BTreeMap<String, String>,
+    /// The limits. A probe has none.
+    pub limits: ResourceLimits,
+    /// The cgroup to create. A probe has none.
+    pub cgroup: Option<RunCgroup>,
+    /// The folder that holds the folders of all children. It lies in the data folder.
+    pub work: Vec<u8>,
+    /// The child's own folder, relative to `work`.
+    pub own_folder: String,
+    /// The socket of a worker.
+    pub worker_socket: Option<Vec<u8>>,
 }
 
 /// From the guard to its node.
@@ -196,12 +229,24 @@ pub struct RunEnding {
     pub left_behind: u32,
     /// Whether the reaper received SIGTERM. That happens if a service manager signals all processes of the node.
     pub service_stops: bool,
+    /// Whether its cgroup says that the kernel killed it for lack of memory.
+    pub out_of_memory: bool,
+    /// The limit that it ran into.
+    pub limit: Option<ReachedLimit>,
 }
 
 impl RunEnding {
     /// The ending of a run that never started, or whose reaper is gone.
     pub fn without_details(how: EndedHow, killed: bool) -> Self {
-        Self { how, ran: Duration::ZERO, killed, left_behind: 0, service_stops: false }
+        Self {
+            how,
+            ran: Duration::ZERO,
+            killed,
+            left_behind: 0,
+            service_stops: false,
+            out_of_memory: false,
+            limit: None,
+        }
     }
 
     /// Whether a SIGTERM to all processes of the node would explain this ending. Shells report SIGTERM as code 143.
@@ -237,6 +282,8 @@ pub enum ToReaper {
     Kill,
     /// A signal to the main process.
     Signal(Signal),
+    /// See [`ToGuard::Extend`].
+    Extend(Duration),
 }
 
 /// From a reaper to the guard.

@@ -179,6 +179,7 @@ async fn take_folder(config: &Config) -> Result<(GuardLock, String)> {
         if killed > 0 {
             tracing::warn!(killed, "killed processes that a former run of this node had left");
         }
+        crate::cgroups::prepare(&mark);
         Ok((lock, mark))
     })
     .await?

@@ -302,7 +302,9 @@ fn weight(command: &Command) -> usize {
             Observation::Settled(settlements) => {
                 settlements.iter().map(Settlement::weight).sum::<usize>() + USUAL_BYTES
             }
-            Observation::Exited { .. } => USUAL_BYTES + codec::encoded_length(observation).unwrap_or(FRAME_LIMIT),
+            Observation::Exited { .. } | Observation::Checked { .. } => {
+                USUAL_BYTES + codec::encoded_length(observation).unwrap_or(FRAME_LIMIT)
+            }
             Observation::Kept { sessions, runs } => {
                 let runs: usize = runs.iter().map(|run| run.path.as_str().len() + 2 * LENGTH).sum();
                 USUAL_BYTES + sessions.len() * LENGTH + runs

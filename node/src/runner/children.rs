@@ -8,11 +8,15 @@
 //! Decides nothing: what should run, when and where is the session's to know. An order is queued and returns at once; what
 //! came of it is an event.
 
+mod board;
 mod driver;
 mod environment;
 mod guard_link;
 mod guard_loss;
 mod guard_queue;
+mod liveness;
+mod network_check;
+mod notify;
 mod oom;
 mod preparing;
 mod probe;
@@ -20,6 +24,7 @@ mod ready;
 mod run;
 mod setup;
 mod table;
+mod usage;
 
 use std::io;
 use std::path::PathBuf;
@@ -28,6 +33,7 @@ use std::time::Duration;
 use pando_protocol::ids::NodeName;
 use tokio::sync::{mpsc, oneshot};
 
+pub use self::board::{RunBoard, RunFigures};
 use crate::files::NodeFiles;
 use crate::guard::words::VoterAddress;
 use crate::guard::{BootTime, GuardLock, OBITUARY_LIMIT};
@@ -63,6 +69,8 @@ pub struct ChildOptions {
     pub obituary_limit: Duration,
     /// The size at which a file of a child's log is rotated. Default [`crate::runner::logs::LOG_FILE_BYTES`].
     pub log_file_bytes: u64,
+    /// Where the runs are shown to the rest of the node.
+    pub board: RunBoard,
     /// Where traces of messages go. Default: nowhere.
     pub traces: Traces,
 }
@@ -82,6 +90,7 @@ impl ChildOptions {
             lock,
             program: std::env::current_exe()?,
             voters: Vec::new(),
+            board: RunBoard::default(),
             obituary_limit: OBITUARY_LIMIT,
             log_file_bytes: crate::runner::logs::LOG_FILE_BYTES,
             traces: Traces::off(),
@@ -122,6 +131,7 @@ pub struct ChildProcesses {
     orders: mpsc::UnboundedSender<ChildOrder>,
     /// Renewals overtake other orders: preparing thousands of starts may take longer than a lease.
     renewals: mpsc::UnboundedSender<ChildOrder>,
+    board: RunBoard,
 }
 
 impl ChildProcesses {
@@ -134,9 +144,15 @@ impl ChildProcesses {
         let (orders, received_orders) = mpsc::unbounded_channel();
         let (renewals, received_renewals) = mpsc::unbounded_channel();
         let (events, received_events) = mpsc::channel(WAITING_EVENTS);
+        let board = options.board.clone();
         let runs = driver::ChildDriver::launch(options, received_orders, received_renewals, events).await?;
         tokio::spawn(runs.run());
-        Ok((Self { orders, renewals }, received_events))
+        Ok((Self { orders, renewals, board }, received_events))
+    }
+
+    /// The status and the resource usage of the runs.
+    pub fn board(&self) -> RunBoard {
+        self.board.clone()
     }
 
     /// Stops everything, each run with at most this grace, then lets the guard go without an obituary. Returns when all is

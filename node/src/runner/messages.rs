@@ -135,10 +135,14 @@ pub(crate) type Reporter = mpsc::UnboundedSender<(Incarnation, RunReport)>;
 pub(crate) enum RunReport {
     /// The run is ready.
     Ready,
-    /// The run was not ready within this time.
-    Unready(Duration),
-    /// A probe is due. The channel receives whether it exited with 0.
-    Probe(Command, oneshot::Sender<bool>),
+    /// The run was not ready within this time. The text says what a network probe did last.
+    Unready(Duration, Option<String>),
+    /// The result of the liveness check, as in [`Observation::Checked`].
+    Checked(Option<String>),
+    /// The run asks for this much time from now on.
+    Extend(Duration),
+    /// A probe is due. The channel receives why it failed, if it did.
+    Probe(Command, oneshot::Sender<Result<(), String>>),
     /// The running probe takes too long.
     KillProbe,
     /// The output has been read to its end. These are the last lines of standard error.

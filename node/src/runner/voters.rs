@@ -390,7 +390,7 @@ impl VoterLink {
         let (mut writer, reader) =
             self.peers.open(Lane::Session, channel, &self.name, &self.address, self.dial).await?;
         if channel == Channel::Session && !writer.is_for_version_1() {
-            writer.send(&RunnerWord::Build(crate::builds::own().clone())).await?;
+            writer.send(&RunnerWord::Build(crate::builds::announced())).await?;
         }
         Ok((writer, reader))
     }

@@ -11,10 +11,11 @@
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, Instant};
-use pando_protocol::added::NODE_KNOWS;
+use pando_protocol::added::{LIMITS_KNOWN, NODE_KNOWS};
 use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::client::quic::Purpose;
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
@@ -23,6 +24,7 @@ use pando_protocol::mail::Settlement;
 use pando_protocol::message::Channel;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{LeaderWord, Observation, RunnerWord, SessionRequest};
+use pando_protocol::spec::Enforcement;
 use pando_supervision::{Command, Done, Outcome};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -142,6 +144,7 @@ pub async fn attend<R: AsyncRuntime>(
         sent: None,
         sent_members: None,
         rules: None,
+        enforces: None,
         recorded: None,
         asking: None,
         first_asked: None,
@@ -167,8 +170,10 @@ struct SessionStream<R: AsyncRuntime> {
     sent_members: Option<(u64, u64)>,
     /// The version of the rules that the runner knows, once it has said so.
     rules: Option<u32>,
+    /// The limits that the runner can enforce.
+    enforces: Option<Arc<Enforcement>>,
     /// The session and the leadership for which that version is in the log, or on its way there.
-    recorded: Option<(SessionId, u64)>,
+    recorded: Option<(SessionId, u64, u32)>,
     /// A request for a session that waits for the proof that this node leads.
     asking: Option<PendingGrant>,
     /// The leadership that is asked for a session, and since when.
@@ -275,6 +280,7 @@ impl<R: AsyncRuntime> SessionStream<R> {
             }
             RunnerWord::Build(build) => {
                 self.rules = Some(build.rules);
+                self.enforces.clone_from(&build.enforces);
                 self.control.builds.note(&self.node, build);
             }
             // Beats go over a stream of their own.
@@ -288,17 +294,28 @@ impl<R: AsyncRuntime> SessionStream<R> {
         let (Some(rules), Some(session), Some(round)) = (self.rules, self.session, self.control.led_round()) else {
             return;
         };
-        if self.recorded == Some((session, round)) {
+        let in_force = self.control.published.borrow().cluster.head.rules;
+        if self.recorded == Some((session, round, in_force)) {
             return;
         }
         let cluster = self.control.cluster();
         if cluster.head.rules < NODE_KNOWS.since {
             return;
         }
-        self.recorded = Some((session, round));
-        if cluster.nodes.get(&self.node).is_some_and(|node| node.current == Some(session) && node.rules != rules) {
+        // The limits may enter the log only under newer rules, so they are recorded again when the rules are raised.
+        let enforces = self.enforces.clone().filter(|_| in_force >= LIMITS_KNOWN.since);
+        self.recorded = Some((session, round, in_force));
+        if cluster
+            .nodes
+            .get(&self.node)
+            .is_some_and(|node| node.current == Some(session) && (node.rules, &node.enforces) != (rules, &enforces))
+        {
             // If this leadership ends first, the next one tries again.
-            drop(self.control.submit_in(round, Command::NodeKnows { node: self.node.clone(), session, rules }).await);
+            drop(
+                self.control
+                    .submit_in(round, Command::NodeKnows { node: self.node.clone(), session, rules, enforces })
+                    .await,
+            );
         }
     }
 
@@ -472,6 +489,7 @@ fn in_place_of(observation: &Observation) -> Observation {
         Observation::Started { path, .. }
         | Observation::Ready { path, .. }
         | Observation::WorkerReady { path, .. }
+        | Observation::Checked { path, .. }
         | Observation::Stopping { path, .. } => {
             Observation::NeverStarted { path: path.clone(), incarnation: Incarnation(0) }
         }

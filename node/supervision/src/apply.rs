@@ -68,6 +68,7 @@ impl Transition<'_> {
             self.start_postponed();
             self.place_waiting();
             if let Some(path) = self.unsettled.pop_last() {
+                self.restart_next_unhealthy(&path);
                 self.advance_groups(&path);
             } else if self.to_pace.is_empty() {
                 break;
@@ -96,7 +97,7 @@ impl Transition<'_> {
             }
             Command::RaiseRules(version) => Ok(self.raise_rules(version)),
             Command::Stand(standing) => Ok(self.note_leadership(standing)),
-            Command::NodeKnows { node, session, rules } => self.node_knows(&node, session, rules),
+            Command::NodeKnows { node, session, rules, enforces } => self.node_knows(&node, session, rules, enforces),
         }
     }
 

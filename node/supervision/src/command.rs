@@ -9,6 +9,7 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::{Changed, Write};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{Observation, SessionRequest};
+use pando_protocol::spec::Enforcement;
 use serde::{Deserialize, Serialize};
 
 /// When a batch was proposed.
@@ -70,6 +71,9 @@ pub enum Command {
         session: SessionId,
         /// The version.
         rules: u32,
+        /// The limits that the node can enforce.
+        #[serde(default, with = "added::KnownEnforces")]
+        enforces: Option<Arc<Enforcement>>,
     },
 }
 
@@ -253,6 +257,10 @@ event_kinds! {
     TreeReverted = "tree_reverted",
     /// A child has spent its budget and stays down, while its siblings keep running.
     ChildFailed = "child_failed",
+    /// A run has failed its liveness check too often.
+    ChildUnhealthy = "child_unhealthy",
+    /// An unhealthy run passes its liveness check again.
+    ChildRecovered = "child_recovered",
 }
 
 /// Who leads and who takes part in Raft.

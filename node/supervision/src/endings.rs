@@ -2,4 +2,5 @@
 
 pub mod causes;
 pub(crate) mod exits;
+mod liveness;
 mod workers;

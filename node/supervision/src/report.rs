@@ -1,6 +1,7 @@
 //! What people see of the state. Nothing here changes it.
 
 pub(crate) mod explain;
+mod liveness;
 mod policies;
 mod start_failures;
 pub mod views;

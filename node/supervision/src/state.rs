@@ -1,5 +1,6 @@
 //! The replicated state, its indexes, and the questions that several subjects ask about it.
 
+mod abilities;
 pub mod clients;
 pub mod cluster;
 pub(crate) mod colocated;

@@ -16,6 +16,9 @@ use crate::files::MAX_TREE_FILES;
 use crate::ids::{MAX_DEPTH, Path};
 use crate::mail::MAX_MAIL_BYTES;
 
+mod confinement;
+mod health;
+
 /// A mistake that a spec has as a whole. `at` names the member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{at}: {what}")]
@@ -113,6 +116,7 @@ impl Check {
             Work::Process(spec) => {
                 self.members += 1;
                 self.process(at, spec);
+                self.ports(at, spec, None);
                 if let Some(intensity) = spec.intensity {
                     self.intensity(at, intensity);
                     self.own_account(at, intensity, child);
@@ -135,6 +139,7 @@ impl Check {
         }
         self.intensity(at, pool.intensity);
         self.process(at, &pool.process);
+        self.ports(at, &pool.process, Some(pool.count));
         // First the number: a supervisor with as many children as a number of 32 bits can say does not fit into memory.
         if pool.count as usize <= MAX_MEMBERS
             && let Intensity::Limited { max_restarts, within } = pool.intensity
@@ -232,6 +237,8 @@ impl Check {
             Shutdown::BrutalKill | Shutdown::Infinity => {}
         }
         self.ready(at, &spec.ready);
+        self.health(at, spec);
+        self.confinement(at, spec);
         if spec.place.spread.as_ref().is_some_and(|key| !Label::is_key(key)) {
             self.refuse(at, "place.spread", "not the key of a label: of the label zone=a, the key is zone");
         }
@@ -262,7 +269,8 @@ impl Check {
     }
 
     fn environment(&mut self, at: &Path, spec: &ProcessSpec) {
-        let environment: usize = spec.env.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
+        let environment: usize =
+            spec.env.iter().chain(&spec.env_files).map(|(name, value)| name.len() + value.len() + 2).sum();
         let bytes = environment + command_bytes(&spec.command);
         if bytes > MAX_COMMAND_BYTES {
             let what = format!(
@@ -270,7 +278,7 @@ impl Check {
             );
             self.refuse(at, "command", what);
         }
-        for (name, value) in &spec.env {
+        for (name, value) in spec.env.iter().chain(&spec.env_files) {
             let key = || format!("env.{name}");
             if name.is_empty() || name.contains(['=', '\0']) || value.contains('\0') {
                 let what = format!("{name:?} cannot be an environment variable: no empty name, no = in it, no NUL");
@@ -288,19 +296,27 @@ impl Check {
             Ready::Started => {}
             Ready::Notify { within } => self.ready_within(at, *within),
             Ready::Exec { command, within, interval } => {
-                self.command(at, "ready.exec", command);
-                let bytes = command_bytes(command);
-                if bytes > MAX_COMMAND_BYTES {
-                    let what = format!("the probe takes {bytes} bytes: at most {MAX_COMMAND_BYTES} are allowed");
-                    self.refuse(at, "ready.exec", what);
-                }
-                self.ready_within(at, *within);
-                self.time(at, "ready.interval", *interval);
-                if *interval < MIN_BACKOFF {
-                    let (interval, least) = (Written(*interval), Written(MIN_BACKOFF));
-                    self.refuse(at, "ready.interval", format!("{interval} is too short: at least {least}"));
-                }
+                self.probe(at, "ready.exec", command);
+                self.ready_times(at, *within, *interval);
             }
+            Ready::Network { within, interval, .. } => self.ready_times(at, *within, *interval),
+        }
+    }
+
+    fn probe(&mut self, at: &Path, key: &str, command: &Command) {
+        self.command(at, key, command);
+        let bytes = command_bytes(command);
+        if bytes > MAX_COMMAND_BYTES {
+            self.refuse(at, key, format!("the probe takes {bytes} bytes: at most {MAX_COMMAND_BYTES} are allowed"));
+        }
+    }
+
+    fn ready_times(&mut self, at: &Path, within: Duration, interval: Duration) {
+        self.ready_within(at, within);
+        self.time(at, "ready.interval", interval);
+        if interval < MIN_BACKOFF {
+            let (interval, least) = (Written(interval), Written(MIN_BACKOFF));
+            self.refuse(at, "ready.interval", format!("{interval} is too short: at least {least}"));
         }
     }
 

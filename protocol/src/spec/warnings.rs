@@ -1,7 +1,9 @@
 //! Warnings about specs that are valid but probably do not do what their author expects.
 
 use super::check::Written;
-use super::{Attempts, Command, MailboxSpec, ProcessSpec, Ready, SpecMistake, SupervisorSpec, TreeSpec, Work};
+use super::{
+    Attempts, Command, LivenessCheck, MailboxSpec, ProcessSpec, Ready, SpecMistake, SupervisorSpec, TreeSpec, Work,
+};
 use crate::ids::Path;
 use crate::input::misleading_path;
 
@@ -30,6 +32,9 @@ fn process(at: &Path, spec: &ProcessSpec) -> Vec<SpecMistake> {
     if let Ready::Exec { command: probe, .. } = &spec.ready {
         warn("ready.exec", command(probe));
     }
+    if let Some(LivenessCheck::Exec(probe)) = spec.alive.as_ref().map(|alive| &alive.check) {
+        warn("alive.exec", command(probe));
+    }
     warn("cwd", spec.cwd.as_deref().and_then(path));
     for (name, value) in &spec.env {
         warn(&format!("env.{}", name.escape_debug()), variable(name, value));
@@ -49,7 +54,8 @@ fn command(Command { program, args }: &Command) -> Option<String> {
     }
     let runs_shell = args.iter().chain([program]).any(|word| word.ends_with("sh") && !word.ends_with(".sh"));
     let needs_shell = |word: &&String| {
-        ["~/", "$HOME", "${", "$PANDO_"].iter().any(|start| word.starts_with(start))
+        ["~/", "$HOME", "${", "$PANDO_", "$PORT"].iter().any(|start| word.starts_with(start))
+            || word.ends_with(":$PORT")
             || ["|", "&&", "||", ">", ">>", "2>&1", "&"].contains(&word.as_str())
     };
     let literal = args.iter().find(needs_shell).filter(|_| !runs_shell);

@@ -26,7 +26,7 @@ pub(super) enum ElementValue {
     Text(String),
     /// One that is too large for this type stands as its largest or smallest value: out of any range that a spec allows.
     Integer(i128),
-    /// With a fraction or an exponent; the spec has none of these.
+    /// With a fraction or an exponent. Its value is read from the text.
     Decimal,
     Boolean(bool),
     /// TOML only.

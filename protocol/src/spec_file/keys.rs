@@ -2,7 +2,7 @@
 //!
 //! To add a key, add its field to the spec and one row here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::document::Element;
@@ -11,8 +11,8 @@ use crate::files::Checksum;
 use crate::ids::Path;
 use crate::spec::{
     AutoShutdown, Backoff, ChildSpec, Command, ExitAction, Intensity, MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER,
-    MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, OnDisconnect, Otherwise, Place, ProcessSpec, Restart,
-    Signal, Strategy, UpdatePolicy, WhenSpent,
+    MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, NetworkCheck, OnDisconnect, Otherwise, Place,
+    ProcessSpec, ResourceLimits, Restart, RunAs, Signal, Strategy, UpdatePolicy, WhenSpent,
 };
 
 /// A key of a table that is read into a `T`.
@@ -52,12 +52,22 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (CHILDREN, key!("significant" => significant = boolean())),
     (PROCESSES, key!("normal_exit" => process.normal_exit = codes())),
     (PROCESSES, key!("on_disconnect" => process.on_disconnect = choice(ON_DISCONNECT))),
-    (PROCESSES, key!("env" => process.env = environment())),
+    (PROCESSES, key!("env" => environment = environment())),
     (PROCESSES, key!("cwd" => process.cwd = working_folder())),
     (PROCESSES, key!("files" => process.files = files())),
     (PROCESSES, key!("max_node_losses" => process.max_node_losses = node_losses())),
     (PROCESSES, key!("slots" => process.slots = integer(1..=u32::MAX))),
     (PROCESSES, key!("ready" => process.ready = ready())),
+    (PROCESSES, key!("alive" => process.alive = alive())),
+    (PROCESSES, key!("port" => process.port = integer(1..=u16::MAX))),
+    (PROCESSES, key!("reload_signal" => process.reload_signal = signal())),
+    (PROCESSES, key!("memory" => limits.memory = memory())),
+    (PROCESSES, key!("cpu" => limits.millicores = millicores())),
+    (PROCESSES, key!("processes" => limits.processes = integer(1..=u32::MAX))),
+    (PROCESSES, key!("open_files" => limits.open_files = integer(1..=u32::MAX))),
+    (PROCESSES, key!("user" => run_as.user = account())),
+    (PROCESSES, key!("group" => run_as.group = account())),
+    (PROCESSES, key!("umask" => process.umask = umask())),
     (PROCESSES, key!("place" => process.place = place())),
     (PROCESSES, key!("on_exit" => process.on_exit = exit_rules())),
     (PROCESSES, key!("count" => count = integer(0..=u32::MAX))),
@@ -82,6 +92,8 @@ pub(super) const BACKOFF: &[SpecKey<Backoff>] = &[
 
 pub(super) const READY: &[SpecKey<ReadyKeys>] = &[
     key!("exec" => exec = command()),
+    key!("http" => network = http()),
+    key!("tcp" => network = tcp()),
     key!("notify" => notify = boolean()),
     key!("within" => within = duration("10s")),
     key!("interval" => interval = duration("200ms")),
@@ -93,6 +105,19 @@ pub(super) const UPDATE: &[SpecKey<UpdatePolicy>] = &[
     key!("within" => within = duration("5m")),
     key!("otherwise" => otherwise = choice(OTHERWISE)),
 ];
+
+pub(super) const ALIVE: &[SpecKey<AliveKeys>] = &[
+    key!("exec" => exec = command()),
+    key!("http" => network = http()),
+    key!("tcp" => network = tcp()),
+    key!("notify" => notify = boolean()),
+    key!("every" => every = duration("10s")),
+    key!("timeout" => timeout = duration("5s")),
+    key!("failures" => failures = integer(1..=MAX_ATTEMPTS)),
+];
+
+pub(super) const VARIABLE: &[SpecKey<VariableKeys>] =
+    &[key!("file" => file = string("a path such as \"/etc/shop/password\""))];
 
 pub(super) const PLACE: &[SpecKey<Place>] = &[
     key!("require" => require = labels()),
@@ -197,6 +222,10 @@ pub(super) struct MemberKeys {
     pub when_spent: Option<WhenSpent>,
     pub children: Vec<ChildSpec>,
     pub process: ProcessSpec,
+    /// The variables with values, and those with files.
+    pub environment: [BTreeMap<String, String>; 2],
+    pub limits: ResourceLimits,
+    pub run_as: RunAs,
     pub count: Option<u32>,
 }
 
@@ -215,6 +244,9 @@ impl Default for MemberKeys {
             when_spent: None,
             children: Vec::new(),
             process: ProcessSpec::new(unread_command()),
+            environment: Default::default(),
+            limits: ResourceLimits::default(),
+            run_as: RunAs::default(),
             count: None,
         }
     }
@@ -230,6 +262,7 @@ pub(super) struct IntensityKeys {
 /// The values of [`READY`].
 pub(super) struct ReadyKeys {
     pub exec: Command,
+    pub network: Option<NetworkCheck>,
     pub notify: bool,
     pub within: Duration,
     pub interval: Duration,
@@ -239,11 +272,29 @@ impl Default for ReadyKeys {
     fn default() -> Self {
         Self {
             exec: unread_command(),
+            network: None,
             notify: true,
             within: Duration::from_secs(10),
             interval: Duration::from_millis(200),
         }
     }
+}
+
+/// The values of [`ALIVE`].
+#[derive(Default)]
+pub(super) struct AliveKeys {
+    pub exec: Option<Command>,
+    pub network: Option<NetworkCheck>,
+    pub notify: Option<bool>,
+    pub every: Option<Duration>,
+    pub timeout: Option<Duration>,
+    pub failures: Option<u32>,
+}
+
+/// The values of [`VARIABLE`].
+#[derive(Default)]
+pub(super) struct VariableKeys {
+    pub file: Option<String>,
 }
 
 /// The values of [`ON_EXIT`].

@@ -143,6 +143,7 @@ impl UnreadableKeys {
                 is_unreadable(at, "restart")
                     || at.parent().is_some_and(|parent| is_unreadable(&parent, "auto_shutdown"))
             }
+            "ready.http" | "ready.tcp" | "alive.http" | "alive.tcp" => is_unreadable(at, "port"),
             "backoff.cap" => is_unreadable(at, "backoff.base"),
             _ => false,
         };

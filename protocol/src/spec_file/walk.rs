@@ -13,7 +13,9 @@ use super::values::{SpecReader, TableEntries};
 use crate::ids::{ChildId, Path, TreeName};
 use crate::spec::{Backoff, ChildSpec, Intensity, Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
 
+mod confinement;
 mod files;
+mod health;
 mod policies;
 mod process;
 
@@ -75,7 +77,7 @@ impl SpecReader<'_> {
         self.at = parent.child(&id);
         self.places.member(&self.at, fields.get("id").map_or(span.clone(), |element| element.span.clone()));
         let kind = self.kind(fields, span);
-        let member = self.member(fields, kind);
+        let member = self.member(fields, kind).with_whole_process();
         self.at = parent;
         let MemberKeys { restart, backoff, significant, .. } = member;
         let supervises = kind == MemberKind::Supervisor || fields.get("children").is_some();

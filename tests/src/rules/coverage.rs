@@ -113,6 +113,8 @@ impl Coverage {
         // The generator makes no tokens and names no authors: `tests/supervision/access.rs` covers them.
         let of_access = [EventKind::TokenCreated, EventKind::TokenRevoked, EventKind::RemovalRequested];
         let kinds = kinds.filter(|kind| !of_access.contains(kind) && !OF_POLICIES.contains(kind));
+        // Liveness has random sequences of its own.
+        let kinds = kinds.filter(|kind| !matches!(kind, EventKind::ChildUnhealthy | EventKind::ChildRecovered));
         let events = kinds.map(|kind| format!("event {}", kind.as_str()));
         let reached = |name: &String| self.counts.get(name).copied().unwrap_or(0);
         accepted.chain(events).filter(|name| reached(name) < least).collect()

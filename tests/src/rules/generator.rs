@@ -471,6 +471,7 @@ impl Generator {
                     out_of_memory: pando_protocol::cause::OutOfMemory::No,
                     left_behind: 0,
                     probe_failure: None,
+                    limit: None,
                     refused_line: None,
                     stderr: None,
                 };

@@ -120,6 +120,7 @@ impl Load {
             out_of_memory: OutOfMemory::No,
             left_behind: 0,
             probe_failure: None,
+            limit: None,
             refused_line: None,
             stderr: None,
         };

@@ -44,5 +44,6 @@ pub fn observation_name(observation: &Observation) -> &'static str {
         Observation::WorkerReady { .. } => "worker_ready",
         Observation::Settled(_) => "settled",
         Observation::Stopping { .. } => "stopping",
+        Observation::Checked { .. } => "checked",
     }
 }

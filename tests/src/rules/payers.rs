@@ -43,6 +43,7 @@ impl<'a> Step<'a> {
             | Observation::Exited { path, incarnation, .. }
             | Observation::NeverStarted { path, incarnation }
             | Observation::Stopping { path, incarnation }
+            | Observation::Checked { path, incarnation, .. }
             | Observation::WorkerReady { path, incarnation, .. } => (path, *incarnation),
             Observation::Leaving | Observation::Left | Observation::Kept { .. } | Observation::Settled(_) => {
                 return None;
@@ -110,6 +111,7 @@ impl Payers {
             }
             Observation::Ready { .. }
             | Observation::Stopping { .. }
+            | Observation::Checked { .. }
             | Observation::Leaving
             | Observation::Left
             | Observation::Kept { .. }
@@ -162,6 +164,16 @@ impl Payers {
         }
         let charged = match &exit.how {
             _ if run.stopping.is_some() => return false,
+            _ if run.is_stopped_as_unhealthy() => {
+                let fails = |id| {
+                    path.parent()
+                        .and_then(|pool| step.before.run(&pool.child(id)))
+                        .is_some_and(|run| run.failing.is_some())
+                };
+                let all_fail = group
+                    .is_some_and(|pool| pool.is_pool && pool.children.len() > 1 && pool.children.iter().all(fails));
+                return member.restart != Restart::Temporary && !all_fail && self.paid(path);
+            }
             ExitHow::ReaperLost if member.restart == Restart::Temporary => return false,
             ExitHow::ReaperLost => self.fourth_unpaid(path),
             ExitHow::StartFailed(_) if member.restart == Restart::Temporary => return false,

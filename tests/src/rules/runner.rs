@@ -128,6 +128,7 @@ impl Runner {
             | Observation::Exited { incarnation, .. }
             | Observation::NeverStarted { incarnation, .. }
             | Observation::Stopping { incarnation, .. }
+            | Observation::Checked { incarnation, .. }
             | Observation::WorkerReady { incarnation, .. } => Some(*incarnation),
             Observation::Leaving | Observation::Left | Observation::Kept { .. } | Observation::Settled(_) => None,
         };
@@ -306,6 +307,7 @@ impl Runner {
             out_of_memory,
             left_behind: 0,
             probe_failure: None,
+            limit: None,
             refused_line: None,
             stderr: stderr.map(str::to_owned),
         };

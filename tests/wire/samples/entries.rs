@@ -28,7 +28,7 @@ pub fn batches() -> Vec<Batch> {
         Command::EndSession { node: node(), session: SessionId(3), proof: EndProof::Obituary("killed".into()) },
         Command::RaiseRules(2),
         Command::Stand(standing()),
-        Command::NodeKnows { node: node(), session: SessionId(3), rules: 4 },
+        Command::NodeKnows { node: node(), session: SessionId(3), enforces: None, rules: 4 },
     ]);
     let alone = commands.iter().map(|command| batch(vec![command.clone()])).collect::<Vec<_>>();
     // The recorded batch of several commands holds those of the first release.

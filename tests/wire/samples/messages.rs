@@ -13,7 +13,7 @@ use pando_protocol::spec::{Signal, SpecMistake};
 use pando_protocol::view::{EventRow, Explanation, MemberRole, MemberRow, NodeRow, SpecRow, StartFailure, Verdict};
 
 use super::rows::{cluster_row, explanation, history_row, member_row, node_rows, tree_rows};
-use super::specs::trees;
+use super::specs::{network_ready, trees};
 use super::{mail, node, path, tokens};
 
 pub fn calls() -> Vec<Call> {
@@ -26,6 +26,7 @@ pub fn calls() -> Vec<Call> {
     calls.extend([
         Call::Read { query: Query::Nodes, freshness: Freshness::Stale },
         Call::Kill { path: path(), signal: Signal::KILL },
+        Call::Reload(path()),
         Call::Events { after: 7, last: Some(9), follow: true },
         Call::Logs { path: path(), tail: 100, follow: false, options: None },
         Call::Logs { path: path(), tail: 100, follow: true, options: Some(log_options()) },
@@ -75,9 +76,11 @@ fn queries() -> Vec<Query> {
         Query::Nodes,
         Query::Cluster,
         Query::Diff(trees().remove(0)),
+        Query::Diff(network_ready()),
         Query::Settled(path()),
         Query::Members,
         Query::Roots,
+        Query::Usage(Some(path())),
     ];
     queries.extend(mail::queries());
     queries.push(Query::Specs("shop".parse().unwrap()));

@@ -32,7 +32,11 @@ pub fn runner_words() -> Vec<RunnerWord> {
         observation,
     }));
     words.push(RunnerWord::Holds { session: SessionId(3), hand: 300, window: None });
-    words.push(RunnerWord::Build(pando_protocol::session::Build { name: "0.1.0+3fa9c2d1".into(), rules: 4 }));
+    words.push(RunnerWord::Build(pando_protocol::session::Build {
+        name: "0.1.0+3fa9c2d1".into(),
+        enforces: None,
+        rules: 4,
+    }));
     let untouched = Observation::Settled(vec![Settlement { hand: 300, word: Word::Untouched }]);
     words.push(RunnerWord::Observe { session: SessionId(3), number: 1, observation: untouched });
     words
@@ -104,6 +108,7 @@ pub fn observations() -> Vec<Observation> {
             out_of_memory: OutOfMemory::Likely,
             left_behind: 0,
             probe_failure: None,
+            limit: None,
             refused_line: None,
             stderr: Some("boom\n".into()),
         },
@@ -136,6 +141,7 @@ pub fn observations() -> Vec<Observation> {
             readiness: Readiness { starts: true, prefetch: 16 },
         },
         Observation::Settled(settlements()),
+        Observation::Checked { path: path(), incarnation: Incarnation(5), failure: Some("got HTTP 500".into()) },
         Observation::Stopping { path: path(), incarnation: Incarnation(5) },
     ]);
     observations

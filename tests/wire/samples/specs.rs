@@ -25,6 +25,16 @@ pub fn trees() -> Vec<TreeSpec> {
     vec![tree(children), tree(vec![])]
 }
 
+/// A tree with only the positional part of [`Ready::Network`].
+pub fn network_ready() -> TreeSpec {
+    let ready =
+        Ready::Network { check: Box::default(), within: Duration::from_secs(10), interval: Duration::from_secs(1) };
+    let mut tree = trees().remove(0);
+    tree.root.children.truncate(1);
+    tree.root.children[0].work = Work::Process(ProcessSpec { ready, ..processes().remove(0) }.into());
+    tree
+}
+
 pub fn processes() -> Vec<ProcessSpec> {
     let plain = ProcessSpec::new(program(&["shop-web", "--port", "8080"]));
     let rule = |when, action| ExitRule { when, action };

@@ -246,6 +246,7 @@ fn process_phases() -> Vec<ProcessPhase> {
         delay: Duration::from_millis(50),
         slots: 1,
         since: Duration::from_secs(8),
+        failing: None,
         stage,
         stopping,
         keep: stopping.is_some(),
@@ -281,6 +282,7 @@ fn supervisor(phase: SupervisorPhase) -> Supervisor {
         intensity: Intensity::default(),
         auto_shutdown: AutoShutdown::Never,
         colocate: true,
+        recovery: None,
         is_pool: true,
         children: [child(), "load".parse().unwrap()].into_iter().collect(),
         window: Window::default(),
@@ -329,6 +331,7 @@ fn nodes() -> Vec<(NodeName, Node)> {
         current: Some(SessionId(3)),
         sessions: BTreeMap::from([(SessionId(3), session.clone())]),
         drained: true,
+        enforces: None,
         losses: 2,
     };
     vec![("n1".parse().unwrap(), node(NodeRole::Voter)), ("n2".parse().unwrap(), node(NodeRole::Agent))]

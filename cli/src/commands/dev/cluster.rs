@@ -207,8 +207,9 @@ pub fn runs_in(folder: &Path) -> bool {
 fn lock(folder: &Path) -> Result<File, Failure> {
     let open = || -> anyhow::Result<File> {
         let mut builder = std::fs::DirBuilder::new();
-        // Keys lie in it.
-        std::os::unix::fs::DirBuilderExt::mode(builder.recursive(true), 0o700);
+        // Keys lie in it. Under root, children with another user must pass through it to their own folders.
+        let mode = if rustix::process::geteuid().is_root() { 0o711 } else { 0o700 };
+        std::os::unix::fs::DirBuilderExt::mode(builder.recursive(true), mode);
         builder.create(folder).with_context(|| format!("cannot make the folder {}", folder.display()))?;
         let file = folder.join(LOCK);
         let file = File::options().create(true).truncate(false).write(true).open(&file);

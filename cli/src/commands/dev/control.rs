@@ -3,6 +3,7 @@
 use std::fs;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -55,6 +56,8 @@ impl Listener {
             _ => {}
         }
         let socket = short_path(folder).and_then(|(path, _folder)| UnixListener::bind(path));
+        let socket =
+            socket.and_then(|socket| fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).map(|()| socket));
         let socket = socket.with_context(|| format!("cannot listen on {}", file.display()))?;
         Ok(Self { socket, file })
     }

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -38,9 +39,14 @@ impl DevNodeProcess {
     /// Its folder or log cannot be written, or the program cannot be started.
     pub fn start(program: &Path, folder: &Path, layout: &DevLayout, node: &NodePlan) -> anyhow::Result<(Self, Child)> {
         let data = layout::node_folder(folder, &node.name).join("data");
-        fs::create_dir_all(&data).with_context(|| format!("cannot make the folder {}", data.display()))?;
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o711)
+            .create(layout::node_folder(folder, &node.name))
+            .and_then(|()| fs::DirBuilder::new().recursive(true).mode(0o700).create(&data))
+            .with_context(|| format!("cannot make the folder {}", data.display()))?;
         let log_file = layout::log_file(folder, &node.name);
-        let log = File::options().create(true).append(true).open(&log_file);
+        let log = File::options().create(true).append(true).mode(0o600).open(&log_file);
         let log = log.with_context(|| format!("cannot write {}", log_file.display()))?;
         let log_start = log.metadata().with_context(|| format!("cannot read {}", log_file.display()))?.len();
         let mut command = Command::new(program);

@@ -279,6 +279,7 @@ mod tests {
             children: 0,
             used: 0,
             slots: 1,
+            enforces: None,
             labels: Vec::new(),
             losses: 0,
             address: String::new(),

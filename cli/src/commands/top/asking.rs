@@ -46,7 +46,7 @@ pub async fn run(
 ) -> Result<(), Failure> {
     let (happened, happens) = watch::channel(0);
     let Scope { root, freshness } = &scope;
-    let tree = async || connection.tree(root.clone(), *freshness).await;
+    let tree = async || connection.usage(root.clone(), *freshness).await;
     let mailboxes = async || connection.mailboxes(root.clone(), *freshness).await;
     let nodes = async || connection.nodes(*freshness).await;
     let endpoint = || connection.endpoint().to_owned();

@@ -125,6 +125,7 @@ fn node(text: &str) -> NodeRow {
         children: 2,
         used: 3,
         slots: 64,
+        enforces: None,
         labels: Vec::new(),
         losses: 0,
         address: "127.0.0.1:7601".into(),

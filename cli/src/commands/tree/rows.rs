@@ -7,8 +7,20 @@ use crate::human;
 use crate::output::{Cell, Style, Table};
 
 /// The columns of a tree.
-pub const HEADINGS: [&str; 9] =
-    ["TREE", "STATE", "NODE", "INCARNATION", "UPTIME", "RESTARTS", "VERDICT", "MAILBOX", "WAITING"];
+pub const HEADINGS: [&str; 12] = [
+    "TREE",
+    "STATE",
+    "NODE",
+    "INCARNATION",
+    "UPTIME",
+    "RESTARTS",
+    "VERDICT",
+    "MEMORY",
+    "CPU",
+    "MAILBOX",
+    "STATUS",
+    "WAITING",
+];
 
 /// The rows, which come in tree order, as a drawing with a column for each thing worth knowing.
 pub fn render(rows: &[TreeRow], colour: bool) -> String {
@@ -23,8 +35,9 @@ pub fn render(rows: &[TreeRow], colour: bool) -> String {
 }
 
 /// A row as cells under [`HEADINGS`]; `stem` is drawn before its name.
-pub fn cells(row: &TreeRow, stem: &str) -> [Cell; 9] {
+pub fn cells(row: &TreeRow, stem: &str) -> [Cell; 12] {
     let name = if stem.is_empty() { row.path.as_str() } else { row.path.name() };
+    let usage = row.live.as_ref().and_then(|live| live.usage);
     let restarts = match (row.restarts, row.restart_rate) {
         (restarts, 0) => restarts.to_string(),
         (restarts, rate) => format!("{restarts} ({rate}/min)"),
@@ -42,7 +55,10 @@ pub fn cells(row: &TreeRow, stem: &str) -> [Cell; 9] {
         row.uptime_ms.map(human::millis).unwrap_or_default().into(),
         restarts.into(),
         Cell::styled(verdict, Style::of(row.verdict)),
+        usage.map(|usage| usage.memory_text()).unwrap_or_default().into(),
+        usage.map(|usage| usage.cpu_text()).unwrap_or_default().into(),
         row.mailbox.as_ref().map(mailbox_depth).unwrap_or_default().into(),
+        row.live.as_ref().map(|live| live.status_text()).unwrap_or_default().into(),
         row.waiting.clone().unwrap_or_default().into(),
     ]
 }
@@ -121,6 +137,7 @@ pub mod tests {
             node: None,
             incarnation: None,
             pid: None,
+            live: None,
             uptime_ms: None,
             restarts: 0,
             restart_rate: 0,

@@ -22,6 +22,7 @@ fn order(number: u64, session: SessionId) -> StartOrder {
         environment: Vec::new(),
         folder: b"/".to_vec(),
         make_folder: false,
+        confinement: Box::default(),
         keep: false,
     }
 }

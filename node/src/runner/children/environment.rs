@@ -8,7 +8,10 @@
 //! | `PANDO_INCARNATION` | the number of this run: a fencing token that grows from run to run |
 //! | `PANDO_NODE` `PANDO_TREE` `PANDO_SESSION` | where, in which tree and under which session (a number) it runs |
 //! | `PANDO_MARK` | the mark of the node's data folder, by which leftovers are found |
-//! | `NOTIFY_SOCKET` | only where the spec's `ready` is `notify` |
+//! | `NOTIFY_SOCKET` | only if the spec's `ready` or `alive` is `notify` |
+//! | `WATCHDOG_USEC` | only if `alive` is `notify` |
+//! | `PANDO_INDEX` | only for a worker of a pool |
+//! | `PORT` | the spec's `port` plus that index |
 //! | `PANDO_SOCKET` | only where the spec has a `mailbox`: where messages come from |
 
 use std::collections::BTreeMap;
@@ -67,6 +70,10 @@ impl BaseEnvironment {
     /// The whole environment of a run, as `KEY=VALUE`, sorted by key.
     pub fn of_run(&self, run: RunIdentity<'_>, spec: &ProcessSpec, sockets: Sockets<'_>) -> Vec<Vec<u8>> {
         let mut variables = self.variables.clone();
+        // The reaper sets these.
+        for name in spec.env_files.keys().map(String::as_str).chain(spec.run_as.as_ref().map(|_| "HOME")) {
+            variables.remove(OsStr::new(name));
+        }
         for (key, value) in &spec.env {
             // Refused when parsed; here for specs of an older version.
             if !key.starts_with("PANDO_") {
@@ -80,6 +87,14 @@ impl BaseEnvironment {
             ("PANDO_SESSION", run.session.0.to_string()),
         ];
         variables.extend(own.map(|(key, value)| (key.into(), value.into())));
+        let numbers = [
+            ("PANDO_INDEX", run.path.index().map(u128::from)),
+            ("PORT", port_of(run.path, spec).map(u128::from)),
+            // `WATCHDOG_PID` stays unset, so that any process of the run may answer.
+            ("WATCHDOG_USEC", spec.watchdog().map(|every| every.as_micros())),
+        ];
+        variables
+            .extend(numbers.into_iter().filter_map(|(key, number)| Some((key.into(), number?.to_string().into()))));
         if let Some(socket) = sockets.notify {
             variables.insert("NOTIFY_SOCKET".into(), socket.into());
         }
@@ -88,6 +103,11 @@ impl BaseEnvironment {
         }
         variables.into_iter().map(|(key, value)| entry(key, &value)).collect()
     }
+}
+
+/// The value of `$PORT`. It is `None` if the spec has no port, or if the sum with the index is not a port.
+pub fn port_of(path: &Path, spec: &ProcessSpec) -> Option<u16> {
+    spec.port?.checked_add(path.index().unwrap_or(0).try_into().ok()?)
 }
 
 fn append(path: OsString, folder: Option<&FilePath>) -> OsString {

@@ -1,35 +1,74 @@
-//! One run of a readiness probe: keeps the end of its output, and says why it failed.
+//! One run of an `exec` probe: keeps the end of its output, and says why it failed.
 
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use pando_protocol::ids::Incarnation;
+use pando_protocol::spec::Command;
 use rustix::pipe::PipeFlags;
 use tokio::net::unix::pipe::Receiver;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::guard::words::{EndedHow, RunEnding};
+use crate::runner::messages::{Reporter, RunReport};
 use crate::threads::Pool;
 
 /// How much of a probe's output is kept. It becomes part of one line in `history`.
-const TAIL_BYTES: usize = 300;
+pub const TAIL_BYTES: usize = 300;
 /// The default capacity of a pipe, so one read empties it.
 const PIPE_BYTES: usize = 64 << 10;
+
+/// The result of a check. An error is the rest of a sentence that begins with "the check".
+pub type CheckResult = Result<(), String>;
+
+/// Runs the probes of one run through the table of runs, which starts one only after the previous one is gone.
+#[derive(Clone)]
+pub struct Prober {
+    /// The run.
+    pub incarnation: Incarnation,
+    /// The way to the table.
+    pub reporter: Reporter,
+    /// The run's `$PORT`.
+    pub port: Option<u16>,
+}
+
+impl Prober {
+    /// Runs a command. After `limit` it is killed with all that it has started.
+    pub async fn exec(&self, command: &Command, limit: Duration) -> CheckResult {
+        let (reply, mut answer) = oneshot::channel();
+        self.report(RunReport::Probe(command.clone(), reply));
+        let answer = match tokio::time::timeout(limit, &mut answer).await {
+            Ok(answer) => answer,
+            Err(_) => {
+                self.report(RunReport::KillProbe);
+                answer.await
+            }
+        };
+        answer.unwrap_or_else(|_| Err("could not be started".into()))
+    }
+
+    /// Tells the table. Nobody listens if the node is shutting down.
+    pub fn report(&self, report: RunReport) {
+        _ = self.reporter.send((self.incarnation, report));
+    }
+}
 
 /// A running probe.
 pub struct Probe {
     /// Its number among the probes of the run.
     pub number: u32,
-    /// Receives whether the probe exited with 0.
-    pub reply: oneshot::Sender<bool>,
+    /// Receives the result.
+    pub reply: oneshot::Sender<CheckResult>,
     output: Arc<ProbeOutput>,
     _reader: AbortOnDropHandle<()>,
 }
 
 impl Probe {
     /// Returns the probe, and the descriptors for its standard output and standard error.
-    pub fn new(number: u32, reply: oneshot::Sender<bool>) -> io::Result<(Self, Vec<OwnedFd>)> {
+    pub fn new(number: u32, reply: oneshot::Sender<CheckResult>) -> io::Result<(Self, Vec<OwnedFd>)> {
         let threads = Pool::Work.handle();
         let _on_them = threads.enter();
         let (read, write) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
@@ -84,9 +123,14 @@ impl ProbeOutput {
         // The reading task may not have seen the last bytes yet.
         _ = self.read();
         let tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
-        let text = String::from_utf8_lossy(&tail);
-        let lines: Vec<&str> = text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty()).collect();
         let cut = if tail.len() == TAIL_BYTES { "…" } else { "" };
-        format!("{cut}{}", lines.join(" | ").replace(char::is_control, " "))
+        format!("{cut}{}", in_one_line(&tail))
     }
+}
+
+/// The output of a check as one line of text.
+pub fn in_one_line(output: &[u8]) -> String {
+    let text = String::from_utf8_lossy(output);
+    let lines: Vec<&str> = text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty()).collect();
+    lines.join(" | ").replace(char::is_control, " ")
 }

@@ -7,15 +7,20 @@ use pando_protocol::cause::ExitHow;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::mail::Readiness;
 use pando_protocol::spec::{Command, ProcessSpec, Ready};
+use rustix::process::Pid;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::probe::Probe;
-use super::ready::{NotifySocket, Prober, probe_until_ready};
+use super::board::{BoardEntry, RunBoard, ShownRun};
+use super::environment::port_of;
+use super::liveness::watch_liveness;
+use super::notify::{NoticeWatch, NotifySocket};
+use super::probe::{CheckResult, Probe, Prober};
+use super::ready::await_readiness;
 use super::setup::RunSetup;
+use super::usage::UsageMeter;
 use crate::guard::words::{EndedHow, RunEnding};
-use crate::runner::messages::{Reporter, RunReport};
+use crate::runner::messages::Reporter;
 use crate::runner::worker::WorkerHandle;
 use crate::runner::worker::state::{KillReason, Remains};
 use crate::threads::Pool;
@@ -41,8 +46,16 @@ pub struct LocalRun {
     pub ready_at: Option<Instant>,
     /// Killed because it was not ready in this time.
     pub unready: Option<Duration>,
-    /// The task that runs its probes or reads its notify socket.
-    pub readiness: Option<AbortOnDropHandle<()>>,
+    /// The task that checks its readiness or its liveness.
+    pub checks: Option<AbortOnDropHandle<()>>,
+    /// The task that reads its notify socket.
+    listener: Option<AbortOnDropHandle<()>>,
+    notices: NoticeWatch,
+    shown: Option<BoardEntry>,
+    /// During a stop: the time beyond which it cannot extend its grace period.
+    pub latest_kill: Option<Instant>,
+    /// A probe that waits until the previous one is gone.
+    pub next_probe: Option<(Command, oneshot::Sender<CheckResult>)>,
     /// How many probes were started.
     pub probes: u32,
     /// The one that runs.
@@ -98,11 +111,16 @@ impl LocalRun {
             path,
             spec,
             setup,
+            notices: notify.as_ref().map(NotifySocket::watch).unwrap_or_default(),
             notify,
             process: None,
             ready_at: None,
             unready: None,
-            readiness: None,
+            checks: None,
+            listener: None,
+            shown: None,
+            latest_kill: None,
+            next_probe: None,
             probes: 0,
             probe: None,
             probe_failure: None,
@@ -120,29 +138,35 @@ impl LocalRun {
         }
     }
 
-    /// Starts to wait for it to be ready, where its spec says how that is known.
-    pub fn watch_readiness(&mut self, incarnation: Incarnation, report: Reporter) -> Option<AbortOnDropHandle<()>> {
-        let MainProcess { pid, reaper, .. } = self.process?;
-        let task = match (&self.spec.ready, self.notify.take()) {
-            (Ready::Exec { command, within, interval }, _) => {
-                let (command, within, interval) = (command.clone(), *within, *interval);
-                Pool::Work.handle().spawn(async move {
-                    let prober = Probes { incarnation, report: report.clone() };
-                    let ready = timeout(within, probe_until_ready(&prober, &command, interval)).await;
-                    report_readiness(&report, incarnation, within, ready.is_ok());
-                })
-            }
-            (Ready::Notify { within }, Some(socket)) => {
-                let within = *within;
-                Pool::Work.handle().spawn(async move {
-                    let ready = timeout(within, socket.wait_until_ready(pid, reaper)).await;
-                    report_readiness(&report, incarnation, within, ready.is_ok());
-                    socket.discard_the_rest().await;
-                })
-            }
-            (Ready::Notify { .. } | Ready::Started, _) => return None,
+    /// Starts to read its notifications, and shows it on the board.
+    pub fn attend(&mut self, incarnation: Incarnation, reporter: &Reporter, board: &RunBoard) {
+        let pid = |number: u32| Pid::from_raw(number.try_into().ok()?);
+        let Some((main, reaper)) = self.process.and_then(|process| pid(process.pid).zip(pid(process.reaper))) else {
+            return;
         };
-        Some(AbortOnDropHandle::new(task))
+        self.listener =
+            self.notify.take().map(|socket| spawn(socket.listen(main, reaper, self.prober(incarnation, reporter))));
+        let meter = UsageMeter::new(incarnation, reaper, self.spec.resource_limits());
+        self.shown = Some(
+            board.show(incarnation, ShownRun { path: self.path.clone(), main, notices: self.notices.clone(), meter }),
+        );
+    }
+
+    /// Starts the checks that apply now, in place of any earlier ones: readiness first, and then liveness.
+    pub fn start_checks(&mut self, incarnation: Incarnation, reporter: &Reporter) {
+        let (prober, notices) = (self.prober(incarnation, reporter), self.notices.clone());
+        self.checks = match (self.ready_at, &self.spec.ready) {
+            _ if self.process.is_none() || self.stopping || self.end.is_some() => None,
+            (None, Ready::Started) => None,
+            (None, ready) => Some(spawn(await_readiness(ready.clone(), prober, notices))),
+            (Some(_), _) => {
+                self.spec.alive.as_deref().map(|alive| spawn(watch_liveness(alive.clone(), prober, notices)))
+            }
+        };
+    }
+
+    fn prober(&self, incarnation: Incarnation, reporter: &Reporter) -> Prober {
+        Prober { incarnation, reporter: reporter.clone(), port: port_of(&self.path, &self.spec) }
     }
 
     /// How long to wait before the exit is reported. If SIGTERM from outside may have ended the run, the node's own
@@ -209,26 +233,6 @@ impl LocalRun {
     }
 }
 
-fn report_readiness(report: &Reporter, incarnation: Incarnation, within: Duration, is_ready: bool) {
-    let word = if is_ready { RunReport::Ready } else { RunReport::Unready(within) };
-    // Nobody hears it where the node leaves.
-    let _ = report.send((incarnation, word));
-}
-
-struct Probes {
-    incarnation: Incarnation,
-    report: Reporter,
-}
-
-impl Prober for Probes {
-    fn start(&self, command: &Command) -> oneshot::Receiver<bool> {
-        let (reply, answer) = oneshot::channel();
-        // Refused where the node leaves; the answer says so by being dropped.
-        let _ = self.report.send((self.incarnation, RunReport::Probe(command.clone(), reply)));
-        answer
-    }
-
-    fn kill(&self) {
-        let _ = self.report.send((self.incarnation, RunReport::KillProbe));
-    }
+fn spawn(task: impl Future<Output = ()> + Send + 'static) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(Pool::Work.handle().spawn(task))
 }

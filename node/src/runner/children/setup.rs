@@ -7,7 +7,7 @@ use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::spec::{Command, OnDisconnect, ProcessSpec};
 
 use super::environment::{BaseEnvironment, RunIdentity, Sockets};
-use crate::guard::words::{RunId, StartOrder};
+use crate::guard::words::{Confinement, RunId, StartOrder};
 use crate::runner::logs::folder_of;
 
 /// What a run and its probes begin with.
@@ -19,6 +19,7 @@ pub struct RunSetup {
     folder: PathBuf,
     make_folder: bool,
     keep: bool,
+    confinement: Box<Confinement>,
 }
 
 impl RunSetup {
@@ -38,6 +39,16 @@ impl RunSetup {
             folder,
             make_folder,
             keep: spec.on_disconnect == OnDisconnect::Keep,
+            confinement: Box::new(Confinement {
+                run_as: spec.run_as.as_deref().cloned(),
+                umask: spec.umask,
+                env_files: spec.env_files.clone(),
+                limits: spec.resource_limits(),
+                cgroup: crate::cgroups::of_run(run.incarnation),
+                work: work.as_os_str().as_bytes().to_vec(),
+                own_folder: run.path.as_str().trim_start_matches('/').into(),
+                worker_socket: sockets.worker.map(|socket| socket.as_os_str().as_bytes().to_vec()),
+            }),
         }
     }
 
@@ -53,6 +64,11 @@ impl RunSetup {
 
     /// The order for the child itself, or for a probe of it, which begins where the child begins.
     pub fn order(&self, probe: u32, command: &Command) -> StartOrder {
+        let mut confinement = self.confinement.clone();
+        // A probe must not use up the child's limits, or fail because the child has.
+        if probe > 0 {
+            (confinement.limits, confinement.cgroup) = Default::default();
+        }
         StartOrder {
             run: RunId { incarnation: self.incarnation, probe },
             session: self.session,
@@ -61,6 +77,7 @@ impl RunSetup {
             folder: self.folder.as_os_str().as_bytes().to_vec(),
             make_folder: self.make_folder,
             keep: self.keep,
+            confinement,
         }
     }
 }

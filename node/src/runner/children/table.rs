@@ -13,15 +13,15 @@ use pando_protocol::session::Observation;
 use pando_protocol::spec::{Command, MailboxSpec, ProcessSpec, Ready, Shutdown, Signal};
 use tokio::sync::{oneshot, watch};
 
-use super::environment::{BaseEnvironment, RunIdentity, Sockets};
+use super::environment::{BaseEnvironment, RunIdentity, Sockets, port_of};
 use super::guard_queue::GuardQueue;
+use super::notify::{MAX_EXTENSION, NotifySocket};
 use super::oom::KernelLog;
-use super::probe::Probe;
-use super::ready::NotifySocket;
+use super::probe::{CheckResult, Probe};
 use super::run::{LocalRun, MainProcess};
 use super::setup::RunSetup;
-use super::{ChildOptions, ChildrenError};
-use crate::guard::words::{EndedHow, FromGuard, RunEnding, RunId, ToGuard};
+use super::{ChildOptions, ChildrenError, RunBoard};
+use crate::guard::words::{FromGuard, RunEnding, RunId, ToGuard};
 use crate::runner::logs::capture::{Pipes, capture};
 use crate::runner::logs::expiry::LOGS_KEPT_FOR;
 use crate::runner::logs::writer::LogWriter;
@@ -44,6 +44,7 @@ pub struct RunTable {
     /// When old logs were removed last, or this began: before that nobody knows what runs here.
     old_logs: Instant,
     report: Reporter,
+    board: RunBoard,
     traces: Traces,
     /// Whether workers are held up.
     holds_workers: watch::Sender<bool>,
@@ -81,6 +82,7 @@ impl RunTable {
                 .map_err(cannot("start the thread that writes logs"))?,
             old_logs: Instant::now(),
             report,
+            board: options.board.clone(),
             traces: options.traces.clone(),
             holds_workers: watch::Sender::new(false),
             runs: BTreeMap::new(),
@@ -138,15 +140,16 @@ impl RunTable {
         // The sockets, pipes and tasks of a run belong to other threads than the one that holds the lease.
         let threads = Pool::Work.handle();
         let _on_them = threads.enter();
-        let notify = match spec.ready {
-            Ready::Notify { .. } => {
-                Some(NotifySocket::make().map_err(|error| format!("cannot make its notify socket: {error}"))?)
-            }
-            Ready::Started | Ready::Exec { .. } => None,
-        };
+        if spec.port.is_some() && port_of(path, spec).is_none() {
+            return Err("its port would be above 65535: lower the port or the count of its pool".into());
+        }
+        let notify = spec.notifies().then(NotifySocket::make).transpose();
+        let notify = notify.map_err(|error| format!("cannot make its notify socket: {error}"))?;
         let (pipes, ends) =
             Pipes::make(spec.redirect_stderr).map_err(|error| format!("cannot make pipes for its output: {error}"))?;
-        let mail = spec.mailbox.as_ref().map(|mailbox| self.sockets.listen().map(|socket| (mailbox, socket)));
+        let listen =
+            || if spec.run_as.is_some() { SocketFolder::listen_for_other_user() } else { self.sockets.listen() };
+        let mail = spec.mailbox.as_ref().map(|mailbox| listen().map(|socket| (mailbox, socket)));
         let mail = mail.transpose().map_err(|error| format!("cannot make the socket for its messages: {error}"))?;
         let sockets = Sockets {
             notify: notify.as_ref().map(NotifySocket::name),
@@ -204,12 +207,18 @@ impl RunTable {
         if let (Some(worker), Some(mailbox)) = (&run.worker, &spec.mailbox) {
             worker.change(limits(&run.path, mailbox, &spec));
         }
-        let has_new_probe = run.spec.ready != spec.ready && matches!(spec.ready, Ready::Exec { .. });
+        let has_new_check = match run.ready_at {
+            None => run.spec.ready != spec.ready && matches!(spec.ready, Ready::Exec { .. }),
+            Some(_) => run.spec.alive != spec.alive,
+        };
         run.spec = spec;
-        if has_new_probe && run.ready_at.is_none() && run.readiness.take().is_some() {
-            // The old probe may hang.
+        if has_new_check {
+            // The old probe may hang, and the old check's verdict no longer counts.
+            if run.checks.take().is_some() && run.ready_at.is_some() {
+                _ = self.report.send((incarnation, RunReport::Checked(None)));
+            }
             _ = self.report.send((incarnation, RunReport::KillProbe));
-            run.readiness = run.watch_readiness(incarnation, self.report.clone());
+            run.start_checks(incarnation, &self.report);
         }
     }
 
@@ -248,9 +257,7 @@ impl RunTable {
     pub fn stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         // Probing ends. A notify socket stays open, because the child may still send `STOPPING=1`.
-        if run.ready_at.is_none() && matches!(run.spec.ready, Ready::Exec { .. }) {
-            run.readiness = None;
-        }
+        run.checks = None;
         run.stopping = true;
         self.begin_stop(incarnation, most, outbox);
     }
@@ -264,12 +271,13 @@ impl RunTable {
     }
 
     fn send_stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
-        let Some(run) = self.runs.get(&incarnation) else { return };
+        let Some(run) = self.runs.get_mut(&incarnation) else { return };
         let grace = match run.spec.shutdown {
             Shutdown::BrutalKill => return self.kill(incarnation, outbox),
             Shutdown::Grace(grace) => Some(most.map_or(grace, |most| grace.min(most))),
             Shutdown::Infinity => most,
         };
+        run.latest_kill = grace.filter(|_| most.is_none()).map(|grace| Instant::now() + grace + MAX_EXTENSION);
         let (run, signal) = (RunId { incarnation, probe: 0 }, run.spec.stop_signal);
         if outbox.withdraw(run) {
             return self.not_started(incarnation);
@@ -363,15 +371,10 @@ impl RunTable {
             pid,
             is_ready,
         }));
-        if run.stopping && run.notify.is_none() {
-            return;
-        }
-        match (&run.worker, &run.spec.ready) {
-            (Some(worker), Ready::Started) => worker.begun(),
-            (None, Ready::Started) => {}
-            (_, Ready::Exec { .. } | Ready::Notify { .. }) => {
-                run.readiness = run.watch_readiness(incarnation, self.report.clone());
-            }
+        run.attend(incarnation, &self.report, &self.board);
+        run.start_checks(incarnation, &self.report);
+        if let (Some(worker), Ready::Started, false) = (&run.worker, &run.spec.ready, run.stopping) {
+            worker.begun();
         }
         self.tell_worker_ready(incarnation);
     }
@@ -407,7 +410,7 @@ impl RunTable {
     fn ended(&mut self, incarnation: Incarnation, ending: RunEnding, outbox: &mut GuardQueue) {
         self.note_oom_victims();
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
-        run.readiness = None;
+        run.checks = None;
         run.output = None;
         if let Some(delay) = run.report_delay(&ending) {
             run.is_delayed = true;
@@ -432,11 +435,17 @@ impl RunTable {
         if let Some(probe) = owner.probe.take_if(|probe| probe.number == run.probe) {
             // Once the run is being killed, a probe fails for that reason. The probe before it says more.
             let is_cut_short = owner.unready.is_some() && owner.probe_failure.is_some();
-            if let Some(ending) = ending.filter(|_| !is_cut_short) {
-                owner.probe_failure = probe.failure(ending);
+            if let Some(ending) = ending {
+                let failure = probe.failure(ending);
+                if !is_cut_short {
+                    owner.probe_failure.clone_from(&failure);
+                }
+                // Its task may have given up.
+                _ = probe.reply.send(failure.map_or(Ok(()), Err));
             }
-            // Its task may have given up.
-            let _ = probe.reply.send(ending.is_some_and(|ending| ending.how == EndedHow::Code(0)));
+            if let Some((command, reply)) = owner.next_probe.take() {
+                _ = self.report.send((run.incarnation, RunReport::Probe(command, reply)));
+            }
         }
         self.finish(run.incarnation);
     }
@@ -456,14 +465,31 @@ impl RunTable {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         match report {
             RunReport::Ready => self.ready(incarnation),
-            RunReport::Unready(within) => {
+            RunReport::Unready(within, failure) => {
                 if run.end.is_none() && !run.stopping {
                     run.unready = Some(within);
+                    run.probe_failure = failure.or(run.probe_failure.take());
                     self.kill(incarnation, outbox);
                 }
             }
+            RunReport::Checked(failure) => {
+                if run.end.is_none() && !run.stopping {
+                    let path = run.path.clone();
+                    self.events.push_back(ChildEvent::Observed(Observation::Checked { path, incarnation, failure }));
+                }
+            }
+            RunReport::Extend(time) => {
+                if let Some(latest) = run.latest_kill {
+                    let time = time.min(latest.saturating_duration_since(Instant::now()));
+                    outbox.say(&ToGuard::Extend { run: RunId { incarnation, probe: 0 }, time });
+                }
+            }
+            // The check that asked has been replaced.
+            RunReport::Probe(_, reply) if reply.is_closed() => {}
+            RunReport::Probe(command, reply) if run.probe.is_some() => run.next_probe = Some((command, reply)),
             RunReport::Probe(command, reply) => self.probe(incarnation, &command, reply, outbox),
             RunReport::KillProbe => {
+                run.next_probe = None;
                 if let Some(probe) = run.probe.as_ref().map(|probe| probe.number) {
                     self.kill_run(RunId { incarnation, probe }, outbox);
                 }
@@ -496,6 +522,7 @@ impl RunTable {
             return;
         };
         run.ready_at = Some(Instant::now());
+        run.start_checks(incarnation, &self.report);
         self.events.push_back(ChildEvent::Observed(Observation::Ready { path: run.path.clone(), incarnation }));
     }
 
@@ -503,13 +530,13 @@ impl RunTable {
         &mut self,
         incarnation: Incarnation,
         command: &Command,
-        reply: oneshot::Sender<bool>,
+        reply: oneshot::Sender<CheckResult>,
         outbox: &mut GuardQueue,
     ) {
         let Some(run) = self.runs.get_mut(&incarnation).filter(|run| run.end.is_none() && !run.stopping) else {
             return;
         };
-        run.probes += 1;
+        run.probes = run.probes.checked_add(1).unwrap_or(1);
         let order = run.setup.order(run.probes, command);
         let probe = Probe::new(run.probes, reply).map_err(|error| error.to_string());
         match probe.and_then(|(probe, output)| outbox.push(&ToGuard::Start(order), output).map(|()| probe)) {
@@ -532,8 +559,9 @@ impl RunTable {
         let exit = Exit {
             ran: run.ran(&ending, at),
             healthy: run.healthy(&ending, at),
-            out_of_memory: if run.is_oom_victim { OutOfMemory::Yes } else { OutOfMemory::No },
+            out_of_memory: if run.is_oom_victim || ending.out_of_memory { OutOfMemory::Yes } else { OutOfMemory::No },
             left_behind: ending.left_behind,
+            limit: ending.limit,
             probe_failure: run.unready.and(run.probe_failure.clone()),
             refused_line: run.remains.as_ref().and_then(|remains| remains.refused.clone()),
             stderr: Some(stderr),
@@ -560,6 +588,6 @@ impl RunTable {
 
 fn limits(path: &Path, mailbox: &MailboxSpec, spec: &ProcessSpec) -> WorkerLimits {
     let MailboxSpec { handling_timeout, prefetch, .. } = *mailbox;
-    let is_in_pool = path.name().parse::<u32>().is_ok(); // The workers of a pool are named by their index.
+    let is_in_pool = path.index().is_some();
     WorkerLimits { handling_timeout, prefetch, is_in_pool, makes_ready: spec.ready == Ready::Started }
 }

@@ -112,7 +112,9 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             ChildEvent::Observed(observation) => match observation {
                 Observation::Started { incarnation, .. } => self.started(incarnation, observation),
                 Observation::NeverStarted { path, incarnation } => self.never_started(path, incarnation),
-                Observation::Ready { incarnation, .. } | Observation::WorkerReady { incarnation, .. } => {
+                Observation::Ready { incarnation, .. }
+                | Observation::Checked { incarnation, .. }
+                | Observation::WorkerReady { incarnation, .. } => {
                     self.observe_alive(incarnation, observation);
                 }
                 _ => self.observe(observation),

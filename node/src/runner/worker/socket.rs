@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::{UnixListener, UnixSocket, UnixStream};
 
 /// Most bytes of a socket's path: what the kernel takes, without the zero at its end.
 const MAX_SOCKET_PATH: usize = 107;
@@ -47,6 +47,19 @@ impl SocketFolder {
         let path = self.path.join(format!("{:0NAME$x}", rand::random::<u64>()));
         let listener = UnixListener::bind(&path)?;
         Ok(WorkerSocket { listener, path })
+    }
+
+    /// Makes the socket of a run with another user, who may not be able to reach the data folder. The reaper gives the
+    /// socket to that user.
+    ///
+    /// # Errors
+    /// `/tmp` cannot be written, or no descriptor is left.
+    pub fn listen_for_other_user() -> io::Result<WorkerSocket> {
+        let path = PathBuf::from(format!("/tmp/pando-{:032x}", rand::random::<u128>()));
+        let socket = UnixSocket::new_stream()?;
+        socket.bind(&path)?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
+        Ok(WorkerSocket { listener: socket.listen(1)?, path })
     }
 }
 

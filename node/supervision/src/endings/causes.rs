@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
-use pando_protocol::cause::{Cause, CauseClass, Exit, ExitHow, MAX_STDERR, MAX_STDERR_LINES, OutOfMemory};
+use pando_protocol::cause::{
+    Cause, CauseClass, Exit, ExitHow, MAX_STDERR, MAX_STDERR_LINES, OutOfMemory, ReachedLimit,
+};
 use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::live::MemorySize;
 use pando_protocol::spec::{ExitAction, ExitMatch, ProcessSpec, Restart, Signal};
 
 use crate::state::cluster::{Cluster, Hold, Run, StopReason};
+use crate::state::history::OVER_MEMORY;
 use crate::state::text::{clipped, human};
 use crate::versions::RULES_4;
 
@@ -26,6 +30,9 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd,
         RunEnd::NeverStarted | RunEnd::Stopped { .. } | RunEnd::Lost { .. } => (None, None, String::new()),
         RunEnd::Exited { exit, .. } => {
             message.extend(remark(exit, class));
+            if let (Some(ReachedLimit::Processes(most)), false) = (exit.limit, class == CauseClass::Stopped) {
+                message.push_str(&format!("; it had reached its limit of processes ({most})"));
+            }
             let refused = exit.refused_line.iter().filter(|_| class != CauseClass::Stopped);
             message.extend(refused.map(|line| format!("; {}", clipped(line, MAX_WHY))));
             let stderr = match &exit.stderr {
@@ -34,7 +41,8 @@ pub(crate) fn cause_of(cluster: &Cluster, path: &Path, run: &Run, over: &RunEnd,
             };
             let code = if let ExitHow::Code(code) = exit.how { Some(code) } else { None };
             let signal = if let ExitHow::Signal(signal) = exit.how { Some(signal) } else { None };
-            (code, signal, stderr)
+            // An unhealthy run only answered the stop signal, so no rule of `on_exit` may match.
+            if class == CauseClass::Unhealthy { (None, None, stderr) } else { (code, signal, stderr) }
         }
     };
     let (incarnation, node) = (Some(run.incarnation), Some(run.node.clone()));
@@ -48,6 +56,7 @@ fn remark(exit: &Exit, class: CauseClass) -> Option<String> {
         _ if exit.left_behind == 0 || exit.probe_failure.is_some() => {
             Some(format!("; the probe {}", clipped(exit.probe_failure.as_ref()?, MAX_WHY)))
         }
+        ExitHow::Code(_) if class == CauseClass::Unhealthy => None,
         _ if class == CauseClass::Stopped => Some(killed() + " that did not stop in time"),
         ExitHow::Code(0) => Some(killed() + " that it left behind (a child must stay in the foreground)"),
         ExitHow::Code(_) => Some(killed() + " that it left behind"),
@@ -109,6 +118,15 @@ fn classify(run: &Run, stopped: Option<&str>, over: &RunEnd, spec: &ProcessSpec)
     let after = human(exit.ran);
     if let Some(why) = stopped {
         return (CauseClass::Stopped, format!("{why} ({})", how(exit)));
+    }
+    if let Some(failing) = run.failing.as_ref().filter(|failing| failing.is_stopped) {
+        return (CauseClass::Unhealthy, format!("the liveness check {}", failing.why));
+    }
+    if let Some(ReachedLimit::Memory(bytes)) = exit.limit {
+        return (
+            CauseClass::Crash,
+            format!("{OVER_MEMORY}: exceeded its limit of {} after {after}", MemorySize(bytes)),
+        );
     }
     let rule = rule_for(&exit.how, spec);
     match &exit.how {

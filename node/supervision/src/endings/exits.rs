@@ -9,6 +9,7 @@ use pando_protocol::spec::{ExitAction, ProcessSpec, Restart};
 
 use crate::command::EventKind;
 use crate::endings::causes::{RunEnd, action_for, cause_of, is_service_stop};
+use crate::endings::liveness::whole_pool_fails;
 use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone, has_place};
 use crate::state::cluster::{Cluster, DownReason, ProcessPhase, Refusal, Run, Stage, StopReason};
 use crate::state::gates::GateStage;
@@ -38,6 +39,7 @@ impl Transition<'_> {
             run.stopping.get_or_insert(StopReason::Shutdown);
         }
         self.take_off(path, &run);
+        self.forget_failing(path, &run);
         let process = self.process(path);
         let spec = process.spec.clone();
         process.phase = ProcessPhase::Down(DownReason::Supervisor);
@@ -84,7 +86,10 @@ impl Transition<'_> {
             CauseClass::Normal | CauseClass::Crash | CauseClass::Unhealthy | CauseClass::ReaperLost
                 if let Some(payer) = &message =>
             {
-                self.message_pays(path, &run, &cause, payer);
+                self.restart_uncharged(path, &run, &cause, payer);
+            }
+            CauseClass::Unhealthy if whole_pool_fails(self.cluster, path) => {
+                self.restart_uncharged(path, &run, &cause, "nobody: all workers of its pool fail their liveness check");
             }
             CauseClass::ReaperLost => self.reaper_lost(path, &run, cause),
             CauseClass::StartFailed => self.start_failed(path, &run, cause),
@@ -342,8 +347,8 @@ impl Transition<'_> {
         }
     }
 
-    /// A message that the worker had started pays, so the budget does not.
-    fn message_pays(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str) {
+    /// Restarts a worker after its backoff delay. No budget pays, because a message or a dependency is to blame.
+    fn restart_uncharged(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str) {
         if is_temporary(self.cluster, path) {
             return self.finish(path, cause, payer);
         }

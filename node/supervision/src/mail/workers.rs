@@ -15,7 +15,8 @@ impl Mail<'_> {
         let (incarnation, node, session) = (run.incarnation, run.node.clone(), run.session);
         let leaving = self.cluster.session(&node, session).is_some_and(|session| session.leaving);
         let Some(at) = self.cluster.mailbox_of(worker).filter(|at| self.cluster.mail.contains_key(at)) else { return };
-        let (stopping, pace) = (run.stopping.is_some() || leaving, Pace::new(self.now()));
+        let (stopping, pace) =
+            (run.stopping.is_some() || run.is_stopped_as_unhealthy() || leaving, Pace::new(self.now()));
         let (alone, succeeded, held) = Default::default();
         let may_change = self.has_rules_4();
         let new = WorkerRun { incarnation, node, session, readiness, stopping, alone, succeeded, pace, held };

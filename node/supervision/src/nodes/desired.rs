@@ -41,9 +41,9 @@ impl Assignment {
 pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
     let (process, run) = (cluster.process(path)?, cluster.run(path).filter(|run| !run.is_gated())?);
     let (path, incarnation) = (path.clone(), run.incarnation);
-    Some(match run.stopping {
-        Some(_) => Assignment::End(Ending { path, incarnation, stop: run.stop }),
-        None => Assignment::Run(Wanted {
+    Some(match run.stopping.is_some() || run.is_stopped_as_unhealthy() {
+        true => Assignment::End(Ending { path, incarnation, stop: run.stop }),
+        false => Assignment::Run(Wanted {
             path,
             incarnation,
             after: run.after,

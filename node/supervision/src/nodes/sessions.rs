@@ -7,6 +7,7 @@ use std::time::Duration;
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{Observation, SessionRequest};
+use pando_protocol::spec::Enforcement;
 
 use crate::command::{Done, EventKind, Outcome};
 use crate::endings::causes::RunEnd;
@@ -58,7 +59,19 @@ impl Transition<'_> {
         sessions.retain(|_, older| !older.assigned.is_empty());
         sessions.insert(id, session);
         let labels = labels.into_iter().collect();
-        let node = Node { address, role, labels, slots, pid, current: Some(id), drained, sessions, losses, rules: 0 };
+        let node = Node {
+            address,
+            role,
+            labels,
+            slots,
+            pid,
+            current: Some(id),
+            drained,
+            sessions,
+            losses,
+            rules: 0,
+            enforces: None,
+        };
         self.counted.clear();
         let others_may_come = others_may_come(self.cluster, &name);
         self.cluster.nodes.insert(name.clone(), Arc::new(node));
@@ -71,10 +84,17 @@ impl Transition<'_> {
         id
     }
 
-    /// Records the version of a node. Children that waited for a newer node may fit now.
-    pub fn node_knows(&mut self, name: &NodeName, session: SessionId, rules: u32) -> Outcome {
+    /// Records the version of a node and the limits that it can enforce. Children that waited for these may fit now.
+    pub fn node_knows(
+        &mut self,
+        name: &NodeName,
+        session: SessionId,
+        rules: u32,
+        enforces: Option<Arc<Enforcement>>,
+    ) -> Outcome {
         let node = self.cluster.nodes.get_mut(name).filter(|node| node.current == Some(session));
-        Arc::make_mut(node.ok_or(Rejection::SessionOver(session))?).rules = rules;
+        let node = Arc::make_mut(node.ok_or(Rejection::SessionOver(session))?);
+        (node.rules, node.enforces) = (rules, enforces);
         self.room_changed = true;
         Ok(Done::Rules(rules))
     }
@@ -120,6 +140,11 @@ impl Transition<'_> {
                 let leaves = self.cluster.session(node, id).is_some_and(|session| session.leaving);
                 if leaves && run_of(self.cluster, &path, incarnation, node, id).is_some() {
                     self.stop_run(&path, StopReason::Shutdown);
+                }
+            }
+            Observation::Checked { path, incarnation, failure } => {
+                if let Some(run) = run_of(self.cluster, &path, incarnation, node, id) {
+                    self.checked(&path, &run, failure.as_deref());
                 }
             }
             Observation::Leaving => self.leaving(node, id),

@@ -119,6 +119,7 @@ impl Transition<'_> {
             slots,
             since,
             stage: Stage::Assigned,
+            failing: None,
             stopping: None,
             keep,
             gate,

@@ -40,12 +40,17 @@ pub(crate) fn lacking_labels(node: &Node, spec: &ProcessSpec) -> Option<String> 
     if let Some(feature) = node.too_old_for(spec) {
         return Some(format!("is too old for {} (upgrade it)", feature.name));
     }
+    if spec.place.require.is_subset(&node.labels) {
+        return node.cannot_enforce(spec.needed_abilities());
+    }
     let missing: Vec<_> = spec.place.require.difference(&node.labels).map(ToString::to_string).collect();
     Some(format!("lacks the label {}", missing.join(" and ")))
 }
 
 pub(crate) fn has_labels(node: &Node, spec: &ProcessSpec) -> bool {
-    spec.place.require.is_subset(&node.labels) && node.too_old_for(spec).is_none()
+    spec.place.require.is_subset(&node.labels)
+        && node.too_old_for(spec).is_none()
+        && node.can_enforce(spec.needed_abilities())
 }
 
 pub(crate) fn has_room(node: &Node, spec: &ProcessSpec) -> bool {

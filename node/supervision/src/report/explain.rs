@@ -8,9 +8,9 @@ use pando_protocol::spec::{Intensity, Restart};
 use pando_protocol::view::{Explanation, State, TreeRow};
 
 use crate::report::policies::update_story;
-use crate::report::start_failures;
 use crate::report::views::{rows, state};
 use crate::report::waiting::{WaitReasons, awaited, is_back, waiting};
+use crate::report::{liveness, start_failures};
 use crate::state::cluster::{
     Body, Cluster, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, StopReason, Supervisor, SupervisorPhase,
     Then,
@@ -34,7 +34,8 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
     let avoided = start_failures::start_failures(entries_within(&cluster.members, path), cluster.head.now);
     let window = covering_window(cluster, path, member);
     Some(Explanation {
-        now: with_evidence(now_sentence(cluster, path, member), cluster, path),
+        now: with_evidence(now_sentence(cluster, path, member), cluster, path)
+            + &liveness::of_pool(cluster, path).unwrap_or_default(),
         next: next_sentence(cluster, path, member, &row, rows.as_slice()),
         gives_up: gives_up(cluster, path, member),
         update: update_story(cluster, path),
@@ -118,7 +119,7 @@ fn now_sentence(cluster: &Cluster, path: &Path, member: &Member) -> String {
             ProcessPhase::Down(reason) => down_sentence(cluster, path, *reason),
             ProcessPhase::Pending(_) => "should run but is not placed on a node yet".into(),
             ProcessPhase::Assigned(run) if cluster.is_unreachable(run) => unreachable_sentence(cluster, run),
-            ProcessPhase::Assigned(run) => run_sentence(run, now),
+            ProcessPhase::Assigned(run) => liveness::of_run(cluster, run).unwrap_or_else(|| run_sentence(run, now)),
         },
         Body::Supervisor(supervisor) => match &supervisor.phase {
             SupervisorPhase::Down(reason) => down_sentence(cluster, path, *reason),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::{ChildId, NodeName, Path};
 use pando_protocol::message::Settled;
-use pando_protocol::spec::Place;
+use pando_protocol::spec::{NodeAbilities, Place};
 use pando_protocol::view::{
     CauseRow, EventRow, HistoryRow, Kind, MailboxDepth, NodeRow, NodeState, State, TreeRow, Verdict,
 };
@@ -118,6 +118,7 @@ struct PlacementWait<'a> {
     reason: &'a str,
     slots: u32,
     place: &'a Place,
+    abilities: NodeAbilities,
 }
 
 impl<'a> PlacementWait<'a> {
@@ -129,7 +130,7 @@ impl<'a> PlacementWait<'a> {
         let reason = pending.waits_for.as_deref().filter(|_| is_plain)?;
         // The newer rules work the reason out when it is asked for.
         let reason = if cluster.follows(RULES_3) { "" } else { reason };
-        Some(Self { reason, slots: spec.slots, place: &spec.place })
+        Some(Self { reason, slots: spec.slots, place: &spec.place, abilities: spec.needed_abilities() })
     }
 }
 
@@ -201,6 +202,7 @@ fn row(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReason
         node: run.map(|run| run.node.clone()),
         incarnation: run.map(|run| run.incarnation),
         pid,
+        live: None,
         uptime_ms: started.map(|at| millis(now.saturating_sub(at))),
         restarts: member.charged_restarts(),
         restart_rate: member.rate.per_minute(now),
@@ -275,6 +277,8 @@ pub(crate) fn state(cluster: &Cluster, path: &Path, member: &Member) -> State {
                 Stage::Assigned if run.delay.is_zero() || run.gate == GateStage::Passed => State::Starting,
                 Stage::Assigned => State::BackingOff,
                 Stage::Started { .. } => State::Started,
+                Stage::Ready { .. } if run.is_stopped_as_unhealthy() => State::Stopping,
+                Stage::Ready { .. } if run.failing.is_some() => State::Started,
                 Stage::Ready { .. } => State::Running,
             },
         },
@@ -386,6 +390,7 @@ pub fn nodes(cluster: &Cluster) -> Vec<NodeRow> {
             used: sessions.map(|session| session.used).sum(),
             slots: node.slots,
             labels: node.labels.iter().map(ToString::to_string).collect(),
+            enforces: node.enforces.as_deref().cloned().map(Box::new),
             losses: node.losses,
             address: node.address.clone(),
             start_failures: failures.remove(name).unwrap_or_default(),

@@ -11,6 +11,7 @@ use crate::placement::colocation::colocation;
 use crate::placement::gathering::ColocatedSet;
 use crate::placement::reservations::no_place;
 use crate::placement::waiting::ITS_TURN;
+use crate::report::liveness;
 use crate::report::policies::awaited_dependency;
 use crate::report::views::is_meant_to_run;
 use crate::state::cluster::{
@@ -170,6 +171,7 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
                 Some(turn_to_stop(&first))
             }
             ProcessPhase::Assigned(run) if run.is_gated() => awaited_dependency(cluster, path),
+            ProcessPhase::Assigned(run) if let Some(awaited) = liveness::awaited(cluster, path, run) => Some(awaited),
             ProcessPhase::Assigned(run) => match run.stage {
                 Stage::Assigned if run.delay.is_zero() => Some(format!("{} reports its start", run.node)),
                 Stage::Assigned => Some(format!("{} starts it {} after the last exit", run.node, human(run.delay))),

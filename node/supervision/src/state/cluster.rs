@@ -11,7 +11,7 @@ use imbl::{OrdMap, OrdSet};
 use pando_protocol::added;
 use pando_protocol::ids::{ClientId, NodeName, Path, SessionId, TreeName};
 use pando_protocol::session::NodeRole;
-use pando_protocol::spec::{Label, TreeSpec};
+use pando_protocol::spec::{Enforcement, Label, TreeSpec};
 use pando_protocol::token::{TokenHash, TokenRow};
 use serde::{Deserialize, Serialize};
 
@@ -29,9 +29,11 @@ use crate::state::suspicion::LossWatch;
 pub use crate::state::replies::ClientReplies;
 
 mod children;
+mod liveness;
 mod member;
 
 pub use children::{Children, Tail};
+pub use liveness::{FailingCheck, PoolRecovery};
 pub use member::{
     Body, DownReason, Group, Handover, HistoryEntry, Hold, Member, Pending, Process, ProcessPhase, Refusal,
     Reservation, Run, Stage, StopReason, Supervisor, SupervisorPhase, Then,
@@ -161,6 +163,9 @@ pub struct Node {
     /// The version of the rules that its program knows; 0 if its newest session has not said so.
     #[serde(default, with = "added::NodeRules")]
     pub rules: u32,
+    /// The limits that it can enforce; `None` if its newest session has not said so.
+    #[serde(default, with = "added::NodeEnforces")]
+    pub enforces: Option<Arc<Enforcement>>,
 }
 
 /// The time during which a node may run children under one lease.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pando_protocol::added::Feature;
 use pando_protocol::codec;
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::spec::{Label, Restart, Strategy};
+use pando_protocol::spec::{Label, NodeAbilities, Restart, Strategy};
 
 use crate::state::cluster::{Body, Cluster, DownReason, ProcessPhase, Supervisor, SupervisorPhase};
 use crate::state::queries::{has_its_last_run, is_down_for, is_startable};
@@ -127,6 +127,7 @@ pub(crate) struct Requirements {
     slots: u32,
     require: BTreeSet<Label>,
     feature: Option<Feature>,
+    abilities: NodeAbilities,
     /// The supervisor for whose sake it stays together with others.
     pub together: Option<Path>,
 }
@@ -139,6 +140,7 @@ impl Requirements {
             slots: spec.slots,
             require: spec.place.require.clone(),
             feature: codec::newest_demand(spec),
+            abilities: spec.needed_abilities(),
             together: colocated_by(cluster, path),
         })
     }

@@ -11,6 +11,8 @@ use crate::versions::RULES_4;
 
 /// Folded endings that are kept of each member.
 pub const HISTORY_KEPT: usize = 100;
+/// How the message begins if a run exceeded its memory limit. Such an ending is not folded with another SIGKILL.
+pub(crate) const OVER_MEMORY: &str = "out of memory";
 
 impl Transition<'_> {
     /// Records what was decided about an ending.
@@ -71,7 +73,8 @@ fn is_same(a: &HistoryEntry, b: &HistoryEntry) -> bool {
         == (&b_cause.class, &b_cause.code, &b_cause.signal, &b_cause.node, &b_cause.stderr);
     // These messages hold the time that the run took; the others say what a class alone does not.
     let timed = matches!(class, CauseClass::Normal | CauseClass::Crash | CauseClass::ReaperLost);
-    same_cause && a.charged == b.charged && (timed || *message == b_cause.message)
+    let same_kind = message.starts_with(OVER_MEMORY) == b_cause.message.starts_with(OVER_MEMORY);
+    same_cause && same_kind && a.charged == b.charged && (timed || *message == b_cause.message)
 }
 
 /// The cause of a supervisor's failure.

@@ -18,6 +18,8 @@ use crate::versions::RULES_4;
 
 /// The key that turns a process into a pool.
 const CONVERSION: &str = "count";
+/// The keys that not every node can enforce.
+const ENFORCED: [&str; 6] = ["memory", "cpu", "processes", "open_files", "user", "group"];
 
 /// Compares a spec with its tree, in tree order, and plans its rolling updates.
 /// It does not know yet which of the changed children have to move.
@@ -207,12 +209,17 @@ fn refuse_to_strand(cluster: &Cluster, path: &Path, spec: &ProcessSpec) -> Resul
     if !runs || cluster.nodes.values().any(|node| could_take(node)) {
         return Ok(());
     }
+    let mut eligible =
+        cluster.nodes.iter().filter(|(_, node)| node.current.is_some() && spec.place.require.is_subset(&node.labels));
+    let lacks =
+        eligible.find_map(|(name, node)| Some(format!(": {name} {}", node.cannot_enforce(spec.needed_abilities())?)));
     let labels: Vec<String> = spec.place.require.iter().map(ToString::to_string).collect();
     let why = format!(
         "runs, and would be stopped for a spec under which it cannot start again: no node that is up can take it (slots = {}, \
-         require = [{}]). Start one that can, or `pando stop {path}` before you apply",
+         require = [{}]){}. Start one that can, or `pando stop {path}` before you apply",
         spec.slots,
-        labels.join(", ")
+        labels.join(", "),
+        lacks.unwrap_or_default()
     );
     Err(Rejection::WrongState { path: path.clone(), why })
 }
@@ -257,6 +264,13 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         intensity,
         slots,
         ready,
+        alive,
+        port,
+        reload_signal,
+        limits: _,
+        run_as,
+        umask,
+        env_files,
         place,
         on_exit,
         on_disconnect,
@@ -264,7 +278,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         redirect_stderr,
     } = spec;
     push_if(keys, known.command != *command, "command");
-    push_if(keys, known.env != *env, "env");
+    push_if(keys, known.env != *env || known.env_files != *env_files, "env");
     push_if(keys, known.cwd != *cwd, "cwd");
     push_if(keys, known.files != *files, "files");
     push_if(keys, known.max_node_losses != *max_node_losses, "max_node_losses");
@@ -274,6 +288,18 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     push_if(keys, known.intensity != *intensity, "intensity");
     push_if(keys, known.slots != *slots, "slots");
     push_if(keys, known.ready != *ready, "ready");
+    push_if(keys, known.alive != *alive, "alive");
+    push_if(keys, known.port != *port, "port");
+    push_if(keys, known.reload_signal != *reload_signal, "reload_signal");
+    let (old, new) = (known.resource_limits(), spec.resource_limits());
+    push_if(keys, old.memory != new.memory, "memory");
+    push_if(keys, old.millicores != new.millicores, "cpu");
+    push_if(keys, old.processes != new.processes, "processes");
+    push_if(keys, old.open_files != new.open_files, "open_files");
+    let [old, new] = [&known.run_as, run_as].map(|run_as| run_as.as_deref().cloned().unwrap_or_default());
+    push_if(keys, old.user != new.user, "user");
+    push_if(keys, old.group != new.group, "group");
+    push_if(keys, known.umask != *umask, "umask");
     push_if(keys, known.place != *place, "place");
     push_if(keys, known.on_exit != *on_exit, "on_exit");
     push_if(keys, known.on_disconnect != *on_disconnect, "on_disconnect");
@@ -285,6 +311,9 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
 pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSpec, keys: &[String]) -> bool {
     keys.iter().any(|key| match (key.as_str(), &known.phase) {
         ("files", _) => true,
+        (key, _) if ENFORCED.contains(&key) => true,
+        ("port" | "umask", _) => true,
+        ("alive", _) if known.spec.watchdog() != spec.watchdog() => true,
         ("mailbox", _) => known.spec.mailbox.is_some() != spec.mailbox.is_some(),
         // The guard learns of `on_disconnect` only when it starts the process.
         ("command" | "env" | "cwd" | "redirect_stderr" | "on_disconnect", _) => true,
@@ -304,7 +333,7 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
 }
 
 pub(crate) fn affects_placement(keys: &[String]) -> bool {
-    keys.iter().any(|key| matches!(key.as_str(), "place" | "slots"))
+    keys.iter().any(|key| matches!(key.as_str(), "place" | "slots") || ENFORCED.contains(&key.as_str()))
 }
 
 impl Compared {

@@ -519,6 +519,7 @@ fn new_supervisor(spec: &SupervisorSpec, is_pool: bool) -> Supervisor {
         auto_shutdown: *auto_shutdown,
         colocate: *colocate,
         is_pool,
+        recovery: None,
         children: Default::default(),
         window: Window::default(),
         phase: SupervisorPhase::Down(DownReason::Supervisor),

@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::document::{Element, ElementValue};
-use super::super::keys::{self, ReadyKeys};
+use super::super::keys;
 use super::super::size;
 use super::super::spelling::is_one_slip_from;
 use super::super::values::SpecReader;
 use crate::input::misleading_path;
 use crate::mail::MAX_MAIL_BYTES;
-use crate::spec::{
-    Attempts, Command, ExitMatch, ExitRule, Label, MAX_ATTEMPTS, MailboxSpec, Place, Ready, Shutdown, Signal,
-};
+use crate::spec::{Attempts, Command, ExitMatch, ExitRule, Label, MAX_ATTEMPTS, MailboxSpec, Place, Shutdown, Signal};
 
 impl SpecReader<'_> {
     pub fn command(&mut self, element: &Element) -> Option<Command> {
@@ -21,18 +19,23 @@ impl SpecReader<'_> {
         Some(Command { program: words.next().unwrap_or_default(), args: words.collect() })
     }
 
-    pub fn environment(&mut self, element: &Element) -> Option<BTreeMap<String, String>> {
+    /// Returns the variables with values, and those with files.
+    pub fn environment(&mut self, element: &Element) -> Option<[BTreeMap<String, String>; 2]> {
         let fields = self.table(element, "a table of texts such as { GREETING = \"hello\" }")?;
-        let mut environment = BTreeMap::new();
+        let (mut environment, mut files) = (BTreeMap::new(), BTreeMap::new());
         for entry in fields.entries() {
             self.places.variable(&self.at, entry);
-            if keys::is_member_key(&entry.key) && !matches!(entry.element.value, ElementValue::Text(_)) {
+            if let ElementValue::Table(table) = &entry.element.value
+                && (!keys::is_member_key(&entry.key) || table.iter().any(|inner| inner.key == "file"))
+            {
+                files.extend(self.variable_file(&entry.element).map(|file| (entry.key.clone(), file)));
+            } else if keys::is_member_key(&entry.key) && !matches!(entry.element.value, ElementValue::Text(_)) {
                 self.misplaced(entry, "env", element);
             } else if let Some(value) = self.text(&entry.element, "a text such as \"8080\"") {
                 environment.insert(entry.key.clone(), value.to_owned());
             }
         }
-        Some(environment)
+        Some([environment, files])
     }
 
     pub fn working_folder(&mut self, element: &Element) -> Option<String> {
@@ -79,38 +82,6 @@ impl SpecReader<'_> {
     pub fn codes(&mut self, element: &Element) -> Option<BTreeSet<u8>> {
         let items = self.array(element, "an array of exit codes such as [0, 3]")?;
         Some(items.iter().filter_map(|item| self.integer(item, 0..=255)).collect())
-    }
-
-    pub fn ready(&mut self, element: &Element) -> Option<Ready> {
-        const EXPECTED: &str =
-            "a table such as { exec = [\"shop-web\", \"--check\"], within = \"10s\" } or { notify = true }";
-        let earlier = self.findings.len();
-        let (ReadyKeys { exec, notify, within, interval }, fields) =
-            self.subtable(element, "ready", keys::READY, EXPECTED)?;
-        match (fields.entry("exec"), fields.entry("notify")) {
-            (Some(_), None) => Some(Ready::Exec { command: exec, within, interval }),
-            (None, Some(entry)) => {
-                if !notify {
-                    let what = "notify = false: leave ready out for a child that is ready once it has started";
-                    self.refuse(&entry.element.span, what);
-                }
-                if let Some(interval) = fields.entry("interval") {
-                    let what = "interval is the pause between two probes: it goes with exec, not with notify";
-                    self.refuse(&interval.key_span, what);
-                }
-                Some(Ready::Notify { within })
-            }
-            (Some(_), Some(notify)) => {
-                self.refuse(&notify.key_span, "both exec and notify: choose one way to tell that the child is ready");
-                None
-            }
-            // An unknown key probably stands in their place, and it is reported already.
-            (None, None) if self.findings.len() > earlier => None,
-            (None, None) => {
-                self.refuse(&element.span, format!("neither exec nor notify: expected {EXPECTED}"));
-                None
-            }
-        }
     }
 
     pub fn place(&mut self, element: &Element) -> Option<Place> {

@@ -17,7 +17,7 @@ use crate::output::{Cell, Style};
 use crate::{human, timestamp};
 
 /// How soon the columns of a tree are left out: see [`ColumnHeading`].
-const TREE: [u8; 9] = [0, 4, 1, 7, 6, 2, 0, 5, 3];
+const TREE: [u8; 12] = [0, 4, 1, 10, 8, 2, 0, 6, 7, 5, 9, 3];
 /// How soon those of mailboxes are.
 const MAILBOXES: [u8; 10] = [0, 0, 1, 1, 2, 3, 6, 5, 4, 7];
 /// How soon those of nodes are.

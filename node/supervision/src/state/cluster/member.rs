@@ -10,7 +10,7 @@ use pando_protocol::ids::{ChildId, Incarnation, NodeName, SessionId};
 use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, ProcessSpec, Restart, Shutdown, Signal, Strategy};
 use serde::{Deserialize, Serialize};
 
-use super::{Children, Tail};
+use super::{Children, FailingCheck, PoolRecovery, Tail};
 use crate::state::gates::GateStage;
 use crate::state::intensity::{Rate, Window};
 use crate::state::suspicion::LossEvidence;
@@ -189,6 +189,9 @@ pub struct Run {
     pub since: Duration,
     /// How far it is.
     pub stage: Stage,
+    /// Set while it fails its liveness check.
+    #[serde(default, with = "added::RunFailing")]
+    pub failing: Option<Box<FailingCheck>>,
     /// Why it should end; `None` while it should run.
     pub stopping: Option<StopReason>,
     /// Whether it outlives the lease of its node (`on_disconnect = keep`), whatever its spec says by now.
@@ -273,6 +276,9 @@ pub struct Supervisor {
     pub colocate: bool,
     /// Whether its children are the workers of a pool.
     pub is_pool: bool,
+    /// Set while workers of this pool fail their liveness check.
+    #[serde(default, with = "added::PoolRecovering")]
+    pub recovery: Option<Box<PoolRecovery>>,
     /// Its children in start order; those being removed last.
     pub children: Children,
     /// The crashes that count against its budget.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pando_protocol::added::Feature;
 use pando_protocol::codec;
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::spec::Label;
+use pando_protocol::spec::{Label, NodeAbilities};
 
 use super::Ticket;
 use crate::probes::look;
@@ -31,6 +31,8 @@ pub(super) struct Piece {
     node: Option<NodeName>,
     /// The newest feature that the node must know.
     feature: Option<Feature>,
+    /// What the node must be able to enforce.
+    abilities: NodeAbilities,
 }
 
 impl RoomNeed {
@@ -110,6 +112,7 @@ impl RoomNeed {
             for (piece, count) in &need.0 {
                 all.labels.extend(piece.labels.iter().cloned());
                 all.feature = all.feature.max(piece.feature);
+                all.abilities = all.abilities.union(piece.abilities);
                 all.slots += piece.slots * count * times as u64;
             }
         }
@@ -157,17 +160,20 @@ impl Piece {
     /// The room that the processes among `paths` take together.
     fn of<'a>(cluster: &Cluster, paths: impl IntoIterator<Item = &'a Path>, node: Option<&NodeName>) -> Self {
         let (mut labels, mut slots, mut feature) = (BTreeSet::new(), 0, None);
+        let mut abilities = NodeAbilities::default();
         for process in paths.into_iter().filter_map(|path| cluster.process(path)) {
             labels.extend(&process.spec.place.require);
             feature = feature.max(codec::newest_demand(&process.spec));
+            abilities = abilities.union(process.spec.needed_abilities());
             slots += u64::from(process.spec.slots);
         }
-        Self { labels: labels.into_iter().cloned().collect(), slots, node: node.cloned(), feature }
+        Self { labels: labels.into_iter().cloned().collect(), slots, node: node.cloned(), feature, abilities }
     }
 
     fn times_on(&self, name: &NodeName, node: &Node) -> u64 {
         let suits = self.node.as_ref().is_none_or(|only| only == name)
             && self.feature.is_none_or(|feature| feature.since <= node.rules)
+            && node.can_enforce(self.abilities)
             && self.labels.iter().all(|label| node.labels.contains(label));
         if suits { free(node).checked_div(self.slots).unwrap_or(u64::MAX) } else { 0 }
     }

@@ -1,0 +1,33 @@
+//! `pando node limits`: which limits each node can enforce.
+
+use pando_protocol::spec::{Enforcement, NodeAbilities};
+use pando_protocol::view::NodeRow;
+
+use crate::output::{Cell, Style, Table};
+
+/// The nodes as a table.
+pub fn render(rows: &[NodeRow], colour: bool) -> String {
+    let mut table = Table::new(["NODE", "MEMORY", "CPU", "PROCESSES", "OPEN FILES", "USER", "WHY NOT"]);
+    let can = |can| if can { Cell::styled("yes", Style::Green) } else { Cell::styled("no", Style::Yellow) };
+    for row in rows {
+        let Enforcement { abilities, cgroup_problem } = row.enforces.as_deref().cloned().unwrap_or_default();
+        let NodeAbilities { memory, cpu, processes, open_files, user } = abilities;
+        let why = match row.enforces {
+            None => vec!["it has not reported its limits: it or a voter may be too old"],
+            Some(_) => {
+                cgroup_problem.as_deref().into_iter().chain((!user).then_some("it does not run as root")).collect()
+            }
+        };
+        let files = if open_files == 0 { can(false) } else { format!("up to {open_files}").into() };
+        table.row([
+            row.name.as_str().into(),
+            can(memory),
+            can(cpu),
+            can(processes),
+            files,
+            can(user),
+            why.join("; ").into(),
+        ]);
+    }
+    table.render(colour)
+}

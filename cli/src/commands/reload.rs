@@ -1,0 +1,93 @@
+//! `pando reload`: asks children to read their configuration again, without a restart.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use clap::Args;
+use pando_protocol::ids::Path;
+use pando_protocol::message::Freshness;
+use pando_protocol::view::{Kind, TreeRow};
+use tokio::time::{Instant, sleep};
+
+use crate::connection::{Connection, with};
+use crate::context::Target;
+use crate::exit::Failure;
+use crate::{human, output, values};
+
+/// A child has this long to send `RELOADING=1`, or to die of its new configuration, before the next one is asked.
+const REACTION: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_millis(50);
+
+/// Asks a child, or each worker of a pool in turn, to reload its configuration
+///
+/// The child gets its reload_signal, which is SIGHUP by default. If it then sends RELOADING=1, the command waits for
+/// its READY=1. The command stops at the first child that exits or does not finish.
+#[derive(Debug, Args)]
+pub struct ReloadCommand {
+    /// The child or pool
+    #[arg(value_parser = values::path)]
+    path: Path,
+    /// How long to wait for each child that reports its reload
+    #[arg(long, default_value = "90s", value_parser = human::parse_duration)]
+    timeout: Duration,
+}
+
+impl ReloadCommand {
+    /// Reloads them.
+    ///
+    /// # Errors
+    /// Nothing runs there, a reload fails, or the cluster cannot be reached.
+    pub async fn run(self, target: &Target) -> Result<(), Failure> {
+        with(target, async |connection| {
+            let rows = connection.tree(Some(self.path.clone()), Freshness::Linearizable).await?.value;
+            for row in self.running(&rows)? {
+                self.reload(connection, row).await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    fn running<'r>(&self, rows: &'r [TreeRow]) -> Result<Vec<&'r TreeRow>, Failure> {
+        let path = &self.path;
+        if rows.iter().skip(1).any(|row| row.kind == Kind::Supervisor || row.path.index().is_none()) {
+            return Err(Failure::refused(anyhow!(
+                "{path} is a supervisor: name a child or a pool; `pando tree {path}` shows them"
+            )));
+        }
+        let running: Vec<_> = rows.iter().filter(|row| row.pid.is_some()).collect();
+        if running.is_empty() {
+            return Err(Failure::refused(anyhow!(
+                "{path} has no process that runs now: `pando explain {path}` says why"
+            )));
+        }
+        Ok(running)
+    }
+
+    async fn reload(&self, connection: &Connection, before: &TreeRow) -> Result<(), Failure> {
+        let path = &before.path;
+        let sent = connection.reload(path.clone()).await?;
+        let (began, mut live) = (Instant::now(), before.live.clone().unwrap_or_default());
+        let earlier = live.reloads;
+        loop {
+            sleep(POLL).await;
+            let row = connection.tree(Some(path.clone()), Freshness::Linearizable).await?.value.pop();
+            let Some(row) = row.filter(|row| row.incarnation.is_some_and(|run| run.0 == sent.incarnation)) else {
+                return Err(Failure::failed(anyhow!(
+                    "{path} ended after its reload signal: `pando history {path}` says how"
+                )));
+            };
+            live = row.live.unwrap_or(live);
+            if live.reloading && began.elapsed() >= self.timeout {
+                let limit = human::duration(self.timeout);
+                return Err(Failure::failed(anyhow!(
+                    "{path} is still reloading after {limit}: see `pando logs {path}`"
+                )));
+            } else if !live.reloading && earlier.is_some() && live.reloads > earlier {
+                return output::emit(&format!("{path} has reloaded on {}\n", sent.node));
+            } else if !live.reloading && began.elapsed() >= REACTION {
+                return output::emit(&format!("asked {path} on {} to reload\n", sent.node));
+            }
+        }
+    }
+}

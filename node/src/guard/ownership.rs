@@ -1,0 +1,98 @@
+//! Gives the folder of a child to the child's user, and keeps the rest of the data folder from that user.
+//!
+//! This runs as root in folders that the user may change at any time, so it never follows a link there.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
+
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, chownat, fchmod, fchown, fstat, mkdirat, openat};
+use rustix::io::Errno;
+use rustix::process::{Gid, Uid};
+
+/// Creates and opens the folder `own` below `work`. Everybody may pass through the folders on the way.
+pub fn open_way(work: &Path, own: &str) -> io::Result<OwnedFd> {
+    fs::create_dir_all(work)?;
+    let mut folder = OwnedFd::from(File::open(work)?);
+    for name in own.split('/') {
+        let mode = fstat(&folder)?.st_mode;
+        if mode & PASSAGE != PASSAGE {
+            fchmod(&folder, Mode::from_raw_mode(mode | PASSAGE))?;
+        }
+        match mkdirat(&folder, name, Mode::RWXU) {
+            Ok(()) | Err(Errno::EXIST) => folder = openat(&folder, name, FOLDER, Mode::empty())?,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(folder)
+}
+
+/// Closes everything beside `work` to other users, and then lets them pass through the data folder.
+pub fn hide_all_but(work: &Path) -> io::Result<()> {
+    let Some(data) = work.parent() else { return Ok(()) };
+    let mode = fs::metadata(data)?.mode();
+    // If the administrator has let the group in, for example to read logs, the group keeps its rights.
+    let closed = if mode & 0o040 == 0 { 0o077 } else { 0o007 };
+    // The first line of output would create this folder with the usual mode.
+    fs::create_dir_all(data.join("logs"))?;
+    for entry in fs::read_dir(data)? {
+        let path = entry?.path();
+        let hide = || match fs::symlink_metadata(&path)? {
+            found if path == work || found.is_symlink() || found.mode() & closed == 0 => Ok(()),
+            found => fs::set_permissions(&path, Permissions::from_mode(found.mode() & !closed)),
+        };
+        match hide() {
+            Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ReadOnlyFilesystem) => {
+                return Err(error);
+            }
+            _ => {}
+        }
+    }
+    fs::set_permissions(data, Permissions::from_mode(mode | PASSAGE))
+}
+
+/// Changes the owner of a folder and its content. Only the new owner may enter it, unless it was the owner before.
+pub fn give(folder: &OwnedFd, uid: Uid, gid: Gid) -> io::Result<()> {
+    if fstat(folder)?.st_uid != uid.as_raw() {
+        fchmod(folder, Mode::RWXU)?;
+    }
+    fchown(folder, Some(uid), Some(gid))?;
+    give_content(folder, uid, gid, MAX_DEPTH)
+}
+
+fn give_content(folder: &OwnedFd, uid: Uid, gid: Gid, depth_left: u32) -> io::Result<()> {
+    let device = fstat(folder)?.st_dev;
+    for entry in Dir::read_from(folder)? {
+        let entry = entry?;
+        if [c".", c".."].contains(&entry.file_name()) {
+            continue;
+        }
+        let pinned =
+            match openat(folder, entry.file_name(), OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) {
+                Err(Errno::NOENT) => continue,
+                pinned => pinned?,
+            };
+        let found = fstat(&pinned)?;
+        let is_folder = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
+        // A mounted folder, or a file with a second name, may belong to somebody else.
+        let is_shared = if is_folder { found.st_dev != device } else { found.st_nlink != 1 };
+        if is_shared {
+            continue;
+        }
+        if found.st_uid != uid.as_raw() {
+            chownat(&pinned, c"", Some(uid), Some(gid), AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW)?;
+        }
+        if is_folder && depth_left > 0 {
+            give_content(&openat(&pinned, c".", FOLDER, Mode::empty())?, uid, gid, depth_left - 1)?;
+        }
+    }
+    Ok(())
+}
+
+const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+/// The permission to pass through a folder without listing it.
+const PASSAGE: u32 = 0o011;
+/// Deeper files keep their owner. Each level takes descriptors and stack.
+const MAX_DEPTH: u32 = 64;

@@ -1,0 +1,117 @@
+//! Decides when a run that fails its liveness check is stopped.
+//!
+//! A single child is stopped at once. The workers of a pool take turns, so that an overload or a broken dependency cannot
+//! take the whole pool down.
+
+use pando_protocol::ids::{ChildId, Path};
+
+use crate::command::EventKind;
+use crate::endings::causes::MAX_WHY;
+use crate::state::cluster::{Cluster, DownReason, FailingCheck, PoolRecovery, ProcessPhase, Run, Stage};
+use crate::state::text::clipped;
+use crate::state::transition::Transition;
+
+impl Transition<'_> {
+    /// Takes a runner's report about the liveness check of `run`.
+    pub fn checked(&mut self, path: &Path, run: &Run, failure: Option<&str>) {
+        if run.stopping.is_some() || run.is_stopped_as_unhealthy() || !matches!(run.stage, Stage::Ready { .. }) {
+            return;
+        }
+        let since = run.failing.as_ref().map_or(self.now(), |failing| failing.since);
+        let why = failure.filter(|_| is_checked(self.cluster, path)).map(|why| clipped(why, MAX_WHY));
+        match (&run.failing, why) {
+            (None, Some(why)) => {
+                let text = format!("{path} is unhealthy on {}: the liveness check {why}", run.node);
+                self.event(EventKind::ChildUnhealthy, Some(path), Some(&run.node), text);
+            }
+            (Some(_), None) => {
+                let text = format!("{path} no longer fails its liveness check on {}", run.node);
+                self.event(EventKind::ChildRecovered, Some(path), Some(&run.node), text);
+            }
+            (None, None) | (Some(_), Some(_)) => {}
+        }
+        if let ProcessPhase::Assigned(run) = &mut self.process(path).phase {
+            run.failing = why.map(|why| Box::new(FailingCheck { why: why.into(), since, is_stopped: false }));
+        }
+        self.unsettled.insert(path.clone());
+        let Some((pool, index)) = place_in_pool(self.cluster, path) else { return self.stop_if_unhealthy(path) };
+        self.change_recovery(&pool, |recovery| {
+            recovery.restarting.take_if(|restarting| restarting == path);
+            recovery.waiting.remove(&(since, index));
+            recovery.waiting.extend(why.map(|_| (since, index)));
+        });
+    }
+
+    /// Passes the turn on if it is free in the pool of the member that has changed.
+    pub fn restart_next_unhealthy(&mut self, changed: &Path) {
+        let Some(pool) = changed.index().map_or_else(|| Some(changed.clone()), |_| changed.parent()) else { return };
+        while let Some(recovery) = self.cluster.supervisor(&pool).and_then(|pool| pool.recovery.as_ref())
+            && !recovery.restarting.as_ref().is_some_and(|worker| will_report(self.cluster, worker))
+        {
+            let next = recovery.waiting.get_min().map(|(_, index)| pool.child(&ChildId::index(*index)));
+            let is_failing = |run: &Run| run.failing.is_some() && run.stopping.is_none();
+            let next =
+                next.filter(|next| self.cluster.run(next).is_some_and(is_failing) && will_report(self.cluster, next));
+            if let Some(next) = &next {
+                self.stop_if_unhealthy(next);
+            }
+            self.change_recovery(&pool, |recovery| {
+                recovery.waiting.remove_min();
+                recovery.restarting = next;
+            });
+        }
+    }
+
+    /// Takes a run that has ended out of the queue of its pool.
+    pub(super) fn forget_failing(&mut self, path: &Path, run: &Run) {
+        if let Some(failing) = &run.failing
+            && let Some((pool, index)) = place_in_pool(self.cluster, path)
+        {
+            self.change_recovery(&pool, |recovery| _ = recovery.waiting.remove(&(failing.since, index)));
+        }
+    }
+
+    fn stop_if_unhealthy(&mut self, path: &Path) {
+        let ProcessPhase::Assigned(Run { failing: Some(failing), node, session, .. }) = &mut self.process(path).phase
+        else {
+            return;
+        };
+        failing.is_stopped = true;
+        let (node, session) = (node.clone(), *session);
+        self.touch(&node, session);
+        self.mail().worker_stops(path);
+    }
+
+    fn change_recovery(&mut self, pool: &Path, change: impl FnOnce(&mut PoolRecovery)) {
+        let recovery = &mut self.supervisor(pool).recovery;
+        change(recovery.get_or_insert_default());
+        recovery.take_if(|recovery| recovery.restarting.is_none() && recovery.waiting.is_empty());
+    }
+}
+
+/// Whether this worker has the turn while all others of its pool fail too. Its restarts must not spend the budget then,
+/// because an escalation would stop all workers at once.
+pub(super) fn whole_pool_fails(cluster: &Cluster, worker: &Path) -> bool {
+    let Some(pool) = worker.parent().and_then(|pool| cluster.supervisor(&pool)) else { return false };
+    pool.recovery.as_deref().is_some_and(|PoolRecovery { restarting, waiting }| {
+        restarting.as_ref() == Some(worker) && !waiting.is_empty() && waiting.len() + 1 >= pool.children.len()
+    })
+}
+
+fn place_in_pool(cluster: &Cluster, path: &Path) -> Option<(Path, u32)> {
+    path.parent().filter(|pool| cluster.supervisor(pool).is_some_and(|pool| pool.is_pool)).zip(path.index())
+}
+
+fn is_checked(cluster: &Cluster, path: &Path) -> bool {
+    cluster.process(path).is_some_and(|process| process.spec.alive.is_some())
+}
+
+/// Whether a result of this worker's check will come without the help of an operator.
+fn will_report(cluster: &Cluster, worker: &Path) -> bool {
+    is_checked(cluster, worker)
+        && cluster.process(worker).is_some_and(|process| match &process.phase {
+            ProcessPhase::Assigned(run) => !cluster.is_unreachable(run),
+            ProcessPhase::Pending(_) => true,
+            ProcessPhase::Down(reason) => *reason == DownReason::Supervisor,
+        })
+}

@@ -1,0 +1,32 @@
+//! Whether a node can enforce the limits and the user of a child.
+
+use pando_protocol::spec::NodeAbilities;
+
+use crate::state::cluster::Node;
+
+impl Node {
+    pub(crate) fn can_enforce(&self, needed: NodeAbilities) -> bool {
+        self.abilities().union(needed) == self.abilities()
+    }
+
+    /// What the node lacks, as the rest of a sentence that begins with its name.
+    pub(crate) fn cannot_enforce(&self, needed: NodeAbilities) -> Option<String> {
+        let own = self.abilities();
+        let mut keys = needed.cgroup_keys();
+        keys.retain(|key| !own.cgroup_keys().contains(key));
+        if !keys.is_empty() {
+            let why = self.enforces.as_ref().and_then(|enforces| enforces.cgroup_problem.as_deref());
+            Some(format!("cannot limit {} ({})", keys.join(" and "), why.unwrap_or("it has not reported its limits")))
+        } else if needed.user && !own.user {
+            Some("cannot change the user or group (it does not run as root)".into())
+        } else {
+            (needed.open_files > own.open_files).then(|| {
+                format!("allows at most {} open_files (raise its LimitNOFILE or `ulimit -Hn`)", own.open_files)
+            })
+        }
+    }
+
+    fn abilities(&self) -> NodeAbilities {
+        self.enforces.as_ref().map(|enforces| enforces.abilities).unwrap_or_default()
+    }
+}

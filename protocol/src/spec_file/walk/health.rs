@@ -1,0 +1,98 @@
+//! The values of `ready` and `alive`.
+
+use std::time::Duration;
+
+use super::super::document::{Element, ElementValue, KeyValue};
+use super::super::keys::{self, AliveKeys, ReadyKeys};
+use super::super::values::{SpecReader, TableEntries};
+use crate::spec::{LivenessCheck, LivenessSpec, NetworkCheck, Ready};
+
+impl SpecReader<'_> {
+    pub fn ready(&mut self, element: &Element) -> Option<Ready> {
+        const EXPECTED: &str =
+            "a table such as { exec = [\"shop-web\", \"--check\"], within = \"10s\" } or { notify = true }";
+        let earlier = self.findings.len();
+        let (ReadyKeys { exec, network, notify, within, interval }, fields) =
+            self.subtable(element, "ready", keys::READY, EXPECTED)?;
+        let entry = self.only_check(element, fields, "ready", earlier)?;
+        match entry.key.as_str() {
+            "exec" => Some(Ready::Exec { command: exec, within, interval }),
+            "notify" => {
+                if !notify {
+                    let what = "notify = false: leave ready out for a child that is ready once it has started";
+                    self.refuse(&entry.element.span, what);
+                }
+                if let Some(interval) = fields.entry("interval") {
+                    let what =
+                        "interval is the pause between two probes: it goes with exec, http or tcp, not with notify";
+                    self.refuse(&interval.key_span, what);
+                }
+                Some(Ready::Notify { within })
+            }
+            _ => Some(Ready::Network { check: Box::new(network?), within, interval }),
+        }
+    }
+
+    pub fn alive(&mut self, element: &Element) -> Option<Box<LivenessSpec>> {
+        const EXPECTED: &str = "a table such as { http = \"http://127.0.0.1:8080/health\", every = \"10s\" }";
+        let earlier = self.findings.len();
+        let (AliveKeys { exec, network, notify, every, timeout, failures }, fields) =
+            self.subtable(element, "alive", keys::ALIVE, EXPECTED)?;
+        let entry = self.only_check(element, fields, "alive", earlier)?;
+        if notify == Some(false) {
+            self.refuse(&entry.element.span, "notify = false: leave alive out for a child without a liveness check");
+        }
+        let (check, default_timeout) = match entry.key.as_str() {
+            "exec" => (LivenessCheck::Exec(exec?), TIMEOUT),
+            "notify" => (LivenessCheck::Notify, Duration::ZERO),
+            _ => (LivenessCheck::Network(network?), TIMEOUT),
+        };
+        let (every, timeout) = (every.unwrap_or(EVERY), timeout.unwrap_or(default_timeout));
+        Some(Box::new(LivenessSpec { check, every, timeout, failures: failures.unwrap_or(FAILURES) }))
+    }
+
+    /// The key that names the kind of check. `earlier` is the number of mistakes before this table was read.
+    fn only_check<'n>(
+        &mut self,
+        table: &Element,
+        fields: TableEntries<'n>,
+        name: &str,
+        earlier: usize,
+    ) -> Option<&'n KeyValue> {
+        let mut checks = ["exec", "http", "tcp", "notify"].into_iter().filter_map(|key| fields.entry(key));
+        match (checks.next(), checks.next()) {
+            (Some(only), None) => return Some(only),
+            (Some(first), Some(second)) => {
+                let what =
+                    format!("both {} and {}: choose one way to tell that the child is {name}", first.key, second.key);
+                self.refuse(&second.key_span, what);
+            }
+            // An unknown key probably stands in their place, and it is reported already.
+            (None, _) if self.findings.len() > earlier => {}
+            (None, _) => self.refuse(&table.span, format!("{name} has no check: add exec, http, tcp or notify")),
+        }
+        None
+    }
+
+    pub fn http(&mut self, element: &Element) -> Option<NetworkCheck> {
+        let url = match element.value {
+            ElementValue::Integer(port) => port.to_string(),
+            _ => self.string(element, "a URL such as \"http://127.0.0.1:8080/health\"")?,
+        };
+        NetworkCheck::http(&url).map_err(|why| self.refuse(&element.span, why)).ok()
+    }
+
+    pub fn tcp(&mut self, element: &Element) -> Option<NetworkCheck> {
+        let address = match element.value {
+            ElementValue::Integer(port) => port.to_string(),
+            ElementValue::Boolean(true) => String::new(),
+            _ => self.string(element, "a port such as 5432, an address such as \"127.0.0.1:5432\", or true")?,
+        };
+        NetworkCheck::tcp(&address).map_err(|why| self.refuse(&element.span, why)).ok()
+    }
+}
+
+const EVERY: Duration = Duration::from_secs(10);
+/// A shorter default would restart services that are merely busy.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const FAILURES: u32 = 3;

@@ -1,0 +1,92 @@
+//! The keys for health checks, limits, users and secrets.
+
+use std::time::Duration;
+
+use pando_protocol::codec;
+use pando_protocol::spec::{LivenessCheck, LivenessSpec, NetworkCheck, ProcessSpec, Work};
+
+use super::{CHILD, only_mistake, toml};
+
+fn read(keys: &str) -> ProcessSpec {
+    let mut tree = toml(&format!("{CHILD}{keys}")).unwrap_or_else(|error| panic!("{error}"));
+    assert_eq!(codec::newest_demand(&tree).map(|feature| feature.since), Some(5), "older nodes must refuse {keys}");
+    let Work::Process(spec) = tree.root.children.remove(0).work else { panic!("not a process") };
+    spec.as_ref().clone()
+}
+
+#[test]
+fn addresses_are_read_as_people_write_them() {
+    for (check, host, port, path) in [
+        ("http = 'http://localhost:8080/up?deep=1#top'", "localhost", Some(8080), Some("/up?deep=1")),
+        ("http = 'HTTP://[::1]'", "[::1]", Some(80), Some("/")),
+        ("http = ':8080/up'", "127.0.0.1", Some(8080), Some("/up")),
+        ("http = 8080", "127.0.0.1", Some(8080), Some("/")),
+        ("http = '/go?to=http://a'", "127.0.0.1", None, Some("/go?to=http://a")),
+        ("tcp = 5432", "127.0.0.1", Some(5432), None),
+        ("tcp = '[::1]:5432'", "[::1]", Some(5432), None),
+        ("tcp = true", "127.0.0.1", None, None),
+    ] {
+        let alive = read(&format!("port = 1\nalive = {{ {check} }}")).alive.unwrap();
+        let check = LivenessCheck::Network(NetworkCheck { host: host.into(), port, path: path.map(String::from) });
+        assert_eq!(
+            *alive,
+            LivenessSpec { check, every: Duration::from_secs(10), timeout: Duration::from_secs(5), failures: 3 }
+        );
+    }
+    assert!(!read("ready = { tcp = 1 }").notifies());
+}
+
+#[test]
+fn limits_and_users_are_read_in_the_forms_of_other_tools() {
+    for (text, bytes) in [("256MiB", 256 << 20), ("256m", 256 << 20), ("1.5 Gi", 3 << 29), ("500MB", 500_000_000)] {
+        assert_eq!(read(&format!("memory = '{text}'")).resource_limits().memory, Some(bytes));
+    }
+    for (text, millicores) in [("0.5", 500), ("2", 2_000), ("'150%'", 1_500), ("'250m'", 250)] {
+        assert_eq!(read(&format!("cpu = {text}")).resource_limits().millicores, Some(millicores));
+    }
+    for text in ["'027'", "'0027'", "0o27"] {
+        assert_eq!(read(&format!("umask = {text}")).umask, Some(0o27));
+    }
+    assert_eq!(read("user = 33").run_as.unwrap().user.as_deref(), Some("33"));
+    let spec = read("env = { port = '1', user = { file = '/etc/user' } }");
+    assert_eq!((spec.env["port"].as_str(), spec.env_files["user"].as_str()), ("1", "/etc/user"));
+}
+
+#[test]
+fn a_bad_value_is_refused_at_its_line_with_advice() {
+    for (keys, advice) in [
+        ("alive = {}", "add exec, http, tcp or notify"),
+        ("alive = { htp = '/' }", "did you mean \"http\""),
+        ("alive = { tcp = 1, http = 1 }", "choose one"),
+        ("alive = { tcp = 70000 }", "1 to 65535"),
+        ("alive = { tcp = 1, every = '0s' }", "at least 10ms"),
+        ("alive = { tcp = 1, timeout = '0s' }", "every check would fail"),
+        ("alive = { tcp = 1, failures = 0 }", "1 to 1000"),
+        ("alive = { exec = [] }", "empty command"),
+        ("alive = { http = 'https://localhost/' }", "curl"),
+        ("alive = { http = 'health' }", "\"/health\""),
+        ("alive = { http = 'http://localhost:$PORT/' }", "set the key port"),
+        ("ready = { http = \":80/a\\r\\nb\" }", "%20"),
+        ("ready = { http = '/up' }", "the key port"),
+        ("port = 65535\ncount = 2", "lower port"),
+        ("env = { PORT = '1' }\nport = 2", "remove one"),
+        ("reload_signal = 'SIGKILL'", "SIGHUP"),
+        ("memory = 256", "with a unit"),
+        ("memory = '1KiB'", "4MiB"),
+        ("memory = '99999999999999999999T'", "out of range"),
+        ("cpu = -1", "0.5"),
+        ("cpu = nan", "0.5"),
+        ("cpu = 0", "0.01"),
+        ("open_files = 1", "8 to"),
+        ("user = 'a:b'", "user and group"),
+        ("user = 4294967295", "www-data"),
+        ("umask = 27", "\"027\""),
+        ("umask = '1777'", "\"777\""),
+        ("env = { A = { file = '~/a' } }", "whole path"),
+        ("env = { A = { fiel = '/a' } }", "did you mean \"file\""),
+        ("env = { PANDO_MARK = { file = '/a' } }", "reserved"),
+    ] {
+        let mistake = only_mistake(&format!("{CHILD}{keys}"));
+        assert!(mistake.line == 5 && mistake.to_string().contains(advice), "{keys}: {mistake}");
+    }
+}
