@@ -2,10 +2,11 @@
 
 use pando_protocol::mail::Leftover;
 use pando_protocol::message::{Change, DifferenceKind, Settled};
+use pando_protocol::session::Observation;
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::view::{State, Verdict};
 use pando_supervision::tree::specs::differences;
-use pando_supervision::{EventKind, report};
+use pando_supervision::{Command, EventKind, RULES, report};
 use pando_tests::rules::specs::{ms, path, written};
 use pando_tests::rules::world::World;
 
@@ -134,6 +135,23 @@ fn a_version_that_crashes_only_after_it_has_passed_halts_too() {
 }
 
 #[test]
+fn a_wrong_liveness_check_reaches_only_the_first_worker() {
+    let mut world = World::new(&["n1"]);
+    let (node, known) = world.sim.cluster.nodes.get_min().cloned().unwrap();
+    world.command(Command::NodeKnows { node, session: known.current.unwrap(), rules: RULES, enforces: None });
+    world.apply(&web("a", 3, HALT));
+    world.apply(&web("a", 3, "update.within = '20s'\nalive.tcp = 1"));
+    for _ in 0..3 {
+        world.advance(ms(8_000));
+        let incarnation = world.run("/t/web/0").unwrap().incarnation;
+        world.say("n1", Observation::Checked { path: path("/t/web/0"), incarnation, failure: Some("failed".into()) });
+    }
+    assert!(
+        settled(&world).stuck.is_some() && world.sim.cluster.process(&path("/t/web/1")).unwrap().spec.alive.is_none()
+    );
+}
+
+#[test]
 fn a_rule_that_escalates_does_not_let_a_new_version_stop_the_old_one() {
     let mut world = updating("update = {}\non_exit = [{ code = 1, do = 'escalate' }]");
     world.crash("/t/web/0", 1);
@@ -235,7 +253,7 @@ fn each_revert_goes_further_back_even_to_a_spec_from_before_the_upgrade() {
     let mut world = World::new(&["n1"]);
     world.sim.cluster.head.rules = 4;
     world.apply(&web("a", 1, ""));
-    world.command(pando_supervision::Command::RaiseRules(5));
+    world.command(Command::RaiseRules(5));
     world.apply(&web("b", 1, ""));
     world.change(Change::Scale { pool: path("/t/web"), count: 2 }).unwrap();
     world.apply(&web("c", 1, ""));

@@ -62,7 +62,7 @@ pub(super) fn as_it_was(before: &Cluster, after: &Cluster) -> Cluster {
         let is_asked = matches!(
             run.stopping,
             Some(StopReason::Drain | StopReason::Move | StopReason::Group | StopReason::Shutdown)
-        );
+        ) || (run.stopping == Some(StopReason::Update) && after.rollouts.stage(path).is_some());
         let old = before.run(path).filter(|old| old.incarnation == run.incarnation);
         is_asked && old.is_none_or(|old| old.stopping.is_none()) && matches!(run.stage, Stage::Ready { .. })
     };

@@ -84,7 +84,7 @@ fn everything_runs_or_waits_for_an_operator(sim: &Sim) -> Result<(), String> {
         let settled = report::settled(&sim.cluster, &row.path);
         let is_open = settled.as_ref().is_some_and(|settled| {
             let misses = |missing: &String| !missing.contains("`pando ");
-            !settled.whole && settled.failed.is_none() && settled.missing.iter().any(misses)
+            !settled.whole && settled.failed.is_none() && settled.stuck.is_none() && settled.missing.iter().any(misses)
         });
         if root && is_open {
             return Err(format!("after healing every tree is whole or failed: {settled:?}"));

@@ -371,9 +371,9 @@ impl Sim {
     /// What does not hold.
     pub fn settle(&mut self) -> Result<(), String> {
         let nodes: Vec<NodeName> = self.runners.keys().filter(|node| !self.silent.contains(*node)).cloned().collect();
-        let mut moved = true;
-        while moved {
-            moved = false;
+        // Each round starts or stops at least one member, and no member needs that more than a few times.
+        for _ in 0..50 + 10 * self.cluster.members.len() {
+            let mut moved = false;
             for node in &nodes {
                 self.act(node)?;
                 self.start_due(node)?;
@@ -382,8 +382,11 @@ impl Sim {
                     moved = true;
                 }
             }
+            if !moved {
+                return Ok(());
+            }
         }
-        Ok(())
+        Err(format!("the cluster never comes to rest\n\n{}", picture(&self.cluster)))
     }
 
     /// What was started is ready, what is to stop stops.

@@ -80,6 +80,11 @@ fn paces(cluster: &Cluster, spec: &TreeSpec, origin: SpecOrigin) -> BTreeMap<Pat
     policies
 }
 
+/// Whether a change restarts a process, may move it, or may make it unhealthy.
+fn is_risky(Difference { what, keys, .. }: &Difference) -> bool {
+    *what != DifferenceKind::Changed || affects_placement(keys) || keys.iter().any(|key| key == "alive")
+}
+
 /// The supervisors whose children restart together or stay together.
 fn binding_supervisors(spec: &TreeSpec, children: &[(Path, &ChildSpec)]) -> BTreeSet<Path> {
     let binds = |spec: &SupervisorSpec| spec.colocate || spec.strategy.is_group();
@@ -118,10 +123,7 @@ impl RolloutPlanner<'_> {
         for path in paths {
             let former = cluster.rollouts.stage(&path);
             let is_queued = is_same && matches!(former, Some(ReplacementStage::Outdated { .. }));
-            let difference = self
-                .differences
-                .remove(&path)
-                .filter(|one| is_queued || one.what != DifferenceKind::Changed || affects_placement(&one.keys));
+            let difference = self.differences.remove(&path).filter(|one| is_queued || is_risky(one));
             let stage = match difference {
                 Some(one) if one.what == DifferenceKind::Added => match proven {
                     Some(sibling) if self.may_keep(&path, &sibling.spec, new) => {

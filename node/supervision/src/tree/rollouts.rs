@@ -130,7 +130,10 @@ fn replace(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) {
         change.room_changed = true;
     }
     let cluster = &mut *change.cluster;
-    let stage = match cluster.healthy_run(path).is_some() || !is_to_run(cluster, path) {
+    let [old_check, new_check] =
+        [&before, &*cluster].map(|state| state.process(path).map(|process| &process.spec.alive));
+    let is_unaffected = cluster.healthy_run(path).is_some() && old_check == new_check;
+    let stage = match is_unaffected || !is_to_run(cluster, path) {
         true => ReplacementStage::Passed,
         false => ReplacementStage::OnTrial { deadline: cluster.head.now + policy.within, passes: None },
     };
@@ -164,10 +167,11 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
         }
         ReplacementStage::Passed if healthy.is_some() || !(gave_up || is_to_run(cluster, path)) => {}
         ReplacementStage::Passed => {
+            let is_unhealthy = cluster.run(path).is_some_and(|run| run.failing.is_some());
             let has_ended = cluster.run(path).is_none_or(|run| run.since == now);
             let has_crashed =
                 !matches!(member.and_then(last_class), None | Some(CauseClass::Stopped | CauseClass::NodeLost));
-            replacement.relapses += u32::from(has_ended && has_crashed);
+            replacement.relapses += u32::from(is_unhealthy || (has_ended && has_crashed));
             replacement.stage = ReplacementStage::OnTrial { deadline: now + policy.within, passes: None };
         }
         ReplacementStage::OnTrial { deadline, passes } => {
@@ -189,7 +193,7 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
         }
     }
     if replacement.relapses >= MAX_RELAPSES {
-        return Some(format!("has crashed {MAX_RELAPSES} times after it had been healthy"));
+        return Some(format!("has failed {MAX_RELAPSES} times after it had been healthy"));
     }
     gave_up.then(|| "has failed".into())
 }
