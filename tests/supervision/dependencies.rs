@@ -79,6 +79,19 @@ fn a_waiting_child_has_never_run_so_it_survives_the_loss_of_its_node() {
 }
 
 #[test]
+fn a_temporary_child_that_has_not_started_leaves_a_drained_node_once_and_waits_for_room() {
+    for keys in ["", "after = '/db'"] {
+        let mut world = World::new(&["n1"]);
+        world
+            .change(Change::Apply(written("name = 't'", &[("x", &format!("restart = 'temporary'\n{keys}"))])))
+            .unwrap();
+        world.change(Change::Drain("n1".parse().unwrap())).unwrap();
+        world.settle();
+        assert_eq!((world.run("/t/x"), world.row("/t/x").state, world.last("/t/x").count), (None, State::Waiting, 1));
+    }
+}
+
+#[test]
 fn a_cycle_through_another_tree_is_refused() {
     let (mut world, _) = twenty_clients();
     let refusal = world.change(Change::Apply(written("name = 'db'", &[("pg", "after = '/t/w/3'")]))).unwrap_err();

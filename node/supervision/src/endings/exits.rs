@@ -11,6 +11,7 @@ use crate::command::EventKind;
 use crate::endings::causes::{RunEnd, action_for, cause_of, is_service_stop};
 use crate::endings::liveness::whole_pool_fails;
 use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone, has_place};
+use crate::placement::drained::keeps_way_back;
 use crate::state::cluster::{Cluster, DownReason, ProcessPhase, Refusal, Run, Stage, StopReason};
 use crate::state::gates::GateStage;
 use crate::state::groups::{is_group, is_taken_down, is_taken_down_with};
@@ -23,7 +24,7 @@ use crate::tree::dependencies::excuse;
 use crate::tree::escalation::Escalation;
 use crate::tree::isolation::hold_down;
 use crate::tree::strategies::{group_decision, is_paid_for};
-use crate::versions::RULES_4;
+use crate::versions::{RULES_4, RULES_5};
 
 /// Endings in a row that may go unpaid; the next is charged whatever it is, so that nothing restarts for ever for free.
 pub const MAX_UNPAID: u32 = 3;
@@ -222,6 +223,13 @@ impl Transition<'_> {
             Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move) => {
                 let owed = owed(self.cluster, run).max(brake);
                 self.start_again_as_member(path, run, cause, "nobody: we asked for it", owed);
+                // The drain would stop a temporary child again as soon as it went back, over and over.
+                if self.cluster.follows(RULES_5)
+                    && is_temporary(self.cluster, path)
+                    && keeps_way_back(self.cluster, path)
+                {
+                    self.release_place(path);
+                }
             }
             Some(StopReason::Update) if self.cluster.follows(RULES_4) && has_place(self.view(), path) => {
                 self.start_again(path, cause, "nobody: we asked for it", brake);
