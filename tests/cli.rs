@@ -15,6 +15,8 @@ mod dev;
 mod exit_codes;
 #[path = "cli/health_checks.rs"]
 mod health_checks;
+#[path = "cli/http.rs"]
+mod http;
 #[path = "cli/logs.rs"]
 mod logs;
 #[path = "cli/mail.rs"]

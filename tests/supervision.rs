@@ -1,5 +1,7 @@
 //! The rules as short stories, one file a subject.
 
+#[path = "supervision/access.rs"]
+mod access;
 #[path = "supervision/busy_clusters.rs"]
 mod busy_clusters;
 #[path = "supervision/cases.rs"]

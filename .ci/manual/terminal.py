@@ -1,5 +1,6 @@
 """Runs commands as a reader would, in a temporary home folder and a private network."""
 
+import json
 import os
 import signal
 import subprocess
@@ -82,6 +83,11 @@ class Terminal:
                     shell, cwd=self.home, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
                 )
             )
+
+    def dev_url(self) -> str:
+        """The HTTP address of the first node of `pando dev`."""
+        layout = json.loads((self.home / ".local/state/pando/dev/dev.json").read_text())
+        return f"http://127.0.0.1:{layout['nodes'][0]['http']}"
 
     def close(self) -> None:
         for server in self.servers:

@@ -14,6 +14,7 @@ use pando_protocol::message::{
     Call, Change, Changed, Difference, Found, Freshness, MemberChange, MembersChanged, Query, Reply, Settled, ViewAge,
 };
 use pando_protocol::rejection::Rejection;
+pub use pando_protocol::sentences::unconfirmed;
 use pando_protocol::spec::{Signal, TreeSpec};
 use pando_protocol::token::TokenRow;
 use pando_protocol::view::{ClusterRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow};
@@ -69,11 +70,6 @@ impl Reading {
         stderr::say(unconfirmed(view));
         Err(Failure::said(Code::Unreached))
     }
-}
-
-/// What to say of a view that no leader confirmed.
-pub fn unconfirmed(view: &ViewAge) -> String {
-    format!("no leader; view of {}, {} old", view.answered_by, human::millis(view.age_ms))
 }
 
 /// Data, and how fresh it is.

@@ -5,6 +5,8 @@ use std::time::Duration;
 use anyhow::anyhow;
 use pando_protocol::ids::Path;
 use pando_protocol::message::Settled;
+use pando_protocol::readiness::{ReadinessVerdict, ReadinessWatch};
+use pando_protocol::sentences;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::connection::{Connection, unconfirmed};
@@ -18,9 +20,6 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The first look may take this long even where the limit is shorter: a limit of zero asks how it is now.
 const FIRST_LOOK: Duration = Duration::from_secs(1);
-
-/// What is waited for must hold for so long: some looks, and a few crashes of a child that crashes at once.
-const HOLD: Duration = Duration::from_millis(500);
 
 /// Without a terminal, the first line of progress is printed after this time. The pauses then double.
 const FIRST_REPORT: Duration = Duration::from_secs(3);
@@ -68,7 +67,7 @@ pub async fn until<T>(
             Err(_) => {}
         }
         if Instant::now() + PAUSE > deadline {
-            let error = anyhow!("gave up waiting for {what} after {}; last seen: {last_seen}", human::duration(limit));
+            let error = anyhow!(sentences::gave_up(what, limit, &last_seen));
             return Err(Failure { code: Some(code), error: Some(error) });
         }
         let line = format!("waiting for {what} ({}): {last_seen}", human::duration(started.elapsed()));
@@ -91,15 +90,14 @@ pub async fn until_whole(
     started: Instant,
     limit: WaitLimit,
 ) -> Result<Settled, Failure> {
-    let what = format!("{path} to be whole");
-    let mut steady = Steady { hold: HOLD.min(limit.time() / 2), since: None };
-    until(&what, started, limit.time(), async || {
+    let mut readiness = ReadinessWatch::new(path.clone(), limit.time());
+    until(&readiness.goal(), started, limit.time(), async || {
         let read = connection.settled(path.clone()).await?;
         if !read.view.confirmed {
             return Ok(WaitProgress::Unsure(unconfirmed(&read.view)));
         }
         let is_extended = read.value.updating && limit.0.is_none();
-        Ok(match steady.judge(Instant::now(), judge(path, read.value)?) {
+        Ok(match judge(&mut readiness, started.elapsed(), read.value)? {
             WaitProgress::NotYet(seen) if is_extended => WaitProgress::UnderWay(seen),
             other => other,
         })
@@ -129,45 +127,12 @@ pub fn whole(path: &Path, settled: &Settled) -> String {
     }
 }
 
-/// A child without a probe is ready as soon as it is started: one that crashes at once makes its tree whole for an instant,
-/// again and again.
-struct Steady {
-    hold: Duration,
-    since: Option<Instant>,
-}
-
-impl Steady {
-    fn judge(&mut self, now: Instant, look: WaitProgress<Settled>) -> WaitProgress<Settled> {
-        match look {
-            WaitProgress::There(settled) if now - *self.since.get_or_insert(now) < self.hold => WaitProgress::NotYet(
-                format!("{} of {} ready, but only for a moment so far", settled.ready, settled.configured),
-            ),
-            WaitProgress::There(settled) => WaitProgress::There(settled),
-            other => {
-                self.since = None;
-                other
-            }
-        }
+fn judge(readiness: &mut ReadinessWatch, at: Duration, settled: Settled) -> Result<WaitProgress<Settled>, Failure> {
+    match readiness.judge(at, &settled) {
+        ReadinessVerdict::Ready => Ok(WaitProgress::There(settled)),
+        ReadinessVerdict::NotYet(seen) => Ok(WaitProgress::NotYet(seen)),
+        ReadinessVerdict::Hopeless(why) => Err(Failure::failed(anyhow!(why))),
     }
-}
-
-fn judge(path: &Path, settled: Settled) -> Result<WaitProgress<Settled>, Failure> {
-    if let Some(causes) = &settled.failed {
-        return Err(Failure::failed(anyhow!(
-            "tree /{tree} has failed and stays down: {causes}; `pando explain {path}` tells more, `pando restart {tree}` or a \
-             corrected spec clears it",
-            tree = path.tree()
-        )));
-    }
-    if let Some(why) = &settled.stuck {
-        return Err(Failure::failed(anyhow!("{why}; `pando explain {path}` tells more")));
-    }
-    if settled.whole {
-        return Ok(WaitProgress::There(settled));
-    }
-    let missing = settled.missing.join("; ");
-    let missing = if missing.is_empty() { String::new() } else { format!("; missing: {missing}") };
-    Ok(WaitProgress::NotYet(format!("{} of {} ready{missing}", settled.ready, settled.configured)))
 }
 
 #[cfg(test)]
@@ -194,8 +159,8 @@ mod tests {
 
     #[test]
     fn a_tree_that_failed_is_not_waited_for() {
-        let shop: Path = "/shop".parse().unwrap();
-        let failure = judge(&shop, settled(0, Some("6 crashes in 10 s"))).err().unwrap();
+        let mut shop = ReadinessWatch::new("/shop".parse().unwrap(), Duration::MAX);
+        let failure = judge(&mut shop, Duration::ZERO, settled(0, Some("6 crashes in 10 s"))).err().unwrap();
         assert_eq!(failure.code, Some(Code::Failed));
         let text = format!("{:#}", failure.error.unwrap());
         assert!(text.contains("6 crashes in 10 s") && text.contains("`pando restart shop`"), "{text}");
@@ -203,10 +168,8 @@ mod tests {
 
     #[test]
     fn a_tree_counts_as_whole_only_when_it_stays_so() {
-        let shop: Path = "/shop".parse().unwrap();
-        let (start, ms) = (Instant::now(), Duration::from_millis);
-        let mut steady = Steady { hold: HOLD, since: None };
-        let mut look = |at, ready| steady.judge(start + ms(at), judge(&shop, settled(ready, None)).unwrap());
+        let mut shop = ReadinessWatch::new("/shop".parse().unwrap(), Duration::MAX);
+        let mut look = |at, ready| judge(&mut shop, Duration::from_millis(at), settled(ready, None)).unwrap();
         assert!(matches!(look(0, 2), WaitProgress::NotYet(_)));
         assert!(matches!(look(400, 1), WaitProgress::NotYet(_)), "it crashed");
         assert!(matches!(look(500, 2), WaitProgress::NotYet(_)));
@@ -216,8 +179,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_end_of_the_wait_says_what_is_missing() {
-        let shop: Path = "/shop".parse().unwrap();
-        let waited = until("/shop", Instant::now(), Duration::from_secs(3), async || judge(&shop, settled(1, None)));
+        let mut shop = ReadinessWatch::new("/shop".parse().unwrap(), Duration::MAX);
+        let waited = until("/shop", Instant::now(), Duration::from_secs(3), async || {
+            judge(&mut shop, Duration::ZERO, settled(1, None))
+        });
         let failure = waited.await.map(|_| ()).unwrap_err();
         assert_eq!(failure.code, Some(Code::Failed));
         assert_eq!(

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, ValueEnum};
+use pando_protocol::client::identity::{CERTIFICATE_FILE, KEY_FILE};
 use pando_protocol::ids::NodeName;
 use pando_protocol::input;
 use pando_protocol::spec::Label;
@@ -62,9 +63,22 @@ pub struct Arguments {
     /// before it reaches the limit
     #[arg(long, env = "PANDO_NODE_MEMORY_LIMIT", value_name = "SIZE", value_parser = values::memory)]
     memory_limit: Option<u64>,
-    /// Address that serves /metrics, /healthz and /readyz, without TLS; "off" disables it
+    /// Address that serves /metrics, /healthz and /readyz, without TLS; "off" disables it. A loopback address also serves
+    /// the HTTP API and the web page
     #[arg(long, env = "PANDO_NODE_HTTP", default_value = "127.0.0.1:7480", value_name = "HOST:PORT", value_parser = values::http)]
     http: AddressOrOff,
+    /// Address that serves the HTTP API, the web page, metrics and health checks with TLS, such as :7443
+    #[arg(long, env = "PANDO_NODE_HTTPS", default_value = "off", value_name = "HOST:PORT", value_parser = values::http)]
+    https: AddressOrOff,
+    /// Certificate chain for --https, in PEM; default: the certificate of this node
+    #[arg(long, env = "PANDO_NODE_HTTPS_CERT", value_name = "FILE", requires = "https_key")]
+    https_cert: Option<PathBuf>,
+    /// Private key of --https-cert, in PEM
+    #[arg(long, env = "PANDO_NODE_HTTPS_KEY", value_name = "FILE", requires = "https_cert")]
+    https_key: Option<PathBuf>,
+    /// Requests per second that one IP address may make to the HTTP API and the web page
+    #[arg(long, env = "PANDO_NODE_HTTP_RATE", default_value_t = 5_000, value_name = "N", value_parser = values::rate)]
+    http_rate: u32,
     /// URL of an OpenTelemetry collector that accepts OTLP over HTTP, such as http://127.0.0.1:4318. Needs a build with
     /// the feature `traces`
     #[arg(long, env = "PANDO_NODE_OTLP", value_name = "URL", value_parser = values::collector)]
@@ -176,6 +190,10 @@ pub struct Config {
     pub memory_limit: Option<u64>,
     /// Where metrics and health are served; `None`: nowhere.
     pub http: Option<SocketAddr>,
+    /// The HTTP port with TLS, if there is one.
+    pub https: Option<HttpsConfig>,
+    /// The requests per second that one address may make over HTTP.
+    pub http_rate: u32,
     /// Where its traces go; `None`: none are made.
     pub collector: Option<Collector>,
     /// Whether it ends with its standard input.
@@ -186,6 +204,17 @@ pub struct Config {
     pub times: Times,
     /// The version of the rules up to which it goes: that of this build.
     pub rules: u32,
+}
+
+/// The HTTP port with TLS.
+#[derive(Debug, Clone)]
+pub struct HttpsConfig {
+    /// Where it listens.
+    pub address: SocketAddr,
+    /// The file with its certificate chain.
+    pub certificate: PathBuf,
+    /// The file with its private key.
+    pub key: PathBuf,
 }
 
 impl Config {
@@ -230,6 +259,9 @@ pub enum ConfigError {
     /// Times out of order.
     #[error("{0}")]
     Times(String),
+    /// A certificate for a port that is off.
+    #[error("--https-cert has no effect without an address: add --https :7443")]
+    NoHttpsAddress,
     /// No room at all.
     #[error("--slots 0: a node without room runs nothing; leave the node out instead")]
     NoSlots,
@@ -254,6 +286,10 @@ impl Arguments {
             log_size,
             memory_limit,
             http,
+            https,
+            https_cert,
+            https_key,
+            http_rate,
             otlp,
             otlp_share,
             exit_with_stdin,
@@ -280,6 +316,14 @@ impl Arguments {
         if slots == 0 {
             return Err(ConfigError::NoSlots);
         }
+        if https.is_none() && https_cert.is_some() {
+            return Err(ConfigError::NoHttpsAddress);
+        }
+        let https = https.map(|address| HttpsConfig {
+            address,
+            certificate: https_cert.unwrap_or_else(|| identity.join(CERTIFICATE_FILE)),
+            key: https_key.unwrap_or_else(|| identity.join(KEY_FILE)),
+        });
         let network = times.network;
         let times = times.check()?;
         Ok(Config {
@@ -296,6 +340,8 @@ impl Arguments {
             memory_limit,
             rules: pando_supervision::RULES,
             http,
+            https,
+            http_rate,
             collector: otlp.map(|url| Collector { url, share: otlp_share }),
             exit_with_stdin,
             network,

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::obituary::report_death;
 use self::obituary::{obituary_limit, tell_guard, voters_to_tell};
 pub use self::resources::{FolderClaim, Resources};
-use crate::api::Api;
+use crate::api::{Api, NodeApi};
 use crate::config::Config;
 use crate::control::Control;
 use crate::directory::Directory;
@@ -74,7 +74,7 @@ impl StartedNode {
         let mut tasks = JoinSet::new();
         let (resources, claim) = Resources::open(config, &mut tasks).await?;
         let Resources { config, folder, credentials, peers, directory, memory, stop, .. } = &resources;
-        let (tcp, web) = resources::listen(config).await?;
+        let (tcp, web) = resources::listen(config, &resources.cluster).await?;
         let voter = match config.takes_part() {
             true => Some(ControlPlane::start(config, folder, credentials, peers, directory, memory, stop).await?),
             false => None,
@@ -92,9 +92,10 @@ impl StartedNode {
             runner.handle.clone(),
             runner.children.board(),
         );
-        let freshness = serve_api(voter.as_ref(), sessions, &local, &resources, &mut tasks);
+        let api = serve_api(voter.as_ref(), sessions, &local, &resources, &mut tasks);
+        let freshness = api.freshness.clone();
         if let Some(web) = web {
-            serve_http(web, control.zip(freshness.clone()), local, &resources, &mut tasks);
+            serve_http(web, api, &resources, &mut tasks);
         }
         Ok(Self { resources, voter, freshness, runner, tasks })
     }
@@ -115,14 +116,14 @@ fn serve_sessions(
     (control, handle)
 }
 
-/// Starts to answer clients and other nodes. On a voter, returns the handle that says how current its state is.
+/// Starts to answer clients and other nodes.
 fn serve_api(
     voter: Option<&ControlPlane>,
     sessions: Option<SessionService>,
     local: &LocalChildren,
     resources: &Resources,
     tasks: &mut JoinSet<()>,
-) -> Option<FreshnessTracker<TokioRuntime>> {
+) -> Arc<NodeApi> {
     let Resources { config, cluster, endpoint, peers, directory, memory, traces, stop, .. } = resources;
     let (control, keeper) = sessions.clone().unzip();
     let (freshness, upkeep) = control.as_ref().map(|_| FreshnessTracker::new()).unzip();
@@ -130,7 +131,7 @@ fn serve_api(
         own: config.name.clone(),
         cluster: cluster.clone(),
         control: control.clone(),
-        freshness: freshness.clone(),
+        freshness,
         peers: peers.clone(),
         directory: directory.clone(),
         children: local.clone(),
@@ -141,37 +142,32 @@ fn serve_api(
         reads: Default::default(),
         writers: Default::default(),
     });
-    if let Some((control, freshness)) = control.clone().zip(freshness.clone()) {
+    if let Some((control, freshness)) = control.clone().zip(api.freshness.clone()) {
         let follow = files::upkeep::run(resources.files.clone(), control, freshness, stop.clone());
         tasks.spawn_on(follow, &Pool::Work.handle());
     }
     if let Some((control, upkeep)) = control.zip(upkeep) {
         tasks.spawn(api.clone().keep_fresh(control, upkeep, stop.clone()));
     }
-    let doors = Doors { api, service: voter.map(|voter| voter.service.clone()), sessions, stop: stop.clone() };
+    let doors =
+        Doors { api: api.clone(), service: voter.map(|voter| voter.service.clone()), sessions, stop: stop.clone() };
     tasks.spawn(server::serve(endpoint.clone(), cluster.clone(), Arc::new(doors), stop.clone()));
-    freshness
+    api
 }
 
-/// Starts to serve metrics and health checks.
-fn serve_http(
-    web: TcpListener,
-    state: Option<(Control<TokioRuntime>, FreshnessTracker<TokioRuntime>)>,
-    local: LocalChildren,
-    resources: &Resources,
-    tasks: &mut JoinSet<()>,
-) {
+/// Starts to serve HTTP.
+fn serve_http(web: http::HttpPorts, api: Arc<NodeApi>, resources: &Resources, tasks: &mut JoinSet<()>) {
     let Resources { config, credentials, memory, stop, .. } = resources;
     let http_state = http::HttpState {
         node: config.name.clone(),
-        state,
+        state: api.control.clone().zip(api.freshness.clone()),
         memory: memory.clone(),
         scrapes: ReadQueue::new(http::PATIENCE),
-        children: local,
+        children: api.children.clone(),
         lease: config.times.lease,
         credentials: credentials.clone(),
     };
-    tasks.spawn_on(http::serve(web, http_state, stop.clone()), &Pool::Work.handle());
+    tasks.spawn_on(web.serve(http_state, api, stop.clone()), &Pool::Work.handle());
 }
 
 /// The runner, with its guard and its connections to the voters.

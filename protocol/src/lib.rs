@@ -28,9 +28,11 @@ pub mod logs;
 pub mod mail;
 pub mod message;
 pub mod operation;
+pub mod readiness;
 pub mod rejection;
 pub mod role;
 pub mod safe_text;
+pub mod sentences;
 pub mod session;
 pub mod spec;
 #[cfg(feature = "spec-files")]

@@ -61,6 +61,14 @@ pub struct LogRequest {
     pub options: LogReadOptions,
 }
 
+impl LogRequest {
+    /// Asks for the lines at and below a path. Without `tail`, these are all lines since `since`, or else the last 100.
+    pub fn below(path: Path, tail: Option<u32>, follow: bool, since: Option<Duration>) -> Self {
+        let tail = tail.unwrap_or(if since.is_some() { u32::MAX } else { 100 });
+        Self { path, tail, follow, options: LogReadOptions { since, recursive: true, resume: None } }
+    }
+}
+
 impl From<LogRequest> for Call {
     fn from(LogRequest { path, tail, follow, options }: LogRequest) -> Self {
         Self::Logs { path, tail, follow, options: Some(options) }

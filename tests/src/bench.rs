@@ -6,7 +6,7 @@
 //!                                 ├── supervision: restart, failover, always, idle, many, busy
 //!                                 ├── size and load: overload, growth, terminal
 //!                                 ├── the log: commands, gaps
-//!                                 ├── mailboxes: throughput, poison, leader, memory
+//!                                 ├── mailboxes: throughput, over_http, poison, leader, memory
 //!                                 └── peers: their own daemons and clients, as processes; and the floor
 //! ```
 //!
@@ -33,6 +33,7 @@ mod load;
 mod many;
 mod measured;
 mod memory;
+mod over_http;
 mod overload;
 mod page;
 mod peers;
@@ -136,6 +137,7 @@ async fn measure_once(subject: Subject, time: Duration) -> Measured {
         Subject::ManyChildren => many::run().await,
         Subject::Busy => busy::run(time).await,
         Subject::Throughput => throughput::run().await,
+        Subject::OverHttp => over_http::run().await,
         Subject::Failing => poison::failing().await,
         Subject::Aborting => poison::aborting().await,
         Subject::Leader => leader::run().await,

@@ -31,7 +31,7 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 7] = [
+const STORIES: [(&str, Story); 8] = [
     ("trees", trees),
     ("groups", groups),
     ("losses", losses),
@@ -39,6 +39,7 @@ const STORIES: [(&str, Story); 7] = [
     ("mail", mail),
     ("policies", policies),
     ("liveness", super::liveness::story),
+    ("tokens", crate::access::story),
 ];
 
 #[test]

@@ -6,7 +6,8 @@ use std::time::Duration;
 use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Change, DifferenceKind, Freshness};
-use pando_protocol::spec::{SpecMistake, TreeSpec};
+use pando_protocol::sentences;
+use pando_protocol::spec::TreeSpec;
 use pando_protocol::spec_file::{self, SpecBundle, SpecFileError};
 use tokio::time::Instant;
 
@@ -86,8 +87,8 @@ impl ApplyCommand {
 
 /// Says what is allowed and may surprise.
 fn warn(spec: &TreeSpec) {
-    for SpecMistake { at, key, what } in spec.warnings() {
-        stderr::say(format_args!("pando: warning: {at}: {key} {what}"));
+    for warning in spec.warnings().iter().map(sentences::warning) {
+        stderr::say(format_args!("pando: warning: {warning}"));
     }
 }
 

@@ -9,6 +9,7 @@ use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{Payload, Sent};
 use pando_protocol::message::Asked;
+use pando_protocol::sentences;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::commands::send::what::{self, Labels};
@@ -97,7 +98,7 @@ impl AwaitedReply {
             match timeout_at(deadline.max(first_deadline), connection.asked(self.path.clone(), self.number)).await {
                 Ok(Ok(Asked::Done { reply })) => return Ok(reply),
                 Ok(Ok(Asked::Dead { why })) => return Err(self.ends(Code::Dead, &why)),
-                Ok(Ok(Asked::Unknown)) => return Err(self.ends(Code::Failed, FORGOTTEN)),
+                Ok(Ok(Asked::Unknown)) => return Err(self.ends(Code::Failed, sentences::REPLY_FORGOTTEN)),
                 Ok(Ok(Asked::Open { attempts, last })) => {
                     seen = AttemptsSeen { is_there: true, attempts, last };
                     if self.fail_fast && attempts > *tolerated.get_or_insert(attempts) {
@@ -123,7 +124,7 @@ impl AwaitedReply {
     }
 
     fn ends(&self, code: Code, why: &str) -> Failure {
-        Failure::coded(code, anyhow!("no reply to message {} of {}: {why}", self.id, self.path))
+        Failure::coded(code, anyhow!(sentences::no_reply(&self.id, &self.path, why)))
     }
 
     fn gives_up(&self, seen: &AttemptsSeen) -> Failure {
@@ -132,10 +133,7 @@ impl AwaitedReply {
             let why = format!("no node of the cluster reported its state within {waited}");
             return self.ends(Code::Unreached, &why);
         }
-        self.ends(
-            Code::NoReply,
-            &format!("none came within {waited}, and the message stays in the mailbox; {}", seen.describe()),
-        )
+        self.ends(Code::NoReply, &sentences::reply_is_late(self.timeout, &seen.describe()))
     }
 }
 
@@ -150,13 +148,7 @@ struct AttemptsSeen {
 
 impl AttemptsSeen {
     fn describe(&self) -> String {
-        match (&self.last, self.attempts) {
-            _ if !self.is_there => "no answer yet".into(),
-            (Some(last), attempts) => {
-                format!("{} ended; the last one: {last}", human::count(u64::from(attempts), "attempt"))
-            }
-            (None, _) => "no attempt has ended yet".into(),
-        }
+        if self.is_there { sentences::attempts(self.attempts, self.last.as_deref()) } else { "no answer yet".into() }
     }
 }
 
@@ -167,9 +159,6 @@ fn print(reply: &Payload) -> Result<(), Failure> {
     if is_open_text && std::io::stdout().is_terminal() { output::emit("\n") } else { Ok(()) }
 }
 
-/// What is said of a message that nobody knows.
-const FORGOTTEN: &str = "the mailbox no longer knows the message, or it was sent without asking for a reply, or another client asked for \
-     the reply; replies are kept for a minute";
 /// Pause between the first two looks: a worker that is free answers within some milliseconds.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
 /// Pause between two looks in the long run: short beside what a person notices.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::json::LogJson;
-use pando_protocol::logs::{CONTINUES_MARK, LogProgress, LogReadOptions, LogRequest};
+use pando_protocol::logs::{CONTINUES_MARK, LogProgress, LogRequest};
 use pando_protocol::message::{Item, LogLine};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::safe_text;
@@ -18,8 +18,6 @@ use crate::exit::{Code, Failure};
 use crate::output::{Format, Style};
 use crate::stderr;
 use crate::{following, human, output, timestamp, values};
-
-const DEFAULT_TAIL: u32 = 100;
 
 /// Shows the output of a child, or of all children of a tree, supervisor or pool
 ///
@@ -57,7 +55,6 @@ impl LogsCommand {
     /// No node knows the path, the cluster cannot be reached, or lines are missing.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, follow, tail, since, times, no_times, output } = self;
-        let tail = tail.unwrap_or(if since.is_some() { u32::MAX } else { DEFAULT_TAIL });
         let progress = RefCell::new(progress(path.clone(), tail, follow, since));
         let layout = LogLayout {
             times: (no_times || times || io::stdout().is_terminal()).then_some(!no_times),
@@ -89,9 +86,8 @@ impl LogsCommand {
 }
 
 /// The progress of a stream that begins now and has the lines at and below `path`.
-pub fn progress(path: Path, tail: u32, follow: bool, since: Option<Duration>) -> LogProgress {
-    let options = LogReadOptions { since, recursive: true, resume: None };
-    LogProgress::new(LogRequest { path, tail, follow, options }, Duration::from_millis(human::now()))
+pub fn progress(path: Path, tail: Option<u32>, follow: bool, since: Option<Duration>) -> LogProgress {
+    LogProgress::new(LogRequest::below(path, tail, follow, since), Duration::from_millis(human::now()))
 }
 
 fn lines(text: &str) -> Result<u32, String> {

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Call, Change, Changed, Reply, Write};
 use pando_protocol::rejection::Rejection;
@@ -11,6 +12,8 @@ use tokio::time::{Instant, sleep};
 use super::answered::mismatch;
 use super::{Caller, NodeApi};
 
+/// A change leaves room in its frame for the call around it.
+const CHANGE_BYTES: usize = FRAME_LIMIT - 1_024;
 /// No further try begins after this time. An election fits into it.
 const RETRY_LIMIT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
@@ -35,11 +38,16 @@ impl NodeApi {
     /// # Errors
     /// The change is refused, or its outcome is [unknown](Rejection::Unknown).
     pub async fn change(self: &Arc<Self>, caller: &Caller, change: Change) -> Result<Changed, Rejection> {
+        // Each try decodes its own copy. A change that other nodes could not decode thus never reaches the log.
+        let too_large = |error: CodecError| Rejection::BadRequest(format!("the change is too large: {error}"));
+        let encoded = codec::encode::<CHANGE_BYTES>(&change).map_err(too_large)?;
+        drop(change);
         let begun = Instant::now();
         let (mut writer, mut may_be_applied) = (self.writers.take(), false);
         let answer = loop {
             let NumberedWriter { client, sequence, .. } = writer;
-            let write = Write { client, sequence, lowest_unanswered: sequence, change: change.clone(), by: None };
+            let change = codec::decode::<Change, CHANGE_BYTES>(&encoded).map_err(too_large)?;
+            let write = Write { client, sequence, lowest_unanswered: sequence, change, by: None };
             let answer = self.reply(caller, Call::Write(write)).await;
             match answer {
                 Err(Rejection::Unknown) => may_be_applied = true,

@@ -74,6 +74,14 @@ impl Turn {
 }
 
 impl NodeApi {
+    /// Does work that takes long, such as parsing a spec, in the queue of the long reads.
+    ///
+    /// # Errors
+    /// The node is busy.
+    pub async fn in_turn<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Rejection> {
+        self.reads.queue.alone(work).await.map_err(|busy| self.busy(busy))
+    }
+
     /// The encoded answer to a query that takes long.
     pub(super) async fn read_long(
         &self,

@@ -64,8 +64,15 @@ impl Caller {
 
     /// Whether the caller may make this change.
     pub fn may_change(&self, change: Change) -> bool {
+        self.check_change(change).is_ok()
+    }
+
+    /// Checks that the caller may make this change.
+    ///
+    /// # Errors
+    /// As [`Self::may`].
+    pub fn check_change(&self, change: Change) -> Result<(), Rejection> {
         self.may(&Call::Write(Write { client: ClientId(0), sequence: 1, lowest_unanswered: 1, change, by: None }))
-            .is_ok()
     }
 
     fn check_role(&self, deed: Deed) -> Result<(), Rejection> {

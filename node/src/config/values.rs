@@ -83,6 +83,11 @@ pub fn slots(text: &str) -> Result<u32, String> {
     text.trim().parse().map_err(|_| "expected how many slots, a whole number such as 100".to_owned())
 }
 
+pub fn rate(text: &str) -> Result<u32, String> {
+    let rate = text.trim().parse().ok().filter(|rate| *rate > 0);
+    rate.ok_or_else(|| "expected requests per second, a whole number from 1 such as 5000".to_owned())
+}
+
 pub fn share(text: &str) -> Result<f64, String> {
     let share = text.trim().parse().ok().filter(|share| (0.0..=1.0).contains(share));
     share.ok_or_else(|| "expected a share from 0 to 1, such as 0.01".to_owned())

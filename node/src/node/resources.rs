@@ -15,6 +15,7 @@ use crate::directory::Directory;
 use crate::disk::remedy;
 use crate::files::NodeFiles;
 use crate::guard::{GuardLock, mark, sweep};
+use crate::http::HttpPorts;
 use crate::memory::Memory;
 use crate::runner::record::SessionRecord;
 use crate::runner::record::scope::ProcessScope;
@@ -126,19 +127,11 @@ impl FolderClaim {
     }
 }
 
-/// Opens the TCP port for other nodes, and the port for metrics and health checks if there is one.
-pub(super) async fn listen(config: &Config) -> Result<(TcpListener, Option<TcpListener>)> {
+/// Opens the TCP port for other nodes, and the HTTP ports if there are any.
+pub(super) async fn listen(config: &Config, cluster: &str) -> Result<(TcpListener, Option<HttpPorts>)> {
     let tcp =
         TcpListener::bind(config.listen).await.with_context(|| format!("cannot listen on {}, TCP", config.listen))?;
-    let web = match config.http {
-        Some(address) => Some(
-            TcpListener::bind(address)
-                .await
-                .with_context(|| format!("cannot serve metrics and health on {address}: choose another --http"))?,
-        ),
-        None => None,
-    };
-    Ok((tcp, web))
+    Ok((tcp, HttpPorts::open(config, cluster).await?))
 }
 
 async fn traces_of(config: &Config, cluster: &str) -> Result<Traces> {

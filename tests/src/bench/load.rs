@@ -40,7 +40,11 @@ pub struct Load {
 impl Load {
     /// Starts it. `worker`: what stands in the spec of the worker beside its id and mailbox.
     pub async fn start(worker: &str, words: &[&str]) -> Self {
-        let cluster = super::cluster().await;
+        Self::on(super::cluster().await, worker, words).await
+    }
+
+    /// Like [`Self::start`], on a cluster that is running.
+    pub async fn on(cluster: Cluster, worker: &str, words: &[&str]) -> Self {
         let own = std::env::current_exe().expect("the path of this program");
         let own = own.to_str().expect("a path that is text");
         let command: Vec<&str> = [own].into_iter().chain(words.iter().copied()).collect();

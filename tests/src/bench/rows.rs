@@ -53,6 +53,10 @@ pub enum Row {
     Consume,
     /// Publish and consume at once, from the first publish to the last settlement.
     Both,
+    /// Send 100 B over HTTP, 10,000 lines in each request.
+    HttpLines,
+    /// That rate, compared with `pando send --lines`.
+    HttpShare,
     /// 10,000 messages of which 10 fail by the worker's word, 3 attempts.
     Failing,
     /// The same, where the worker's process aborts.
@@ -114,6 +118,8 @@ pub enum Subject {
     Busy,
     /// Messages a second.
     Throughput,
+    /// Messages over HTTP.
+    OverHttp,
     /// Poison by the worker's word.
     Failing,
     /// Poison that kills.
@@ -263,6 +269,15 @@ impl Row {
                 row(Subject::Throughput, what, "/s", Times(&[(Peer::Nats, 1.5), (Peer::Rabbit, 10.0)]))
             }
             Self::Both => row(Subject::Throughput, "both at once", "/s", Times(&[(Peer::Nats, 1.5)])),
+            Self::HttpLines => Facts {
+                subject: Subject::OverHttp,
+                what: "send 100 B over HTTP, 10,000 in each request",
+                unit: "/s",
+                goal: None,
+            },
+            Self::HttpShare => {
+                row(Subject::OverHttp, "that rate, compared with `pando send --lines`", "×", AtLeast(0.5))
+            }
             Self::Failing => {
                 let what = "10,000 of which 10 cannot be handled, by the worker's word";
                 row(Subject::Failing, what, "s", AtMostTimes(Peer::Nats, 1.0))
@@ -355,7 +370,7 @@ impl Row {
 
 impl Subject {
     /// Every subject, in order.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Commands,
         Self::Restart,
         Self::Failover,
@@ -365,6 +380,7 @@ impl Subject {
         Self::ManyChildren,
         Self::Busy,
         Self::Throughput,
+        Self::OverHttp,
         Self::Failing,
         Self::Aborting,
         Self::Leader,
@@ -386,6 +402,7 @@ impl Subject {
             | Self::Idle
             | Self::Busy
             | Self::Memory
+            | Self::OverHttp
             | Self::Overload
             | Self::Terminal
             | Self::Growth => &[],

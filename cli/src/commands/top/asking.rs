@@ -153,7 +153,7 @@ async fn explain(connection: &Connection, path: Path, freshness: Freshness, news
 
 /// Passes on what a member writes. A broken stream resumes after its last line.
 async fn follow(connection: &Connection, path: Path, news: &mpsc::Sender<News>) {
-    let (mut progress, mut again) = (logs::progress(path.clone(), TAIL, true, None), false);
+    let (mut progress, mut again) = (logs::progress(path.clone(), Some(TAIL), true, None), false);
     loop {
         let call = progress.request(std::mem::replace(&mut again, true)).into();
         let why = match connection.stream(call).await {

@@ -1,0 +1,161 @@
+//! Health and metrics over HTTP, on loopback unless told otherwise.
+//!
+//! `/healthz`: this process runs. `/readyz`: a voter whose state a leader with a majority confirms, while no tree is failed; any
+//! other node that holds a session. `/readyz/<tree>`: confirmed, and that tree is not failed and whole; on voters only.
+//! `/metrics`: for Prometheus.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use openraft::impls::TokioRuntime;
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::Query;
+use pando_protocol::safe_text::one_line;
+
+use crate::api::reports;
+use crate::control::Control;
+use crate::freshness::{FreshnessTracker, FreshnessView};
+use crate::local::LocalChildren;
+use crate::memory::Memory;
+use crate::read_queue::{Busy, ReadQueue};
+use crate::telemetry;
+use crate::transport::Credentials;
+
+/// How long a scrape waits for others. Prometheus gives up after 10 s.
+pub const PATIENCE: Duration = Duration::from_secs(5);
+
+/// What is told.
+pub struct HttpState {
+    /// This node.
+    pub node: NodeName,
+    /// The replicated state, and how fresh it is; `None` on an agent.
+    pub state: Option<(Control<TokioRuntime>, FreshnessTracker<TokioRuntime>)>,
+    /// What runs here.
+    pub children: LocalChildren,
+    /// The length of the lease of this node.
+    pub lease: Duration,
+    /// The certificate of this node.
+    pub credentials: Credentials,
+    /// The memory of this node.
+    pub memory: Memory,
+    /// Scrapes and probes have a queue of their own, so that clients cannot crowd them out.
+    pub scrapes: ReadQueue,
+}
+
+pub(super) fn routes(node_state: HttpState) -> Router {
+    Router::new()
+        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/readyz", get(ready))
+        .route("/readyz/{tree}", get(tree_ready))
+        .route("/metrics", get(metrics))
+        .with_state(Arc::new(node_state))
+}
+
+impl HttpState {
+    fn busy(&self, Busy(why): Busy) -> String {
+        format!("{} is busy: {why}", self.node)
+    }
+
+    /// The state, where it is kept up: not on an agent, nor on a node that is no voter yet or no more.
+    fn voting(&self) -> Option<&(Control<TokioRuntime>, FreshnessTracker<TokioRuntime>)> {
+        self.state.as_ref().filter(|(control, _)| control.votes())
+    }
+}
+
+async fn ready(State(node_state): State<Arc<HttpState>>) -> Response {
+    let Some((control, freshness)) = node_state.voting() else { return holds_a_session(&node_state) };
+    let view = freshness.view().await;
+    let leader = match confirmed(&node_state.node, &view) {
+        Ok(leader) => leader,
+        Err(why) => return not_ready(&why),
+    };
+    match telemetry::failed_trees(control).as_slice() {
+        [] => format!("ok: {leader} leads\n").into_response(),
+        failed => not_ready_for(failed),
+    }
+}
+
+/// What a node without a state knows is whether the cluster lets it run anything.
+fn holds_a_session(node_state: &HttpState) -> Response {
+    match node_state.children.presence().session {
+        Some(session) => format!("ok: {} holds session {session}\n", node_state.node).into_response(),
+        None => {
+            not_ready(&format!("{} holds no session, so nothing runs here: no leader has granted one", node_state.node))
+        }
+    }
+}
+
+async fn tree_ready(State(node_state): State<Arc<HttpState>>, Path(tree): Path<String>) -> Response {
+    let Some((control, freshness)) = node_state.voting() else {
+        let why = format!("{} is not a voter and holds no state: ask a voter\n", node_state.node);
+        return (StatusCode::NOT_FOUND, why).into_response();
+    };
+    let ready = match confirmed(&node_state.node, &freshness.view().await) {
+        Ok(_) if is_large(control, &tree) => {
+            let control = control.clone();
+            let ready = node_state.scrapes.alone(move || telemetry::tree_ready(&control, &tree)).await;
+            ready.unwrap_or_else(|busy| Err(node_state.busy(busy)))
+        }
+        Ok(_) => telemetry::tree_ready(control, &tree),
+        Err(why) => Err(why),
+    };
+    match ready {
+        Ok(()) => "ok\n".into_response(),
+        Err(why) => not_ready(&why),
+    }
+}
+
+fn is_large(control: &Control<TokioRuntime>, tree: &str) -> bool {
+    format!("/{tree}").parse().is_ok_and(|root| reports::is_long(&control.cluster(), &Query::Settled(root)))
+}
+
+async fn metrics(State(node_state): State<Arc<HttpState>>) -> Response {
+    let here = telemetry::Here {
+        presence: node_state.children.presence(),
+        lease: node_state.lease,
+        runs: node_state.children.board().read(None, true).await,
+        room: node_state.children.room(),
+        certificate_end: node_state.credentials.now().valid_until(),
+        memory: node_state.memory.clone(),
+    };
+    let text = match node_state.voting() {
+        Some((control, freshness)) => {
+            let view = freshness.view().await;
+            let control = control.clone();
+            let scrape = move || {
+                // The metrics of the node itself matter most when its memory is short.
+                let fits = reports::ensure_memory(&control.cluster(), 8, &here.memory)
+                    .inspect_err(|Busy(why)| tracing::warn!(why, "the metrics of the cluster are left out"));
+                Ok(telemetry::metrics(fits.ok().map(|()| (&control, &view)), &here).into())
+            };
+            match node_state.scrapes.shared(Vec::new(), scrape).await {
+                Ok(text) => text,
+                Err(busy) => return not_ready(&node_state.busy(busy)),
+            }
+        }
+        None => telemetry::metrics::<TokioRuntime>(None, &here).into(),
+    };
+    let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    ([(CONTENT_TYPE, kind)], text).into_response()
+}
+
+/// The confirmed leader; else the sentence for the body.
+fn confirmed<'a>(node: &NodeName, view: &'a FreshnessView<TokioRuntime>) -> Result<&'a NodeName, String> {
+    view.leader.as_ref().ok_or_else(|| format!("no leader; view of {node}, {} s old", view.age().as_secs()))
+}
+
+fn not_ready(why: &str) -> Response {
+    not_ready_for(&[why.into()])
+}
+
+/// Gives each reason one line. A reason may quote a child.
+fn not_ready_for(reasons: &[String]) -> Response {
+    let body: String = reasons.iter().map(|why| one_line(why).into_owned() + "\n").collect();
+    (StatusCode::SERVICE_UNAVAILABLE, body).into_response()
+}

@@ -1,0 +1,188 @@
+//! Reads and changes the nodes, the members of Raft, and the leader.
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::input;
+use pando_protocol::json::{ClusterStatusJson, MemberJson, StatusJson, weakest};
+use pando_protocol::message::{Call, Change, MemberChange, Query, Reply};
+use pando_protocol::view::NodeRow;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use super::children::{ChangedJson, changed};
+use super::pages::PageParams;
+use super::reading::{StaleParams, outcome, read};
+use super::request::ApiRequest;
+use super::{ApiResult, ApiRoutes};
+use crate::api::mismatch;
+use crate::http::problem::malformed;
+
+pub fn routes() -> ApiRoutes {
+    ApiRoutes::default()
+        .routes(routes!(get_status))
+        .routes(routes!(get_cluster))
+        .routes(routes!(transfer_leadership))
+        .routes(routes!(list_nodes))
+        .routes(routes!(drain_node))
+        .routes(routes!(undrain_node))
+        .routes(routes!(remove_node))
+        .routes(routes!(list_members))
+        .routes(routes!(add_member, remove_member))
+        .routes(routes!(promote_member))
+}
+
+/// Shows the leader, the nodes and the root of each tree, like `pando status`.
+#[utoipa::path(
+    get, path = "/v1/status", tag = "cluster",
+    params(StaleParams),
+    responses((status = 200, body = StatusJson))
+)]
+async fn get_status(request: ApiRequest) -> ApiResult {
+    let (cluster, first) = read!(request, Query::Cluster, Cluster);
+    let (nodes, second) = read!(request, Query::Nodes, Nodes);
+    let (trees, third) = read!(request, Query::Roots, Tree);
+    let status = StatusJson { cluster: cluster.into(), nodes, trees, view: weakest([first, second, third]) };
+    request.show(&status, &status.view)
+}
+
+/// Shows the leader, the voters and the builds, like `pando cluster status`.
+#[utoipa::path(
+    get, path = "/v1/cluster", tag = "cluster",
+    params(StaleParams),
+    responses((status = 200, body = ClusterStatusJson))
+)]
+async fn get_cluster(request: ApiRequest) -> ApiResult {
+    let (cluster, view) = read!(request, Query::Cluster, Cluster);
+    request.show(&ClusterStatusJson { cluster: cluster.into(), view: view.clone() }, &view)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct TransferParams {
+    /// The voter that should lead. The default is the one with the most recent log.
+    to: Option<NodeName>,
+}
+
+/// The new leader.
+#[derive(Serialize, ToSchema)]
+struct TransferredJson {
+    leader: NodeName,
+}
+
+/// Moves leadership.
+#[utoipa::path(
+    post, path = "/v1/cluster/transfer", tag = "cluster",
+    params(TransferParams),
+    responses((status = 200, body = TransferredJson))
+)]
+async fn transfer_leadership(request: ApiRequest) -> ApiResult {
+    let TransferParams { to } = request.params()?;
+    match request.api.reply(&request.caller, Call::Transfer { to }).await? {
+        Reply::Transferred { leader } => outcome(&TransferredJson { leader }),
+        _ => Err(mismatch().into()),
+    }
+}
+
+/// Lists the nodes.
+#[utoipa::path(
+    get, path = "/v1/nodes", tag = "cluster",
+    params(PageParams, StaleParams),
+    responses((status = 200, body = Vec<NodeRow>))
+)]
+async fn list_nodes(request: ApiRequest) -> ApiResult {
+    let (rows, view) = read!(request, Query::Nodes, Nodes);
+    request.page(rows, |row| row.name.as_str(), &view)
+}
+
+/// Begins to move the children of a node away. Its state is `drained` when they are gone.
+#[utoipa::path(post, path = "/v1/nodes/{node}/drain", tag = "cluster", responses((status = 200, body = ChangedJson)))]
+async fn drain_node(request: ApiRequest) -> ApiResult {
+    changed(&request, Change::Drain(request.name()?)).await
+}
+
+/// Lets a drained node take children again.
+#[utoipa::path(post, path = "/v1/nodes/{node}/undrain", tag = "cluster", responses((status = 200, body = ChangedJson)))]
+async fn undrain_node(request: ApiRequest) -> ApiResult {
+    changed(&request, Change::Undrain(request.name()?)).await
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct RemovalParams {
+    /// Confirm that the machine is gone, so that the children that were kept there may start elsewhere.
+    #[serde(default)]
+    dead: bool,
+}
+
+/// Forgets a node that is down.
+#[utoipa::path(
+    delete, path = "/v1/nodes/{node}", tag = "cluster",
+    params(RemovalParams),
+    responses((status = 200, body = ChangedJson))
+)]
+async fn remove_node(request: ApiRequest) -> ApiResult {
+    let RemovalParams { dead } = request.params()?;
+    changed(&request, Change::remove_node(request.name()?, dead)).await
+}
+
+/// Lists the voters and learners.
+#[utoipa::path(
+    get, path = "/v1/members", tag = "cluster",
+    params(StaleParams),
+    responses((status = 200, body = Vec<MemberJson>))
+)]
+async fn list_members(request: ApiRequest) -> ApiResult {
+    let (rows, view) = read!(request, Query::Members, Members);
+    request.show(&rows.into_iter().map(MemberJson::from).collect::<Vec<_>>(), &view)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct LearnerParams {
+    /// The `host:port` at which other nodes reach the node.
+    address: String,
+}
+
+/// What a change of members did.
+#[derive(Serialize, ToSchema)]
+struct MembersChangedJson {
+    /// This is `false` if the members were as requested already.
+    changed: bool,
+    members: Vec<MemberJson>,
+}
+
+/// Adds a node as a learner. The node must have been started with `--join`.
+#[utoipa::path(
+    put, path = "/v1/members/{node}", tag = "cluster",
+    params(LearnerParams),
+    responses((status = 200, body = MembersChangedJson))
+)]
+async fn add_member(request: ApiRequest) -> ApiResult {
+    let address = input::address(&request.params::<LearnerParams>()?.address).map_err(malformed)?;
+    change_members(&request, MemberChange::Add { name: request.name()?, address }).await
+}
+
+/// Promotes a learner to voter.
+#[utoipa::path(
+    post, path = "/v1/members/{node}/promote", tag = "cluster",
+    responses((status = 200, body = MembersChangedJson))
+)]
+async fn promote_member(request: ApiRequest) -> ApiResult {
+    change_members(&request, MemberChange::Promote(request.name()?)).await
+}
+
+/// Removes a voter or learner. Its node keeps running children.
+#[utoipa::path(
+    delete, path = "/v1/members/{node}", tag = "cluster",
+    responses((status = 200, body = MembersChangedJson))
+)]
+async fn remove_member(request: ApiRequest) -> ApiResult {
+    change_members(&request, MemberChange::Remove(request.name()?)).await
+}
+
+async fn change_members(request: &ApiRequest, change: MemberChange) -> ApiResult {
+    let Reply::MembersChanged(now) = request.api.reply(&request.caller, Call::Members(change)).await? else {
+        return Err(mismatch().into());
+    };
+    outcome(&MembersChangedJson { changed: now.changed, members: now.members.into_iter().map(Into::into).collect() })
+}

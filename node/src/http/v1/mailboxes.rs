@@ -1,0 +1,157 @@
+//! Reads, pauses and purges mailboxes.
+
+use pando_protocol::mail::{MailboxRow, MessageRow};
+use pando_protocol::message::{Change, MailChanged, Query};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use super::children::{ChangedJson, changed};
+use super::pages::PageParams;
+use super::reading::{StaleParams, outcome, read};
+use super::request::ApiRequest;
+use super::{ApiResult, ApiRoutes};
+use crate::api::mismatch;
+use crate::http::problem::malformed;
+
+pub fn routes() -> ApiRoutes {
+    ApiRoutes::default()
+        .routes(routes!(list_mailboxes))
+        .routes(routes!(get_mailboxes))
+        .routes(routes!(pause_mailbox))
+        .routes(routes!(resume_mailbox))
+        .routes(routes!(list_messages, purge_messages))
+        .routes(routes!(get_message))
+}
+
+/// Lists all mailboxes.
+#[utoipa::path(
+    get, path = "/v1/mailboxes", tag = "mailboxes",
+    params(PageParams, StaleParams),
+    responses((status = 200, body = Vec<MailboxRow>))
+)]
+async fn list_mailboxes(request: ApiRequest) -> ApiResult {
+    let (rows, view) = read!(request, Query::Mailboxes(None), Mailboxes);
+    request.page(rows, |row| row.path.as_str(), &view)
+}
+
+/// Lists the mailboxes at and below a path.
+#[utoipa::path(
+    get, path = "/v1/mailboxes/{*path}", tag = "mailboxes",
+    params(PageParams, StaleParams),
+    responses((status = 200, body = Vec<MailboxRow>))
+)]
+async fn get_mailboxes(request: ApiRequest) -> ApiResult {
+    let (rows, view) = read!(request, Query::Mailboxes(Some(request.path()?)), Mailboxes);
+    request.page(rows, |row| row.path.as_str(), &view)
+}
+
+/// Stops the deliveries of a mailbox. It still accepts messages.
+#[utoipa::path(post, path = "/v1/pause/{*path}", tag = "mailboxes", responses((status = 200, body = ChangedJson)))]
+async fn pause_mailbox(request: ApiRequest) -> ApiResult {
+    changed(&request, Change::Pause(request.path()?)).await
+}
+
+/// Resumes the deliveries of a paused mailbox.
+#[utoipa::path(post, path = "/v1/resume/{*path}", tag = "mailboxes", responses((status = 200, body = ChangedJson)))]
+async fn resume_mailbox(request: ApiRequest) -> ApiResult {
+    changed(&request, Change::Resume(request.path()?)).await
+}
+
+/// Lists the messages that wait or are in flight.
+#[utoipa::path(
+    get, path = "/v1/messages/{*path}", tag = "mailboxes",
+    params(PageParams, StaleParams),
+    responses((status = 200, body = Vec<MessageRow>))
+)]
+async fn list_messages(request: ApiRequest) -> ApiResult {
+    let (of, page) = (request.path()?, request.params::<PageParams>()?);
+    let query = |after, limit, whole| Query::Messages { of: of.clone(), after, limit, whole };
+    let (rows, view) = read!(request, query(page.after_number()?, page.limit()?, true), Messages);
+    let mut next = rows.last().map(|row| row.number);
+    if let Some(last) = next {
+        let (further, _) = read!(request, query(last, 1, false), Messages);
+        next = next.filter(|_| !further.is_empty());
+    }
+    Ok(request.linked(request.show(&rows, &view)?, next))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct IdParams {
+    /// The id of the message.
+    pub id: String,
+}
+
+/// Shows one message that waits or is in flight.
+#[utoipa::path(
+    get, path = "/v1/message/{*path}", tag = "mailboxes",
+    params(IdParams, StaleParams),
+    responses((status = 200, body = MessageRow))
+)]
+async fn get_message(request: ApiRequest) -> ApiResult {
+    let IdParams { id } = request.params()?;
+    let (rows, view) = read!(request, Query::Message { of: request.path()?, id }, Messages);
+    request.show(rows.first().ok_or_else(mismatch)?, &view)
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct IdsParams {
+    /// Only the messages with these ids. Repeat the parameter for each.
+    #[param(required = false)]
+    pub id: Vec<String>,
+}
+
+impl IdsParams {
+    pub fn of(request: &ApiRequest) -> Self {
+        Self { id: request.repeated("id") }
+    }
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct PurgeParams {
+    /// Confirm a purge without a filter.
+    #[serde(default)]
+    all: bool,
+}
+
+impl PurgeParams {
+    /// A forgotten filter must not delete everything.
+    pub fn confirm(request: &ApiRequest, has_filter: bool) -> ApiResult<()> {
+        if has_filter || request.params::<Self>()?.all {
+            return Ok(());
+        }
+        Err(malformed(
+            "this would delete all of them for good: add a filter, or confirm with all=true; nothing was changed",
+        ))
+    }
+}
+
+/// How many messages were deleted.
+#[derive(Serialize, ToSchema)]
+struct PurgedJson {
+    count: u64,
+}
+
+/// Deletes waiting messages for good.
+#[utoipa::path(
+    delete, path = "/v1/messages/{*path}", tag = "mailboxes",
+    params(IdsParams, PurgeParams),
+    responses((status = 200, body = PurgedJson))
+)]
+async fn purge_messages(request: ApiRequest) -> ApiResult {
+    let (from, ids) = (request.path()?, IdsParams::of(&request).id);
+    PurgeParams::confirm(&request, !ids.is_empty())?;
+    let change = if ids.is_empty() { Change::PurgeWaiting(from) } else { Change::PurgeMessages { from, ids } };
+    outcome(&PurgedJson { count: moved(&request, change).await? })
+}
+
+/// Redrives or purges messages, and returns their number.
+pub async fn moved(request: &ApiRequest, change: Change) -> ApiResult<u64> {
+    match request.api.change(&request.caller, change).await?.mail {
+        Some(MailChanged::Moved(count)) => Ok(count),
+        _ => Err(mismatch().into()),
+    }
+}

@@ -1,0 +1,81 @@
+//! Reads from the cluster, and answers with JSON.
+
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+use bytes::Bytes;
+use pando_protocol::message::{Found, Freshness, Query, ViewAge};
+use pando_protocol::sentences::unconfirmed;
+use serde::{Deserialize, Serialize};
+use utoipa::IntoParams;
+
+use super::ApiResult;
+use super::request::ApiRequest;
+use crate::api::LARGE;
+use crate::http::problem::ProblemKind;
+use crate::memory::Reserved;
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct StaleParams {
+    /// Answer from what the node knows, without asking the leader. The data may be out of date.
+    #[serde(default)]
+    stale: bool,
+}
+
+/// Reads a query, and evaluates to the content of this variant of [`Found`] and the age of the view.
+macro_rules! read {
+    ($request:expr, $query:expr, $variant:ident) => {
+        match $request.read($query).await? {
+            (pando_protocol::message::Found::$variant(found), view) => (found, view),
+            _ => return Err(crate::api::mismatch().into()),
+        }
+    };
+}
+pub(super) use read;
+
+impl ApiRequest {
+    /// Reads a query. Data that no leader has confirmed is an error, unless the client asked for it.
+    pub async fn read(&self, query: Query) -> ApiResult<(Found, ViewAge)> {
+        let StaleParams { stale } = self.params()?;
+        let freshness = if stale { Freshness::Stale } else { Freshness::Linearizable };
+        let (found, view) = self.api.query(&self.caller, query, freshness).await?;
+        if !view.confirmed && !stale {
+            return Err(ProblemKind::NoLeader.because(unconfirmed(&view)));
+        }
+        Ok((found, view))
+    }
+
+    /// Answers with data that was read.
+    pub fn show(&self, value: &impl Serialize, view: &ViewAge) -> ApiResult {
+        Ok(([("pando-view-age-ms", view.age_ms)], self.json(value)?).into_response())
+    }
+
+    /// Answers with JSON that may be large. This can fail, so it is not for the outcome of a change.
+    pub fn json(&self, value: &impl Serialize) -> ApiResult {
+        let text = json_line(value);
+        let reserved = (text.len() > LARGE).then(|| self.api.reserve_answer(text.len())).transpose()?;
+        Ok(([(CONTENT_TYPE, "application/json")], Bytes::from_owner(ReservedText { text, _reserved: reserved }))
+            .into_response())
+    }
+}
+
+/// Answers with the outcome of a change.
+pub fn outcome(value: &impl Serialize) -> ApiResult {
+    Ok(([(CONTENT_TYPE, "application/json")], json_line(value)).into_response())
+}
+
+pub fn json_line(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("answers have only text as keys") + "\n"
+}
+
+/// A body that counts against the memory for answers until it is sent.
+struct ReservedText {
+    text: String,
+    _reserved: Option<Reserved>,
+}
+
+impl AsRef<[u8]> for ReservedText {
+    fn as_ref(&self) -> &[u8] {
+        self.text.as_bytes()
+    }
+}

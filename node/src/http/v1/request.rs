@@ -1,0 +1,199 @@
+//! What every handler gets: an authenticated request, and the means to read its parts.
+
+use std::fmt::Display;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::{FromRequestParts, Query, RawPathParams};
+use axum::http::header::{AUTHORIZATION, CONTENT_ENCODING, ORIGIN};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Uri};
+use bytes::Bytes;
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use pando_protocol::ids::Path;
+use pando_protocol::rejection::Rejection;
+use pando_protocol::token::TokenRefusal;
+use pando_protocol::{human, input};
+use serde::de::DeserializeOwned;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+use super::{ApiResult, document};
+use crate::api::{Caller, NodeApi, REQUEST_LIMIT};
+use crate::http::HttpPeer;
+use crate::http::problem::{HttpProblem, ProblemKind, malformed};
+use crate::memory::Reserved;
+
+/// Requests that wait or stream. They may take half of a port's connections, so health checks still get through.
+const MAX_WAITING: usize = 256;
+/// The longest wait that a request may ask for.
+pub const MAX_WAIT: Duration = Duration::from_secs(300);
+
+/// What the routes share.
+pub struct RouteState {
+    api: Arc<NodeApi>,
+    waiting: Arc<Semaphore>,
+}
+
+impl RouteState {
+    pub fn new(api: Arc<NodeApi>) -> Self {
+        Self { api, waiting: Arc::new(Semaphore::new(MAX_WAITING)) }
+    }
+}
+
+/// A request with a known caller and only documented parameters.
+pub struct ApiRequest {
+    pub api: Arc<NodeApi>,
+    pub caller: Caller,
+    pub uri: Uri,
+    headers: HeaderMap,
+    /// The path or name in the route.
+    subject: String,
+    parameters: Vec<(String, String)>,
+    waiting: Arc<Semaphore>,
+}
+
+impl FromRequestParts<Arc<RouteState>> for ApiRequest {
+    type Rejection = HttpProblem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<RouteState>) -> ApiResult<Self> {
+        let caller = Box::pin(authenticate(parts, &state.api)).await?;
+        let in_route = RawPathParams::from_request_parts(parts, state).await.map_err(malformed)?;
+        Ok(Self {
+            api: state.api.clone(),
+            caller,
+            uri: parts.uri.clone(),
+            subject: in_route.iter().next().map(|(_, value)| value.to_owned()).unwrap_or_default(),
+            parameters: documented_parameters(parts, &route_of(&parts.uri, &in_route))?,
+            headers: std::mem::take(&mut parts.headers),
+            waiting: state.waiting.clone(),
+        })
+    }
+}
+
+impl ApiRequest {
+    /// The path in the route.
+    pub fn path(&self) -> ApiResult<Path> {
+        input::path(&self.subject).map_err(malformed)
+    }
+
+    /// The name in the route.
+    pub fn name<T: FromStr<Err: Display>>(&self) -> ApiResult<T> {
+        self.subject.parse().map_err(malformed)
+    }
+
+    /// A group of query parameters.
+    pub fn params<T: DeserializeOwned>(&self) -> ApiResult<T> {
+        Query::try_from_uri(&self.uri).map(|Query(params)| params).map_err(|error| {
+            let why = std::error::Error::source(&error).map_or_else(|| error.body_text(), ToString::to_string);
+            malformed(format!("a query parameter is wrong: {why}"))
+        })
+    }
+
+    /// All values of a query parameter that may be repeated.
+    pub fn repeated(&self, name: &str) -> Vec<String> {
+        self.parameters.iter().filter(|(given, _)| given == name).map(|(_, value)| value.clone()).collect()
+    }
+
+    pub fn header(&self, name: &str) -> ApiResult<Option<&str>> {
+        let text = self.headers.get(name).map(|value| str::from_utf8(value.as_bytes())).transpose();
+        text.map_err(|_| malformed(format!("the header {name} is not UTF-8")))
+    }
+
+    /// Reads a body of at most `limit` bytes. Keep the reservation until the request is answered.
+    pub async fn body(&self, body: Body, limit: usize) -> ApiResult<(Bytes, Reserved)> {
+        if self.headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
+            return Err(malformed("compressed bodies are not supported: send the body without Content-Encoding"));
+        }
+        let too_large =
+            || ProblemKind::TooLarge.because(format!("the body is too large: this route takes at most {limit} bytes"));
+        let length = body.size_hint().exact().unwrap_or(limit as u64);
+        if length > limit as u64 {
+            return Err(too_large());
+        }
+        let reserved = self.api.reserve_request(length as usize)?;
+        match timeout(REQUEST_LIMIT, Limited::new(body, limit).collect()).await {
+            Ok(Ok(collected)) => Ok((collected.to_bytes(), reserved)),
+            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
+            Ok(Err(error)) => Err(malformed(format!("the body cannot be read: {error}"))),
+            Err(_) => {
+                Err(ProblemKind::SlowRequest.because(format!("the body did not arrive within {REQUEST_LIMIT:?}")))
+            }
+        }
+    }
+
+    /// The right to keep the connection for a wait or a stream.
+    pub fn may_linger(&self) -> ApiResult<OwnedSemaphorePermit> {
+        self.waiting.clone().try_acquire_owned().map_err(|_| {
+            let why = format!("{MAX_WAITING} requests are waiting or streaming already");
+            Rejection::Busy { node: self.api.own.clone(), why }.into()
+        })
+    }
+}
+
+/// Reads an optional parameter with a parser of the command line.
+pub fn parsed<T>(text: Option<&str>, parse: fn(&str) -> Result<T, String>) -> ApiResult<Option<T>> {
+    text.map(parse).transpose().map_err(malformed)
+}
+
+/// Reads how long a request wants to wait.
+pub fn wait_limit(text: Option<&str>, default: Duration) -> ApiResult<Duration> {
+    let limit = parsed(text, human::parse_duration)?.unwrap_or(default);
+    if limit > MAX_WAIT {
+        return Err(malformed(format!("a request may wait for at most {MAX_WAIT:?}: ask again after that time")));
+    }
+    Ok(limit)
+}
+
+pub fn from_json<T: DeserializeOwned>(body: &[u8]) -> ApiResult<T> {
+    serde_json::from_slice(input::without_bom(body))
+        .map_err(|error| malformed(format!("the JSON in the body is wrong: {error}")))
+}
+
+async fn authenticate(parts: &Parts, api: &Arc<NodeApi>) -> ApiResult<Caller> {
+    let missing = || {
+        let advice = "send the header `Authorization: Bearer TOKEN` with a token from `pando token create`, or use TLS with the \
+            certificate of an admin, viewer or producer";
+        ProblemKind::Unauthenticated.because(format!("the request has no credentials: {advice}"))
+    };
+    if let Some(header) = parts.headers.get(AUTHORIZATION) {
+        let words = header.to_str().ok().and_then(|text| text.split_once(' '));
+        let (_, secret) = words.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).ok_or_else(missing)?;
+        return Ok(api.authenticate(secret).await?.ok_or(Rejection::Token(TokenRefusal::Invalid))?);
+    }
+    let holder = parts.extensions.get::<HttpPeer>().and_then(|peer| peer.certificate.clone()).ok_or_else(missing)?;
+    // A browser adds its certificate to the requests of any site.
+    if parts.headers.contains_key(ORIGIN) {
+        return Err(ProblemKind::Forbidden.because("a web page cannot use a certificate for the API: send a token"));
+    }
+    Ok(holder)
+}
+
+/// The pattern of the route that matched. Every route has at most one parameter, which follows `/v1/KIND/`.
+fn route_of(uri: &Uri, in_route: &RawPathParams) -> String {
+    let parts: Vec<_> = uri.path().splitn(5, '/').skip(2).collect();
+    match (in_route.iter().next(), &parts[..]) {
+        (Some(("path", _)), [kind, ..]) => format!("/v1/{kind}/{{*path}}"),
+        (Some((name, _)), [kind, _]) => format!("/v1/{kind}/{{{name}}}"),
+        (Some((name, _)), [kind, _, verb]) => format!("/v1/{kind}/{{{name}}}/{verb}"),
+        _ => uri.path().into(),
+    }
+}
+
+/// Refuses unknown and empty parameters. If a mistyped filter or `dry_run` were ignored, a request would do more than was meant.
+fn documented_parameters(parts: &Parts, route: &str) -> ApiResult<Vec<(String, String)>> {
+    let Query(given) = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri).map_err(malformed)?;
+    for (name, value) in &given {
+        let known = document::parameters_of(&parts.method, route);
+        if !known.contains(name) {
+            let known = if known.is_empty() { "none".into() } else { known.join(", ") };
+            return Err(malformed(format!("unknown parameter {name:?}: this route takes {known}")));
+        }
+        if value.is_empty() {
+            return Err(malformed(format!("the parameter {name} has no value: write {name}=VALUE, with %23 for a #")));
+        }
+    }
+    Ok(given)
+}

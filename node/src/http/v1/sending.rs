@@ -1,0 +1,202 @@
+//! Sends messages: a single one, the lines of a text, or a batch in JSON.
+
+use std::collections::BTreeMap;
+
+use axum::body::Body;
+use pando_protocol::ids::NodeName;
+use pando_protocol::input;
+use pando_protocol::json::SentJson;
+use pando_protocol::mail::{
+    Headers, MAX_BATCH, MAX_BATCH_BYTES, MAX_PAYLOAD, MESSAGE_OVERHEAD, NewMessage, Payload, Sent,
+};
+use pando_protocol::message::{Change, MailChanged};
+use pando_protocol::rejection::Rejection;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use super::reading::outcome;
+use super::request::{ApiRequest, from_json};
+use super::{ApiResult, ApiRoutes};
+use crate::api::{LARGE, mismatch};
+use crate::http::problem::{HttpProblem, ProblemKind, malformed};
+use crate::threads::stand_aside;
+
+/// The largest batch fits into this much JSON, even in base64.
+const MAX_JSON: usize = 4 << 20;
+/// What a header takes in memory beside its text.
+const HEADER_OVERHEAD: u64 = 32;
+
+pub fn routes() -> ApiRoutes {
+    ApiRoutes::default().routes(routes!(send_message)).routes(routes!(send_lines)).routes(routes!(send_batch))
+}
+
+/// Any bytes.
+#[derive(ToSchema)]
+#[schema(value_type = String, format = Binary)]
+pub struct RawBytes(#[expect(dead_code, reason = "the type only describes a body")] Vec<u8>);
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct MessageParams {
+    /// A header for each message, as `NAME=VALUE`. Repeat the parameter for several.
+    #[param(required = false)]
+    header: Vec<String>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header, rename_all = "kebab-case")]
+pub struct KeyParams {
+    /// The id of the message: sending it again counts once. Several messages get the ids `KEY#1`, `KEY#2` and so on.
+    #[param(nullable = false)]
+    idempotency_key: Option<String>,
+    /// A W3C trace context. It becomes a header of each message.
+    #[param(nullable = false)]
+    traceparent: Option<String>,
+}
+
+/// One message of a batch. It has either `payload` or `payload_base64`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, expecting = "a message such as {\"payload\": \"text\"}")]
+struct NewMessageJson {
+    /// A message with the same id is accepted only once.
+    id: Option<String>,
+    #[serde(default)]
+    headers: BTreeMap<String, String>,
+    payload: Option<String>,
+    payload_base64: Option<String>,
+}
+
+/// Sends the body as one message. The answer comes once a majority of the voters has it on disk.
+#[utoipa::path(
+    post, path = "/v1/messages/{*path}", tag = "messages",
+    params(MessageParams, KeyParams),
+    request_body(content = RawBytes, content_type = "application/octet-stream"),
+    responses((status = 200, body = SentJson))
+)]
+async fn send_message(request: ApiRequest, body: Body) -> ApiResult {
+    let (id, _, sent) = single_message(&request, body, None).await?;
+    outcome(&SentJson::new(request.path()?, Some(id), &sent))
+}
+
+/// Sends each line of the body as a message. Either all are accepted or none.
+#[utoipa::path(
+    post, path = "/v1/lines/{*path}", tag = "messages",
+    params(MessageParams, KeyParams),
+    request_body(content = String, content_type = "text/plain"),
+    responses((status = 200, body = SentJson))
+)]
+async fn send_lines(request: ApiRequest, body: Body) -> ApiResult {
+    let (text, _reserved) = request.body(body, MAX_BATCH_BYTES).await?;
+    if input::is_wide_text(&text) {
+        return Err(ProblemKind::BadMessage.because("the body looks like UTF-16 or UTF-32: send the lines as UTF-8"));
+    }
+    let lines = input::without_bom(&text).split_inclusive(|byte| *byte == b'\n').map(|line| {
+        let line = line.strip_suffix(b"\n").unwrap_or(line);
+        Ok(NewMessage::of(line.strip_suffix(b"\r").unwrap_or(line).to_vec()))
+    });
+    let messages = labelled(&request, lines)?;
+    outcome(&SentJson::new(request.path()?, None, &submit(&request, messages, None).await?))
+}
+
+/// Sends several messages, each with its own id and headers. Either all are accepted or none.
+#[utoipa::path(
+    post, path = "/v1/batches/{*path}", tag = "messages",
+    params(MessageParams, KeyParams),
+    request_body = Vec<NewMessageJson>,
+    responses((status = 200, body = SentJson))
+)]
+async fn send_batch(request: ApiRequest, body: Body) -> ApiResult {
+    let (text, _reserved) = request.body(body, MAX_JSON).await?;
+    let parse = || {
+        // Counting takes no memory, whereas a body of empty objects would take a lot.
+        if from_json::<Vec<IgnoredAny>>(&text)?.len() > MAX_BATCH {
+            return Err(too_large());
+        }
+        labelled(&request, from_json::<Vec<NewMessageJson>>(&text)?.into_iter().map(NewMessageJson::decode))
+    };
+    let messages = if text.len() > LARGE { stand_aside(parse) } else { parse() }?;
+    outcome(&SentJson::new(request.path()?, None, &submit(&request, messages, None).await?))
+}
+
+/// Sends the body as one message, and returns its id and number.
+pub async fn single_message(
+    request: &ApiRequest,
+    body: Body,
+    asks: Option<NodeName>,
+) -> ApiResult<(String, u64, Sent)> {
+    let (key, headers) = labels(request)?;
+    let (payload, _reserved) = request.body(body, MAX_PAYLOAD).await?;
+    let message = NewMessage { id: key.as_deref().map(Into::into), headers, payload: Vec::from(payload).into() };
+    let sent = submit(request, vec![message], asks).await?;
+    let number = sent.known.first().map_or(sent.first, |known| known.number);
+    Ok((key.unwrap_or_else(|| format!("#{number}")), number, sent))
+}
+
+async fn submit(request: &ApiRequest, messages: Vec<NewMessage>, asks: Option<NodeName>) -> ApiResult<Sent> {
+    match request.api.change(&request.caller, Change::Send { to: request.path()?, messages, asks }).await?.mail {
+        Some(MailChanged::Sent(sent)) => Ok(sent),
+        _ => Err(mismatch().into()),
+    }
+}
+
+/// Gives the messages the key and the headers of the request, and stops at the limits of a batch.
+fn labelled(
+    request: &ApiRequest,
+    messages: impl Iterator<Item = Result<NewMessage, String>>,
+) -> ApiResult<Vec<NewMessage>> {
+    let (key, headers) = labels(request)?;
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    for (index, message) in (0..).zip(messages) {
+        let mut message = message.map_err(|why| Rejection::BadMessage { index, why })?;
+        message.id = message.id.or_else(|| key.as_ref().map(|key| format!("{key}#{}", index + 1).into()));
+        for (name, value) in &headers {
+            message.headers.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+        bytes += message.weight() - MESSAGE_OVERHEAD + message.headers.len() as u64 * HEADER_OVERHEAD;
+        if batch.len() == MAX_BATCH || bytes > MAX_BATCH_BYTES as u64 {
+            return Err(too_large());
+        }
+        batch.push(message);
+    }
+    Ok(batch)
+}
+
+/// The idempotency key, and the headers for all messages.
+fn labels(request: &ApiRequest) -> ApiResult<(Option<String>, Headers)> {
+    let given = MessageParams { header: request.repeated("header") };
+    let keys = KeyParams {
+        idempotency_key: request.header("idempotency-key")?.map(|key| key.trim_matches('"').into()),
+        traceparent: request.header("traceparent")?.map(Into::into),
+    };
+    let mut headers = Headers::new();
+    for text in &given.header {
+        let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
+        let (name, value) =
+            pair.ok_or_else(|| malformed(format!("{text:?} is not a header: write header=NAME=VALUE")))?;
+        if headers.insert(name.into(), value.into()).is_some() {
+            return Err(malformed(format!("the header {name:?} is given twice")));
+        }
+    }
+    if let Some(context) = keys.traceparent {
+        headers.entry("traceparent".into()).or_insert(context);
+    }
+    Ok((keys.idempotency_key, headers))
+}
+
+fn too_large() -> HttpProblem {
+    let limits = format!("{MAX_BATCH} messages and {MAX_BATCH_BYTES} bytes of payloads, ids and headers");
+    ProblemKind::TooLarge.because(format!("one request takes at most {limits}: split it; nothing was sent"))
+}
+
+impl NewMessageJson {
+    fn decode(self) -> Result<NewMessage, String> {
+        let payload = match (self.payload, self.payload_base64) {
+            (Some(text), None) => text.into_bytes().into(),
+            (None, Some(encoded)) => Payload::from_base64(&encoded)?,
+            _ => return Err("it needs either payload or payload_base64".into()),
+        };
+        Ok(NewMessage { id: self.id.map(Into::into), headers: self.headers, payload })
+    }
+}

@@ -1,0 +1,127 @@
+//! Reads trees, and waits until they are ready.
+
+use std::time::Duration;
+
+use pando_protocol::ids::Path;
+use pando_protocol::message::{Found, Query, Settled};
+use pando_protocol::readiness::{ReadinessVerdict, ReadinessWatch};
+use pando_protocol::sentences;
+use pando_protocol::view::{Explanation, HistoryRow, TreeRow};
+use serde::Deserialize;
+use tokio::time::{Instant, sleep};
+use utoipa::IntoParams;
+use utoipa_axum::routes;
+
+use super::pages::PageParams;
+use super::reading::{StaleParams, read};
+use super::request::{ApiRequest, wait_limit};
+use super::{ApiResult, ApiRoutes};
+use crate::api::mismatch;
+use crate::http::problem::ProblemKind;
+
+const DEFAULT_WAIT: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_millis(100);
+
+pub fn routes() -> ApiRoutes {
+    ApiRoutes::default()
+        .routes(routes!(list_trees))
+        .routes(routes!(get_tree))
+        .routes(routes!(explain))
+        .routes(routes!(get_history))
+        .routes(routes!(wait_until_ready))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct UsageParams {
+    /// Also measure the memory and CPU that each child uses.
+    #[serde(default)]
+    usage: bool,
+}
+
+/// Lists the supervisors and children of all trees, like `pando tree`.
+#[utoipa::path(
+    get, path = "/v1/tree", tag = "trees",
+    params(UsageParams, PageParams, StaleParams),
+    responses((status = 200, body = Vec<TreeRow>))
+)]
+async fn list_trees(request: ApiRequest) -> ApiResult {
+    tree_page(&request, None).await
+}
+
+/// Lists the supervisors and children at and below a path.
+#[utoipa::path(
+    get, path = "/v1/tree/{*path}", tag = "trees",
+    params(UsageParams, PageParams, StaleParams),
+    responses((status = 200, body = Vec<TreeRow>))
+)]
+async fn get_tree(request: ApiRequest) -> ApiResult {
+    tree_page(&request, Some(request.path()?)).await
+}
+
+async fn tree_page(request: &ApiRequest, at: Option<Path>) -> ApiResult {
+    let query = if request.params::<UsageParams>()?.usage { Query::Usage(at) } else { Query::Tree(at) };
+    let (rows, view) = read!(request, query, Tree);
+    request.page(rows, |row| row.path.as_str(), &view)
+}
+
+/// Says why a supervisor or child is in its state, and what happens next.
+#[utoipa::path(
+    get, path = "/v1/explain/{*path}", tag = "trees",
+    params(StaleParams),
+    responses((status = 200, body = Explanation))
+)]
+async fn explain(request: ApiRequest) -> ApiResult {
+    let (explanation, view) = read!(request, Query::Explain(request.path()?), Explanation);
+    request.show(&explanation, &view)
+}
+
+/// Lists how the last runs ended, the oldest first.
+#[utoipa::path(
+    get, path = "/v1/history/{*path}", tag = "trees",
+    params(StaleParams),
+    responses((status = 200, body = Vec<HistoryRow>))
+)]
+async fn get_history(request: ApiRequest) -> ApiResult {
+    let (rows, view) = read!(request, Query::History(request.path()?), History);
+    request.show(&rows, &view)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct ReadyParams {
+    /// How long to wait, at most `5m`.
+    #[param(default = "60s")]
+    timeout: Option<String>,
+}
+
+/// Waits until every child that should run at or below a path is ready, like `pando wait`.
+#[utoipa::path(
+    get, path = "/v1/wait/{*path}", tag = "trees",
+    params(ReadyParams),
+    responses((status = 200, body = Settled))
+)]
+async fn wait_until_ready(request: ApiRequest) -> ApiResult {
+    let (path, begun) = (request.path()?, Instant::now());
+    let limit = wait_limit(request.params::<ReadyParams>()?.timeout.as_deref(), DEFAULT_WAIT)?;
+    let _waiting = request.may_linger()?;
+    let mut readiness = ReadinessWatch::new(path.clone(), limit);
+    loop {
+        let problem = match request.read(Query::Settled(path.clone())).await {
+            Ok((Found::Settled(settled), _)) => match readiness.judge(begun.elapsed(), &settled) {
+                ReadinessVerdict::Ready => return request.json(&settled),
+                ReadinessVerdict::Hopeless(why) => return Err(ProblemKind::TreeFailed.because(why)),
+                ReadinessVerdict::NotYet(seen) => {
+                    ProblemKind::TimedOut.because(sentences::gave_up(&readiness.goal(), limit, &seen))
+                }
+            },
+            Ok(_) => return Err(mismatch().into()),
+            Err(problem) if problem.is_passing() => problem,
+            Err(problem) => return Err(problem),
+        };
+        if begun.elapsed() + PAUSE > limit {
+            return Err(problem);
+        }
+        sleep(PAUSE).await;
+    }
+}

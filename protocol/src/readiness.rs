@@ -1,0 +1,62 @@
+//! Decides when a wait for a tree is over. The command line and the HTTP API share it.
+
+use std::time::Duration;
+
+use crate::ids::Path;
+use crate::message::Settled;
+
+/// A tree must stay whole for this long. A child without a probe that crashes at once is ready for an instant, again and again.
+const HOLD: Duration = Duration::from_millis(500);
+
+/// Judges repeated looks at one path.
+#[derive(Debug)]
+pub struct ReadinessWatch {
+    path: Path,
+    hold: Duration,
+    whole_since: Option<Duration>,
+}
+
+/// What a look has shown.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ReadinessVerdict {
+    /// Every child that should run is ready.
+    Ready,
+    /// This is still missing.
+    NotYet(String),
+    /// Waiting will not help, for this reason.
+    Hopeless(String),
+}
+
+impl ReadinessWatch {
+    /// Begins a wait that lasts at most `limit`.
+    pub fn new(path: Path, limit: Duration) -> Self {
+        Self { path, hold: HOLD.min(limit / 2), whole_since: None }
+    }
+
+    /// The words that follow "waiting for".
+    pub fn goal(&self) -> String {
+        format!("{} to be whole", self.path)
+    }
+
+    /// Judges a look that was taken so long after the wait began.
+    pub fn judge(&mut self, at: Duration, settled: &Settled) -> ReadinessVerdict {
+        let (path, tree) = (&self.path, self.path.tree());
+        if let Some(causes) = &settled.failed {
+            return ReadinessVerdict::Hopeless(format!(
+                "tree /{tree} has failed and stays down: {causes}; `pando explain {path}` tells more, `pando restart {tree}` or a \
+                 corrected spec clears it"
+            ));
+        }
+        if let Some(why) = &settled.stuck {
+            return ReadinessVerdict::Hopeless(format!("{why}; `pando explain {path}` tells more"));
+        }
+        self.whole_since = settled.whole.then(|| self.whole_since.unwrap_or(at));
+        let rest = match self.whole_since {
+            Some(since) if at - since >= self.hold => return ReadinessVerdict::Ready,
+            Some(_) => ", but only for a moment so far".into(),
+            None if settled.missing.is_empty() => String::new(),
+            None => format!("; missing: {}", settled.missing.join("; ")),
+        };
+        ReadinessVerdict::NotYet(format!("{} of {} ready{rest}", settled.ready, settled.configured))
+    }
+}

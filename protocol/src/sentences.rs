@@ -1,0 +1,45 @@
+//! The sentences that the command line and the HTTP API share. Those of refusals are in [`crate::rejection`].
+
+use std::time::Duration;
+
+use crate::human;
+use crate::ids::Path;
+use crate::message::ViewAge;
+use crate::spec::SpecMistake;
+
+/// Why there is no reply to a message that the mailbox does not know.
+pub const REPLY_FORGOTTEN: &str = "the mailbox no longer knows the message, or it was sent without asking for a reply, or \
+    another client asked for the reply; replies are kept for a minute";
+
+/// Describes a view that no leader has confirmed.
+pub fn unconfirmed(view: &ViewAge) -> String {
+    format!("no leader; view of {}, {} old", view.answered_by, human::millis(view.age_ms))
+}
+
+/// Describes something in a spec that is allowed, but may surprise.
+pub fn warning(SpecMistake { at, key, what }: &SpecMistake) -> String {
+    format!("{at}: {key} {what}")
+}
+
+/// Says that a wait has reached its limit.
+pub fn gave_up(goal: &str, limit: Duration, last_seen: &str) -> String {
+    format!("gave up waiting for {goal} after {}; last seen: {last_seen}", human::duration(limit))
+}
+
+/// Says that a message got no reply.
+pub fn no_reply(id: &str, mailbox: &Path, why: &str) -> String {
+    format!("no reply to message {id} of {mailbox}: {why}")
+}
+
+/// The reason for [`no_reply`] if the time is over.
+pub fn reply_is_late(limit: Duration, attempts: &str) -> String {
+    format!("none came within {}, and the message stays in the mailbox; {attempts}", human::duration(limit))
+}
+
+/// Describes the attempts at a message that have ended.
+pub fn attempts(count: u32, last: Option<&str>) -> String {
+    match last {
+        Some(last) => format!("{} ended; the last one: {last}", human::count(count.into(), "attempt")),
+        None => "no attempt has ended yet".into(),
+    }
+}

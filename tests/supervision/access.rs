@@ -1,0 +1,83 @@
+//! Tokens, and events that name who made a request.
+
+use std::time::Duration;
+
+use pando_protocol::ids::ClientId;
+use pando_protocol::message::{Change, Write};
+use pando_protocol::token::{MAX_TOKENS, TokenChange, TokenHash, TokenRefusal, TokenRole};
+use pando_supervision::parts::{from_parts, parts};
+use pando_supervision::{Applied, Cluster, Command, EventKind, RULES, Stamp, apply};
+
+const DAY: u64 = 86_400_000;
+
+#[test]
+fn the_name_of_a_token_is_free_again_once_it_has_expired_or_was_revoked() {
+    let mut cluster = Cluster::default();
+    let applied: Vec<Applied> =
+        story().into_iter().map(|(stamp, command)| apply(&mut cluster, stamp, command)).collect();
+    let refusals: Vec<_> = applied[1..].iter().map(|one| one.outcome.clone().err()).collect();
+    let (exists, missing) = (TokenRefusal::Exists("ci".parse().unwrap()), TokenRefusal::Missing("ci".parse().unwrap()));
+    assert_eq!(refusals, [None, Some(exists.into()), None, None, Some(missing.into()), None]);
+    assert_eq!(
+        cluster.tokens.iter().map(|(hash, token)| (*hash, token.expires)).collect::<Vec<_>>(),
+        [(hash(4), 2 * DAY)]
+    );
+    assert_eq!(from_parts(parts(&cluster)).unwrap(), cluster);
+    let by_ada = cluster.events.values().filter(|event| event.by.as_deref() == Some("ada"));
+    let (created, revoked) = (EventKind::TokenCreated, EventKind::TokenRevoked);
+    assert_eq!(by_ada.map(|event| event.kind).collect::<Vec<_>>(), [created, created, revoked, created]);
+}
+
+#[test]
+fn the_number_of_tokens_is_limited_and_older_rules_have_none() {
+    let mut cluster = Cluster::default();
+    let mut is_accepted = |number: u16| {
+        let command = by_ada(number.into(), create(&format!("t{number}"), number));
+        assert!(command.readable_under(4).is_err());
+        apply(&mut cluster, at(0), command).outcome.is_ok()
+    };
+    assert_eq!((1..2_000).take_while(|number| is_accepted(*number)).count(), MAX_TOKENS);
+}
+
+/// A name is taken, expires, is revoked and is used again.
+pub fn story() -> Vec<(Stamp, Command)> {
+    let revoke = || TokenChange::Revoke("ci".parse().unwrap());
+    let changes = [
+        (0, create("ci", 1)),
+        (DAY - 1, create("ci", 2)),
+        (DAY, create("ci", 3)),
+        (DAY, revoke()),
+        (DAY, revoke()),
+        (DAY, create("ci", 4)),
+    ];
+    let writes = (1..).zip(changes).map(|(sequence, (wall, change))| (at(wall), by_ada(sequence, change)));
+    [(at(0), Command::RaiseRules(RULES))].into_iter().chain(writes).collect()
+}
+
+fn create(name: &str, secret: u16) -> TokenChange {
+    TokenChange::Create {
+        name: name.parse().unwrap(),
+        role: TokenRole::Viewer,
+        path: None,
+        days: 1,
+        hash: hash(secret),
+    }
+}
+
+fn hash(secret: u16) -> TokenHash {
+    TokenHash(std::array::from_fn(|index| secret.to_le_bytes()[index % 2]))
+}
+
+fn by_ada(sequence: u64, change: TokenChange) -> Command {
+    Command::Write(Write {
+        client: ClientId(1),
+        sequence,
+        lowest_unanswered: sequence,
+        change: Change::Token(change),
+        by: Some("ada".into()),
+    })
+}
+
+fn at(wall: u64) -> Stamp {
+    Stamp { at: Duration::ZERO, wall }
+}
