@@ -57,7 +57,7 @@ pub async fn until<T>(
             Ok(Ok(WaitProgress::There(value))) => return Ok(value),
             Ok(Ok(WaitProgress::NotYet(seen))) => (code, last_seen) = (Code::Failed, seen),
             Ok(Ok(WaitProgress::UnderWay(seen))) => {
-                (code, last_seen, deadline) = (Code::Failed, seen, Instant::now() + limit)
+                (code, last_seen, deadline) = (Code::Failed, seen, Instant::now() + limit);
             }
             Ok(Ok(WaitProgress::Unsure(seen))) => last_seen = seen,
             Ok(Err(Failure { code: Some(Code::Unreached), error })) => {

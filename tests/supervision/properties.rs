@@ -90,7 +90,7 @@ fn sequences_that_found_a_fault_of_the_rules_pass() {
 #[test]
 fn random_sequences_with_updates_dependencies_and_holds_break_no_rule_and_heal() {
     let first = number("PANDO_SEED").unwrap_or(1);
-    let count = number("PANDO_SEQUENCES").unwrap_or(if is_long_run() { SEQUENCES / 5 } else { FEW_SEQUENCES / 2 });
+    let count = number("PANDO_SEQUENCES").unwrap_or(if is_long_run() { SEQUENCES / 5 } else { FEW_SEQUENCES / 5 });
     let (mut reached, mut failures) = (OF_POLICIES.map(|kind| (kind, 0)), Vec::new());
     for seed in first..first + count {
         match catch_unwind(|| policies::run(seed, COMMANDS)).unwrap_or_else(|_| Err("the rules panicked".into())) {

@@ -92,7 +92,7 @@ impl RolloutQueues {
         }
         match replacement.stage {
             ReplacementStage::Outdated { is_down, .. } => {
-                toggle(&mut self.outdated, (!is_down, replacement.order, path))
+                toggle(&mut self.outdated, (!is_down, replacement.order, path));
             }
             ReplacementStage::OnTrial { deadline, passes } => {
                 toggle(&mut self.on_trial, (passes.map_or(deadline, |(_, at)| at.min(deadline)), path));

@@ -61,7 +61,7 @@ fn compare_policies(current: &TreeSpec, spec: &TreeSpec, found: &mut Vec<Differe
         match lines.get(path).map(|line| &mut found[*line]).filter(|one| one.what != DifferenceKind::Started) {
             Some(one) if one.what != DifferenceKind::Added => one.keys.extend(keys),
             None if !keys.is_empty() => {
-                found.push(Difference { keys, ..Difference::new(path.clone(), DifferenceKind::Changed) })
+                found.push(Difference { keys, ..Difference::new(path.clone(), DifferenceKind::Changed) });
             }
             Some(_) | None => {}
         }

@@ -7,7 +7,7 @@ use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::spec::{ChildSpec, OnDisconnect, ProcessSpec, SupervisorSpec, TreeSpec, UpdatePolicy, Work};
 
-use crate::state::cluster::{Cluster, DownReason};
+use crate::state::cluster::{Cluster, DownReason, Member};
 use crate::state::policies::nearest_policy;
 use crate::state::queries::goes_on;
 use crate::state::rollouts::{Replacement, ReplacementStage, Rollout};
@@ -152,7 +152,7 @@ impl RolloutPlanner<'_> {
                 self.plan.started.insert(scope.clone());
             }
             // What an operator has stopped cannot prove anything, so the update does not wait for it.
-            let is_stopped = upwards(&path).any(|at| cluster.member(&at).is_some_and(|member| member.is_held()));
+            let is_stopped = upwards(&path).any(|at| cluster.member(&at).is_some_and(Member::is_held));
             if stage == on_trial && is_stopped && self.origin != SpecOrigin::Scale {
                 stage = ReplacementStage::Passed;
             }

@@ -91,7 +91,7 @@ impl Transition<'_> {
         match origin {
             SpecOrigin::Apply if is_new => self.cluster.keep_spec(&spec, self.wall),
             SpecOrigin::Apply | SpecOrigin::Scale => {
-                self.cluster.edit_current_spec(&spec.name, |kept| kept.spec = spec.clone())
+                self.cluster.edit_current_spec(&spec.name, |kept| kept.spec = spec.clone());
             }
             SpecOrigin::Revert(number) => {
                 self.cluster.make_current(&spec.name, number);
