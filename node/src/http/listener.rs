@@ -23,7 +23,7 @@ use crate::api::Caller;
 
 /// Open connections of one port. Further ones wait in the kernel's queue.
 const MAX_CONNECTIONS: usize = 512;
-/// The bytes of a request line and its headers. A connection buffers no more than this.
+/// The bytes of a request line and its headers. Hyper may accept up to twice as many.
 const MAX_HEAD: usize = 64 << 10;
 /// A connection is closed if the head of its next request has not arrived in this time.
 const IDLE_LIMIT: Duration = Duration::from_secs(20);
