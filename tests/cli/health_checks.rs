@@ -4,7 +4,7 @@ use std::fs;
 
 use pando_protocol::cause::CauseClass;
 use pando_protocol::view::{CauseRow, State};
-use pando_tests::cluster::{Cluster, SOON, free_address};
+use pando_tests::cluster::{Cluster, Options, SOON, free_address};
 use pando_tests::needs;
 use pando_tests::wait::wait_until;
 
@@ -23,6 +23,11 @@ pub async fn shows(cluster: &Cluster, line: &str, text: &str) -> String {
 
 async fn first_ending(cluster: &Cluster, child: &str) -> CauseRow {
     wait_until("an ending", SOON, async || cluster.history(child).await, |rows| !rows.is_empty()).await.remove(0).cause
+}
+
+/// The lease is long, so that a busy machine restarts no worker.
+async fn three_nodes() -> Cluster {
+    Cluster::with(Options { flags: vec!["--lease".into(), "20000".into()], ..Options::default() }).await
 }
 
 fn touch(cluster: &Cluster, name: &str) {
@@ -76,7 +81,7 @@ async fn network_checks_say_why_they_fail_and_a_new_check_needs_no_restart() {
 
 #[tokio::test]
 async fn a_broken_dependency_takes_only_one_worker_of_a_pool_down() {
-    let cluster = Cluster::start().await;
+    let cluster = three_nodes().await;
     touch(&cluster, "database");
     let check = "exec = ['ls', 'database']";
     let keys =
@@ -121,7 +126,7 @@ async fn a_pool_reloads_in_turns_and_a_bad_configuration_ends_only_its_first_wor
     if !needs::programs(&["systemd-notify"]) {
         return;
     }
-    let cluster = Cluster::start().await;
+    let cluster = three_nodes().await;
     apply(&cluster, "exec sleep 99", "count = 2").await;
     cluster.whole("/t").await;
     for (line, why) in [

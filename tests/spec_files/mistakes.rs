@@ -122,7 +122,14 @@ fn what_a_rule_or_probe_lacks_or_has_twice_is_said() {
     let both = "on_exit = [{ code = 1, signal = \"TERM\", do = \"stop\" }]";
     case((CHILD, ""), both, (5, 24), "signal", "both code and signal", None);
     case((CHILD, ""), "on_exit = [{ code = 1 }]", (5, 12), "{ code = 1 }", "without do", None);
-    case((CHILD, ""), "ready = { within = \"1s\" }", (5, 9), "{ within = \"1s\" }", "expected a table such as", None);
+    case(
+        (CHILD, ""),
+        "ready = { within = \"1s\" }",
+        (5, 9),
+        "{ within = \"1s\" }",
+        "add exec, http, tcp or notify",
+        None,
+    );
     case((CHILD, ""), "ready = { exec = [\"x\"], notify = true }", (5, 25), "notify", "both exec and notify", None);
     case((CHILD, ""), "ready = { notify = false }", (5, 20), "false", "leave ready out", None);
     case((CHILD, ""), "ready = { notify = true, interval = \"1s\" }", (5, 26), "interval", "goes with exec", None);

@@ -23,7 +23,7 @@ fn a_mistake_names_its_cause() {
         ("[children.mailbox]\nrestart = 'temporary'", 1, "below [children.mailbox], so move it above"),
         ("[children.env]\ncount = 2", 1, "below [children.env], so move it above"),
         ("mailbox = { count = 2 }", 13, "move it out of mailbox"),
-        ("ready = { http = '/' }", 11, "unknown key \"http\""),
+        ("ready = { grpc = '/' }", 11, "unknown key \"grpc\""),
         ("slots\u{a0}= 1", 6, "U+00A0"),
         ("slots =\u{a0}1", 8, "U+00A0"),
         ("slots = 1\u{2028}", 10, "U+2028"),

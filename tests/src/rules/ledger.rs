@@ -38,6 +38,17 @@ impl Ledger {
         only_the_expected_is_charged(step, &charged, expected.as_ref())?;
         words_about_no_run_change_nothing(step, expected.as_ref())?;
         self.note_healthy(step);
+        if let (Some(Expected { charged: false, .. }), Some((path, run))) = (&expected, step.meant())
+            && run.is_stopped_as_unhealthy()
+            && step
+                .after
+                .member(path)
+                .and_then(|member| member.history.last())
+                .is_some_and(|last| last.payer.contains("all workers"))
+        {
+            // No budget pays while a whole pool fails its check, but the delay grows.
+            *self.delays.entry(path.clone()).or_default() += 1;
+        }
         self.a_group_restart_is_charged_once(step, &charged)?;
         self.note_charges(step, applied, &charged, expected.as_ref())?;
         self.payers.note_charged(step, applied, &charged, expected.as_ref());

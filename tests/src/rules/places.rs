@@ -158,6 +158,7 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
         let could_go = node.current.is_some()
             && !node.drained
             && place.require.iter().all(|label| node.labels.contains(label))
+            && node.can_enforce(process.spec.needed_abilities())
             && had_room(step.before, name)
             && had_room(step.after, name)
             && preferred(node) >= preferred(there);
@@ -186,6 +187,7 @@ fn fits(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         && !node.drained
         && room
         && process.spec.place.require.iter().all(|label| node.labels.contains(label))
+        && node.can_enforce(process.spec.needed_abilities())
 }
 
 fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> (bool, i64, u32, usize, usize) {
@@ -230,7 +232,8 @@ fn what_never_started_is_tried_elsewhere(step: Step<'_>) -> Result<(), String> {
         used + u64::from(run.slots) <= u64::from(node.slots)
     };
     let another = step.before.nodes.iter().find(|(name, node)| {
-        let has_labels = process.spec.place.require.iter().all(|label| node.labels.contains(label));
+        let has_labels = process.spec.place.require.iter().all(|label| node.labels.contains(label))
+            && node.can_enforce(process.spec.needed_abilities());
         **name != run.node && node.current.is_some() && !node.drained && has_labels && had_room(node)
     });
     let is_over = step.after.process(path).is_some_and(|process| matches!(process.phase, ProcessPhase::Down(_)));

@@ -5,7 +5,8 @@ use pando_protocol::spec::NodeAbilities;
 use crate::state::cluster::Node;
 
 impl Node {
-    pub(crate) fn can_enforce(&self, needed: NodeAbilities) -> bool {
+    /// Whether it has all of these abilities.
+    pub fn can_enforce(&self, needed: NodeAbilities) -> bool {
         self.abilities().union(needed) == self.abilities()
     }
 
