@@ -107,7 +107,7 @@ impl NoticeWatch {
         {
             return;
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     /// What people see of it.
