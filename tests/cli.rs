@@ -7,6 +7,8 @@ use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::wait::wait_until;
 use serde_json::Value;
 
+#[path = "cli/backups.rs"]
+mod backups;
 #[path = "cli/changing.rs"]
 mod changing;
 #[path = "cli/dev.rs"]
@@ -23,6 +25,8 @@ mod logs;
 mod mail;
 #[path = "cli/node_flags.rs"]
 mod node_flags;
+#[path = "cli/node_upgrade.rs"]
+mod node_upgrade;
 #[path = "cli/policies.rs"]
 mod policies;
 #[path = "cli/reading.rs"]

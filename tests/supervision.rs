@@ -2,6 +2,8 @@
 
 #[path = "supervision/access.rs"]
 mod access;
+#[path = "supervision/backups.rs"]
+mod backups;
 #[path = "supervision/busy_clusters.rs"]
 mod busy_clusters;
 #[path = "supervision/cases.rs"]

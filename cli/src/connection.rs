@@ -15,6 +15,7 @@ use pando_protocol::message::{
 };
 use pando_protocol::rejection::Rejection;
 pub use pando_protocol::sentences::unconfirmed;
+use pando_protocol::session::Build;
 use pando_protocol::spec::{Signal, TreeSpec};
 use pando_protocol::token::TokenRow;
 use pando_protocol::view::{ClusterRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow};
@@ -307,6 +308,26 @@ impl Connection {
         }
     }
 
+    /// Changes something, and keeps trying for the whole `limit`.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn change_patiently(&self, change: Change, limit: Duration) -> Result<(), Failure> {
+        self.client.change(change, limit).await?;
+        Ok(())
+    }
+
+    /// The build that is installed on a node's machine. With `restart`, the node switches to it.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or that build could not run the node.
+    pub async fn upgrade(&self, node: NodeName, restart: bool) -> Result<Build, Failure> {
+        match self.client.call(Call::Upgrade { node, restart }, CALL_LIMIT).await? {
+            Reply::Installed(build) => Ok(build),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     /// Sends a signal to the process that runs at a path.
     ///
     /// # Errors
@@ -386,6 +407,7 @@ fn unexpected(reply: &Reply) -> Failure {
         Reply::Found { .. } => "data",
         Reply::Files(_) => "a request about files",
         Reply::Killed { .. } => "a signal",
+        Reply::Installed(_) => "an upgrade",
         Reply::Transferred { .. } => "a transfer of leadership",
         Reply::MembersChanged(_) => "a change of members",
         Reply::Written(_) => "the outcomes of several changes",

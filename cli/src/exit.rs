@@ -132,6 +132,7 @@ impl From<Rejection> for Failure {
             | Rejection::OutOfOrder { .. }
             | Rejection::BadRequest(_)
             | Rejection::NotTransferred { .. }
+            | Rejection::NotRestored(_)
             | Rejection::MembersNotChanged { .. }
             | Rejection::NoMailbox { .. }
             | Rejection::MailboxFull { .. }

@@ -1,7 +1,8 @@
 //! Which program each node runs. Every runner tells every voter when it connects.
 
 use std::collections::BTreeMap;
-use std::io::Read;
+use std::io::{self, Read};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use pando_protocol::ids::NodeName;
@@ -31,6 +32,15 @@ pub fn own() -> &'static Build {
 /// The build of this process with the limits that it can enforce, as its runner announces it.
 pub fn announced() -> Build {
     Build { enforces: crate::cgroups::enforcement(), ..own().clone() }
+}
+
+/// The path from which this program was started, even if an upgrade has replaced the file since.
+///
+/// # Errors
+/// `/proc` cannot be read.
+pub fn own_path() -> io::Result<PathBuf> {
+    let path = std::env::current_exe()?;
+    Ok(path.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from).unwrap_or(path))
 }
 
 /// States which version of the rules this program knows. Only the first call counts.

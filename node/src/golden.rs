@@ -140,6 +140,7 @@ fn words_between_nodes(golden: &mut Golden) {
         PeerCall::Files(PeerFileCall::Put("content".into())),
         PeerCall::Files(PeerFileCall::Get(checksum)),
         PeerCall::Files(PeerFileCall::Download(file)),
+        PeerCall::Upgrade { restart: true },
     ];
     golden.values("PeerCall", &calls);
     let limits = ResourceLimits { memory: Some(1), millicores: Some(2), processes: Some(3), open_files: Some(4) };

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::obituary::report_death;
 use self::obituary::{obituary_limit, tell_guard, voters_to_tell};
+pub(crate) use self::resources::own_identity;
 pub use self::resources::{FolderClaim, Resources};
 use crate::api::{Api, NodeApi};
 use crate::config::Config;

@@ -52,6 +52,11 @@ pub enum PeerCall {
         /// Whether to measure their memory and CPU.
         with_usage: bool,
     },
+    /// Check the program that is installed on your machine. The answer is a [`PeerAnswer::Led`].
+    Upgrade {
+        /// Whether to restart with it.
+        restart: bool,
+    },
 }
 
 /// The answer to a [`PeerCall`] with one answer.

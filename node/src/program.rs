@@ -4,15 +4,21 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::Context;
+use rustix::process::{Resource, getrlimit};
+
 use crate::config::{Arguments, Config, environment};
-use crate::{builds, guard, launcher, logging, node, threads};
+use crate::{builds, guard, launcher, logging, node, systemd, threads, upgrade};
 
 /// Whoever supervises a node starts it again when it ends with this.
 const START_AGAIN: u8 = 70;
 const USAGE: u8 = 2;
+/// A service ends with this if it has no certificate. Starting it again would not help.
+const NOT_SET_UP: u8 = 78;
 
 const HELP: &str = "\
 pando-node run --help       shows the flags for running a node
+pando-node check …          takes the flags of `run`, checks them and the certificate, and prints the build
 pando-node launch -- …      for services and containers: passes signals on and waits for the guard of a dead node
 pando-node guard            started by the node itself
 pando-node sweep DATA       kills the processes that a dead node left behind; runs automatically
@@ -36,7 +42,13 @@ pub fn main(rules: u32) -> ExitCode {
             _ = writeln!(io::stdout(), "pando-node {}", builds::declare(rules).name);
             ExitCode::SUCCESS
         }
+        Some("check") => check(environment::parse(&Vec::from_iter(std::iter::once(program).chain(words)), warn), rules),
         Some("run") => {
+            if let Some(advice) = systemd::missing_certificate() {
+                systemd::notify(&format!("STATUS={advice}"));
+                _ = writeln!(io::stderr(), "pando-node: {advice}");
+                return ExitCode::from(NOT_SET_UP);
+            }
             let words: Vec<_> = std::iter::once(program).chain(words).collect();
             run(environment::parse(&words, warn), rules)
         }
@@ -58,6 +70,17 @@ fn warn(what: String) {
     _ = writeln!(io::stderr(), "pando-node: warning: {what}");
 }
 
+/// Running nodes of earlier builds read this output before they switch to this program, so it must stay as it is.
+fn check(arguments: Arguments, rules: u32) -> ExitCode {
+    let checked = || {
+        node::own_identity(&arguments.check()?)?;
+        anyhow::Ok(writeln!(io::stdout(), "{}", serde_json::to_string(builds::declare(rules))?)?)
+    };
+    let Err(error) = checked() else { return ExitCode::SUCCESS };
+    _ = writeln!(io::stderr(), "pando-node: {error:#}");
+    ExitCode::from(USAGE)
+}
+
 fn run(arguments: Arguments, rules: u32) -> ExitCode {
     let config = match arguments.check() {
         Ok(config) => Config { rules, ..config },
@@ -75,10 +98,11 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
             return ExitCode::from(START_AGAIN);
         }
     };
+    let open_files = getrlimit(Resource::Nofile);
     let ended = runtime.block_on(node::run(config));
     // Blocking reads of standard input and logs must not hold up the end.
     runtime.shutdown_timeout(Duration::from_millis(200));
-    match ended {
+    match ended.and_then(|()| upgrade::switch_if_wanted(open_files).context("cannot start the installed program")) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let why = format!("{error:#}");

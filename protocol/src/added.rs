@@ -111,6 +111,8 @@ pub const NODE_KNOWS: Feature = Feature { since: 4, name: "recording the version
 pub const TOKENS: Feature = Feature { since: 5, name: "using tokens" };
 /// The requests that move the files of a spec.
 pub const FILES: Feature = Feature { since: 5, name: "the spec key files" };
+/// The request with which a node restarts with its installed program.
+pub const UPGRADE: Feature = Feature { since: 5, name: "upgrading a node" };
 
 /// The part of [`NODE_KNOWS`] that says what the node can enforce.
 pub const LIMITS_KNOWN: Feature = Feature { since: 5, name: "recording the limits of a node" };
@@ -133,6 +135,7 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         | Change::Quarantine(_) => return None,
         Change::Token(_) => return Some(TOKENS),
         Change::Revert { .. } => (5, "reverting a tree"),
+        Change::Restore(_) => (5, "restoring a backup"),
         Change::Scale { .. } => (2, "scaling a pool"),
         Change::ApplyLeaving(..)
         | Change::DeleteLeaving(..)
@@ -181,6 +184,8 @@ fn of_query(query: &Query) -> Option<Feature> {
 pub fn beyond_protocol_1(call: &Call) -> Option<Feature> {
     const LAST_RULES_OF_PROTOCOL_1: u32 = 3;
     let kind = match call {
+        Call::Backup => Some(Feature { since: 5, name: "saving a backup" }),
+        Call::Upgrade { .. } => Some(UPGRADE),
         Call::Read { query, .. } => of_query(query),
         Call::Files(_) => Some(FILES),
         Call::Reload(_) => Some(RELOAD),

@@ -11,6 +11,7 @@
 //! workers and nodes say to each other and the worker's side of it; `golden` is for tests.
 
 pub mod added;
+pub mod backup;
 pub mod cause;
 #[cfg(feature = "client")]
 pub mod client;

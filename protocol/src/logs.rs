@@ -133,7 +133,7 @@ impl LogProgress {
                 last.count = if last.written == written { last.count + 1 } else { 1 };
                 last.written = written;
             }
-            Item::Event(_) | Item::Failed(_) | Item::Note(_) => {}
+            Item::Event(_) | Item::Failed(_) | Item::Note(_) | Item::Backup(_) => {}
         }
         new.push(item);
     }

@@ -11,11 +11,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::added;
+use crate::backup::{BackupRecord, RestoreStep};
 use crate::files::{FileCall, FileReply};
 use crate::ids::{ClientId, Incarnation, NodeName, Path, TreeName};
 use crate::logs::{LogPosition, LogPositions, LogReadOptions};
 use crate::mail::{DeadLetterRow, Leftover, Letters, MailboxRow, MessageRow, NewMessage, Payload, Sent};
 use crate::rejection::Rejection;
+use crate::session::Build;
 use crate::spec::{Signal, TreeSpec};
 use crate::token::{TokenChange, TokenHash, TokenRow};
 use crate::view::{ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow, Verdict};
@@ -130,6 +132,15 @@ pub enum Call {
     Files(FileCall),
     /// Sends a child its reload signal. The answer is [`Reply::Killed`].
     Reload(Path),
+    /// Streams a backup as [`Item::Backup`]s.
+    Backup,
+    /// Has a node check the program that is installed on its machine: [`Reply::Installed`].
+    Upgrade {
+        /// The node.
+        node: NodeName,
+        /// Whether the node then restarts with that program.
+        restart: bool,
+    },
 }
 
 /// A change of who takes part in Raft.
@@ -178,12 +189,12 @@ impl Call {
 
     /// Whether the call is answered with [`Item`]s.
     pub fn is_stream(&self) -> bool {
-        matches!(self, Self::Events { .. } | Self::Logs { .. })
+        matches!(self, Self::Events { .. } | Self::Logs { .. } | Self::Backup)
     }
 
     /// Whether the call does more than read. If its answer is lost, its outcome is unknown.
     pub fn has_effect(&self) -> bool {
-        !matches!(self, Self::Read { .. } | Self::Files(_) | Self::Events { .. } | Self::Logs { .. })
+        !matches!(self, Self::Read { .. } | Self::Files(_) | Self::Events { .. } | Self::Logs { .. } | Self::Backup)
     }
 
     /// Whether another node may know better than one that gave this answer: it found no leader, or nobody confirmed its view
@@ -309,6 +320,8 @@ pub enum Change {
         /// What becomes of the messages of mailboxes that this spec does not have.
         leftover: Leftover,
     },
+    /// Takes one step of restoring a backup.
+    Restore(Box<RestoreStep>),
 }
 
 /// What a change did.
@@ -500,6 +513,8 @@ pub enum Reply {
     Written(Vec<Result<Changed, Rejection>>),
     /// The answer to [`Call::Files`].
     Files(FileReply),
+    /// The program that is installed on a node's machine. It accepts the node's settings.
+    Installed(Build),
 }
 
 /// How fresh an answer is.
@@ -624,6 +639,8 @@ pub enum Item {
         /// The position before the first line of each log.
         positions: LogPositions,
     },
+    /// A record of a backup.
+    Backup(BackupRecord),
 }
 
 /// A line that a child wrote.

@@ -3,6 +3,7 @@
 //! Format version 1 has two variants of [`Change`] for some operations, because it could not add a field. Released clients and
 //! logs use both. Only this file and the table of features tell them apart.
 
+use crate::backup::RestoreStep;
 use crate::ids::{NodeName, Path, TreeName};
 use crate::mail::{Leftover, Letters, NewMessage};
 use crate::message::Change;
@@ -23,6 +24,7 @@ pub enum Operation<'a> {
     Scale { pool: &'a Path, count: u32 },
     Drain(&'a NodeName),
     Undrain(&'a NodeName),
+    Restore(&'a RestoreStep),
     RemoveNode { node: &'a NodeName, is_dead: bool },
     Send { to: &'a Path, messages: &'a [NewMessage], asks: Option<&'a NodeName> },
     Token(&'a TokenChange),
@@ -69,6 +71,7 @@ impl Change {
             Self::Undrain(node) => Operation::Undrain(node),
             Self::Send { to, messages, asks } => Operation::Send { to, messages, asks: asks.as_ref() },
             Self::Token(change) => Operation::Token(change),
+            Self::Restore(step) => Operation::Restore(step),
             Self::Pause(path) => Operation::Pause(path),
             Self::Resume(path) => Operation::Resume(path),
             Self::Redrive { from, letters, rate } => Operation::Redrive { from, letters, rate: *rate },

@@ -191,6 +191,9 @@ pub enum Rejection {
     /// A refusal about a token. Only requests about tokens or with a token get it.
     #[error(transparent)]
     Token(#[from] crate::token::TokenRefusal),
+    /// A step of a restore was refused; why, and what to do.
+    #[error("the backup was not restored: {0}")]
+    NotRestored(String),
 }
 
 fn did_you_mean(path: &Option<Path>) -> String {

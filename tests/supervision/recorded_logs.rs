@@ -31,7 +31,7 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 8] = [
+const STORIES: [(&str, Story); 9] = [
     ("trees", trees),
     ("groups", groups),
     ("losses", losses),
@@ -40,6 +40,7 @@ const STORIES: [(&str, Story); 8] = [
     ("policies", policies),
     ("liveness", super::liveness::story),
     ("tokens", crate::access::story),
+    ("restore", super::backups::story),
 ];
 
 #[test]

@@ -2,6 +2,8 @@
 
 use pando_protocol::ids::{NodeName, Path};
 
+#[path = "samples/backups.rs"]
+mod backups;
 #[path = "samples/elements.rs"]
 mod elements;
 #[path = "samples/entries.rs"]

@@ -1,6 +1,7 @@
 //! `pando cluster`: the voters and their leader.
 
 mod members;
+mod snapshot;
 
 use clap::{Args, Subcommand};
 use pando_protocol::ids::NodeName;
@@ -13,7 +14,7 @@ use crate::exit::Failure;
 use crate::human;
 use crate::output::{self, Cell, Format, Style, Table};
 
-/// Shows and changes the cluster's voters and its leader
+/// Shows and changes the cluster's voters and its leader, and makes backups
 #[derive(Debug, Args)]
 pub struct ClusterCommand {
     #[command(subcommand)]
@@ -35,6 +36,7 @@ enum ClusterVerb {
     },
     /// Shows and changes the members of the Raft group
     Members(members::MembersCommand),
+    Snapshot(snapshot::SnapshotCommand),
 }
 
 impl ClusterCommand {
@@ -50,6 +52,7 @@ impl ClusterCommand {
                 output::emit(&format!("{leader} leads now\n"))
             }
             ClusterVerb::Members(verb) => verb.run(target).await,
+            ClusterVerb::Snapshot(verb) => verb.run(target).await,
         }
     }
 }

@@ -70,7 +70,7 @@ impl LogsCommand {
                     (Item::Log(line), Format::Table) => text += &layout.text(&line),
                     (Item::Log(line), Format::Json) => text += &output::json_line(&LogJson::new(line, &path))?,
                     (Item::Note(note), _) => stderr::say(format_args!("pando: {note}")),
-                    (Item::LogStart { .. } | Item::Event(_) | Item::Failed(_), _) => {}
+                    (Item::Backup(_) | Item::LogStart { .. } | Item::Event(_) | Item::Failed(_), _) => {}
                 }
             }
             Ok(text)

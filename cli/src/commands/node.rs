@@ -14,8 +14,9 @@ mod drain;
 mod limits;
 mod remove;
 mod undrain;
+mod upgrade;
 
-/// Lists, drains and removes nodes
+/// Lists, drains, upgrades and removes nodes
 #[derive(Debug, Args)]
 pub struct NodeCommand {
     #[command(subcommand)]
@@ -36,6 +37,7 @@ enum NodeVerb {
     },
     Drain(drain::Drain),
     Undrain(undrain::Undrain),
+    Upgrade(upgrade::UpgradeCommand),
     Remove(remove::Remove),
 }
 
@@ -50,6 +52,7 @@ impl NodeCommand {
             NodeVerb::Ls { reading } | NodeVerb::Limits { reading } => reading,
             NodeVerb::Drain(drain) => return drain.run(target).await,
             NodeVerb::Undrain(undrain) => return undrain.run(target).await,
+            NodeVerb::Upgrade(upgrade) => return upgrade.run(target).await,
             NodeVerb::Remove(remove) => return remove.run(target).await,
         };
         let read = with(target, async |connection| connection.nodes(reading.freshness()).await).await?;

@@ -99,6 +99,7 @@ impl NodeApi {
     async fn stream(&self, call: Call, sink: &ItemSink) -> Result<(), StreamStop> {
         match call {
             call if !self.holds_state() => self.relay_stream(call, sink).await,
+            Call::Backup => self.stream_backup(sink).await,
             Call::Events { after, last, follow } => self.stream_events(after, last, follow, sink).await,
             Call::Logs { path, tail, follow, options } => self.stream_logs(path, tail, follow, options, sink).await,
             _ => Err(Rejection::Internal("this request returns no stream".into()).into()),
@@ -146,7 +147,8 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
             Call::Transfer { to } => self.transfer(to).await,
             Call::Files(call) => Box::pin(self.file_call(call)).await,
             Call::Members(change) => self.change_members(change).await,
-            Call::Events { .. } | Call::Logs { .. } => {
+            Call::Upgrade { node, restart } => self.upgrade(node, restart).await,
+            Call::Events { .. } | Call::Logs { .. } | Call::Backup => {
                 Err(Rejection::BadRequest("this request returns a stream, but a single answer was expected".into()))
             }
         }

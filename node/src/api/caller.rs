@@ -48,7 +48,12 @@ impl Caller {
             _ if self.role == Role::Node => return,
             Call::Write(write) => std::slice::from_mut(write),
             Call::Writes(writes) => writes,
-            Call::Kill { .. } | Call::Reload(_) | Call::Transfer { .. } | Call::Members(_) => {
+            Call::Kill { .. }
+            | Call::Reload(_)
+            | Call::Transfer { .. }
+            | Call::Members(_)
+            | Call::Backup
+            | Call::Upgrade { .. } => {
                 return tracing::info!(by = %self, ?call, "an operator makes a request");
             }
             _ => return,

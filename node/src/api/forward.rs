@@ -162,6 +162,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
             Call::Writes(_) => Led::NotLeader,
             Call::Files(_) => Led::NotLeader,
             Call::Kill { .. } | Call::Reload(_) | Call::Events { .. } | Call::Logs { .. } => Led::NotLeader,
+            Call::Backup | Call::Upgrade { .. } => Led::NotLeader,
         }
     }
 }

@@ -118,7 +118,7 @@ impl NodeApi {
                         return Ok(());
                     }
                     Item::Note(_) => notes.push(item),
-                    Item::LogStart { .. } | Item::Event(_) | Item::Failed(_) => {}
+                    Item::Backup(_) | Item::LogStart { .. } | Item::Event(_) | Item::Failed(_) => {}
                 }
             }
         }

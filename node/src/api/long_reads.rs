@@ -107,7 +107,11 @@ impl NodeApi {
     }
 
     /// Waits until this voter has applied all that the leader had when it was asked. Says how fresh the state here is then.
-    async fn catch_up(&self, control: &Control<TokioRuntime>, freshness: Freshness) -> Result<ViewAge, Rejection> {
+    pub(super) async fn catch_up(
+        &self,
+        control: &Control<TokioRuntime>,
+        freshness: Freshness,
+    ) -> Result<ViewAge, Rejection> {
         let Reply::Found { found: Found::Cluster(leader), view } = self.read(Query::Cluster, freshness).await? else {
             return Err(Rejection::Internal("the leader answered another question".into()));
         };

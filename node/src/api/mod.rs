@@ -12,6 +12,7 @@
 
 mod answer;
 mod answered;
+mod backup;
 mod caller;
 mod changes;
 mod confirm;
@@ -29,6 +30,7 @@ mod read;
 mod relay;
 pub mod reports;
 mod serve;
+mod upgrade;
 mod versions;
 mod write;
 

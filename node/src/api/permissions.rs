@@ -157,6 +157,8 @@ fn asks_as(call: &Call) -> Vec<&NodeName> {
         | Call::Logs { .. }
         | Call::Kill { .. }
         | Call::Reload(_)
+        | Call::Backup
+        | Call::Upgrade { .. }
         | Call::Transfer { .. }
         | Call::Files(_)
         | Call::Members(_) => Vec::new(),
@@ -199,6 +201,8 @@ fn deed(call: &Call) -> Deed {
         // Files may hold secrets, so a viewer cannot read them either.
         Call::Files(_) => Deed::Operate,
         Call::Events { .. } | Call::Logs { .. } => Deed::Look,
+        // A backup contains the secrets in specs.
+        Call::Backup | Call::Upgrade { .. } => Deed::Operate,
         Call::Write(_) | Call::Writes(_) => {
             call.writes().iter().map(|write| deed_of(&write.change)).max().unwrap_or(Deed::Produce)
         }
@@ -216,6 +220,7 @@ fn deed_of(change: &Change) -> Deed {
         | Operation::Restart(_)
         | Operation::Drain(_)
         | Operation::Undrain(_)
+        | Operation::Restore(_)
         | Operation::RemoveNode { .. }
         | Operation::Quarantine(_)
         | Operation::Scale { .. }

@@ -121,6 +121,7 @@ impl From<Rejection> for HttpProblem {
             | Rejection::WrongState { .. }
             | Rejection::WrongNodeState { .. }
             | Rejection::NotTransferred { .. }
+            | Rejection::NotRestored(_)
             | Rejection::MembersNotChanged { .. }
             | Rejection::Token(TokenRefusal::Exists(_)) => ProblemKind::Conflict,
             Rejection::TooMany { .. } => ProblemKind::LimitReached,

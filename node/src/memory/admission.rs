@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use pando_protocol::backup::RestoreAction;
 use pando_protocol::codec;
 use pando_protocol::ids::{ClientId, NodeName};
 use pando_protocol::mail::NewMessage;
@@ -43,6 +44,8 @@ impl<'a> Admission<'a> {
         let holds = weight(self.cluster);
         let fits = match &write.change {
             Change::Send { .. } => holds + added <= capacity.now || self.cluster.head.mail_bytes + added <= ALWAYS,
+            // The cluster is empty, so its current use says nothing about what it can hold.
+            Change::Restore(_) => growth <= capacity.planned + ALWAYS,
             _ => holds + added <= capacity.now + ALWAYS,
         };
         let id = (write.client, write.sequence);
@@ -60,7 +63,7 @@ impl<'a> Admission<'a> {
         }
         let why = format!(
             "has memory for {} MiB of messages and trees, and this request would make them {} MiB (the node may use {})",
-            capacity.now >> 20,
+            (if matches!(write.change, Change::Restore(_)) { capacity.planned } else { capacity.now }) >> 20,
             (holds + added).div_ceil(1 << 20),
             capacity.limit
         );
@@ -98,6 +101,11 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
             let specs = spec_to_restore(cluster, tree, to).ok().zip(cluster.trees.get(tree));
             specs.map_or(0, |(kept, current)| more(members(&kept.spec.root), members(&current.root)))
         }
+        Operation::Restore(step) => match &step.action {
+            // The number comes from a file, and must not overflow a sum.
+            RestoreAction::Begin(summary) => summary.state_bytes.min(1 << 40),
+            RestoreAction::Add { .. } | RestoreAction::Finish { .. } => 0,
+        },
         Operation::Scale { pool, count } => {
             cluster.supervisor(pool).map_or(0, |pool| more(u64::from(count), pool.children.len() as u64))
         }

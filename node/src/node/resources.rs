@@ -141,7 +141,8 @@ async fn traces_of(config: &Config, cluster: &str) -> Result<Traces> {
     traces.map_err(anyhow::Error::msg).context("cannot send traces")
 }
 
-fn own_identity(config: &Config) -> Result<(IdentityFiles, Identity)> {
+/// Reads the certificate, and checks that it belongs to this node.
+pub(crate) fn own_identity(config: &Config) -> Result<(IdentityFiles, Identity)> {
     let files = IdentityFiles::read(&config.identity).context("cannot use the identity of this node")?;
     let identity = Identity::from_files(&files).context("cannot use the identity of this node")?;
     if identity.role() != Role::Node || *identity.name() != config.name {

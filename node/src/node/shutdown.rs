@@ -15,6 +15,7 @@ use super::{NodeRunner, RunnerParts, StartedNode};
 use crate::control::{Control, members_of};
 use crate::freshness::FreshnessTracker;
 use crate::runner::Feeds;
+use crate::systemd;
 use crate::threads::Pool;
 use crate::voter::ControlPlane;
 
@@ -35,6 +36,8 @@ impl StartedNode {
         let super::Resources { config, directory, peers, traces, stop, .. } = resources;
         let RunnerParts { runner, feeds, children, links, .. } = runner;
         let mut requests = StopRequests::listen(config.exit_with_stdin).context("cannot listen for signals")?;
+        // The first node of a new cluster has no majority, and systemd must not give up on it.
+        systemd::notify(&format!("READY=1\nSTATUS=node {} listens on {}", config.name, config.listen));
         let mut ended = until_the_end(&mut requests, runner, feeds, voter.as_mut(), &mut tasks).await;
         match &ended {
             Ok(since) => {

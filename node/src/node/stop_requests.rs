@@ -1,4 +1,4 @@
-//! The ways to ask a node to shut down: SIGTERM, SIGINT, and optionally the end of standard input.
+//! The ways to ask a node to shut down: SIGTERM, SIGINT, an upgrade, and optionally the end of standard input.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -8,8 +8,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::upgrade;
+
 /// Requests within this time count as one. Wrappers such as `timeout` signal both the process and its group.
 const SAME_REQUEST: Duration = Duration::from_millis(250);
+const UPGRADE: &str = "an upgrade";
 
 /// The requests to shut down.
 pub struct StopRequests {
@@ -32,7 +35,12 @@ impl StopRequests {
                     Some(()) = terminate.recv() => "SIGTERM",
                     Some(()) = interrupt.recv() => "SIGINT",
                     () = closed(&mut stdin) => "standard input was closed",
+                    () = upgrade::requested(), if last.is_none() => UPGRADE,
                 };
+                // A signal during an upgrade lets the orderly shutdown finish, and the node then exits.
+                if why != UPGRADE && upgrade::cancel() {
+                    last = Some(Instant::now());
+                }
                 if last.is_none_or(|last| last.elapsed() >= SAME_REQUEST) {
                     last = Some(Instant::now());
                     _ = sender.try_send(why);

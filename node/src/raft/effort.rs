@@ -60,7 +60,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         Operation::Redrive { letters, .. } | Operation::PurgeDead { letters, .. } => of_letters(letters),
         Operation::PurgeMessages { ids, .. } => ids.len() as u64,
         Operation::Token(_) => 1 + cluster.tokens.len() as u64 / 100,
-        Operation::PurgeWaiting(_) => MOST,
+        Operation::PurgeWaiting(_) | Operation::Restore(_) => MOST,
         Operation::Pause(_) | Operation::Resume(_) => 1,
     }
 }

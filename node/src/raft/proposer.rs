@@ -78,6 +78,13 @@ impl<R: AsyncRuntime> Clock<R> {
         self.stamp + self.at.elapsed()
     }
 
+    /// A restore can move the time of the state ahead of this clock.
+    fn keep_up_with(&mut self, stamp: Duration) {
+        if stamp > self.now() {
+            *self = Self { stamp, at: R::Instant::now() };
+        }
+    }
+
     fn instant(&self, stamp: Duration) -> R::Instant {
         self.at + stamp.saturating_sub(self.stamp)
     }
@@ -115,7 +122,7 @@ impl<R: AsyncRuntime> Proposer<R> {
 
     /// Proposes until this leadership ends.
     async fn lead(&mut self, id: CommittedLeaderId, round: u64) {
-        let clock = {
+        let mut clock = {
             let published = self.published.borrow();
             Clock::<R> { stamp: published.cluster.head.now, at: published.at }
         };
@@ -154,6 +161,7 @@ impl<R: AsyncRuntime> Proposer<R> {
                 continue;
             }
             self.write(&clock, &id, &mut waiting).await;
+            clock.keep_up_with(self.published.borrow().cluster.head.now);
         }
     }
 
@@ -296,6 +304,7 @@ fn weight(command: &Command) -> usize {
                     + ids.iter().map(|id| id.len() + LENGTH).sum::<usize>()
                     + text.as_ref().map_or(0, String::len)
             }
+            Operation::Restore(step) => codec::encoded_length(step).unwrap_or(FRAME_LIMIT),
             Operation::Send { messages, .. } => USUAL_BYTES + messages.iter().map(message_bytes).sum::<usize>(),
         },
         Command::Observe { observation, .. } => match observation {

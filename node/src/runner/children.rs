@@ -88,7 +88,7 @@ impl ChildOptions {
             data,
             mark,
             lock,
-            program: std::env::current_exe()?,
+            program: crate::builds::own_path()?,
             voters: Vec::new(),
             board: RunBoard::default(),
             obituary_limit: OBITUARY_LIMIT,

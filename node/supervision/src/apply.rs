@@ -9,6 +9,7 @@ use pando_protocol::message::{Change, Changed, Difference, MailChanged, Write};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 
+use crate::backup::restore::drop_abandoned_restore;
 use crate::command::{Applied, Command, Done, EventKind, Outcome, Stamp};
 use crate::state::clients::{earlier_reply, remember};
 use crate::state::cluster::Cluster;
@@ -32,6 +33,7 @@ pub fn apply(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
     let takes_step = stamp.at > cluster.head.now || matches!(command, Command::Tick) || !cluster.follows(RULES_3);
     // A stamp from a leader whose clock lags never turns time back.
     cluster.head.now = cluster.head.now.max(stamp.at);
+    drop_abandoned_restore(cluster);
     let mut events = if takes_step { timers::run(cluster, stamp.wall) } else { Vec::new() };
     let mut change = Transition::new(cluster, stamp.wall);
     let outcome = change.command(command);
@@ -101,7 +103,7 @@ impl Transition<'_> {
         }
     }
 
-    fn raise_rules(&mut self, version: u32) -> Done {
+    pub(crate) fn raise_rules(&mut self, version: u32) -> Done {
         if version > self.cluster.head.rules {
             self.mail().skip_used_numbers(version);
             self.cluster.head.rules = version;
@@ -142,6 +144,7 @@ impl Transition<'_> {
             Operation::RemoveNode { node, is_dead: false } => (self.remove_node(node)?, None),
             Operation::RemoveNode { node, is_dead: true } => (self.remove_dead_node(node)?, None),
             Operation::Token(change) => (self.change_token(change)?, None),
+            Operation::Restore(step) => (self.restore(step)?, None),
             Operation::Pause(path) => (self.mail().pause(path)?, None),
             Operation::Resume(path) => (self.mail().resume(path)?, None),
             Operation::Send { to, asks, .. } => {

@@ -261,6 +261,8 @@ event_kinds! {
     ChildUnhealthy = "child_unhealthy",
     /// An unhealthy run passes its liveness check again.
     ChildRecovered = "child_recovered",
+    /// An operator restored a backup.
+    BackupRestored = "backup_restored",
 }
 
 /// Who leads and who takes part in Raft.

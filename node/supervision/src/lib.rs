@@ -12,6 +12,7 @@
 //!
 //! ```text
 //!   apply, report      commands and timers; what people see
+//!   backup             a state without its nodes, and its way into another cluster
 //!   nodes              sessions, losses, shutdowns, drains and moves
 //!   endings            the cause of an exit, and what the restart type says
 //!   tree               specs, supervisors, strategies, escalation
@@ -31,6 +32,7 @@
 
 mod access;
 pub mod apply;
+pub mod backup;
 pub mod check;
 pub mod command;
 pub mod endings;

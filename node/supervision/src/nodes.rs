@@ -1,6 +1,7 @@
 //! Nodes: how they join, report, shut down, get drained and get lost.
 
 pub mod desired;
+mod dismissal;
 pub(crate) mod drain;
 mod leadership;
 mod loss;

@@ -18,6 +18,7 @@ use crate::state::deferred::{Cooldown, Departure};
 use crate::state::gates::StartGate;
 use crate::state::index::Index;
 use crate::state::intensity::{Crash, Window};
+use crate::state::restore::{RestoreProgress, UnfinishedRestore};
 use crate::state::rollouts::{Replacement, Rollout};
 use crate::state::sharing::{share, share_with};
 use crate::state::spec_history::KeptSpec;
@@ -87,10 +88,19 @@ pub enum Part {
     Gate(Path, StartGate),
     /// A child that waits at a gate: the child, the end of its delay, and the dependency.
     Gated(Path, Duration, Path),
+    /// An unfinished restore. All parts after this one belong to its backup. Since version 5 of the rules.
+    Restore(RestoreProgress),
 }
 
 /// The state, piece by piece, in an order that [`from_parts`] takes back. Holds a cheap clone; costs nothing until iterated.
 pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
+    let staged = |restore: &UnfinishedRestore| {
+        std::iter::once(Part::Restore(restore.progress)).chain(own_parts(&restore.staged))
+    };
+    own_parts(cluster).chain(cluster.restore.as_deref().map(staged).map(Box::new).into_iter().flatten())
+}
+
+fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
     let Cluster {
         head,
         trees,
@@ -107,6 +117,7 @@ pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         clients,
         client_ages: _,
         answered: _,
+        restore: _,
         mail,
         mail_timers: _,
         queue_resumes,
@@ -140,17 +151,33 @@ pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
 /// # Errors
 /// A sentence that says which piece is missing or does not fit.
 pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, String> {
-    let mut parts = parts.into_iter();
+    let mut parts = parts.into_iter().peekable();
+    let own = std::iter::from_fn(|| parts.next_if(|part| !matches!(part, Part::Restore(_))));
+    let mut cluster = completed(begun_with(own)?)?;
+    if let Some(Part::Restore(progress)) = parts.next() {
+        cluster.restore = Some(Arc::new(UnfinishedRestore { progress, staged: begun_with(parts)? }));
+    }
+    Ok(cluster)
+}
+
+/// An incomplete state with its first parts.
+pub(crate) fn begun_with(mut parts: impl Iterator<Item = Part>) -> Result<Cluster, String> {
     let mut cluster = Cluster::default();
     match parts.next() {
         Some(Part::Head(head)) => cluster.head = head,
         Some(_) => return Err("the state begins with another part instead of its head".into()),
         None => return Err("the state is empty: its head is missing".into()),
     }
+    with_parts(cluster, parts)
+}
+
+/// An incomplete state with further parts.
+pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>) -> Result<Cluster, String> {
     let mut neighbour = None;
     for part in parts {
         match part {
             Part::Head(_) => return Err("the state has two heads".into()),
+            Part::Restore(_) => return Err("a backup contains another backup".into()),
             Part::Tree(name, spec) => _ = cluster.trees.insert(name, spec),
             Part::Member(path, mut member) => {
                 share_with(&mut neighbour, &mut member);
@@ -213,6 +240,11 @@ pub fn from_parts(parts: impl IntoIterator<Item = Part>) -> Result<Cluster, Stri
             Part::Cooldown(cooldown) => cluster.cooldown = Some(cooldown),
         }
     }
+    Ok(cluster)
+}
+
+/// Derives everything that no part stores.
+pub(crate) fn completed(mut cluster: Cluster) -> Result<Cluster, String> {
     for (name, mut tree) in std::mem::take(&mut cluster.trees) {
         share(Arc::make_mut(&mut tree), &cluster);
         cluster.trees.insert(name, tree);

@@ -17,6 +17,7 @@ pub mod numbered;
 pub(crate) mod policies;
 pub(crate) mod queries;
 pub(crate) mod replies;
+pub mod restore;
 pub mod rollouts;
 pub(crate) mod sharing;
 pub mod spec_history;

@@ -27,7 +27,7 @@ impl Items {
             return Ok(None);
         }
         let next = self.reader.next::<Item>().await;
-        self.over = !matches!(next, Ok(Some(Item::Event(_) | Item::Log(_) | Item::Note(_) | Item::LogStart { .. })));
+        self.over = matches!(next, Ok(None | Some(Item::Failed(_))) | Err(_));
         match next {
             Ok(Some(Item::Failed(why))) => Err(why.into()),
             Ok(item) => Ok(item),

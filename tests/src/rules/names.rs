@@ -23,6 +23,7 @@ pub fn change_name(change: &Change) -> &'static str {
         Change::Send { .. } => "send",
         Change::Token(_) => "token",
         Change::Pause(_) => "pause",
+        Change::Restore(_) => "restore",
         Change::Resume(_) => "resume",
         Change::Redrive { .. } => "redrive",
         Change::PurgeDead { .. } => "purge_dead",

@@ -14,7 +14,7 @@ use pando_protocol::view::{EventRow, Explanation, MemberRole, MemberRow, NodeRow
 
 use super::rows::{cluster_row, explanation, history_row, member_row, node_rows, tree_rows};
 use super::specs::{network_ready, trees};
-use super::{mail, node, path, tokens};
+use super::{backups, mail, node, path, tokens};
 
 pub fn calls() -> Vec<Call> {
     let write = |change| Call::Write(write(change));
@@ -30,6 +30,8 @@ pub fn calls() -> Vec<Call> {
         Call::Events { after: 7, last: Some(9), follow: true },
         Call::Logs { path: path(), tail: 100, follow: false, options: None },
         Call::Logs { path: path(), tail: 100, follow: true, options: Some(log_options()) },
+        Call::Backup,
+        Call::Upgrade { node: node(), restart: true },
         Call::Transfer { to: None },
         Call::Transfer { to: Some(node()) },
         Call::Members(MemberChange::Add { name: node(), address: "n4:7400".into() }),
@@ -58,6 +60,7 @@ pub fn changes() -> Vec<Change> {
         Change::Quarantine(path()),
         Change::RemoveDeadNode(node()),
     ]);
+    changes.extend(backups::changes());
     changes.extend(mail::changes());
     changes.push(Change::Revert {
         tree: "shop".parse().unwrap(),
@@ -122,6 +125,7 @@ pub fn answers() -> Vec<Answer> {
     answers.extend(tokens::refusals().map(Err));
     let kept = SpecRow { number: 3, applied: Some(300), current: true, previous: false, complete: true };
     answers.push(found(Found::Specs(vec![kept])));
+    answers.extend(backups::answers());
     answers.extend(mail::found().into_iter().map(found));
     answers.extend(
         mail::mail_changed().into_iter().map(|mail| Ok(Reply::Changed(Changed { mail: Some(mail), ..changed() }))),
@@ -155,6 +159,7 @@ pub fn items() -> Vec<Item> {
     let position = Some(LogPosition { series: 7, offset: 300 });
     let part = LogLine { path: Some(path()), continues: true, position, ..line.clone() };
     let mut items = vec![Item::Event(event), Item::Log(line), Item::Log(part), Item::Note("n3 does not answer".into())];
+    items.extend(backups::items());
     items.extend(rejections().into_iter().map(Item::Failed));
     items.push(Item::LogStart {
         node: node(),

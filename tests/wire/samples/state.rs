@@ -15,6 +15,7 @@ use pando_supervision::cluster::{
 use pando_supervision::parts::{Part, from_parts};
 use pando_supervision::state::deferred::{Cooldown, Departure, DepartureKind};
 use pando_supervision::state::intensity::{Crash, Rate, Window};
+use pando_supervision::state::restore::RestoreProgress;
 use pando_supervision::{Event, EventKind, Leadership};
 
 #[path = "state/mail.rs"]
@@ -75,6 +76,9 @@ pub fn parts() -> Vec<Part> {
         drains: true,
         skipped: false,
     }));
+    // These come last, because all parts after a restore belong to its backup.
+    parts.push(Part::Restore(RestoreProgress { backup: 7, pieces: 300, at: Duration::from_secs(2) }));
+    parts.push(Part::Head(Head::default()));
     parts
 }
 

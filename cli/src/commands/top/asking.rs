@@ -168,7 +168,7 @@ async fn follow(connection: &Connection, path: Path, news: &mpsc::Sender<News>) 
                     let shown = match item {
                         Item::Log(line) => News::Log(path.clone(), LogLayout::default().text(&line)),
                         Item::Note(note) => News::LogRemark(path.clone(), note),
-                        Item::LogStart { .. } | Item::Event(_) | Item::Failed(_) => continue,
+                        Item::Backup(_) | Item::LogStart { .. } | Item::Event(_) | Item::Failed(_) => continue,
                     };
                     if news.send(shown).await.is_err() {
                         return;

@@ -266,7 +266,10 @@ fn spawn_guard(
     socket: OwnedFd,
     sentinel: io::PipeWriter,
 ) -> Result<tokio::process::Child, ChildrenError> {
-    tokio::process::Command::new(&options.program)
+    // An upgrade may have replaced the file since this process started, and the guard must be of the same build.
+    let is_own = crate::builds::own_path().is_ok_and(|own| own == options.program);
+    tokio::process::Command::new(if is_own { "/proc/self/exe".as_ref() } else { options.program.as_os_str() })
+        .arg0(&options.program)
         .arg("guard")
         .stdin(Stdio::from(socket))
         .stdout(sentinel)

@@ -21,6 +21,7 @@ use crate::state::deferred::{Cooldown, Departure};
 use crate::state::gates::StartGates;
 use crate::state::index::Index;
 use crate::state::mailbox::{Delivery, Mailbox};
+use crate::state::restore::UnfinishedRestore;
 use crate::state::rollouts::Rollouts;
 use crate::state::spec_history::KeptSpec;
 use crate::state::subtree::ByText;
@@ -78,6 +79,9 @@ pub struct Cluster {
     pub answered: OrdSet<(Duration, ClientId)>,
     /// When free room is offered to the waiting children again; `None` unless the queue is paused.
     pub queue_resumes: Option<Duration>,
+    /// A backup that is being restored.
+    #[serde(skip)]
+    pub restore: Option<Arc<UnfinishedRestore>>,
     /// The sessions whose runs have not all been visited yet.
     pub departures: Vec<Departure>,
     /// The large groups that may not look for room yet.

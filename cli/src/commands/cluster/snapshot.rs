@@ -1,0 +1,133 @@
+//! `pando cluster snapshot`: saves, inspects and restores backups.
+
+mod file;
+mod restore;
+mod save;
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use pando_protocol::backup::{BackupRecord, BackupSummary};
+use pando_protocol::safe_text::one_line;
+use serde::Serialize;
+
+use self::file::{BackupReader, damaged};
+use crate::connection::with;
+use crate::context::Target;
+use crate::exit::Failure;
+use crate::output::{self, Format};
+use crate::{human, timestamp};
+
+/// Saves, inspects and restores backups
+#[derive(Debug, Args)]
+pub struct SnapshotCommand {
+    #[command(subcommand)]
+    verb: SnapshotVerb,
+}
+
+#[derive(Debug, Subcommand)]
+enum SnapshotVerb {
+    /// Saves a backup of the running cluster into a file that only you can read
+    Save {
+        /// The file; an older backup of this name is replaced once the new one is complete
+        file: PathBuf,
+    },
+    /// Verifies a backup and shows what it contains; needs no cluster
+    Inspect {
+        /// The backup
+        file: PathBuf,
+        /// How data is shown
+        #[arg(long, value_enum, default_value_t)]
+        output: Format,
+    },
+    /// Restores a backup into a running cluster that is empty, and starts its trees
+    ///
+    /// Stop the cluster that the backup comes from first. Otherwise every child runs twice.
+    Restore {
+        /// The backup
+        file: PathBuf,
+    },
+}
+
+impl SnapshotCommand {
+    /// Does what was asked with a backup.
+    ///
+    /// # Errors
+    /// The file cannot be used, or the cluster refuses or cannot be reached.
+    pub async fn run(self, target: &Target) -> Result<(), Failure> {
+        match self.verb {
+            SnapshotVerb::Save { file } => {
+                with(target, async |connection| save::save(connection, &file).await).await?;
+                output::emit(&format!("saved {}: {}\n", file.display(), VerifiedBackup::read(&file)?.contents()))
+            }
+            SnapshotVerb::Inspect { file, output: Format::Table } => {
+                output::emit(&VerifiedBackup::read(&file)?.render())
+            }
+            SnapshotVerb::Inspect { file, output: Format::Json } => output::emit_json(&VerifiedBackup::read(&file)?),
+            SnapshotVerb::Restore { file } => {
+                let backup = VerifiedBackup::read(&file)?;
+                with(target, async |connection| restore::restore(connection, &file, &backup).await).await?;
+                output::emit(&format!("restored {}\n`pando tree` shows how the children start\n", backup.contents()))
+            }
+        }
+    }
+}
+
+/// A backup that has been read to its end and is intact.
+#[derive(Debug, Serialize)]
+struct VerifiedBackup {
+    #[serde(flatten)]
+    summary: BackupSummary,
+    #[serde(skip)]
+    pieces: u64,
+    #[serde(skip)]
+    fingerprint: u64,
+}
+
+impl VerifiedBackup {
+    fn read(path: &Path) -> Result<Self, Failure> {
+        let verify = || {
+            let mut reader = BackupReader::open(path)?;
+            let Some(BackupRecord::Summary(summary)) = reader.next_record()? else {
+                return Err(damaged("its summary is missing"));
+            };
+            let mut pieces = 0;
+            while let Some(record) = reader.next_record()? {
+                pieces += u64::from(matches!(record, BackupRecord::State(_)));
+            }
+            Ok(Self { summary, pieces, fingerprint: reader.fingerprint() })
+        };
+        verify().map_err(|error| unusable(path, error))
+    }
+
+    fn render(&self) -> String {
+        let BackupSummary { cluster, saved_at, build, rules, state_bytes, .. } = &self.summary;
+        format!(
+            "cluster   {}\nsaved     {} ({})\nbuild     {}, version {rules} of the rules\ncontents  {}\n\
+             state     {} MiB\nchecksum  correct\n",
+            one_line(cluster),
+            timestamp::full(*saved_at),
+            human::ago(*saved_at, human::now()),
+            one_line(build),
+            self.contents(),
+            state_bytes.div_ceil(1 << 20),
+        )
+    }
+
+    fn contents(&self) -> String {
+        let BackupSummary { trees, children, mailboxes, messages, dead_letters, files, .. } = self.summary;
+        let counts = [
+            (trees, "tree", "trees"),
+            (children, "child", "children"),
+            (mailboxes, "mailbox", "mailboxes"),
+            (messages, "message", "messages"),
+            (dead_letters, "dead letter", "dead letters"),
+            (files, "file", "files"),
+        ];
+        counts.map(|(count, one, many)| format!("{count} {}", if count == 1 { one } else { many })).join(", ")
+    }
+}
+
+fn unusable(path: &Path, error: anyhow::Error) -> Failure {
+    Failure::usage(error).context(format!("cannot use {}", path.display()))
+}

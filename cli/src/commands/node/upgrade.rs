@@ -1,0 +1,177 @@
+//! `pando node upgrade`: the steps of `docs/upgrading.md` for one node.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use clap::Args;
+use pando_protocol::added;
+use pando_protocol::ids::{NodeName, Path, SessionId};
+use pando_protocol::message::Freshness::Linearizable;
+use pando_protocol::rejection::Rejection;
+use pando_protocol::session::Build;
+use pando_protocol::view::{ClusterRow, MemberRole, MemberRow, NodeState};
+use tokio::time::Instant;
+
+use crate::connection::{Connection, Read, unconfirmed, with};
+use crate::context::Target;
+use crate::exit::Failure;
+use crate::output::emit;
+use crate::waiting::{WaitLimit, WaitProgress};
+use crate::{human, waiting};
+
+/// Restarts a node with the program that is installed on its machine, and waits until the cluster has recovered
+///
+/// Install the new package or replace pando-node first. The command checks the new program, moves leadership away and
+/// restarts the node. It returns when the node has caught up and all trees that were whole are whole again. If the node
+/// already runs the installed program, nothing happens.
+#[derive(Debug, Args)]
+pub struct UpgradeCommand {
+    /// The node
+    node: NodeName,
+    /// How long to wait for the node and the trees
+    #[arg(long, alias = "deadline", value_name = "DURATION", default_value = "5m", value_parser = human::parse_duration)]
+    timeout: Duration,
+    /// Restart a voter even if the other voters are no majority without it
+    #[arg(long)]
+    force: bool,
+}
+
+impl UpgradeCommand {
+    /// Upgrades the node.
+    ///
+    /// # Errors
+    /// A restart is not safe, the installed program does not work, or the cluster does not recover in time.
+    pub async fn run(self, target: &Target) -> Result<(), Failure> {
+        with(target, async |connection| self.upgrade(connection).await).await
+    }
+
+    async fn upgrade(&self, connection: &Connection) -> Result<(), Failure> {
+        let (node, started) = (&self.node, Instant::now());
+        let session = session_of(connection, node).await?.ok_or_else(|| {
+            Failure::refused(anyhow!("node {node} is not up: start it, and it runs the program that is installed"))
+        })?;
+        let cluster = confirmed(connection.cluster(Linearizable).await?)?;
+        let installed = installed_build(connection, &cluster, node).await?;
+        if let Some(build) = installed.as_ref().filter(|build| runs(&cluster, node, build)) {
+            return emit(&format!("{node} already runs {}, the build that is installed on its machine\n", build.name));
+        }
+        if !self.force {
+            ensure_majority_without(node, &confirmed(connection.members(Linearizable).await?)?)?;
+        }
+        let trees = whole_trees(connection).await?;
+        if cluster.leader.as_ref() == Some(node) && cluster.voters.len() > 1 {
+            emit(&format!("{} leads now\n", connection.transfer(None).await?))?;
+        }
+        restart(connection, node, installed.as_ref()).await?;
+
+        let mut goal = None;
+        let look = async || look_at_return(connection, node, session, installed.as_ref(), &mut goal).await;
+        waiting::until(&format!("{node} to return"), started, self.timeout, look).await?;
+        emit(&format!("{node} is up and has caught up\n"))?;
+        let limit = WaitLimit(Some(self.timeout));
+        for tree in &trees {
+            emit(&waiting::whole(tree, &waiting::until_whole(connection, tree, started, limit).await?))?;
+        }
+        Ok(())
+    }
+}
+
+/// The build on the node's disk; `None` if the node, or the voter that answers, is too old to tell.
+async fn installed_build(
+    connection: &Connection,
+    cluster: &ClusterRow,
+    node: &NodeName,
+) -> Result<Option<Build>, Failure> {
+    if cluster.builds.is_empty() || build_of(cluster, node).is_some_and(|build| build.rules < added::UPGRADE.since) {
+        return Ok(None);
+    }
+    match connection.upgrade(node.clone(), false).await {
+        Err(failure) if matches!(failure.rejection(), Some(Rejection::BadRequest(_))) => Ok(None),
+        installed => installed.map(Some),
+    }
+}
+
+/// A single voter can only be upgraded with a pause, so it is never refused.
+fn ensure_majority_without(node: &NodeName, members: &[MemberRow]) -> Result<(), Failure> {
+    let voters: Vec<_> = members.iter().filter(|member| member.role == MemberRole::Voter).collect();
+    let left = voters.iter().filter(|voter| voter.name != *node && voter.answers != Some(false)).count();
+    if voters.len() == 1 || left > voters.len() / 2 {
+        return Ok(());
+    }
+    Err(Failure::refused(anyhow!(
+        "{node} was not restarted: only {left} of {} voters would be left, and all children stop without a majority; \
+         start the missing voters (see `pando cluster members`), or accept the outage with --force",
+        voters.len()
+    )))
+}
+
+/// A tree that is broken before the upgrade must not hold it up.
+async fn whole_trees(connection: &Connection) -> Result<Vec<Path>, Failure> {
+    let mut whole = Vec::new();
+    for root in confirmed(connection.roots(Linearizable).await?)? {
+        match confirmed(connection.settled(root.path.clone()).await?)? {
+            settled if !settled.whole => {
+                emit(&format!("{} is not whole, so the upgrade will not wait for it\n", root.path))?
+            }
+            settled if settled.configured > 0 => whole.push(root.path),
+            _ => {}
+        }
+    }
+    Ok(whole)
+}
+
+async fn restart(connection: &Connection, node: &NodeName, installed: Option<&Build>) -> Result<(), Failure> {
+    let Some(build) = installed else {
+        return emit(&format!(
+            "{node} cannot be restarted from here, because an old build is running: restart it on its machine now, for \
+             example with `systemctl restart pando-node`\n"
+        ));
+    };
+    match connection.upgrade(node.clone(), true).await {
+        // The node may shut down before its answer is out. Its return then shows that it got the request.
+        Err(failure) if failure.rejection() != Some(&Rejection::Unknown) => Err(failure),
+        _ => emit(&format!("{node} stops its children and restarts with {}\n", build.name)),
+    }
+}
+
+/// Under load a voter is rarely at lag 0. It only has to reach `goal`, the end of the log when it came back.
+async fn look_at_return(
+    connection: &Connection,
+    node: &NodeName,
+    before: SessionId,
+    installed: Option<&Build>,
+    goal: &mut Option<u64>,
+) -> Result<WaitProgress<()>, Failure> {
+    match session_of(connection, node).await? {
+        None => return Ok(WaitProgress::NotYet("it is stopping or down".into())),
+        Some(session) if session == before => return Ok(WaitProgress::NotYet("it has not stopped yet".into())),
+        Some(_) => {}
+    }
+    let cluster = confirmed(connection.cluster(Linearizable).await?)?;
+    if let Some(build) = installed.filter(|build| !runs(&cluster, node, build)) {
+        return Ok(WaitProgress::NotYet(format!("it is up, but not with {}", build.name)));
+    }
+    let allowed = cluster.applied.saturating_sub(*goal.get_or_insert(cluster.applied));
+    if cluster.voters.iter().any(|voter| voter.name == *node && voter.lag.is_none_or(|lag| lag > allowed)) {
+        return Ok(WaitProgress::NotYet("it is catching up with the leader".into()));
+    }
+    Ok(WaitProgress::There(()))
+}
+
+async fn session_of(connection: &Connection, node: &NodeName) -> Result<Option<SessionId>, Failure> {
+    let rows = confirmed(connection.nodes(Linearizable).await?)?;
+    let row = rows.iter().find(|row| row.name == *node).ok_or_else(|| Rejection::NoSuchNode(node.clone()))?;
+    Ok(row.session.filter(|_| row.state != NodeState::Leaving))
+}
+
+fn runs(cluster: &ClusterRow, node: &NodeName, build: &Build) -> bool {
+    build_of(cluster, node).is_some_and(|running| running.name == build.name)
+}
+
+fn build_of<'a>(cluster: &'a ClusterRow, node: &NodeName) -> Option<&'a Build> {
+    cluster.builds.iter().find(|row| row.node == *node)?.build.as_ref()
+}
+
+fn confirmed<T>(read: Read<T>) -> Result<T, Failure> {
+    if read.view.confirmed { Ok(read.value) } else { Err(Failure::unreached(anyhow!(unconfirmed(&read.view)))) }
+}

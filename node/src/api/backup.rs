@@ -1,0 +1,100 @@
+//! Streams a backup from this voter's state, after it has caught up with the leader.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use pando_protocol::backup::{BackupRecord, BackupSummary};
+use pando_protocol::files::Checksum;
+use pando_protocol::message::{Freshness, Item};
+use pando_protocol::rejection::Rejection;
+use pando_supervision::cluster::Body;
+use pando_supervision::{Cluster, backup};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{Instant, timeout};
+
+use super::items::{ItemSink, StreamStop};
+use super::read::as_of_now;
+use super::write::no_leader;
+use super::{NodeApi, reports};
+use crate::builds;
+use crate::memory::capacity::weight;
+use crate::read_queue::Busy;
+use crate::threads::Pool;
+
+/// A backup keeps an old state in memory. So a process sends only one at a time, and gives up on a client that stalls.
+static TURN: Semaphore = Semaphore::const_new(1);
+const RECORD_LIMIT: Duration = Duration::from_secs(60);
+/// Ending a run copies its member. That takes as much memory as so many rows of a report.
+const ROWS_A_MEMBER: u64 = 8;
+
+impl NodeApi {
+    pub(super) async fn stream_backup(&self, sink: &ItemSink) -> Result<(), StreamStop> {
+        let _turn = TURN.try_acquire().map_err(|_| self.busy(Busy("it is sending another backup".into())))?;
+        let state = self.confirmed_state().await?;
+        let (sender, mut records) = mpsc::channel(1);
+        let (own, name, memory) = (self.own.clone(), self.cluster.clone(), self.memory.clone());
+        let encoding = Pool::Read.blocking(move || {
+            reports::ensure_memory(&state, ROWS_A_MEMBER, &memory)
+                .map_err(|Busy(why)| Rejection::Busy { node: own, why })?;
+            encode(state, name, &sender).map_err(StreamStop::Refused)
+        });
+        let sending = async {
+            while let Some(record) = records.recv().await {
+                send(record, sink).await?;
+            }
+            Ok(())
+        };
+        let (files, ()) = tokio::try_join!(encoding, sending)?;
+        for file in files {
+            let content = self.files.fetch(file).await.map_err(|why| Rejection::WrongNodeState {
+                node: self.own.clone(),
+                why: format!("cannot get a file that belongs in the backup: {why}"),
+            })?;
+            send(BackupRecord::File(content), sink).await?;
+        }
+        send(BackupRecord::End, sink).await
+    }
+
+    /// A state with every change that was confirmed before this call.
+    async fn confirmed_state(&self) -> Result<Cluster, Rejection> {
+        let asked = Instant::now();
+        match &self.control {
+            Some(control) if self.catch_up(control, Freshness::Linearizable).await?.confirmed => Ok(as_of_now(control)),
+            _ => Err(no_leader(asked.elapsed(), "no leader confirms that this state is current")),
+        }
+    }
+}
+
+async fn send(record: BackupRecord, sink: &ItemSink) -> Result<(), StreamStop> {
+    timeout(RECORD_LIMIT, sink.send(vec![Item::Backup(record)])).await.unwrap_or(Err(StreamStop::Broken))
+}
+
+/// Passes the summary and the state on, until they end or the receiver is gone. Returns the files that they need.
+fn encode(state: Cluster, name: String, records: &mpsc::Sender<BackupRecord>) -> Result<BTreeSet<Checksum>, Rejection> {
+    let saved_at =
+        u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(0);
+    let state = backup::portable(state, saved_at);
+    let files = state.sent_files();
+    _ = records.blocking_send(BackupRecord::Summary(summary(&state, name, saved_at, files.len() as u64)));
+    for piece in backup::pieces(&state).take_while(|_| !records.is_closed()) {
+        let piece = piece.map_err(|error| Rejection::Internal(error.to_string()))?;
+        _ = records.blocking_send(BackupRecord::State(piece));
+    }
+    Ok(files)
+}
+
+fn summary(state: &Cluster, cluster: String, saved_at: u64, files: u64) -> BackupSummary {
+    BackupSummary {
+        cluster,
+        saved_at,
+        build: builds::own().name.clone(),
+        rules: state.head.rules,
+        trees: state.trees.len() as u64,
+        children: state.members.values().filter(|member| matches!(member.body, Body::Process(_))).count() as u64,
+        mailboxes: state.mail.len() as u64,
+        messages: state.mail.values().map(|mailbox| mailbox.messages.len() as u64).sum(),
+        dead_letters: state.mail.values().map(|mailbox| mailbox.dead.len() as u64).sum(),
+        files,
+        state_bytes: weight(state),
+    }
+}

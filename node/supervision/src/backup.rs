@@ -1,0 +1,54 @@
+//! Backups: a state without its nodes, cut into pieces that fit into log entries. See `docs/design.md#backups`.
+//!
+//! ```text
+//!   state ──► portable ──► pieces ──► file ──► log of another cluster ──► UnfinishedRestore ──► state
+//! ```
+
+pub(crate) mod restore;
+
+use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
+use pando_protocol::mail::Payload;
+
+use crate::parts::{Part, parts};
+use crate::state::cluster::Cluster;
+use crate::state::transition::Transition;
+
+/// A piece is larger than this only if it is a single part. It holds at most about as many messages as one request.
+const PIECE_BYTES: usize = 256 << 10;
+
+/// The state as if all nodes had shut down at the time `wall` and had been removed. This visits every run.
+pub fn portable(mut cluster: Cluster, wall: u64) -> Cluster {
+    let mut change = Transition::new(&mut cluster, wall);
+    change.dismiss_all_nodes();
+    change.settle();
+    (cluster.events, cluster.clients, cluster.client_ages, cluster.answered, cluster.restore) = Default::default();
+    (cluster.head.reply_bytes, cluster.head.standing) = Default::default();
+    cluster
+}
+
+/// Encodes a [`portable`] state piece by piece. Each piece is a sequence of frames with one [`Part`] each.
+pub fn pieces(cluster: &Cluster) -> impl Iterator<Item = Result<Payload, CodecError>> + use<> {
+    let mut frames = parts(cluster).map(|part| codec::frame(&part)).peekable();
+    std::iter::from_fn(move || {
+        Some(frames.next()?.map(|mut piece| {
+            while let Some(Ok(frame)) =
+                frames.next_if(|next| next.as_ref().is_ok_and(|frame| piece.len() + frame.len() <= PIECE_BYTES))
+            {
+                piece.extend(frame);
+            }
+            piece.into()
+        }))
+    })
+}
+
+/// The parts in a piece; `None` if it is damaged.
+fn parts_of(piece: &Payload) -> Option<Vec<Part>> {
+    let (mut rest, mut parts) = (piece.bytes(), Vec::new());
+    while !rest.is_empty() {
+        let (length, after) = rest.split_first_chunk()?;
+        let (body, after) = after.split_at_checked(codec::frame_length(*length).ok()?)?;
+        parts.push(codec::decode::<Part, FRAME_LIMIT>(body).ok()?);
+        rest = after;
+    }
+    Some(parts)
+}

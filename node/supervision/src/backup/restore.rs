@@ -1,0 +1,160 @@
+//! Restores a backup: its pieces are collected beside the state, and the last step swaps them in.
+
+use std::collections::BTreeSet;
+use std::mem::take;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::backup::{RestoreAction, RestoreStep};
+use pando_protocol::mail::Payload;
+use pando_protocol::message::Difference;
+use pando_protocol::rejection::Rejection;
+
+use super::parts_of;
+use crate::command::EventKind;
+use crate::parts::{begun_with, completed, with_parts};
+use crate::state::cluster::Cluster;
+use crate::state::restore::{RestoreProgress, UnfinishedRestore};
+use crate::state::text::quantity;
+use crate::state::transition::Transition;
+
+/// An unfinished restore gives its memory back after this time without a step.
+const ABANDONED_AFTER: Duration = Duration::from_secs(600);
+/// The old cluster may have kept running after the backup. A restore skips the numbers that it can have used: so many
+/// for each second. Both are far above the rates that a cluster sustains, and keep the numbers exact in JSON.
+const INCARNATIONS_A_SECOND: u64 = 1_000;
+const MESSAGES_A_SECOND: u64 = 1_000_000;
+/// These eleven days are added to the age of a backup, because clocks may be wrong.
+const SPARE_SECONDS: u64 = 1_000_000;
+
+impl Transition<'_> {
+    /// Takes one step of a restore. A step that is refused changes nothing.
+    pub fn restore(&mut self, step: &RestoreStep) -> Result<Vec<Difference>, Rejection> {
+        ensure_empty(self.cluster)?;
+        let (pieces, staged) = match &step.action {
+            RestoreAction::Begin(summary) => {
+                ensure_rules(self.cluster, summary.rules)?;
+                (0, Cluster::default())
+            }
+            RestoreAction::Add { after, piece } => {
+                let staged = staged(self.cluster, step.backup, *after)?;
+                (after + 1, with_piece(staged, *after == 0, piece).ok_or_else(damaged)?)
+            }
+            RestoreAction::Finish { pieces, age_seconds } => {
+                let saved = completed(staged(self.cluster, step.backup, *pieces)?).map_err(|_| damaged())?;
+                ensure_rules(self.cluster, saved.head.rules)?;
+                self.swap_in(saved, u64::from(*age_seconds) + SPARE_SECONDS);
+                return Ok(Vec::new());
+            }
+        };
+        let progress = RestoreProgress { backup: step.backup, pieces, at: self.now() };
+        self.cluster.restore = Some(Arc::new(UnfinishedRestore { progress, staged }));
+        Ok(Vec::new())
+    }
+
+    fn swap_in(&mut self, mut saved: Cluster, skipped_seconds: u64) {
+        Transition::new(&mut saved, self.wall).raise_rules(self.cluster.head.rules);
+        skip_numbers(&mut saved, self.cluster, skipped_seconds);
+        advance_time(self.cluster, saved.head.now);
+        *self.cluster = merged(saved, take(self.cluster));
+        self.counted.clear();
+        self.room_changed = true;
+        let text =
+            format!("a backup with {} was restored", quantity(self.cluster, self.cluster.trees.len(), "[tree|trees]"));
+        self.event(EventKind::BackupRestored, None, None, text);
+    }
+}
+
+/// Drops a restore that cannot finish any more, or whose client has gone away.
+pub(crate) fn drop_abandoned_restore(cluster: &mut Cluster) {
+    if let Some(restore) = &cluster.restore
+        && (cluster.head.now >= restore.progress.at + ABANDONED_AFTER || ensure_empty(cluster).is_err())
+    {
+        cluster.restore = None;
+    }
+}
+
+fn ensure_empty(cluster: &Cluster) -> Result<(), Rejection> {
+    let (content, remedy) = match (cluster.members.get_min(), cluster.mail.get_min()) {
+        (Some((root, _)), _) => (format!("the tree {root}"), "delete all trees"),
+        (None, Some((mailbox, _))) => (format!("the dead letters of {mailbox}"), "purge them"),
+        (None, None) => return Ok(()),
+    };
+    Err(Rejection::NotRestored(format!(
+        "the cluster must be empty, but it has {content}; restore into a new cluster, or {remedy} first"
+    )))
+}
+
+fn ensure_rules(cluster: &Cluster, needed: u32) -> Result<(), Rejection> {
+    if cluster.follows(needed) {
+        return Ok(());
+    }
+    Err(Rejection::NotRestored(format!(
+        "it needs version {needed} of the rules, but the cluster uses version {}; upgrade all voters first",
+        cluster.head.rules
+    )))
+}
+
+/// The parts that have arrived, if they are exactly the first `pieces` of this backup.
+fn staged(cluster: &Cluster, backup: u64, pieces: u64) -> Result<Cluster, Rejection> {
+    match cluster.restore.as_deref() {
+        Some(UnfinishedRestore { progress, staged }) if (progress.backup, progress.pieces) == (backup, pieces) => {
+            Ok(staged.clone())
+        }
+        Some(_) => Err(Rejection::NotRestored("another restore has begun meanwhile; run only one at a time".into())),
+        None => Err(Rejection::NotRestored("the restore was interrupted for too long; run it again".into())),
+    }
+}
+
+fn with_piece(staged: Cluster, is_first: bool, piece: &Payload) -> Option<Cluster> {
+    let parts = parts_of(piece)?.into_iter();
+    let staged = if is_first { begun_with(parts) } else { with_parts(staged, parts) };
+    staged.ok().filter(|staged| staged.nodes.is_empty())
+}
+
+/// The text has no details, because they could differ between builds and the state stores the reply.
+fn damaged() -> Rejection {
+    Rejection::NotRestored("its content is damaged; use another backup".into())
+}
+
+fn skip_numbers(saved: &mut Cluster, own: &Cluster, seconds: u64) {
+    let head = &mut saved.head;
+    head.next_incarnation = own.head.next_incarnation.max(head.next_incarnation + seconds * INCARNATIONS_A_SECOND);
+    head.message_numbers = own.head.message_numbers.max(head.message_numbers + seconds * MESSAGES_A_SECOND);
+    for (path, mut mailbox) in take(&mut saved.mail) {
+        Arc::make_mut(&mut mailbox).named = head.message_numbers;
+        saved.mail.insert(path, mailbox);
+    }
+}
+
+/// Budgets and delays in a backup use the time of its cluster, so this cluster's time must not be behind that.
+/// Its sessions and clients keep their age.
+fn advance_time(own: &mut Cluster, to: Duration) {
+    let Some(behind) = to.checked_sub(own.head.now) else { return };
+    let jump = Duration::from_secs(behind.as_secs() + 1); // The times of clients are whole seconds.
+    own.head.now += jump;
+    for (name, mut node) in take(&mut own.nodes) {
+        Arc::make_mut(&mut node).sessions.values_mut().for_each(|session| session.since += jump);
+        own.nodes.insert(name, node);
+    }
+    for (id, mut client) in take(&mut own.clients) {
+        Arc::make_mut(&mut client).heard += jump;
+        own.clients.insert(id, client);
+    }
+    for ages in [&mut own.client_ages, &mut own.answered] {
+        *ages = ages.iter().map(|(heard, id)| (*heard + jump, *id)).collect();
+    }
+}
+
+/// This names what the cluster keeps. Everything else comes from the backup, so new kinds of state are restored too.
+fn merged(mut saved: Cluster, own: Cluster) -> Cluster {
+    let Cluster { head, nodes, events, clients, client_ages, answered, tokens, .. } = own;
+    let names: BTreeSet<_> = saved.tokens.values().map(|token| token.name.clone()).collect();
+    saved.tokens.extend(tokens.into_iter().filter(|(_, token)| !names.contains(&token.name)));
+    saved.head.now = head.now;
+    saved.head.next_session = head.next_session;
+    saved.head.next_event = head.next_event;
+    saved.head.reply_bytes = head.reply_bytes;
+    saved.head.standing = head.standing;
+    Cluster { nodes, events, clients, client_ages, answered, ..saved }
+}

@@ -1,0 +1,29 @@
+//! Takes all nodes out of a copy of the state, for a backup. No log entry does this, so it is not split into steps.
+
+use crate::state::transition::Transition;
+
+impl Transition<'_> {
+    /// Ends all sessions like a shutdown of the whole cluster, which charges no budget and accuses no message.
+    pub fn dismiss_all_nodes(&mut self) {
+        let nodes = self.cluster.nodes.clone();
+        let sessions: Vec<_> =
+            nodes.iter().flat_map(|(name, node)| node.sessions.keys().map(move |id| (name, *id))).collect();
+        // All sessions close first, so that no child moves to another node.
+        for (name, id) in &sessions {
+            self.close_session(name, *id);
+        }
+        self.finish_departures();
+        for (name, id) in sessions {
+            self.had_left(name, id);
+            self.finish_departures();
+        }
+        self.counted.clear();
+        self.cluster.nodes.clear();
+    }
+
+    fn finish_departures(&mut self) {
+        while let Some(departure) = self.cluster.departures.first() {
+            self.continue_departure(departure.clone());
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! `pando node upgrade` with real nodes.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Stdio;
+
+use pando_tests::cluster::{Cluster, Options, SOON, sleepers};
+use pando_tests::programs;
+use pando_tests::wait::wait_until;
+
+use super::pando;
+
+const OLDER: &str = env!("CARGO_BIN_EXE_older-node");
+/// Another build of the current version.
+const OTHER: &str = env!("CARGO_BIN_EXE_traced-node");
+
+#[tokio::test]
+async fn a_node_switches_to_its_installed_program_only_if_that_is_safe() {
+    let folder = tempfile::tempdir().unwrap();
+    let (link, new) = (folder.path().join("pando-node"), programs::folder().join("pando-node").canonicalize().unwrap());
+    let install = |program: &Path| {
+        _ = fs::remove_file(&link);
+        symlink(program, &link).unwrap();
+    };
+    install(OTHER.as_ref());
+    let mut cluster = Cluster::with(Options { program: Some(link.clone()), agents: 1, ..Options::default() }).await;
+    cluster.bring_up(&sleepers("name = 't'", &["a", "b", "c", "d"])).await;
+
+    assert!(pando(&cluster, "node upgrade n2").with_code(0).stdout.contains("already runs"));
+    assert!(pando(&cluster, "node upgrade n9").with_code(4).stderr.contains("there is no node n9"));
+    for (program, why) in [(OLDER, "is older"), ("/bin/false", "damaged"), ("missing", "cannot be started")] {
+        install(program.as_ref());
+        let ran = pando(&cluster, "node upgrade n2").with_code(4);
+        assert!(ran.stderr.contains("n2 keeps running") && ran.stderr.contains(why), "{ran:#?}");
+    }
+
+    install(&new);
+    let leader = cluster.leader().await;
+    for node in [&leader, "n4"] {
+        let said = cluster.done(&["node", "upgrade", node]);
+        assert!(said.contains("/t is whole: 4 of 4 ready"), "{said}");
+        assert_eq!(fs::read_link(format!("/proc/{}/exe", cluster.node(node).pid())).unwrap(), new);
+    }
+    assert!(cluster.tree().await.iter().all(|row| row.restarts == 0));
+
+    cluster.node(&leader).kill();
+    let members = async || pando(&cluster, "cluster members --output json").stdout;
+    wait_until("the voter to be missed", SOON, members, |json| json.contains(r#""answers": false"#)).await;
+    let ran = pando(&cluster, &format!("node upgrade {}", cluster.others(&leader)[0])).with_code(4);
+    assert!(ran.stderr.contains("only 1 of 3 voters would be left"), "{ran:#?}");
+}
+
+#[tokio::test]
+async fn the_operator_is_asked_to_restart_a_node_that_is_too_old_to_restart_itself() {
+    let mut cluster = Cluster::with(Options { program: Some(OLDER.into()), voters: 1, ..Options::default() }).await;
+    let mut upgrade = cluster.cli_command(&["node", "upgrade", "n1"]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(upgrade.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.next().unwrap().contains("systemctl restart pando-node"));
+    cluster.stop();
+    cluster.node("n1").set_program(programs::folder().join("pando-node"));
+    cluster.node("n1").start();
+    assert_eq!(lines.next().unwrap(), "n1 is up and has caught up");
+    assert!(upgrade.wait().unwrap().success());
+}

@@ -1,0 +1,151 @@
+//! A state leaves its nodes behind, and continues in another cluster.
+
+use std::time::Duration;
+
+use pando_protocol::backup::{BackupSummary, RestoreAction, RestoreStep};
+use pando_protocol::mail::NewMessage;
+use pando_protocol::message::Change;
+use pando_protocol::rejection::Rejection;
+use pando_supervision::parts::{from_parts, parts};
+use pando_supervision::{Cluster, Command, RULES, Stamp, apply, backup, next_deadline};
+use pando_tests::invariants;
+use pando_tests::mail::sim::at;
+use pando_tests::mail::story::Story;
+use pando_tests::rules::generator;
+use pando_tests::rules::specs::{budget, path, permanent, tree};
+use pando_tests::rules::world::World;
+
+fn empty() -> World {
+    let mut world = World::unraised();
+    world.command(Command::RaiseRules(RULES));
+    world.join("n1", 100, &[]);
+    world.join("new", 100, &[]);
+    world
+}
+
+fn steps(state: &Cluster) -> Vec<RestoreAction> {
+    let saved = backup::portable(state.clone(), 0);
+    let mut steps = vec![RestoreAction::Begin(BackupSummary { rules: saved.head.rules, ..BackupSummary::default() })];
+    steps.extend(
+        (0..).zip(backup::pieces(&saved)).map(|(after, piece)| RestoreAction::Add { after, piece: piece.unwrap() }),
+    );
+    steps.push(RestoreAction::Finish { pieces: steps.len() as u64 - 1, age_seconds: 60 });
+    steps
+}
+
+/// Applies a command without the checks of single steps, which do not expect members that arrive with a past.
+fn force(world: &mut World, command: Command) -> Result<(), Rejection> {
+    let (stamp, cluster) = (Stamp { at: world.sim.now, wall: 0 }, &mut world.sim.cluster);
+    world.sim.log.push((stamp, command.clone()));
+    let outcome = apply(cluster, stamp, command).outcome;
+    world.sim.now = cluster.head.now;
+    assert_eq!(invariants::check(cluster), Ok(()));
+    assert!(from_parts(parts(cluster)).unwrap() == *cluster, "a snapshot holds the unfinished restore");
+    outcome.map(drop)
+}
+
+fn change(world: &mut World, change: Change) -> Result<(), Rejection> {
+    let write = world.sim.write(1_000, change);
+    force(world, Command::Write(write))
+}
+
+fn take(world: &mut World, backup: u64, action: &RestoreAction) -> Result<(), String> {
+    change(world, Change::Restore(Box::new(RestoreStep { backup, action: action.clone() })))
+        .map_err(|why| why.to_string())
+}
+
+fn restored(state: &Cluster) -> World {
+    let mut world = empty();
+    for step in steps(state) {
+        assert!(world.sim.cluster.members.is_empty(), "only the last step has an effect");
+        take(&mut world, 7, &step).unwrap();
+    }
+    world
+}
+
+/// A cluster that is a day old, with a stopped child and a budget that is partly spent.
+fn used() -> World {
+    let mut world = World::new(&["n1", "n2"]);
+    world.advance(Duration::from_secs(86_400));
+    world.apply(&tree("t", |root| root.intensity = budget(5, 60), vec![permanent("a"), permanent("b")]));
+    world.crash_times("/t/a", 2);
+    world.advance_to_run("/t/a");
+    world.stop("/t/b");
+    world
+}
+
+pub fn story() -> Vec<(Stamp, Command)> {
+    restored(&used().sim.cluster).sim.log
+}
+
+#[test]
+fn budgets_history_and_stops_are_kept_and_incarnations_continue_far_above() {
+    let old = used();
+    let new = restored(&old.sim.cluster);
+    let window = |world: &World| world.sim.cluster.supervisor(&path("/t")).unwrap().window.clone();
+    assert_eq!(window(&new), window(&old));
+    assert!(new.sim.now - old.sim.now <= Duration::from_secs(1));
+    assert!(new.member("/t/a").history.starts_with(&old.member("/t/a").history));
+    assert!(new.run("/t/a").unwrap().incarnation.0 > old.sim.cluster.head.next_incarnation + 1_000_000_000);
+    assert!(new.member("/t/b").is_held() && new.run("/t/b").is_none());
+    assert!(new.sim.cluster.nodes.keys().eq(empty().sim.cluster.nodes.keys()));
+}
+
+#[test]
+fn messages_in_flight_wait_again_without_blame_and_their_numbers_are_not_reused() {
+    let mut old = Story::new(&["n1", "n2"], 2, |_| {});
+    let send =
+        |count| Change::Send { to: at(), messages: vec![NewMessage::of(vec![7_u8; 100_000]); count], asks: None };
+    old.change(send(9)).unwrap();
+    assert!(old.mailbox().in_flight() > 0 && steps(&old.sim.cluster).len() > 5);
+    let mut new = restored(&old.sim.cluster);
+    change(&mut new, send(1)).unwrap();
+    let mailbox = new.sim.cluster.mailbox(&at()).unwrap();
+    assert_eq!((mailbox.waiting(), mailbox.ledger.charged, mailbox.ledger.node_losses), (10, 0, 0));
+    assert!(mailbox.named > 1_000_000_000_000);
+}
+
+#[test]
+fn the_states_of_generated_sequences_can_be_restored() {
+    let count = if pando_tests::rules::is_long_run() { 300 } else { 12 };
+    for seed in 1..=count {
+        let log = generator::run_upgraded(seed, 150, if seed % 4 == 0 { usize::MAX } else { 0 }).unwrap().log;
+        let mut state = Cluster::default();
+        for (index, (stamp, command)) in log.into_iter().enumerate().take(150) {
+            apply(&mut state, stamp, command);
+            if index % 5 == 4 {
+                println!("seed {seed}, command {index}");
+                let mut world = restored(&state);
+                world.sim.now = world.sim.now.max(next_deadline(&world.sim.cluster).unwrap_or_default());
+                force(&mut world, Command::Tick).unwrap();
+            }
+        }
+    }
+}
+
+#[test]
+fn newer_damaged_and_mixed_up_steps_are_refused_and_change_nothing() {
+    let (mut world, steps) = (empty(), steps(&used().sim.cluster));
+    take(&mut world, 7, &steps[0]).unwrap();
+    for (backup, step, why) in [
+        (7, RestoreAction::Begin(BackupSummary { rules: RULES + 1, ..BackupSummary::default() }), "upgrade all voters"),
+        (7, RestoreAction::Add { after: 0, piece: "rubbish".into() }, "damaged"),
+        (8, steps[1].clone(), "another restore"),
+        (7, steps[2].clone(), "another restore"),
+    ] {
+        assert!(take(&mut world, backup, &step).unwrap_err().contains(why), "{why}");
+    }
+    steps[1..].iter().for_each(|step| take(&mut world, 7, step).unwrap());
+    assert!(world.run("/t/a").is_some());
+}
+
+#[test]
+fn a_new_tree_or_ten_idle_minutes_end_an_unfinished_restore() {
+    let (mut world, steps) = (empty(), steps(&used().sim.cluster));
+    steps[..2].iter().for_each(|step| take(&mut world, 7, step).unwrap());
+    let mut idle = world.clone();
+    idle.advance(Duration::from_secs(600));
+    world.apply(&tree("other", |_| {}, vec![permanent("a")]));
+    assert!(take(&mut world, 7, &steps[2]).unwrap_err().contains("it has the tree /other"));
+    assert_eq!((world.sim.cluster.restore, idle.sim.cluster.restore), (None, None));
+}
