@@ -3,7 +3,9 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
+use std::time::Duration;
 
+use pando_protocol::backup::{BackupSummary, RestoreAction, RestoreStep};
 use pando_protocol::client::identity::Role;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::Change;
@@ -73,7 +75,8 @@ async fn all_kinds_of_content_are_restored_although_the_leader_dies_halfway() {
     Ran::of(&restore.wait_with_output().unwrap()).with_code(0);
 
     new.caught_up().await;
-    new.done(&["cluster", "transfer", &leader]);
+    let transfer = async || pando(&new, &format!("cluster transfer {leader}"));
+    wait_until("the restarted voter to lead", SOON, transfer, |ran| ran.code == Some(0)).await;
     new.runs_anew("/t/stay", &before).await;
     let once = new.row("/t/once").await;
     assert_eq!((once.restarts, once.node), (1, None));
@@ -118,4 +121,23 @@ async fn bad_backups_and_wrong_targets_are_refused_before_anything_changes() {
     assert_eq!(cluster.tree().await, []);
     pando(&cluster, "cluster snapshot restore good").with_code(0);
     cluster.whole("/t").await;
+}
+
+#[tokio::test]
+async fn cluster_time_keeps_running_after_a_restore_has_moved_it_ahead() {
+    let (cluster, mut saved) = (one_node().await, pando_supervision::Cluster::default());
+    saved.head.now = Duration::from_secs(86_400);
+    let piece = pando_supervision::backup::pieces(&saved).next().unwrap().unwrap();
+    wait_until("the rules", SOON, async || cluster.status().await, |row| row.rules > Some(1)).await;
+    for action in [
+        RestoreAction::Begin(BackupSummary::default()),
+        RestoreAction::Add { after: 0, piece },
+        RestoreAction::Finish { pieces: 1, age_seconds: 0 },
+    ] {
+        cluster.change(Change::Restore(Box::new(RestoreStep { backup: 1, action }))).await.unwrap();
+    }
+    let latest = async || cluster.events().await.pop().unwrap().cluster_time_ms;
+    let restored = latest().await;
+    cluster.bring_up(TREE).await;
+    assert!(restored >= 86_400_000 && latest().await > restored);
 }

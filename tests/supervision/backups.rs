@@ -11,9 +11,9 @@ use pando_supervision::{Cluster, Command, RULES, Stamp, apply, backup, next_dead
 use pando_tests::invariants;
 use pando_tests::mail::sim::at;
 use pando_tests::mail::story::Story;
-use pando_tests::rules::generator;
 use pando_tests::rules::specs::{budget, path, permanent, tree};
 use pando_tests::rules::world::World;
+use pando_tests::rules::{generator, policies};
 
 fn empty() -> World {
     let mut world = World::unraised();
@@ -37,8 +37,13 @@ fn steps(state: &Cluster) -> Vec<RestoreAction> {
 fn force(world: &mut World, command: Command) -> Result<(), Rejection> {
     let (stamp, cluster) = (Stamp { at: world.sim.now, wall: 0 }, &mut world.sim.cluster);
     world.sim.log.push((stamp, command.clone()));
+    let is_tick = command == Command::Tick;
     let outcome = apply(cluster, stamp, command).outcome;
     world.sim.now = cluster.head.now;
+    // The jump of the time can make timers of the backup due. A leader then ticks at once.
+    if !is_tick && next_deadline(cluster).is_some_and(|due| due <= cluster.head.now) {
+        return force(world, Command::Tick).and(outcome.map(drop));
+    }
     assert_eq!(invariants::check(cluster), Ok(()));
     assert!(from_parts(parts(cluster)).unwrap() == *cluster, "a snapshot holds the unfinished restore");
     outcome.map(drop)
@@ -109,7 +114,12 @@ fn messages_in_flight_wait_again_without_blame_and_their_numbers_are_not_reused(
 fn the_states_of_generated_sequences_can_be_restored() {
     let count = if pando_tests::rules::is_long_run() { 300 } else { 12 };
     for seed in 1..=count {
-        let log = generator::run_upgraded(seed, 150, if seed % 4 == 0 { usize::MAX } else { 0 }).unwrap().log;
+        let sequence = match seed % 4 {
+            0 => generator::run(seed, 150),
+            1 => policies::run(seed, 150),
+            _ => generator::run_upgraded(seed, 150, 0),
+        };
+        let log = sequence.unwrap().log;
         let mut state = Cluster::default();
         for (index, (stamp, command)) in log.into_iter().enumerate().take(150) {
             apply(&mut state, stamp, command);

@@ -33,12 +33,12 @@ pub fn apply(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
     let takes_step = stamp.at > cluster.head.now || matches!(command, Command::Tick) || !cluster.follows(RULES_3);
     // A stamp from a leader whose clock lags never turns time back.
     cluster.head.now = cluster.head.now.max(stamp.at);
-    drop_abandoned_restore(cluster);
     let mut events = if takes_step { timers::run(cluster, stamp.wall) } else { Vec::new() };
     let mut change = Transition::new(cluster, stamp.wall);
     let outcome = change.command(command);
     change.settle();
     events.extend(change.events);
+    drop_abandoned_restore(cluster);
     Applied { outcome, events }
 }
 

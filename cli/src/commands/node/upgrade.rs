@@ -111,7 +111,7 @@ async fn whole_trees(connection: &Connection) -> Result<Vec<Path>, Failure> {
     for root in confirmed(connection.roots(Linearizable).await?)? {
         match confirmed(connection.settled(root.path.clone()).await?)? {
             settled if !settled.whole => {
-                emit(&format!("{} is not whole, so the upgrade will not wait for it\n", root.path))?
+                emit(&format!("{} is not whole, so the upgrade will not wait for it\n", root.path))?;
             }
             settled if settled.configured > 0 => whole.push(root.path),
             _ => {}

@@ -34,6 +34,7 @@ impl BackupWriter {
             ensure!(is_replaceable, "the file exists and is not a backup: choose another name");
         }
         let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
+        ensure!(folder_of(&path).is_dir(), "the folder {} does not exist: create it first", folder_of(&path).display());
         let temporary = NamedTempFile::with_prefix_in(".pando-backup-", folder_of(&path)).map_err(|error| {
             anyhow!(
                 "no file can be created in {} ({}): choose another folder",
