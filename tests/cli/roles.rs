@@ -6,7 +6,7 @@ use pando_tests::cluster::{Cluster, Options};
 use super::{Ran, TREE, apply_with_mailboxes, pando, spec_file};
 
 /// Every verb that reads.
-const READING: [&str; 18] = [
+const READING: [&str; 20] = [
     "tree",
     "status",
     "explain /t/stay",
@@ -15,6 +15,8 @@ const READING: [&str; 18] = [
     "logs /t/stay",
     "wait /t",
     "node ls",
+    "node limits",
+    "revert t --list",
     "cluster status",
     "cluster members",
     "diff t.toml",
@@ -26,8 +28,8 @@ const READING: [&str; 18] = [
     "dead-letters ls /t/fed",
     "dead-letters redrive /t/fed --dry-run",
 ];
-/// Every verb that changes something.
-const CHANGING: [&str; 24] = [
+/// Every verb that only an admin may use.
+const CHANGING: [&str; 29] = [
     "apply t.toml",
     "delete t",
     "delete t --purge",
@@ -37,6 +39,11 @@ const CHANGING: [&str; 24] = [
     "kill /t/stay",
     "quarantine /t/stay",
     "scale /t/fed 2",
+    "reload /t/stay",
+    "revert t",
+    "token create ci --role viewer",
+    "token ls",
+    "token revoke ci",
     "mailbox pause /t/fed",
     "mailbox resume /t/fed",
     "mailbox purge /t/fed --yes",
