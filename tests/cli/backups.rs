@@ -82,7 +82,7 @@ async fn all_kinds_of_content_are_restored_although_the_leader_dies_halfway() {
     assert_eq!((once.restarts, once.node), (1, None));
     assert_eq!(new.history("/t/once").await[0], crash);
     assert!(new.done(&["dead-letters", "ls", "/jobs/pool"]).contains("rejected"));
-    let mailbox = async || pando(&new, "mailbox /jobs/pool --output json").json()[0].clone();
+    let mailbox = async || pando(&new, "mailbox --output json").json()[0].clone();
     assert_eq!(mailbox().await["waiting"], 60);
     new.done(&["mailbox", "resume", "/jobs/pool"]);
     wait_until("all messages to be done", SOON, mailbox, |row| row["done"] == 60).await;
