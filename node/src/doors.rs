@@ -14,11 +14,14 @@ use crate::threads::Pool;
 use crate::transport::IncomingStream;
 use crate::transport::server::Streams;
 use crate::voter::NodeService;
+use crate::web::Dashboard;
 
 /// The parts that serve streams.
 pub struct Doors {
     /// Serves clients, and requests of other nodes.
     pub api: Arc<NodeApi>,
+    /// Serves the web page.
+    pub dashboard: Arc<Dashboard>,
     /// Serves Raft. An agent has none.
     pub service: Option<NodeService>,
     /// Serves runners. An agent has none.
@@ -44,6 +47,7 @@ impl Doors {
     async fn pass(self: Arc<Self>, stream: IncomingStream) {
         match stream.channel {
             Channel::Client => self.api.clone().serve_client(stream).await,
+            Channel::Page => Box::pin(self.dashboard.serve_stream(stream)).await,
             Channel::Peer if self.api.knows(&stream.peer.name) => self.api.clone().serve_peer(stream).await,
             Channel::Peer => {
                 tracing::warn!(peer = %stream.peer, "refused: the calling node has no session and is not a voter");

@@ -3,7 +3,7 @@
 //! ```text
 //!   --http, any address ───────────► health and metrics
 //!   --http on loopback, --https ─┬─► health and metrics
-//!                                └─► rate limit ──► /v1 ──► api::answer
+//!                                └─► rate limit ──► /v1, /ui ──► api::answer
 //! ```
 //!
 //! The routes only translate. Permissions, forwarding and freshness belong to [`crate::api`].
@@ -33,6 +33,7 @@ use self::tls::HttpsAcceptor;
 pub use self::v1::openapi;
 use crate::api::NodeApi;
 use crate::config::Config;
+use crate::web::{self, Dashboard};
 
 /// The open HTTP ports of a node.
 pub struct HttpPorts {
@@ -61,10 +62,16 @@ impl HttpPorts {
     }
 
     /// Serves until `stop`.
-    pub async fn serve(self, node_state: HttpState, api: Arc<NodeApi>, stop: CancellationToken) {
+    pub async fn serve(
+        self,
+        node_state: HttpState,
+        api: Arc<NodeApi>,
+        dashboard: Arc<Dashboard>,
+        stop: CancellationToken,
+    ) {
         let health = health::routes(node_state);
-        let private =
-            private_routes(&api).layer(from_fn_with_state(Arc::new(RequestRate::new(self.rate)), rate::limit));
+        let private = private_routes(&api, dashboard)
+            .layer(from_fn_with_state(Arc::new(RequestRate::new(self.rate)), rate::limit));
         let ports = self.ports.into_iter().map(|(port, tls)| {
             let is_loopback = port.local_addr().is_ok_and(|address| address.ip().to_canonical().is_loopback());
             let further = if tls.is_some() || is_loopback { private.clone() } else { refusals() };
@@ -75,8 +82,8 @@ impl HttpPorts {
 }
 
 /// The routes that take credentials, which must not cross a network unencrypted.
-fn private_routes(api: &Arc<NodeApi>) -> Router {
-    v1::router(api.clone())
+fn private_routes(api: &Arc<NodeApi>, dashboard: Arc<Dashboard>) -> Router {
+    v1::router(api.clone()).merge(web::router(dashboard))
 }
 
 fn refusals() -> Router {

@@ -44,3 +44,4 @@ pub mod traces;
 pub mod transport;
 mod upgrade;
 pub mod voter;
+pub mod web;

@@ -40,6 +40,7 @@ use crate::threads::Pool;
 use crate::traces::{self, Traces};
 use crate::transport::{liveness, server};
 use crate::voter::ControlPlane;
+use crate::web::Dashboard;
 
 /// Obituaries that may wait.
 const OBITUARIES_WAITING: usize = 64;
@@ -93,10 +94,10 @@ impl StartedNode {
             runner.handle.clone(),
             runner.children.board(),
         );
-        let api = serve_api(voter.as_ref(), sessions, &local, &resources, &mut tasks);
+        let (api, dashboard) = serve_api(voter.as_ref(), sessions, &local, &resources, &mut tasks);
         let freshness = api.freshness.clone();
         if let Some(web) = web {
-            serve_http(web, api, &resources, &mut tasks);
+            serve_http(web, api, dashboard, &resources, &mut tasks);
         }
         Ok(Self { resources, voter, freshness, runner, tasks })
     }
@@ -124,7 +125,7 @@ fn serve_api(
     local: &LocalChildren,
     resources: &Resources,
     tasks: &mut JoinSet<()>,
-) -> Arc<NodeApi> {
+) -> (Arc<NodeApi>, Arc<Dashboard>) {
     let Resources { config, cluster, endpoint, peers, directory, memory, traces, stop, .. } = resources;
     let (control, keeper) = sessions.clone().unzip();
     let (freshness, upkeep) = control.as_ref().map(|_| FreshnessTracker::new()).unzip();
@@ -150,14 +151,26 @@ fn serve_api(
     if let Some((control, upkeep)) = control.zip(upkeep) {
         tasks.spawn(api.clone().keep_fresh(control, upkeep, stop.clone()));
     }
-    let doors =
-        Doors { api: api.clone(), service: voter.map(|voter| voter.service.clone()), sessions, stop: stop.clone() };
+    let dashboard = Dashboard::new(api.clone());
+    let doors = Doors {
+        api: api.clone(),
+        dashboard: dashboard.clone(),
+        service: voter.map(|voter| voter.service.clone()),
+        sessions,
+        stop: stop.clone(),
+    };
     tasks.spawn(server::serve(endpoint.clone(), cluster.clone(), Arc::new(doors), stop.clone()));
-    api
+    (api, dashboard)
 }
 
 /// Starts to serve HTTP.
-fn serve_http(web: http::HttpPorts, api: Arc<NodeApi>, resources: &Resources, tasks: &mut JoinSet<()>) {
+fn serve_http(
+    web: http::HttpPorts,
+    api: Arc<NodeApi>,
+    dashboard: Arc<Dashboard>,
+    resources: &Resources,
+    tasks: &mut JoinSet<()>,
+) {
     let Resources { config, credentials, memory, stop, .. } = resources;
     let http_state = http::HttpState {
         node: config.name.clone(),
@@ -168,7 +181,7 @@ fn serve_http(web: http::HttpPorts, api: Arc<NodeApi>, resources: &Resources, ta
         lease: config.times.lease,
         credentials: credentials.clone(),
     };
-    tasks.spawn_on(web.serve(http_state, api, stop.clone()), &Pool::Work.handle());
+    tasks.spawn_on(web.serve(http_state, api, dashboard, stop.clone()), &Pool::Work.handle());
 }
 
 /// The runner, with its guard and its connections to the voters.

@@ -15,6 +15,7 @@ pub mod frames;
 pub mod identity;
 mod items;
 mod numbering;
+mod pages;
 mod producer;
 pub mod quic;
 pub mod tls;

@@ -29,6 +29,8 @@ pub mod logs;
 pub mod mail;
 pub mod message;
 pub mod operation;
+#[cfg(feature = "client")]
+pub mod page;
 pub mod readiness;
 pub mod rejection;
 pub mod role;

@@ -58,12 +58,14 @@ pub enum Channel {
     Lease = 6,
     /// Messages for the workers of a runner.
     Mail = 7,
+    /// One request for the web page, which `pando dashboard` passes on.
+    Page = 8,
 }
 
 impl Channel {
     /// The channel with this byte.
     pub fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Client, Self::Session, Self::RaftAppend, Self::RaftCall, Self::Peer, Self::Lease, Self::Mail]
+        [Self::Client, Self::Session, Self::RaftAppend, Self::RaftCall, Self::Peer, Self::Lease, Self::Mail, Self::Page]
             .into_iter()
             .find(|channel| *channel as u8 == byte)
     }
@@ -72,7 +74,7 @@ impl Channel {
     pub fn rank(self) -> i32 {
         match self {
             Self::Lease => 1,
-            Self::Client | Self::Session | Self::RaftAppend | Self::RaftCall | Self::Peer => 0,
+            Self::Client | Self::Session | Self::RaftAppend | Self::RaftCall | Self::Peer | Self::Page => 0,
             Self::Mail => -1,
         }
     }

@@ -24,6 +24,7 @@ mod arguments;
 mod busy;
 mod commands;
 mod cost;
+mod dashboard;
 mod failover;
 mod gaps;
 mod growth;
@@ -135,6 +136,7 @@ async fn measure_once(subject: Subject, time: Duration) -> Measured {
         Subject::AlwaysFailing => always::run().await,
         Subject::Idle => idle::run().await,
         Subject::ManyChildren => many::run().await,
+        Subject::Dashboard => dashboard::run().await,
         Subject::Busy => busy::run(time).await,
         Subject::Throughput => throughput::run().await,
         Subject::OverHttp => over_http::run().await,

@@ -63,7 +63,7 @@ fn mask(word: &str, before: &str, after: &str, is_first: bool) -> String {
     {
         return format!("{node}/N");
     }
-    without_ports(word)
+    without_ports(word.split_once("?key=").map_or(word, |(link, _)| link))
 }
 
 fn without_ports(word: &str) -> String {

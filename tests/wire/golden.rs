@@ -7,6 +7,7 @@ use std::path::Path;
 
 use pando_protocol::golden::Golden;
 use pando_protocol::message::{Answer, Call, Channel, Item};
+use pando_protocol::page::{PageReceipt, PageRequest, PageResponse};
 use pando_protocol::session::{LeaderWord, Obituary, ObituaryReply, RunnerWord};
 use pando_protocol::spec::TreeSpec;
 use pando_supervision::cluster::{Member, Node};
@@ -34,9 +35,18 @@ fn golden_bytes_of_what_is_sent_and_of_the_replicated_state_are_written_and_read
     golden.values::<Mailbox>("Mailbox", &[samples::state::whole_mailbox()]);
     golden.values::<Member>("Member", &samples::state::whole_members());
     golden.values::<Node>("Node", &[samples::state::whole_node()]);
+    pages(&mut golden);
     golden.bytes("channel", &channels());
     super::added::compare(&mut golden);
     golden.finish();
+}
+
+fn pages(golden: &mut Golden) {
+    let (form, version) = (Some("do=stop".into()), Some("7".into()));
+    let request = PageRequest { page: "action".into(), query: "path=/shop".into(), form, version };
+    golden.values("PageRequest", &[request, PageRequest::default()]);
+    golden.values("PageReceipt", &[PageReceipt::Current, PageReceipt::Stale, PageReceipt::Refused("busy".into())]);
+    golden.values("PageResponse", &[PageResponse::text(200, "hello"), PageResponse::empty(204)]);
 }
 
 /// The first byte of each kind of stream.

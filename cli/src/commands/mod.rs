@@ -5,6 +5,7 @@ pub mod ask;
 pub mod certs;
 pub mod cluster;
 pub mod completions;
+pub mod dashboard;
 pub mod dead_letters;
 pub mod delete;
 pub mod dev;

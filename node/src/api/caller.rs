@@ -35,6 +35,11 @@ impl Caller {
         Self { name, role, within: None, token: None }
     }
 
+    fn holding(token: &TokenRow, hash: TokenHash) -> Self {
+        let name = token.name.as_str().parse().expect("all names follow the same rule");
+        Self { name, role: token.role.into(), within: token.path.clone(), token: Some(hash) }
+    }
+
     /// The name for which replies are kept. A token does not share them with a certificate or an earlier token of its name.
     pub fn reply_name(&self) -> NodeName {
         let Some(TokenHash(hash)) = self.token else { return self.name.clone() };
@@ -84,12 +89,22 @@ impl NodeApi {
     /// No voter can tell at the moment.
     pub async fn authenticate(self: &Arc<Self>, secret: &str) -> Result<Option<Caller>, Rejection> {
         let hash = TokenHash::of(secret.trim());
-        Ok(self.valid_token(hash).await?.map(|token| Caller {
-            name: token.name.as_str().parse().expect("all names follow the same rule"),
-            role: token.role.into(),
-            within: token.path,
-            token: Some(hash),
-        }))
+        Ok(self.valid_token(hash).await?.map(|token| Caller::holding(&token, hash)))
+    }
+
+    /// Like [`Self::authenticate`], but spares the leader if the token is valid in the state of this voter. Use it only for
+    /// reading that same state.
+    ///
+    /// # Errors
+    /// No voter can tell at the moment.
+    pub async fn recognize(self: &Arc<Self>, secret: &str) -> Result<Option<Caller>, Rejection> {
+        let hash = TokenHash::of(secret.trim());
+        let known =
+            self.control.as_ref().and_then(|control| control.published.borrow().cluster.tokens.get(&hash).cloned());
+        match known.filter(|token| token.expires > human::now()) {
+            Some(token) => Ok(Some(Caller::holding(&token, hash))),
+            None => self.authenticate(secret).await,
+        }
     }
 
     /// Asks the leader, so that a new or revoked token counts at once. Without a leader, the last known state decides.

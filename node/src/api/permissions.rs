@@ -36,7 +36,7 @@ enum Deed {
 /// Whether a peer with this role may open this channel.
 pub fn may_open(role: Role, channel: Channel) -> bool {
     match channel {
-        Channel::Client => true,
+        Channel::Client | Channel::Page => true,
         Channel::Session | Channel::RaftAppend | Channel::RaftCall | Channel::Peer | Channel::Lease | Channel::Mail => {
             role == Role::Node
         }

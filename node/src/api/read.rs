@@ -115,7 +115,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
         }
     }
 
-    fn view(&self, control: &Control<R>, confirmed: bool) -> ViewAge {
+    pub(super) fn view(&self, control: &Control<R>, confirmed: bool) -> ViewAge {
         let leadership = control.leadership.borrow().clone();
         let mut age = leadership.without_since.map_or(Duration::ZERO, |since| since.elapsed());
         let mut leader = leadership.leader.map(|leader| leader.name);

@@ -32,5 +32,6 @@ mod workers;
 
 pub use crate::probes::SWEPT_AT_ONCE;
 pub use crate::state::mailbox::*;
+pub use dead_letters::{MOVED_AT_ONCE, select};
 pub use delivery::deliveries;
 pub use ids::id_weight;

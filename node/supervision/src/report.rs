@@ -3,6 +3,7 @@
 pub(crate) mod explain;
 mod liveness;
 mod policies;
+pub mod reach;
 mod start_failures;
 pub mod views;
 pub(crate) mod waiting;

@@ -43,6 +43,12 @@ pub enum Row {
     TreeStarts,
     /// The same: how long the whole tree takes to be read.
     TreeAnswer,
+    /// The web page of a tree with 10,000 members: time until it has arrived.
+    PageTime,
+    /// The same: its size.
+    PageSize,
+    /// The same, 100 open pages while nothing changes: CPU of their node.
+    PagesCpu,
     /// Both cores busy for 10 minutes: losses of nodes.
     BusyLosses,
     /// The same: elections.
@@ -114,6 +120,8 @@ pub enum Subject {
     Idle,
     /// Very many children.
     ManyChildren,
+    /// The web page.
+    Dashboard,
     /// A machine that has too much to do.
     Busy,
     /// Messages a second.
@@ -256,6 +264,11 @@ impl Row {
             }
             Self::TreeStarts => row(Subject::ManyChildren, "the same: committed starts", "/s", AtLeast(10_000.0)),
             Self::TreeAnswer => row(Subject::ManyChildren, "the same: all of `tree`", "ms", AtMost(200.0)),
+            Self::PageTime => row(Subject::Dashboard, "web page of a tree with 10,000 members", "ms", AtMost(100.0)),
+            Self::PageSize => row(Subject::Dashboard, "the same: its size", "KB", EachAtMost(300.0)),
+            Self::PagesCpu => {
+                row(Subject::Dashboard, "the same, 100 open pages: their node, of a core", "%", AtMost(5.0))
+            }
             Self::BusyLosses => {
                 row(Subject::Busy, "both cores busy for 10 minutes: losses of nodes", "", EachAtMost(0.0))
             }
@@ -370,7 +383,7 @@ impl Row {
 
 impl Subject {
     /// Every subject, in order.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Commands,
         Self::Restart,
         Self::Failover,
@@ -378,6 +391,7 @@ impl Subject {
         Self::AlwaysFailing,
         Self::Idle,
         Self::ManyChildren,
+        Self::Dashboard,
         Self::Busy,
         Self::Throughput,
         Self::OverHttp,
@@ -400,6 +414,7 @@ impl Subject {
             Self::Throughput | Self::Failing | Self::Aborting | Self::Leader => &[Peer::Nats, Peer::Rabbit],
             Self::AlwaysFailing
             | Self::Idle
+            | Self::Dashboard
             | Self::Busy
             | Self::Memory
             | Self::OverHttp

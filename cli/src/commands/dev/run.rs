@@ -16,6 +16,7 @@ use super::control::{self, DevRequest, DevResponse, Listener};
 use super::layout::{self, DevLayout, NodePlan, RequestedSize};
 use super::walk;
 use crate::commands::certs;
+use crate::commands::dashboard::PageGateway;
 use crate::connection::{Connection, unconfirmed};
 use crate::context::{Context, Contexts, Environment};
 use crate::exit::Failure;
@@ -83,7 +84,8 @@ async fn serve(
         let log = layout::log_file(&cluster.folder, &name);
         stderr::say(format_args!("pando: {name} is missing: it {why}; its log is {}", log.display()));
     }
-    output::emit(&walk::text(&cluster.folder, &cluster.layout, &leader)?)?;
+    let dashboard = PageGateway::start(context, 0).await?;
+    output::emit(&walk::text(&cluster.folder, &cluster.layout, &leader, &dashboard.link())?)?;
     let mut tick = interval(REAP_EVERY);
     loop {
         tokio::select! {

@@ -17,13 +17,21 @@ use crate::output::shell_word;
 ///
 /// # Errors
 /// The tree to try cannot be written.
-pub fn text(folder: &Path, layout: &DevLayout, leader: &NodeName) -> Result<String, Failure> {
+pub fn text(folder: &Path, layout: &DevLayout, leader: &NodeName, dashboard: &str) -> Result<String, Failure> {
     let (file, spec) = tree_to_try(folder)?;
     let pando = std::env::args().next().unwrap_or_else(|| "pando".into());
-    Ok(compose(folder, layout, leader, &file, &spec, &shell_word(&pando)))
+    Ok(compose(folder, layout, leader, &file, &spec, &shell_word(&pando), dashboard))
 }
 
-fn compose(folder: &Path, layout: &DevLayout, leader: &NodeName, file: &Path, spec: &TreeSpec, pando: &str) -> String {
+fn compose(
+    folder: &Path,
+    layout: &DevLayout,
+    leader: &NodeName,
+    file: &Path,
+    spec: &TreeSpec,
+    pando: &str,
+    dashboard: &str,
+) -> String {
     let tree = ids::Path::root(&spec.name);
     let child = first_process(&tree, &spec.root).unwrap_or_else(|| tree.clone());
     // A lost follower first, then the leader: each shows something of its own.
@@ -46,7 +54,7 @@ fn compose(folder: &Path, layout: &DevLayout, leader: &NodeName, file: &Path, sp
         steps.retain(|(step, _)| !step.starts_with("dev "));
     }
     let width = steps.iter().map(|(step, _)| step.chars().count()).max().unwrap_or_default();
-    let mut text = format!("{}\n\n{}\n", headline(layout, leader), nodes(folder, layout));
+    let mut text = format!("{}\n\n{}\nDashboard: {dashboard}\n\n", headline(layout, leader), nodes(folder, layout));
     text.push_str("Try, in another terminal:\n\n");
     for (step, why) in steps {
         text.push_str(&format!("  {pando} {step:width$}   {why}\n"));
@@ -130,7 +138,8 @@ mod tests {
         let spec = spec_file::parse("hello.toml", spec_file::Format::Toml, HELLO).unwrap();
         let layout = DevLayout { nodes };
         let leader = "n1".parse().unwrap();
-        let text = compose(Path::new("/grove"), &layout, &leader, Path::new("/grove/hello.toml"), &spec, "pando");
+        let text =
+            compose(Path::new("/grove"), &layout, &leader, Path::new("/grove/hello.toml"), &spec, "pando", "LINK");
         let expected = "\
 The cluster is up: 3 voters and 1 agent, leader n1.
 
@@ -138,6 +147,8 @@ The cluster is up: 3 voters and 1 agent, leader n1.
   n2  voter  127.0.0.1:7010  http://127.0.0.1:7011/metrics  /grove/n2/node.log
   n3  voter  127.0.0.1:7020  http://127.0.0.1:7021/metrics  /grove/n3/node.log
   n4  agent  127.0.0.1:7030  http://127.0.0.1:7031/metrics  /grove/n4/node.log
+
+Dashboard: LINK
 
 Try, in another terminal:
 
@@ -160,6 +171,7 @@ Ctrl-C here stops everything.
             Path::new("/my grove/hello.toml"),
             &spec,
             &shell_word("/my bin/pando"),
+            "LINK",
         );
         assert!(spaced.contains("  '/my bin/pando' apply '/my grove/hello.toml' --wait "), "{spaced}");
     }

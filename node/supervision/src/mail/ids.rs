@@ -58,8 +58,8 @@ impl Mailbox {
         }
     }
 
-    /// Like [`Self::number_of`], but `7` also stands for `#7` unless a sender has used it as an id.
-    pub(super) fn find(&self, id: &str) -> Option<u64> {
+    /// The number of the message with this id. `7` also stands for `#7` unless a sender has used it as an id.
+    pub fn find(&self, id: &str) -> Option<u64> {
         let is_named = |number: u64| {
             let dead = self.dead.get(&number).map(|letter| &letter.content);
             self.messages.get(number).map(|message| &message.content).or(dead).is_some_and(|one| one.id().is_some())

@@ -1,0 +1,246 @@
+//! Says beforehand what an action will do, and how much it affects.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use maud::{Markup, html};
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::spec::{MAX_MEMBERS, Restart};
+use pando_protocol::view::{Kind, TreeRow, Verdict};
+use pando_supervision::cluster::Member;
+use pando_supervision::report::reach;
+use pando_supervision::tree::{revert, specs};
+
+use super::{PageAction, letters};
+use crate::web::pages::{PageContent, PageVisit};
+use crate::web::survey::StateSurvey;
+use crate::web::widgets::{counted, excerpt, hidden, number, sentence, word};
+
+/// The page names so many of the affected children or messages.
+const NAMED: usize = 8;
+
+/// What an action would do now.
+#[derive(Default)]
+pub struct ActionEffect {
+    /// The number of children or messages.
+    pub affected: u64,
+    /// The dead letters that it moves.
+    pub letters: Vec<u64>,
+    /// When the last of these letters died, in cluster time.
+    until: Duration,
+    /// The number of the spec that it restores.
+    spec: Option<u64>,
+    summary: String,
+    detail: String,
+    names: Vec<String>,
+}
+
+/// The page that asks for a confirmation.
+pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
+    let (address, action) = (&visit.address, PageAction::parse(&visit.address)?);
+    action.check_permission(&visit.caller)?;
+    let (label, subject) = (action.names().1, action.subject());
+    let title = format!("{label}: {}{}", subject.text("path"), subject.text("node"));
+    let cancel = html! { a.button href=(subject) { "Cancel" } };
+    if let PageAction::Scale(pool) = &action
+        && address.text("workers").is_empty()
+    {
+        return Ok(PageContent::new("", &title, size_form(&title, pool_size(pool, &visit.survey)?, cancel, visit)));
+    }
+    let ActionEffect { affected, until, spec, summary, detail, names, letters: _ } =
+        effect(&action, visit, Duration::MAX)?;
+    let is_harsh = matches!(action, PageAction::Stop(_) | PageAction::PurgeDead(_) | PageAction::PurgeWaiting(_));
+    let unnamed = affected.saturating_sub(names.len() as u64);
+    let body = html! {
+        form.card.dialog method="post" action="./action" {
+            h1 { (title) }
+            @if let Some(complaint) = &visit.complaint { p.banner.bad role="alert" { (complaint) } }
+            p.summary { (summary) }
+            p { (sentence(&detail)) }
+            @if !names.is_empty() {
+                ul.affected {
+                    @for name in &names { li { (name) } } @if unnamed > 0 {
+                        li.muted { "and " (number(unnamed)) " more" }
+                    }
+                }
+            }
+            (hidden(address, &["do", "path", "node", "workers"]))
+            (hidden(address, &letters::FILTERS))
+            input type="hidden" name="affected" value=(affected);
+            input type="hidden" name="until" value=(until.as_nanos());
+            @if let Some(spec) = spec { input type="hidden" name="spec" value=(spec); }
+            div.buttons { button.primary.harsh[is_harsh] { (label) } (cancel) }
+        }
+    };
+    Ok(PageContent::new("", title, body))
+}
+
+fn size_form(title: &str, size: usize, cancel: Markup, visit: &PageVisit) -> Markup {
+    html! {
+        form.card.dialog action="./action" {
+            h1 { (title) }
+            p { "The pool has " (counted(size, "worker", "workers")) "." }
+            (hidden(&visit.address, &["do", "path"]))
+            label {
+                "New number of workers" input type="number" name="workers" min="1" max=(MAX_MEMBERS) value=(size) required autofocus;
+            }
+            div.buttons { button.primary { "Continue" } (cancel) }
+        }
+    }
+}
+
+/// Works out the effect. Letters that died after `until` are left alone, because the user has not seen them.
+pub fn effect(action: &PageAction, visit: &PageVisit, until: Duration) -> Result<ActionEffect, Rejection> {
+    let survey = &*visit.survey;
+    let waiting = |path| survey.mailbox(path).map(|row| counted(row.waiting, "waiting message", "waiting messages"));
+    let plain = |summary, detail: &str| ActionEffect { summary, detail: detail.into(), ..ActionEffect::default() };
+    Ok(match action {
+        PageAction::Start(path) => {
+            let explanation = survey.explain(path)?;
+            let detail = match explanation.row.verdict {
+                Verdict::Quarantined => format!("Be careful: {path} {}.", explanation.now),
+                _ => "Children that were stopped separately stay stopped.".into(),
+            };
+            on_children("starts", children(path, survey)?, detail)
+        }
+        PageAction::Stop(path) => {
+            let detail = format!("Each child gets its grace period. {path} then stays down until somebody starts it.");
+            on_children("stops", children(path, survey)?, detail)
+        }
+        PageAction::Restart(path) => {
+            let detail = "Running children stop first, so there is a gap in service. \
+                          The restart budget and the backoff are reset.";
+            on_children("restarts", children(path, survey)?, detail.into())
+        }
+        PageAction::Scale(pool) => {
+            scale(pool_size(pool, survey)?, visit.address.required::<NonZeroU32>("workers")?.get() as usize)
+        }
+        PageAction::Revert(root) => revert(root, visit.address.optional("spec")?, survey)?,
+        PageAction::Drain(node) => drain(node, survey)?,
+        PageAction::Undrain(node) => plain(
+            format!(
+                "This lets {node} accept children again, in {}.",
+                counted(survey.node(node)?.slots, "slot", "slots")
+            ),
+            "Children that have moved away do not move back.",
+        ),
+        PageAction::Pause(path) => plain(
+            format!("This holds back {} and all new ones.", waiting(path)?),
+            "Workers finish the messages that they have. Producers can keep sending.",
+        ),
+        PageAction::Resume(path) => {
+            plain(format!("This delivers {}.", waiting(path)?), "New messages are delivered again too.")
+        }
+        PageAction::Redrive(path) => ActionEffect {
+            detail: "Each message waits for a worker again. \
+                     It keeps its id and its history, and its attempts count from zero."
+                .into(),
+            ..on_letters("redrives", path, until, visit)?
+        },
+        PageAction::PurgeDead(path) => {
+            ActionEffect { detail: "This cannot be undone.".into(), ..on_letters("deletes", path, until, visit)? }
+        }
+        PageAction::PurgeWaiting(path) => ActionEffect {
+            affected: survey.mailbox(path)?.waiting,
+            ..plain(
+                format!("This deletes {}.", waiting(path)?),
+                &format!(
+                    "This cannot be undone. Dead letters and messages in flight stay. If the queue keeps growing, use \
+                     `pando mailbox purge {path}`."
+                ),
+            )
+        },
+    })
+}
+
+/// The children at and below `path`, except for those that an operator has stopped further down.
+fn children(path: &Path, survey: &StateSurvey) -> Result<Vec<Path>, Rejection> {
+    survey.explain(path)?;
+    let is_held = |at: Path| survey.cluster.member(&at).is_some_and(Member::is_held);
+    let is_affected = |row: &&TreeRow| {
+        let mut way_up = std::iter::successors(Some(row.path.clone()), Path::parent).take_while(|at| at != path);
+        row.kind == Kind::Process && !way_up.any(is_held)
+    };
+    Ok(survey.subtree(path).iter().filter(is_affected).map(|row| row.path.clone()).collect())
+}
+
+fn on_children(verb: &str, children: Vec<Path>, detail: String) -> ActionEffect {
+    ActionEffect {
+        affected: children.len() as u64,
+        summary: format!("This {verb} {}.", counted(children.len(), "child", "children")),
+        detail,
+        names: children.iter().take(NAMED).map(Path::to_string).collect(),
+        ..ActionEffect::default()
+    }
+}
+
+fn revert(root: &Path, to: Option<u64>, survey: &StateSurvey) -> Result<ActionEffect, Rejection> {
+    let kept = revert::spec_to_restore(&survey.cluster, &root.tree(), to)?;
+    let differences = specs::differences(&survey.cluster, &kept.spec)?;
+    Ok(ActionEffect {
+        affected: differences.len() as u64,
+        spec: Some(kept.number),
+        summary: format!(
+            "This restores spec {} and changes {}.",
+            kept.number,
+            counted(differences.len(), "member", "members")
+        ),
+        detail: "Children are replaced at the pace of their update policy.".into(),
+        names: differences.iter().take(NAMED).map(|one| format!("{} is {}", one.path, word(one.what))).collect(),
+        ..ActionEffect::default()
+    })
+}
+
+fn drain(node: &NodeName, survey: &StateSurvey) -> Result<ActionEffect, Rejection> {
+    survey.node(node)?;
+    let children = reach::of_drain(&survey.cluster, node);
+    let mut detail = format!(
+        "Each child stops as soon as another node has room for it, and starts there. Groups restart together. \
+         {node} gets no new children until you undrain it."
+    );
+    let is_temporary =
+        |path: &&Path| survey.cluster.member(path).is_some_and(|member| member.restart == Restart::Temporary);
+    if let temporary @ 1.. = children.iter().filter(is_temporary).count() {
+        detail += &format!(" {} for good.", counted(temporary, "temporary child ends", "temporary children end"));
+    }
+    Ok(on_children("interrupts", children, detail))
+}
+
+fn pool_size(pool: &Path, survey: &StateSurvey) -> Result<usize, Rejection> {
+    survey.explain(pool)?;
+    let supervisor = survey.cluster.supervisor(pool).filter(|supervisor| supervisor.is_pool);
+    let why = "is not a pool: only a child with the key count can be scaled".into();
+    let workers = supervisor.ok_or(Rejection::WrongState { path: pool.clone(), why })?.children.iter();
+    Ok(workers.filter(|id| survey.cluster.member(&pool.child(id)).is_some_and(|worker| !worker.removed)).count())
+}
+
+fn scale(from: usize, to: usize) -> ActionEffect {
+    let verb = if to < from { "stops and removes" } else { "adds" };
+    ActionEffect {
+        affected: from.abs_diff(to) as u64,
+        summary: format!("This {verb} {}.", counted(from.abs_diff(to), "worker", "workers")),
+        detail: format!("The pool then has {}, until its spec is applied again.", counted(to, "worker", "workers")),
+        ..ActionEffect::default()
+    }
+}
+
+fn on_letters(verb: &str, path: &Path, until: Duration, visit: &PageVisit) -> Result<ActionEffect, Rejection> {
+    let (mut effect, mailbox) = (ActionEffect::default(), visit.survey.cluster.mailbox(path));
+    for number in letters::selected(path, visit)? {
+        let Some(letter) = mailbox.and_then(|mailbox| mailbox.dead.get(&number)).filter(|letter| letter.at <= until)
+        else {
+            continue;
+        };
+        if effect.names.len() < NAMED {
+            effect.names.push(excerpt(&letter.content.shown_id(number)));
+        }
+        effect.until = effect.until.max(letter.at);
+        effect.letters.push(number);
+    }
+    let all = visit.survey.mailbox(path)?.dead;
+    effect.affected = effect.letters.len() as u64;
+    let part = if effect.affected < all { format!("{} of ", number(effect.affected)) } else { String::new() };
+    effect.summary = format!("This {verb} {part}{}.", counted(all, "dead letter", "dead letters"));
+    Ok(effect)
+}

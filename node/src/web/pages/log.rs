@@ -1,0 +1,63 @@
+//! The newest lines that children wrote.
+
+use maud::{Markup, html};
+use pando_protocol::logs::CONTINUES_MARK;
+use pando_protocol::message::{Item, LogLine};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::{safe_text, timestamp};
+
+use super::{PageContent, PageVisit};
+use crate::web::tails::LINES_KEPT;
+use crate::web::widgets::{card, filter, member_link, sentence};
+
+pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
+    let path = visit.address.path()?;
+    visit.survey.explain(&path)?;
+    if visit.tail.is_none() {
+        let why = format!("has too many children for this page: open one of them, or run `pando logs {path} --follow`");
+        return Err(Rejection::WrongState { path, why });
+    }
+    let body = html! {
+        h1 { "Log of " (member_link(&path)) }
+        div.tall { (lines(visit)) }
+        p.muted {
+            (sentence(&format!("This page keeps the newest {LINES_KEPT} lines. `pando logs {path} --since 1h` shows more.")))
+        }
+    };
+    Ok(PageContent::new("Trees", format!("Log of {path}"), body))
+}
+
+pub fn lines(visit: &PageVisit) -> Markup {
+    let text = visit.address.text("text").to_lowercase();
+    let matches = |item: &Item| !matches!(item, Item::Log(line) if !line.line.to_lowercase().contains(&text));
+    let items: Vec<_> = visit.tail.iter().flat_map(|tail| &tail.items).filter(|(_, item)| matches(item)).collect();
+    let body = html! {
+        // A screen reader would never finish reading out a busy log.
+        div #lines role="log" aria-live="off" aria-label="Log lines" tabindex="0" {
+            @if items.is_empty() {
+                p { span { @if text.is_empty() { "There are no lines yet." } @else { "No recent line matches." } } }
+            }
+            @for (key, item) in items {
+                @match &**item {
+                    Item::Log(line) => { p.stderr[line.is_stderr] data-key=(key) { (entry(line, visit.survey.wall)) } }
+                    Item::Note(note) => { p data-key=(key) { span { (safe_text::one_line(note)) } } }
+                    Item::Failed(refusal) => { p data-key=(key) { span { (refusal) } } }
+                    _ => {}
+                }
+            }
+        }
+    };
+    card("Log", filter(&visit.address, "Filter lines", html! {}), body)
+}
+
+fn entry(line: &LogLine, now: u64) -> Markup {
+    html! {
+        span {
+            (timestamp::short(u64::try_from(line.at.as_millis()).unwrap_or_default(), now)) " "
+            @if let Some(path) = &line.path { (path) " " }
+            (line.node) " " (line.incarnation) @if line.is_stderr { " ! " } @else { " | " }
+        }
+        samp { (safe_text::one_line(&line.line)) }
+        @if line.continues { span { (CONTINUES_MARK) } }
+    }
+}

@@ -1,0 +1,153 @@
+//! The page of one tree, supervisor or child.
+
+use maud::{Markup, html};
+use pando_protocol::ids::Path;
+use pando_protocol::live::LiveRun;
+use pando_protocol::rejection::Rejection;
+use pando_protocol::view::{Explanation, HistoryRow, Kind, State, TreeRow};
+use pando_supervision::cluster::Supervisor;
+use pando_supervision::report;
+
+use super::{PageContent, PageVisit, events, is_small, log, trees};
+use crate::web::action::PageAction;
+use crate::web::address::PageAddress;
+use crate::web::widgets::{
+    ago, card, counted, excerpt, figure, member_link, node_link, number, output, sentence, verdict_badge, word,
+};
+
+/// The newest endings that are shown unless the user asks for all.
+const ENDINGS_SHOWN: usize = 10;
+
+pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
+    let path = visit.address.path()?;
+    let explanation = visit.survey.explain(&path)?;
+    let row = &explanation.row;
+    let body = html! {
+        div.head { h1 { (breadcrumbs(&path)) } (verdict_badge(row.verdict)) div.buttons { (buttons(row, visit)) } }
+        (figures(row, visit))
+        (story(&explanation, visit))
+        @if row.kind == Kind::Supervisor {
+            (trees::members(visit.survey.subtree(&path).iter().skip(1).collect(), Some(path.depth() + 1), "It has no children.", visit))
+        } @else {
+            (log::lines(visit))
+        }
+        (history(&path, visit))
+        (events::recent(Some(&path), None, visit))
+    };
+    Ok(PageContent::new("Trees", &path, body))
+}
+
+fn breadcrumbs(path: &Path) -> Markup {
+    let above: Vec<Path> = std::iter::successors(path.parent(), Path::parent).collect();
+    html! {
+        @for parent in above.iter().rev() {
+            span.slash { "/" } a href=(PageAddress::at("tree", parent)) { (parent.name()) }
+        }
+        span.slash { "/" } (path.name())
+    }
+}
+
+fn buttons(row: &TreeRow, visit: &PageVisit) -> Markup {
+    let (path, cluster) = (&row.path, &visit.survey.cluster);
+    let is_parent_up = path.parent().and_then(|parent| cluster.supervisor(&parent)).is_none_or(Supervisor::is_up);
+    let actions: &[fn(Path) -> PageAction] = match row.state {
+        _ if !is_parent_up => &[],
+        State::Failed => &[PageAction::Restart],
+        State::Stopped | State::Finished => &[PageAction::Start],
+        _ => &[PageAction::Restart, PageAction::Stop],
+    };
+    let mailbox = [Some(path.clone()), path.parent()].into_iter().flatten().find(|at| cluster.mailbox(at).is_some());
+    html! {
+        @if let Some(mailbox) = mailbox { a.button href=(PageAddress::at("mailbox", &mailbox)) { "Mailbox" } }
+        @if let Some(supervisor) = cluster.supervisor(path) {
+            @if is_small(cluster, path) { a.button href=(PageAddress::at("log", path)) { "Logs" } }
+            @if supervisor.is_pool { (PageAction::Scale(path.clone()).button(visit)) }
+        }
+        @for action in actions { (action(path.clone()).button(visit)) }
+    }
+}
+
+fn figures(row: &TreeRow, visit: &PageVisit) -> Markup {
+    html! {
+        div.figures {
+            (figure("State", word(row.state), ""))
+            @if row.kind == Kind::Supervisor {
+                (figure("Children ready", number(row.alive), &format!("of {}", number(row.configured))))
+                (figure("Restarts in the last minute", number(row.restart_rate), ""))
+            } @else {
+                @if row.node.is_some() { (figure("Node", node_link(row.node.as_ref()), "")) }
+                @if row.uptime_ms.is_some() { (figure("Up", trees::uptime(row, visit), "")) }
+                (figure("Restarts", number(row.restarts), ""))
+            }
+            @if let Some(usage) = trees::live(row, visit).and_then(|live| live.usage) {
+                (figure("Memory", usage.memory_text(), "")) (figure("CPU", usage.cpu_text(), ""))
+            }
+        }
+    }
+}
+
+fn story(explanation: &Explanation, visit: &PageVisit) -> Markup {
+    let Explanation { row, now, next, gives_up, last, node_losses, avoided_nodes, update, .. } = explanation;
+    let status = trees::live(row, visit).map(LiveRun::status_text).unwrap_or_default();
+    let facts = html! {
+        dl.facts {
+            @for (heading, text) in [("Now", now), ("Next", next), ("Gives up", gives_up)] {
+                @if !text.is_empty() { dt { (heading) } dd { (sentence(text)) } }
+            }
+            @if let Some(update) = update { dt { "Update" } dd { (sentence(update)) } }
+            @if !status.is_empty() { dt { "Status" } dd { q { (excerpt(&status)) } } }
+            @if let Some(cause) = last.as_ref().and_then(|chain| chain.innermost()).filter(|cause| cause.path != row.path) {
+                dt { "Last ending" } dd {
+                    (member_link(&cause.path)) ": " (sentence(&cause.message)) (output(&cause.stderr))
+                }
+            }
+            @for failure in avoided_nodes.iter().take(ENDINGS_SHOWN) {
+                dt { "Avoids" } dd { (node_link(Some(&failure.node))) ": " (sentence(&failure.why)) }
+            }
+            @for (node, count) in node_losses {
+                dt { "Lost with" } dd { (node_link(Some(node))) ", " (counted(*count, "time", "times")) }
+            }
+        }
+    };
+    card("Explanation", html! {}, facts)
+}
+
+fn history(path: &Path, visit: &PageVisit) -> Markup {
+    let rows = report::history(&visit.survey.cluster, path).unwrap_or_default();
+    let shown = if visit.address.text("history") == "all" { rows.len() } else { ENDINGS_SHOWN };
+    let more = html! {
+        @if rows.len() > shown {
+            a href={ (PageAddress::at("tree", path).with("history", "all")) "#history" } {
+                "All " (rows.len()) " entries"
+            }
+        }
+    };
+    html! {
+        @if !rows.is_empty() {
+            (card("History", more, html! { ol.timeline { @for row in rows.iter().rev().take(shown) { (ending(row)) } } }))
+        }
+    }
+}
+
+fn ending(row: &HistoryRow) -> Markup {
+    html! {
+        li.bad[row.charged] data-key=(row.first) {
+            p {
+                strong { (sentence(&row.cause.message)) } @if row.count > 1 {
+                    " " span.chip { (number(row.count)) " times" }
+                }
+            }
+            p.muted {
+                (ago(row.last)) " · " (word(row.cause.class))
+                @if let Some(incarnation) = row.incarnation { " · incarnation " (incarnation) }
+                @if let Some(node) = &row.node { " on " (node) }
+                " · " (sentence(&row.decision))
+                @if row.charged { " · charged to " (sentence(&row.payer)) }
+            }
+            (output(&row.cause.stderr))
+            @for cause in &row.chain {
+                p { "Caused by " (member_link(&cause.path)) ": " (sentence(&cause.message)) } (output(&cause.stderr))
+            }
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The page of one message or dead letter, with its attempts.
+
+use maud::{Markup, html};
+use pando_protocol::ids::Path;
+use pando_protocol::mail::{AttemptRow, Headers};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::{human, safe_text};
+use pando_supervision::mail::report;
+
+use super::{PageContent, PageVisit};
+use crate::web::action::PageAction;
+use crate::web::address::PageAddress;
+use crate::web::widgets::{
+    PageTone, ago, badge, card, counted, excerpt, member_link, output, sentence, shortened, size, word,
+};
+
+/// A longer payload is cut.
+const PAYLOAD_BYTES: usize = 64 << 10;
+
+/// Links use the number, because a sender may use an id again.
+pub fn link(mailbox: &Path, number: u64, id: &str) -> Markup {
+    html! { a href=(PageAddress::at("message", mailbox).with("number", number)) { (excerpt(id)) } }
+}
+
+pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
+    let (path, cluster) = (visit.address.path()?, &visit.survey.cluster);
+    let id = format!("#{}", visit.address.required::<u64>("number")?);
+    let mailbox = html! { dt { "Mailbox" } dd { a href=(PageAddress::at("mailbox", &path)) { (path) } } };
+    let Ok(letter) = report::dead_letter(cluster, &path, &id) else {
+        let message = report::message(cluster, &path, &id)?;
+        let title = format!("Message {}", excerpt(&message.id));
+        let body = html! {
+            div.head { h1 { (title) } (badge(PageTone::Quiet, &word(message.state))) }
+            div.card { dl.facts { (mailbox) dt { "Sent" } dd { (ago(message.enqueued)) } (headers(&message.headers)) } }
+            (payload(&message.payload, message.payload_base64.as_deref(), message.bytes))
+            (attempts(&message.attempts, message.attempts_left_out))
+        };
+        return Ok(PageContent::new("Mailboxes", title, body));
+    };
+    let title = format!("Dead letter {}", excerpt(&letter.id));
+    let body = html! {
+        div.head {
+            h1 { (title) } (badge(PageTone::Bad, &word(letter.cause)))
+            div.buttons {
+                @if !visit.survey.mailbox(&path)?.closed { (PageAction::Redrive(path.clone()).button(visit)) }
+                (PageAction::PurgeDead(path.clone()).button(visit))
+            }
+        }
+        div.card { dl.facts {
+            dt { "Why" } dd { (sentence(&letter.why)) }
+            (mailbox)
+            dt { "Sent" } dd { (ago(letter.enqueued)) }
+            dt { "Died" } dd { (ago(letter.died)) }
+            (headers(&letter.headers))
+        } }
+        (payload(&letter.payload, letter.payload_base64.as_deref(), letter.bytes))
+        (attempts(&letter.attempts, letter.attempts_left_out))
+    };
+    Ok(PageContent::new("Mailboxes", title, body))
+}
+
+fn headers(headers: &Headers) -> Markup {
+    html! {
+        @for (name, value) in headers {
+            dt { "Header" } dd { samp { (safe_text::one_line(name)) ": " (safe_text::one_line(value)) } }
+        }
+    }
+}
+
+fn payload(text: &str, base64: Option<&str>, bytes: u64) -> Markup {
+    let shown = base64.unwrap_or(text);
+    let remark = html! {
+        span.muted {
+            (size(bytes))
+            @if base64.is_some() { ", shown as base64" }
+            @if shown.len() > PAYLOAD_BYTES { ". This is the beginning; the command line shows all of it." }
+        }
+    };
+    card("Payload", remark, output(&shortened(shown, PAYLOAD_BYTES)))
+}
+
+fn attempts(attempts: &[AttemptRow], left_out: u32) -> Markup {
+    let remark =
+        html! { @if left_out > 0 { span.muted { (counted(left_out, "more is", "more are")) " no longer kept" } } };
+    let list = html! {
+        ol.timeline { @for attempt in attempts.iter().rev() {
+            li.bad[attempt.charged] {
+                p { strong { (sentence(&attempt.why)) } }
+                p.muted {
+                    (ago(attempt.ended)) " · " (word(attempt.how))
+                    " after " (human::millis(attempt.ended.saturating_sub(attempt.began)))
+                    " · " (member_link(&attempt.worker)) " on " (attempt.node) ", incarnation " (attempt.incarnation)
+                    " · life " (attempt.life) " · charged to " (attempt.payer)
+                }
+                (output(&attempt.stderr))
+            }
+        } }
+    };
+    html! { @if !attempts.is_empty() { (card("Attempts", remark, list)) } }
+}

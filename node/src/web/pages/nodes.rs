@@ -1,0 +1,107 @@
+//! The list of nodes, and the page of one.
+
+use maud::{Markup, html};
+use pando_protocol::message::Found;
+use pando_protocol::rejection::Rejection;
+use pando_protocol::view::{ClusterRow, NodeRow};
+
+use super::{PageContent, PageVisit, events, trees};
+use crate::web::action::PageAction;
+use crate::web::widgets::{
+    PageTone, badge, bar, card, counted, figure, member_link, node_link, number, paged, sentence, table, word,
+};
+
+pub fn list_page(visit: &PageVisit) -> PageContent {
+    let nodes = visit.survey.nodes();
+    let (range, pager) = paged(&visit.address, nodes.len());
+    let columns = [
+        ("Node", "name"),
+        ("State", ""),
+        ("Role", ""),
+        ("Children", "number wide"),
+        ("Slots", "wide"),
+        ("Labels", "wide"),
+        ("Address", "wide muted"),
+        ("Action", "number"),
+    ];
+    let rows = nodes[range].iter().map(|row| {
+        let tone = if row.used < row.slots { PageTone::Good } else { PageTone::Warning };
+        let slots = html! {
+            span.share { (bar(tone, row.used.into(), row.slots.into())) (number(row.used)) " of " (number(row.slots)) }
+        };
+        let role = html! { (role(row, visit)) " " small { (lag(row, visit)) } };
+        let (children, address) = (html! { (number(row.children)) }, html! { (row.address) });
+        (
+            row.name.to_string(),
+            [node_link(Some(&row.name)), state(row), role, children, slots, labels(row), address, button(row, visit)],
+        )
+    });
+    let body = html! { h1 { "Nodes" } div.card { (table(columns, rows, "No node has joined yet.")) (pager) } };
+    PageContent::new("Nodes", "Nodes", body)
+}
+
+pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
+    let row = visit.survey.node(&visit.address.required("node")?)?;
+    let children = visit.survey.rows().iter().filter(|child| child.node.as_ref() == Some(&row.name));
+    let build = cluster_row(visit)
+        .and_then(|cluster| cluster.builds.iter().find(|build| build.node == row.name)?.build.as_ref());
+    let details = html! {
+        dl.facts {
+            dt { "Address" } dd { (row.address) }
+            @if let Some(pid) = row.pid { dt { "Process id" } dd { (pid) } }
+            @if let Some(build) = build { dt { "Build" } dd { (build.name) } }
+            @if !row.labels.is_empty() { dt { "Labels" } dd { (labels(row)) } }
+            @if let Some(problem) = row.enforces.as_ref().and_then(|limits| limits.cgroup_problem.as_ref()) {
+                dt { "Limits" } dd { (sentence(problem)) }
+            }
+            @for failure in &row.start_failures {
+                dt { "Cannot start" } dd { (member_link(&failure.path)) ": " (sentence(&failure.why)) }
+            }
+        }
+    };
+    let body = html! {
+        div.head { h1 { "Node " (row.name) } (state(row)) div.buttons { (button(row, visit)) } }
+        div.figures {
+            (figure("Role", role(row, visit), &lag(row, visit)))
+            (figure("Children", number(row.children), ""))
+            (figure("Slots used", number(row.used), &format!("of {}", number(row.slots))))
+            (figure("Times lost", number(row.losses), ""))
+        }
+        (card("Details", html! {}, details))
+        (trees::members(children.collect(), None, "Nothing runs on this node.", visit))
+        (events::recent(None, Some(&row.name), visit))
+    };
+    Ok(PageContent::new("Nodes", format!("Node {}", row.name), body))
+}
+
+fn state(row: &NodeRow) -> Markup {
+    badge(PageTone::of_node(row.state), &word(row.state))
+}
+
+fn labels(row: &NodeRow) -> Markup {
+    html! { @for label in &row.labels { span.chip { (label) } " " } }
+}
+
+fn button(row: &NodeRow, visit: &PageVisit) -> Markup {
+    let is_drained = visit.survey.cluster.nodes.get(&row.name).is_some_and(|node| node.drained);
+    let action = if is_drained { PageAction::Undrain } else { PageAction::Drain };
+    action(row.name.clone()).button(visit)
+}
+
+fn role(row: &NodeRow, visit: &PageVisit) -> &'static str {
+    match visit.survey.cluster.head.standing.members.get(&row.name) {
+        _ if visit.survey.leader.as_ref() == Some(&row.name) => "leader",
+        Some(true) => "voter",
+        Some(false) => "learner",
+        None => "agent",
+    }
+}
+
+fn lag(row: &NodeRow, visit: &PageVisit) -> String {
+    let lag = cluster_row(visit).and_then(|cluster| cluster.voters.iter().find(|voter| voter.name == row.name)?.lag);
+    lag.filter(|lag| *lag > 0).map(|lag| counted(lag, "entry behind", "entries behind")).unwrap_or_default()
+}
+
+fn cluster_row(visit: &PageVisit) -> Option<&ClusterRow> {
+    if let Found::Cluster(row) = visit.remote.as_deref()? { Some(row) } else { None }
+}

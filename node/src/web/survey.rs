@@ -1,0 +1,130 @@
+//! One version of the state with its costly reports. All open pages share it, so each report is made once.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+
+use pando_protocol::human;
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::mail::MailboxRow;
+use pando_protocol::rejection::Rejection;
+use pando_protocol::view::{Explanation, NodeRow, TreeRow};
+use pando_supervision::tree::specs;
+use pando_supervision::{Cluster, mail, report};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::problems::{self, ProblemList};
+use crate::api::Inspection;
+use crate::threads::Pool;
+
+/// Verdicts and rates change with time alone. An idle leader writes an entry a little more often than this.
+const LIFETIME: Duration = Duration::from_secs(11);
+/// If the state changes all the time, open pages share a survey for at least this long.
+const SHARED_FOR: Duration = Duration::from_millis(200);
+/// A survey of a large cluster is shared for this much longer for each member.
+const SHARED_PER_MEMBER: Duration = Duration::from_micros(10);
+
+/// The state at one moment. Its reports grow with the data, so call them only in the queue of long reads.
+pub struct StateSurvey {
+    /// Tells it from the other surveys of all nodes.
+    pub id: u64,
+    pub cluster: Cluster,
+    pub leader: Option<NodeName>,
+    /// When it was taken, in milliseconds since the Unix epoch.
+    pub wall: u64,
+    applied: u64,
+    taken: Instant,
+    rows: OnceLock<Vec<TreeRow>>,
+    nodes: OnceLock<Vec<NodeRow>>,
+    mailboxes: OnceLock<Vec<MailboxRow>>,
+    problems: OnceLock<ProblemList>,
+    explanations: Mutex<BTreeMap<Path, Arc<Explanation>>>,
+}
+
+impl StateSurvey {
+    /// All members, in tree order.
+    pub fn rows(&self) -> &[TreeRow] {
+        self.rows.get_or_init(|| report::tree(&self.cluster, None))
+    }
+
+    /// The member at `path` and those below it.
+    pub fn subtree(&self, path: &Path) -> &[TreeRow] {
+        let rows = self.rows();
+        let rest = &rows[rows.iter().position(|row| row.path == *path).unwrap_or(rows.len())..];
+        &rest[..rest.partition_point(|row| row.path.is_within(path))]
+    }
+
+    pub fn nodes(&self) -> &[NodeRow] {
+        self.nodes.get_or_init(|| report::nodes(&self.cluster))
+    }
+
+    pub fn node(&self, name: &NodeName) -> Result<&NodeRow, Rejection> {
+        self.nodes().iter().find(|row| row.name == *name).ok_or_else(|| Rejection::NoSuchNode(name.clone()))
+    }
+
+    pub fn mailboxes(&self) -> &[MailboxRow] {
+        self.mailboxes.get_or_init(|| mail::report::mailboxes(&self.cluster, None).unwrap_or_default())
+    }
+
+    pub fn mailbox(&self, path: &Path) -> Result<&MailboxRow, Rejection> {
+        let found = self.mailboxes().iter().find(|row| row.path == *path);
+        found.ok_or_else(|| Rejection::NoMailbox { path: path.clone(), nearest: None })
+    }
+
+    pub fn problems(&self) -> &ProblemList {
+        self.problems.get_or_init(|| problems::find(self))
+    }
+
+    pub fn explain(&self, path: &Path) -> Result<Arc<Explanation>, Rejection> {
+        let mut known = self.explanations.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(explanation) = known.get(path) {
+            return Ok(explanation.clone());
+        }
+        let missing = || Rejection::NoSuchPath { path: path.clone(), nearest: specs::nearest(&self.cluster, path) };
+        let explanation = Arc::new(report::explain(&self.cluster, path).ok_or_else(missing)?);
+        known.insert(path.clone(), explanation.clone());
+        Ok(explanation)
+    }
+}
+
+/// Holds the newest survey, and the task that frees it at the end of its lifetime.
+#[derive(Default)]
+pub struct SurveyCache(Mutex<(Weak<StateSurvey>, JoinSet<()>)>);
+
+impl SurveyCache {
+    /// A survey of the current state. With `may_lag` it may be a moment old.
+    pub fn current(&self, inspection: &Inspection<'_>, may_lag: bool) -> Arc<StateSurvey> {
+        let (applied, leader) = (inspection.applied(), inspection.view.leader.clone());
+        let mut newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(survey) = newest.0.upgrade().filter(|survey| survey.leader == leader) {
+            let shared_for = SHARED_FOR + SHARED_PER_MEMBER.mul_f64(survey.cluster.members.len() as f64);
+            let age = survey.taken.elapsed();
+            let is_unchanged = survey.applied == applied;
+            if (may_lag && is_unchanged && age < LIFETIME) || ((may_lag || is_unchanged) && age < shared_for) {
+                return survey;
+            }
+        }
+        let survey = Arc::new(StateSurvey {
+            id: rand::random(),
+            cluster: inspection.cluster(),
+            leader,
+            wall: human::now(),
+            applied,
+            taken: Instant::now(),
+            rows: OnceLock::new(),
+            nodes: OnceLock::new(),
+            mailboxes: OnceLock::new(),
+            problems: OnceLock::new(),
+            explanations: Mutex::default(),
+        });
+        *newest = (Arc::downgrade(&survey), JoinSet::new());
+        let kept = survey.clone();
+        let keep = async move {
+            sleep(LIFETIME).await;
+            drop(kept);
+        };
+        newest.1.spawn_on(keep, &Pool::Read.handle());
+        survey
+    }
+}

@@ -1,0 +1,89 @@
+//! Fetches web pages from whichever voter answers.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::frames::{self, FrameError, FrameReader};
+use super::{Client, ClientError, Failure, lock};
+use crate::message::Channel;
+use crate::page::{PageReceipt, PageRequest, PageResponse};
+use crate::rejection::Rejection;
+
+/// A node that sends no receipt in this time is taken for dead, and the next one is asked.
+const RECEIPT_LIMIT: Duration = Duration::from_millis(1_500);
+/// The time for making and sending a page.
+const PAGE_LIMIT: Duration = Duration::from_secs(10);
+/// The time for an action, which may move a million dead letters.
+const ACTION_LIMIT: Duration = Duration::from_secs(300);
+
+impl Client {
+    /// Fetches a page or submits a form. A form is sent only once.
+    ///
+    /// # Errors
+    /// No voter answers. [`Rejection::Unknown`] means that the response to a form was lost.
+    pub async fn page(&self, request: &PageRequest) -> Result<PageResponse, ClientError> {
+        if request.form.is_none() {
+            return Ok(self.read_page(request).await?.1);
+        }
+        // The node of the last page may have died while the user read it.
+        let (connection, _) =
+            self.read_page(&PageRequest { page: "icon.svg".into(), ..PageRequest::default() }).await?;
+        let submit = async {
+            match begin(&connection, request).await.map_err(|_| Rejection::Unknown)? {
+                (PageReceipt::Refused(why), _) => Ok(PageResponse::text(503, &format!("Nothing was changed: {why}"))),
+                (_, mut reader) => reader.expect_answer().await.map_err(|_| Rejection::Unknown),
+            }
+        };
+        Ok(timeout(ACTION_LIMIT, submit).await.map_err(|_| Rejection::Unknown)??)
+    }
+
+    async fn read_page(&self, request: &PageRequest) -> Result<(quinn::Connection, PageResponse), ClientError> {
+        let (mut asked, mut tried) = (BTreeSet::new(), Vec::new());
+        while asked.len() < self.endpoints.len() {
+            let (index, connection) = match self.connection(Instant::now() + self.dial_limit, &asked).await {
+                Ok(found) => found,
+                Err(Failure::Unreachable(others)) => {
+                    tried.extend(others);
+                    break;
+                }
+                Err(_) => break,
+            };
+            let read = read(&connection, request).await;
+            // Another request may have found a better node already.
+            let is_in_use = lock(&self.kept).connection.as_ref().is_some_and(|(kept, _)| *kept == index);
+            if is_in_use && !matches!(read, Ok((PageReceipt::Current, _))) {
+                self.look_elsewhere();
+            }
+            match read {
+                Ok((_, response)) => return Ok((connection, response)),
+                Err(why) => tried.push((self.endpoints[index].clone(), why)),
+            }
+            asked.insert(index);
+        }
+        Err(ClientError::Unreachable { tried })
+    }
+}
+
+async fn read(connection: &quinn::Connection, request: &PageRequest) -> Result<(PageReceipt, PageResponse), String> {
+    let late = |_| "it did not answer in time".to_owned();
+    match timeout(RECEIPT_LIMIT, begin(connection, request)).await.map_err(late)? {
+        Ok((PageReceipt::Refused(why), _)) => Err(why),
+        Ok((receipt, mut reader)) => {
+            let response = timeout(PAGE_LIMIT, reader.expect_answer()).await.map_err(late)?;
+            Ok((receipt, response.map_err(|error| error.to_string())?))
+        }
+        // An older node closes a stream of a channel that it does not know.
+        Err(_) if connection.close_reason().is_none() => Err("it runs an older pando that has no web page".into()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+async fn begin(
+    connection: &quinn::Connection,
+    request: &PageRequest,
+) -> Result<(PageReceipt, FrameReader), FrameError> {
+    let mut reader = frames::ask(connection, Channel::Page, request).await?;
+    Ok((reader.expect().await?, reader))
+}
