@@ -96,6 +96,8 @@ async fn files_stay_out_of_the_log_and_survive_the_replacement_of_all_voters() {
         .await;
     cluster.node("n1").kill();
     prints(&cluster, "two on n2").await;
+    done(&cluster, "revert t --wait");
+    prints(&cluster, "one on n2").await;
 }
 
 /// Serves a script at `/run`, never finishes `/slow`, and lists the paths that were requested.

@@ -31,11 +31,12 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 9] = [
+const STORIES: [(&str, Story); 10] = [
     ("trees", trees),
     ("groups", groups),
     ("losses", losses),
     ("drains", drains),
+    ("suspects", || crate::suspects::story().sim.log),
     ("mail", mail),
     ("policies", policies),
     ("liveness", super::liveness::story),

@@ -51,6 +51,9 @@ fn the_best_node_is_chosen(step: Step<'_>) -> Result<(), String> {
     if placed.any(|(path, run)| is_new(path, run)) || run.after.is_some() || is_placed_with_others(step, path) {
         return Ok(());
     }
+    if step.after.suspicion(path).is_some() {
+        return Ok(()); // A trial has its own order of nodes.
+    }
     let fitting = step.after.nodes.iter().filter(|(name, node)| fits(step.after, path, run, name, node));
     let best = fitting.min_by_key(|(name, node)| rank(step.after, path, run, name, node));
     match best {
@@ -113,7 +116,8 @@ fn those_placed_in_one_go_are_spread(step: Step<'_>) -> Result<(), String> {
         let wishes = |spec: &ProcessSpec| (spec.place.clone(), spec.slots);
         let alike = |path: &&Path| {
             let process = step.after.process(path);
-            process.is_some_and(|one| one.refusals.is_empty() && wishes(&one.spec) == wishes(&first.spec))
+            step.after.suspicion(path).is_none()
+                && process.is_some_and(|one| one.refusals.is_empty() && wishes(&one.spec) == wishes(&first.spec))
         };
         // One that was placed anew where it was chose among them, too; and so did all of a group that begins to start.
         let run = |cluster: &Cluster, path: &Path| cluster.run(path).map(|run| run.incarnation);
@@ -289,7 +293,7 @@ fn starts_after_a_loss_are_braked(step: Step<'_>, applied: &Applied) -> Result<(
             // Where a group was taken down that is one no more, all of it waits for one delay. What waits for other nodes to come back
             // does so for all of them.
             Some(ProcessPhase::Pending(pending)) if pending.not_before > step.now() && pending.waits_for.is_none() => {
-                if !is_taken_down(step.before, path) {
+                if !is_taken_down(step.before, path) && step.after.suspicion(path).is_none() {
                     held.push(pending.not_before);
                 }
             }

@@ -47,12 +47,12 @@ impl Transition<'_> {
         self.cluster.update_spread(path);
         self.unsettled.insert(path.clone());
         match &over {
-            RunEnd::Exited { exit, .. } => self.settle_backoff(path, exit),
+            RunEnd::Exited { exit, .. } => {
+                self.settle_backoff(path, exit);
+                self.member(path).node_survived(&run, exit.ran);
+            }
             RunEnd::NeverStarted | RunEnd::Stopped { .. } => {}
             RunEnd::Lost { .. } => *self.member(path).node_losses.entry(run.node.clone()).or_default() += 1,
-        }
-        if matches!(over, RunEnd::Exited { .. }) && run.stopping != Some(StopReason::Group) {
-            self.member(path).clear_suspicion(); // Its node has outlived it.
         }
         let cause = cause_of(self.cluster, path, &run, &over, &spec);
         let text = format!("{path} ended on {}: {}", run.node, cause.message);

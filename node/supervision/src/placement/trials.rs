@@ -19,8 +19,8 @@ pub(super) fn best_for_trial<'c>(
     let (tried, lost) = (evidence.nodes_of_trials(), evidence.nodes());
     let rank = |(name, node): &(&NodeName, &Node)| {
         let suspects = taken.iter().filter(|other| *other == name).count();
-        // Two broken machines can pass a child back and forth, so the deciding trial prefers a third one.
-        let proves_little = (tried.contains(name), !tried.is_empty() && lost.contains(name));
+        // Two broken machines can pass a child back and forth, so further trials prefer a third one.
+        let proves_little = (tried.contains(name), evidence.trials > 0 && lost.contains(name));
         (process.refused_by.contains(*name), suspects, proves_little, used(node), node.role == NodeRole::Voter)
     };
     let best = nodes.iter().map(rank).min();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pando_protocol::ids::{NodeName, Path};
 use serde::{Deserialize, Serialize};
 
-use crate::state::cluster::{Cluster, Hold, Member, Run, Stage};
+use crate::state::cluster::{Cluster, Hold, Member, Run, Stage, StopReason};
 use crate::state::text::human;
 
 /// A child that has run for longer than this is not blamed for the loss of its node.
@@ -96,6 +96,14 @@ impl Member {
     /// The evidence for which Pando itself has quarantined this child.
     pub fn conviction(&self) -> Option<&LossEvidence> {
         self.fatal_runs.as_deref().filter(|evidence| evidence.is_convicted && self.hold == Hold::Quarantined)
+    }
+
+    /// A run has ended and its node is still up. That clears the child, unless its group cut the run short.
+    pub(crate) fn node_survived(&mut self, run: &Run, ran: Duration) {
+        let is_refuted = self.fatal_runs.as_ref().is_some_and(|evidence| ran > evidence.refuted_after());
+        if is_refuted || run.stopping != Some(StopReason::Group) {
+            self.clear_suspicion();
+        }
     }
 
     /// Forgets the evidence, unless it explains a quarantine.
