@@ -32,6 +32,9 @@ RUN find protocol node cli examples -name '*.rs' -exec touch {} + \
  && cd /build/examples && cp -r *.toml *.sh poison workers /image/examples/ && rm /image/examples/Cargo.toml
 
 FROM debian:bookworm-slim
+# Nodes need the certificate authorities to download files over HTTPS. Python runs one of the example workers.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates python3 \
+ && apt-get clean && rm -r /var/lib/apt/lists/*
 # A number that no user of a host is likely to have. The home folder is where a volume belongs: identity and data.
 RUN useradd --uid 10001 --user-group --no-create-home --home-dir /var/lib/pando --shell /usr/sbin/nologin pando \
  && install -d -o pando -g pando -m 700 /var/lib/pando

@@ -54,6 +54,8 @@ mod sessions;
 mod silent_leader;
 #[path = "cluster/snapshots.rs"]
 mod snapshots;
+#[path = "cluster/stack.rs"]
+mod stack;
 #[path = "cluster/suspects.rs"]
 mod suspects;
 #[path = "cluster/time.rs"]

@@ -39,6 +39,8 @@ fn a_grove_in_containers_survives_its_node_processes_its_containers_and_its_lead
     a_killed_leader_is_replaced_and_restarts_nothing_elsewhere(&grove).context("killing the leader's container")?;
     a_stopped_container_leaves_by_word_and_its_children_are_not_lost(&grove).context("stopping web's container")?;
     a_grove_that_was_taken_down_comes_back_with_its_history(&grove).context("down and up again")?;
+    grove.pando("n4", &["apply", "examples/workers.toml", "--wait"]).context("sending files through an agent")?;
+    grove.pando("n4", &["ask", "workers/shell", "order"])?;
     for node in NODES {
         grove.until("nothing dead is left in a container", SOON, |grove| grove.has_no_zombies(node))?;
     }

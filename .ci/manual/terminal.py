@@ -42,6 +42,7 @@ class Terminal:
         self.home = home
         self.servers: list[subprocess.Popen[bytes]] = []
         self.environment = {"HOME": str(home), "PATH": f"{programs}:{os.environ['PATH']}", "LANG": "C.UTF-8"}
+        home.chmod(0o711)  # Children with another user have their folders below it.
         (home / "examples").symlink_to(REPOSITORY / "examples")
         (home / "target").mkdir()
         (home / "target/release").symlink_to(programs)

@@ -27,7 +27,7 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::view::NodeRow;
 use tempfile::TempDir;
 
-pub use http::Answer;
+pub use http::{Answer, get};
 pub use node::{NodeProcess, marked_processes, send, started_at, state_of};
 pub use sleepers::{sleeper, sleepers};
 
@@ -247,7 +247,7 @@ impl Cluster {
     /// Where the node serves none: see [`Options::http`].
     pub async fn get(&self, node: &str, path: &str) -> std::io::Result<Answer> {
         let address = self.nodes[&name(node)].http().unwrap_or_else(|| panic!("{node} serves no HTTP"));
-        http::get(address, path).await
+        get(address, path).await
     }
 
     /// The processes of children that run on a node.

@@ -16,7 +16,7 @@ use pando_examples::{complain, http, ready, say};
 
 const USAGE: &str = "shop-web [--bind ADDRESS] --port PORT | shop-web --check [--port PORT]
   answers HTTP on PORT (0: any free one) of ADDRESS (0.0.0.0) with its node, incarnation, path, and GREETING from its
-  environment; writes the port to the file `port` in its folder, where --check finds it";
+  environment; writes the port to the file `port` in its folder, where --check finds it; $PORT can stand in for --port";
 /// The file in the working folder that names the port, for `--check`.
 const PORT_FILE: &str = "port";
 
@@ -45,7 +45,7 @@ fn main() -> ExitCode {
 fn task(mut arguments: Arguments) -> Result<Task, BadArguments> {
     let checks = arguments.switch("--check");
     let bind = arguments.value::<IpAddr>("--bind", "an IP address")?.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-    let port = arguments.value::<u16>("--port", "a port, 0 to 65535")?;
+    let port = arguments.value::<u16>("--port", "a port, 0 to 65535")?.or(variable("PORT").parse().ok());
     if !arguments.words()?.is_empty() {
         return Err("it takes flags only".into());
     }

@@ -29,7 +29,7 @@ impl Answer {
 }
 
 /// Asks `address` for `path`.
-pub(super) async fn get(address: &str, path: &str) -> io::Result<Answer> {
+pub async fn get(address: &str, path: &str) -> io::Result<Answer> {
     let asked = async {
         let mut stream = TcpStream::connect(address).await?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
