@@ -16,7 +16,7 @@ use pando_supervision::RULES;
 use crate::control::{Control, members_of};
 
 /// If no voter is known to be too old, the leader has this long to raise the rules. It tries five times a second.
-const RAISE_LIMIT: Duration = Duration::from_millis(500);
+const RAISE_LIMIT: Duration = Duration::from_secs(2);
 
 /// Refuses a change for which voters are too old, or all nodes that could run one of its children.
 ///
