@@ -12,7 +12,8 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests are a folder of the workspace");
     let mut files = 0;
     for folder in ["protocol/src", "node/supervision/src"] {
-        for file in sources(&root.join(folder)) {
+        // The types of this file only ever become JSON.
+        for file in sources(&root.join(folder)).into_iter().filter(|file| *file != root.join("protocol/src/json.rs")) {
             let text = fs::read_to_string(&file).unwrap();
             // The derived indexes of the state are neither written nor read, so no position shifts.
             let text = text.replace("#[serde(skip)]\n    pub(crate) index: Index,", "");
