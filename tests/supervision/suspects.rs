@@ -70,7 +70,7 @@ fn rampage(world: &mut World, killers: &[&str], fuse: u64) {
 /// The story for the recorded logs.
 pub fn story() -> World {
     let mut world = world(3, permanent("a"), 2);
-    (0..7).for_each(|_| _ = kill_its_node(&mut world, SECOND));
+    (0..8).for_each(|_| _ = kill_its_node(&mut world, SECOND));
     world
 }
 
@@ -79,7 +79,7 @@ fn a_quarantine_shows_its_evidence_and_a_start_forgets_it() {
     let mut world = story();
     assert_eq!((quarantined(&world), world.count(EventKind::MemberQuarantined, A)), (vec![A], 1));
     let now = report::explain(&world.sim.cluster, &path(A)).unwrap().now;
-    assert!(now.contains("7 times in a row") && now.matches("after 1 s in a trial").count() == 2, "{now}");
+    assert!(now.contains("8 times in a row") && now.matches("after 1 s in a trial").count() == 2, "{now}");
     world.restart("/t");
     assert!(world.member(A).conviction().is_some());
     world.start(A);
@@ -108,9 +108,9 @@ fn a_group_on_one_node_is_tried_as_a_whole() {
 }
 
 #[test]
-fn four_kills_in_a_row_delay_nothing_and_are_forgotten_once_the_child_survives() {
+fn five_kills_in_a_row_delay_nothing_and_are_forgotten_once_the_child_survives() {
     let mut world = world(3, permanent("a"), 0);
-    for seconds in [5, 5, 5, 5, 21, 5, 5, 5, 601, 601, 601, 601, 601, 601] {
+    for seconds in [5, 5, 5, 5, 5, 21, 5, 5, 5, 601, 601, 601, 601, 601, 601] {
         kill_its_node(&mut world, SECOND * seconds);
         assert!(world.is_ready(A));
     }
@@ -119,7 +119,7 @@ fn four_kills_in_a_row_delay_nothing_and_are_forgotten_once_the_child_survives()
 #[test]
 fn a_suspect_is_cleared_by_its_trial_or_by_an_operator() {
     let mut world = world(3, permanent("a"), 0);
-    (0..5).for_each(|_| _ = kill_its_node(&mut world, SECOND));
+    (0..6).for_each(|_| _ = kill_its_node(&mut world, SECOND));
     assert_eq!(world.row(A).waiting.unwrap(), "it may take nodes down, and is tried alone in 10 s");
     let mut restarted = world.clone();
     restarted.restart(A);
@@ -151,7 +151,7 @@ fn a_child_that_is_sent_from_one_dead_node_to_the_next_is_no_suspect() {
 #[test]
 fn two_broken_machines_do_not_convict_the_child_that_moves_between_them() {
     let mut world = world(3, permanent("a"), 0);
-    for _ in 0..6 {
+    for _ in 0..7 {
         assert_ne!(kill_its_node(&mut world, SECOND), "n3");
     }
     world.advance_to_run(A);

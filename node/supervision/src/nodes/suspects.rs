@@ -23,8 +23,8 @@ use crate::state::text::human;
 use crate::state::transition::Transition;
 use crate::versions::RULES_5;
 
-/// The default of `max_node_losses`. Whoever kills a node four times to watch the failover sees no difference.
-const DEFAULT_LOSSES: u32 = 7;
+/// The default of `max_node_losses`. The first five losses in a row delay nothing, so a failover drill sees no difference.
+const DEFAULT_LOSSES: u32 = 8;
 /// The different nodes that must be lost in trials. A single one may be a broken machine.
 const TRIALS: usize = 2;
 /// The most children on trial. Further ones restart as usual, so a false suspicion cannot hold back a whole cluster.
