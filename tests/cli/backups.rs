@@ -36,6 +36,7 @@ async fn with_all_kinds_of_content() -> Cluster {
         apply_with_mailboxes(&cluster, "jobs.toml --wait").await.with_code(0);
     }
     pando(&cluster, "token create old-token --role viewer").with_code(0);
+    pando(&cluster, "token create rotated --role admin").with_code(0);
     cluster.apply(TREE).await;
     wait_until("the crash", SOON, async || cluster.row("/t/once").await, |row| row.restarts == 1).await;
     pando(&cluster, "stop /t/once").with_code(0);
@@ -64,6 +65,7 @@ async fn all_kinds_of_content_are_restored_although_the_leader_dies_halfway() {
     let is_raised = |row: &pando_protocol::view::ClusterRow| row.rules == Some(pando_supervision::RULES);
     let begun = wait_until("the rules", SOON, async || new.status().await, is_raised).await.applied;
     pando(&new, "token create new-token --role viewer").with_code(0);
+    pando(&new, "token create rotated --role producer").with_code(0);
     let mut restore = new.cli_command(&["cluster", "snapshot", "restore", &file]);
     let restore = restore.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     wait_until("the first pieces", SOON, async || new.status().await, |row| row.applied > begun + 15).await;
@@ -88,6 +90,8 @@ async fn all_kinds_of_content_are_restored_although_the_leader_dies_halfway() {
     wait_until("all messages to be done", SOON, mailbox, |row| row["done"] == 60).await;
     let tokens = new.done(&["token", "ls"]);
     assert!(tokens.contains("old-token") && tokens.contains("new-token"), "{tokens}");
+    let rotated = Vec::from_iter(tokens.lines().filter(|line| line.contains("rotated")));
+    assert!(rotated.len() == 1 && rotated[0].contains("producer"), "{tokens}");
     new.done(&["revert", "jobs", "--wait"]);
     assert!(new.done(&["ask", "/jobs/pool", "which"]).contains("earlier"));
 }

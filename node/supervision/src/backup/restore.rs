@@ -149,8 +149,9 @@ fn advance_time(own: &mut Cluster, to: Duration) {
 /// This names what the cluster keeps. Everything else comes from the backup, so new kinds of state are restored too.
 fn merged(mut saved: Cluster, own: Cluster) -> Cluster {
     let Cluster { head, nodes, events, clients, client_ages, answered, tokens, .. } = own;
-    let names: BTreeSet<_> = saved.tokens.values().map(|token| token.name.clone()).collect();
-    saved.tokens.extend(tokens.into_iter().filter(|(_, token)| !names.contains(&token.name)));
+    // A token may have been replaced because it had leaked, so the backup must not bring the old one back.
+    let names: BTreeSet<_> = tokens.values().map(|token| token.name.clone()).collect();
+    saved.tokens = saved.tokens.into_iter().filter(|(_, token)| !names.contains(&token.name)).chain(tokens).collect();
     saved.head.now = head.now;
     saved.head.next_session = head.next_session;
     saved.head.next_event = head.next_event;
