@@ -52,11 +52,23 @@ impl UpgradeCommand {
         })?;
         let cluster = confirmed(connection.cluster(Linearizable).await?)?;
         let installed = installed_build(connection, &cluster, node).await?;
-        if let Some(build) = installed.as_ref().filter(|build| runs(&cluster, node, build)) {
+        // Without a build id after the version, two different builds can have the same name.
+        if let Some(build) = installed.as_ref().filter(|build| build.name.contains('+') && runs(&cluster, node, build))
+        {
             return emit(&format!("{node} already runs {}, the build that is installed on its machine\n", build.name));
         }
         if !self.force {
-            ensure_majority_without(node, &confirmed(connection.members(Linearizable).await?)?)?;
+            let mut members = confirmed(connection.members(Linearizable).await?)?;
+            // A voter that shuts down still answers, but not for long.
+            for row in
+                confirmed(connection.nodes(Linearizable).await?)?.iter().filter(|row| row.state == NodeState::Leaving)
+            {
+                members
+                    .iter_mut()
+                    .filter(|member| member.name == row.name)
+                    .for_each(|member| member.answers = Some(false));
+            }
+            ensure_majority_without(node, &members)?;
         }
         let trees = whole_trees(connection).await?;
         if cluster.leader.as_ref() == Some(node) && cluster.voters.len() > 1 {
