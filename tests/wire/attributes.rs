@@ -18,6 +18,8 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
             // The derived indexes of the state are neither written nor read, so no position shifts.
             let text = text.replace("#[serde(skip)]\n    pub(crate) index: Index,", "");
             let text = text.replace("#[serde(skip)]\n    pub failing: OrdSet<Path>,", "");
+            // Snapshots store an unfinished restore in parts of its own.
+            let text = text.replace("#[serde(skip)]\n    pub restore: Option<Arc<UnfinishedRestore>>,", "");
             // The codec knows added fields. Their `default` is for JSON.
             let text = text.replace("serde(default, with = \"added::", "serde(with = \"added::");
             assert_eq!(forbidden(&text), [""; 0], "{}", file.display());
