@@ -29,7 +29,7 @@ const READING: [&str; 20] = [
     "dead-letters redrive /t/fed --dry-run",
 ];
 /// Every verb that only an admin may use.
-const CHANGING: [&str; 29] = [
+const CHANGING: [&str; 31] = [
     "apply t.toml",
     "delete t",
     "delete t --purge",
@@ -55,6 +55,8 @@ const CHANGING: [&str; 29] = [
     "node remove n1",
     "node remove n1 --dead",
     "cluster transfer",
+    "cluster snapshot save t.backup",
+    "node upgrade n1",
     "cluster members add n9 127.0.0.1:1",
     "cluster members promote n2",
     "cluster members remove n1",
@@ -62,8 +64,8 @@ const CHANGING: [&str; 29] = [
 ];
 /// Every verb that puts messages into mailboxes.
 const PRODUCING: [&str; 3] = ["send /t/fed hello", "send /t/fed --lines t.toml", "ask /t/fed hello --timeout 0s"];
-/// Every verb that asks no cluster, and those that read but need a terminal, a dead letter or a message.
-const OTHERS: [&str; 9] = [
+/// Every verb that asks no cluster, and those that need a terminal, a browser, a backup, a dead letter or a message.
+const OTHERS: [&str; 12] = [
     "certs renew",
     "completions",
     "dev kill",
@@ -71,6 +73,9 @@ const OTHERS: [&str; 9] = [
     "man",
     "work",
     "top",
+    "dashboard",
+    "cluster snapshot inspect",
+    "cluster snapshot restore",
     "dead-letters show",
     "mailbox show-message",
 ];

@@ -243,7 +243,9 @@ async fn a_voter_that_lost_its_data_is_replaced_also_where_it_kept_a_child_and_t
     send(guard, Signal::KILL);
     cluster.node(&lost).kill();
     cluster.node(&lost).wait_for_guard();
-    fs::remove_dir_all(cluster.node(&lost).data()).expect("its data");
+    // The sweep of the sentinel may still write to the folder.
+    let data = cluster.node(&lost).data();
+    wait_until("its data to be gone", SOON, async || fs::remove_dir_all(&data), Result::is_ok).await.unwrap();
     cluster.node(&lost).start();
     let is_replaced = |rows: &Vec<MemberRow>| {
         let are_voters = rows.iter().all(|row| row.role == MemberRole::Voter && row.answers == Some(true));
