@@ -35,6 +35,8 @@ mod reading;
 mod released;
 #[path = "cli/roles.rs"]
 mod roles;
+#[path = "cli/schedules.rs"]
+mod schedules;
 #[path = "cli/top.rs"]
 mod top;
 #[path = "cli/updates.rs"]

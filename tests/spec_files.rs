@@ -12,6 +12,8 @@ mod mistakes;
 mod policies;
 #[path = "spec_files/reading.rs"]
 mod reading;
+#[path = "spec_files/schedules.rs"]
+mod schedules;
 #[path = "spec_files/surprises.rs"]
 mod surprises;
 #[path = "spec_files/syntax.rs"]

@@ -69,6 +69,8 @@ mod reports;
 mod rolling_updates;
 #[path = "supervision/runner_plans.rs"]
 mod runner_plans;
+#[path = "supervision/schedules.rs"]
+mod schedules;
 #[path = "supervision/snapshot_parts.rs"]
 mod snapshot_parts;
 #[path = "supervision/specs.rs"]

@@ -21,6 +21,7 @@ use pando_protocol::token::TokenRow;
 use pando_protocol::view::{ClusterRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow};
 use tokio::time::{Instant, timeout};
 
+pub use self::mail::SendMode;
 use crate::context::{self, Environment, Target};
 use crate::exit::{Code, Failure};
 use crate::human;

@@ -8,6 +8,17 @@ use pando_protocol::safe_text::one_line;
 use crate::human;
 use crate::output::Style;
 
+/// The number of characters of a payload that a list shows.
+const PREVIEW: usize = 60;
+
+/// The beginning of a payload, on one line.
+pub fn preview(payload: &str) -> String {
+    let mut characters = payload.chars();
+    let mut preview: String = characters.by_ref().take(PREVIEW).collect();
+    preview.extend(characters.next().map(|_| '…'));
+    one_line(&preview).to_string()
+}
+
 /// The headers and the payload.
 pub fn content(headers: &Headers, payload: &str, base64: Option<&str>, bytes: u64, colour: bool) -> String {
     let mut text = String::new();

@@ -240,11 +240,12 @@ pub fn members_of(stored: &StoredMembership) -> Option<Members> {
 /// What a command weighs that puts messages into a mailbox; `None` for any other.
 fn mail_bytes(command: &Command) -> Option<u64> {
     match command {
-        Command::Write(Write { change: Change::Send { messages, .. }, .. }) => {
-            Some(messages.iter().map(NewMessage::weight).sum())
-        }
+        Command::Write(Write {
+            change: Change::Send { messages, .. } | Change::SendLater { messages, .. }, ..
+        }) => Some(messages.iter().map(NewMessage::weight).sum()),
         Command::Write(_)
         | Command::Tick
+        | Command::SendDue { .. }
         | Command::GrantSession(_)
         | Command::EndSession { .. }
         | Command::Observe { .. }

@@ -35,6 +35,7 @@ pub mod program;
 pub mod raft;
 pub mod read_queue;
 pub mod runner;
+pub mod schedules;
 pub mod sessions;
 pub mod storage;
 mod systemd;

@@ -102,10 +102,21 @@ fields! {
     202 EventRowAuthor: Detail since 5, "the author of an event";
 
     // The web page: 220 to 229.
+
+    // Scheduled messages: 270 to 289.
+    270 ScheduleKey: Demand since 5, "the spec key mailbox.schedule";
+    271 SentDue: Detail since 5, "the time for which messages were scheduled";
+    272 ScheduledDuplicates: Detail since 5, "the scheduled messages that were sent again";
+    273 RowScheduled: Detail since 5, "the number of scheduled messages";
+    274 RowSchedules: Detail since 5, "the cron schedules of a mailbox";
+    275 MessageDue: Detail since 5, "the time for which a message is scheduled";
 }
 
 /// The command with which the leader records the version of a node.
 pub const NODE_KNOWS: Feature = Feature { since: 4, name: "recording the version of a node" };
+
+/// The requests and commands about scheduled messages.
+pub const SCHEDULING: Feature = Feature { since: 5, name: "scheduling messages" };
 
 /// The requests about tokens.
 pub const TOKENS: Feature = Feature { since: 5, name: "using tokens" };
@@ -146,6 +157,7 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         | Change::PurgeDead { .. }
         | Change::PurgeWaiting(_) => (2, "a request about mailboxes"),
         Change::PurgeMessages { .. } => (4, "purging single messages"),
+        Change::SendLater { .. } | Change::CancelScheduled { .. } => return Some(SCHEDULING),
     };
     Some(Feature { since, name })
 }
@@ -175,6 +187,7 @@ fn of_query(query: &Query) -> Option<Feature> {
         Query::Usage(_) => (5, "showing the resource usage"),
         Query::Roots => (3, "a summary of all trees"),
         Query::Messages { .. } | Query::Message { .. } => (4, "showing waiting messages"),
+        Query::Scheduled { .. } => return Some(SCHEDULING),
         _ => return None,
     };
     Some(Feature { since, name })

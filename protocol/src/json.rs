@@ -175,12 +175,22 @@ pub struct SentJson {
     /// The states of the known messages. It is left out if there are none.
     #[serde(skip_serializing_if = "has_no_duplicates")]
     pub known_as: Duplicates,
+    /// When the new messages are due, in milliseconds since the Unix epoch. It is left out if none was scheduled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub due: Option<u64>,
 }
 
 impl SentJson {
     /// The outcome of one request.
     pub fn new(path: Path, id: Option<String>, sent: &Sent) -> Self {
-        Self { path, id, accepted: sent.accepted, known: sent.known.len() as u64, known_as: sent.duplicates }
+        Self {
+            path,
+            id,
+            accepted: sent.accepted,
+            known: sent.known.len() as u64,
+            known_as: sent.duplicates,
+            due: sent.due,
+        }
     }
 }
 

@@ -16,6 +16,8 @@ pub mod cause;
 #[cfg(feature = "client")]
 pub mod client;
 pub mod codec;
+#[cfg(feature = "spec-files")]
+pub mod cron;
 pub mod files;
 #[cfg(any(test, feature = "golden"))]
 pub mod golden;
@@ -35,6 +37,7 @@ pub mod readiness;
 pub mod rejection;
 pub mod role;
 pub mod safe_text;
+pub mod schedule;
 pub mod sentences;
 pub mod session;
 pub mod spec;

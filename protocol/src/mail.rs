@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::added;
 use crate::cause::CauseClass;
 use crate::ids::{Incarnation, NodeName, Path};
+use crate::schedule::ScheduleRow;
 
 /// Most bytes in the payload of a message, or in a reply.
 pub const MAX_PAYLOAD: usize = 1 << 20;
@@ -175,6 +176,9 @@ pub struct Sent {
     /// What has become of the known ones. All counts are zero before version 4 of the rules.
     #[serde(default, with = "added::SentDuplicates")]
     pub duplicates: Duplicates,
+    /// When the new messages are due, in milliseconds since the Unix epoch. It is `None` if none was scheduled.
+    #[serde(default, with = "added::SentDue")]
+    pub due: Option<u64>,
 }
 
 /// The states of earlier messages whose ids were sent again.
@@ -189,10 +193,14 @@ pub struct Duplicates {
     pub done: u64,
     /// How many are dead letters.
     pub dead: u64,
+    /// How many are scheduled for later.
+    #[serde(default, with = "added::ScheduledDuplicates")]
+    pub scheduled: u64,
 }
 
 impl std::ops::AddAssign for Duplicates {
-    fn add_assign(&mut self, Self { waiting, in_flight, done, dead }: Self) {
+    fn add_assign(&mut self, Self { waiting, in_flight, done, dead, scheduled }: Self) {
+        self.scheduled += scheduled;
         self.waiting += waiting;
         self.in_flight += in_flight;
         self.done += done;
@@ -402,6 +410,12 @@ pub struct MailboxRow {
     pub blocked: Option<String>,
     /// Its workers.
     pub workers: Vec<WorkerRow>,
+    /// Messages that are not due yet. They count towards the limits, but not as enqueued or waiting.
+    #[serde(default, with = "added::RowScheduled")]
+    pub scheduled: u64,
+    /// Its cron schedules.
+    #[serde(default, with = "added::RowSchedules")]
+    pub schedules: Vec<ScheduleRow>,
 }
 
 /// One worker of a mailbox.
@@ -457,6 +471,16 @@ pub struct MessageRow {
     pub attempts: Vec<AttemptRow>,
     /// The number of attempts whose records were dropped.
     pub attempts_left_out: u32,
+    /// If it is scheduled: when it is due, in milliseconds since the Unix epoch.
+    #[serde(default, with = "added::MessageDue")]
+    pub due: Option<u64>,
+}
+
+impl MessageRow {
+    /// Its position in a list of scheduled messages.
+    pub fn due_position(&self) -> (u64, u64) {
+        (self.due.unwrap_or_default(), self.number)
+    }
 }
 
 /// Where a message is.
@@ -466,7 +490,7 @@ pub struct MessageRow {
 pub enum MessageState {
     /// It waits for a worker.
     Waiting,
-    /// It waits for the end of a retry delay, or for its turn in a redrive.
+    /// It is scheduled, or it waits for the end of a retry delay or for its turn in a redrive.
     Delayed,
     /// A worker or its node holds it.
     InFlight,

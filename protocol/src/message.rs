@@ -17,6 +17,7 @@ use crate::ids::{ClientId, Incarnation, NodeName, Path, TreeName};
 use crate::logs::{LogPosition, LogPositions, LogReadOptions};
 use crate::mail::{DeadLetterRow, Leftover, Letters, MailboxRow, MessageRow, NewMessage, Payload, Sent};
 use crate::rejection::Rejection;
+use crate::schedule::SendTime;
 use crate::session::Build;
 use crate::spec::{Signal, TreeSpec};
 use crate::token::{TokenChange, TokenHash, TokenRow};
@@ -324,6 +325,22 @@ pub enum Change {
     },
     /// Takes one step of restoring a backup.
     Restore(Box<RestoreStep>),
+    /// Like [`Self::Send`], but no worker gets the messages before they are due.
+    SendLater {
+        /// The worker or pool.
+        to: Path,
+        /// The messages.
+        messages: Vec<NewMessage>,
+        /// When they are due.
+        when: SendTime,
+    },
+    /// Deletes scheduled messages. It is refused if one of them is no longer scheduled.
+    CancelScheduled {
+        /// Their mailbox.
+        from: Path,
+        /// At most 1,000 ids, or `None` for all scheduled messages.
+        ids: Option<Vec<String>>,
+    },
 }
 
 /// What a change did.
@@ -478,6 +495,17 @@ pub enum Query {
     Specs(TreeName),
     /// The same as [`Self::Tree`], with the memory and CPU that each child uses.
     Usage(Option<Path>),
+    /// Scheduled messages in the order in which they are due: [`Found::Messages`].
+    Scheduled {
+        /// The mailbox.
+        of: Path,
+        /// The due time and the number of the last message of the previous page.
+        after: (u64, u64),
+        /// The most to return, as for [`Self::Messages`].
+        limit: u32,
+        /// Whether to include headers and whole payloads.
+        whole: bool,
+    },
 }
 
 /// The answer to a [`Call`] with one answer.

@@ -7,6 +7,7 @@ use crate::backup::RestoreStep;
 use crate::ids::{NodeName, Path, TreeName};
 use crate::mail::{Leftover, Letters, NewMessage};
 use crate::message::Change;
+use crate::schedule::SendTime;
 use crate::spec::TreeSpec;
 use crate::token::TokenChange;
 
@@ -26,7 +27,8 @@ pub enum Operation<'a> {
     Undrain(&'a NodeName),
     Restore(&'a RestoreStep),
     RemoveNode { node: &'a NodeName, is_dead: bool },
-    Send { to: &'a Path, messages: &'a [NewMessage], asks: Option<&'a NodeName> },
+    Send { to: &'a Path, messages: &'a [NewMessage], asks: Option<&'a NodeName>, when: Option<SendTime> },
+    CancelScheduled { from: &'a Path, ids: Option<&'a [String]> },
     Token(&'a TokenChange),
     Pause(&'a Path),
     Resume(&'a Path),
@@ -45,6 +47,14 @@ impl Change {
     /// Deletes a tree, in the oldest form that can say it.
     pub fn delete(tree: TreeName, leftover: Leftover) -> Self {
         if leftover == Leftover::Refuse { Self::Delete(tree) } else { Self::DeleteLeaving(tree, leftover) }
+    }
+
+    /// Sends messages now or later, without asking for a reply.
+    pub fn send(to: Path, messages: Vec<NewMessage>, when: Option<SendTime>) -> Self {
+        match when {
+            Some(when) => Self::SendLater { to, messages, when },
+            None => Self::Send { to, messages, asks: None },
+        }
     }
 
     /// Forgets a node. With `is_dead` the operator confirms that its machine is gone.
@@ -69,7 +79,9 @@ impl Change {
             Self::Scale { pool, count } => Operation::Scale { pool, count: *count },
             Self::Drain(node) => Operation::Drain(node),
             Self::Undrain(node) => Operation::Undrain(node),
-            Self::Send { to, messages, asks } => Operation::Send { to, messages, asks: asks.as_ref() },
+            Self::Send { to, messages, asks } => Operation::Send { to, messages, asks: asks.as_ref(), when: None },
+            Self::SendLater { to, messages, when } => Operation::Send { to, messages, asks: None, when: Some(*when) },
+            Self::CancelScheduled { from, ids } => Operation::CancelScheduled { from, ids: ids.as_deref() },
             Self::Token(change) => Operation::Token(change),
             Self::Restore(step) => Operation::Restore(step),
             Self::Pause(path) => Operation::Pause(path),

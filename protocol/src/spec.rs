@@ -24,6 +24,7 @@ mod label;
 mod limits;
 mod mailbox;
 mod policies;
+mod schedule;
 mod signal;
 mod warnings;
 
@@ -34,6 +35,7 @@ pub use label::Label;
 pub use limits::{Enforcement, NodeAbilities, ResourceLimits, RunAs};
 pub use mailbox::{Attempts, MailboxSpec};
 pub use policies::{MAX_DEPENDENCIES, Otherwise, TreePolicies, UpdatePolicy, WhenSpent};
+pub use schedule::{MAX_SCHEDULES, Missed, ScheduleSpec};
 pub use signal::Signal;
 
 /// Most children and supervisors in one tree.

@@ -82,6 +82,7 @@ fn at_two_sizes(criterion: &mut Criterion) {
 fn kind(command: &Command) -> String {
     match command {
         Command::Tick => "tick".into(),
+        Command::SendDue { .. } => "send due".into(),
         Command::Write(write) => format!("write/{}", change_name(&write.change)),
         Command::GrantSession(_) => "grant_session".into(),
         Command::EndSession { .. } => "end_session".into(),

@@ -23,7 +23,7 @@ exec sleep 1000''']
 id = "orders"
 count = 2
 command = ["python3", "WORKER"]
-mailbox = { max_attempts = 3 }
+mailbox = { max_attempts = 3, schedule = [{ cron = "0 3 29 2 *", zone = "Europe/Berlin", payload = "{}" }] }
 
 [[children]]
 id = "ingest"
@@ -75,6 +75,7 @@ def test_every_page_is_accessible_and_fits_the_screen(grove, page, pytestconfig)
     grove.run("kill", "/shop/web/0")
     grove.run("mailbox", "pause", "/shop/orders")
     grove.run("send", "/shop/orders", "{}", "--id", "order-1060")
+    grove.run("send", "/shop/orders", "{}", "--id", "order-1061", "--delay", "1h")
     for name, address, *links in [
         ("trees", "trees"),
         ("tree", "tree?path=/billing"),
@@ -84,6 +85,7 @@ def test_every_page_is_accessible_and_fits_the_screen(grove, page, pytestconfig)
         ("mailbox", "mailbox?path=/shop/orders"),
         ("dead-letter", "mailbox?path=/shop/orders", "order-1041"),
         ("message", "mailbox?path=/shop/orders", "order-1060"),
+        ("scheduled", "mailbox?path=/shop/orders", "order-1061"),
         ("nodes", "nodes"),
         ("node", "node?node=n1"),
         ("events", "events?path=/billing"),

@@ -6,7 +6,7 @@ use pando_tests::cluster::{Cluster, Options};
 use super::{Ran, TREE, apply_with_mailboxes, pando, spec_file};
 
 /// Every verb that reads.
-const READING: [&str; 20] = [
+const READING: [&str; 21] = [
     "tree",
     "status",
     "explain /t/stay",
@@ -23,13 +23,14 @@ const READING: [&str; 20] = [
     "apply t.toml --dry-run",
     "mailbox",
     "mailbox ls",
+    "schedule ls",
     "mailbox show /t/fed",
     "mailbox ls /t/fed --messages",
     "dead-letters ls /t/fed",
     "dead-letters redrive /t/fed --dry-run",
 ];
 /// Every verb that only an admin may use.
-const CHANGING: [&str; 31] = [
+const CHANGING: [&str; 32] = [
     "apply t.toml",
     "delete t",
     "delete t --purge",
@@ -46,6 +47,7 @@ const CHANGING: [&str; 31] = [
     "token revoke ci",
     "mailbox pause /t/fed",
     "mailbox resume /t/fed",
+    "schedule cancel /t/fed --all",
     "mailbox purge /t/fed --yes",
     "mailbox purge /t/fed --id x --yes",
     "dead-letters redrive /t/fed --id x",
@@ -63,7 +65,12 @@ const CHANGING: [&str; 31] = [
     "apply t.toml --dead-letter",
 ];
 /// Every verb that puts messages into mailboxes.
-const PRODUCING: [&str; 3] = ["send /t/fed hello", "send /t/fed --lines t.toml", "ask /t/fed hello --timeout 0s"];
+const PRODUCING: [&str; 4] = [
+    "send /t/fed hello --delay 1h",
+    "send /t/fed hello",
+    "send /t/fed --lines t.toml",
+    "ask /t/fed hello --timeout 0s",
+];
 /// Every verb that asks no cluster, and those that need a terminal, a browser, a backup, a dead letter or a message.
 const OTHERS: [&str; 12] = [
     "certs renew",
@@ -147,6 +154,7 @@ async fn a_producer_sends_and_asks_and_does_nothing_else() {
     cluster.issue("till", Role::Producer);
     for node in ["n1", "n2"] {
         pando_as(&cluster, "till", node, "send /t/fed hello").with_code(0);
+        pando_as(&cluster, "till", node, "send /t/fed hello --delay 1h").with_code(0);
         pando_as(&cluster, "till", node, "send /t/fed --lines t.toml").with_code(0);
         // Nobody answers, and that is all that is wrong.
         let asked = pando_as(&cluster, "till", node, "ask /t/fed hello --timeout 0s").with_code(5);

@@ -23,6 +23,7 @@ fn policies_are_kept_under_the_path_of_their_member() {
         update: [(path("/shop/web"), policy)].into(),
         after: [(path("/shop/web"), ["/shop/postgres", "/a/b", "/c"].map(path).into())].into(),
         when_spent: [(path("/shop"), WhenSpent::Hold)].into(),
+        ..TreePolicies::default()
     };
     assert_eq!(spec.policies, expected);
 }

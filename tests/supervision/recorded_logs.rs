@@ -31,13 +31,14 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 10] = [
+const STORIES: [(&str, Story); 11] = [
     ("trees", trees),
     ("groups", groups),
     ("losses", losses),
     ("drains", drains),
     ("suspects", || crate::suspects::story().sim.log),
     ("mail", mail),
+    ("schedules", crate::schedules::story),
     ("policies", policies),
     ("liveness", super::liveness::story),
     ("tokens", crate::access::story),

@@ -67,7 +67,7 @@ pub fn compare(golden: &mut Golden) {
         line(60, |of: Head| of.message_numbers, 300),
         line(61, |of: Mailbox| of.throttle, throttle),
         line(62, |of: Worker| of.failures, Some(Arc::new(failures))),
-        line(63, |of: Sent| of.duplicates, Duplicates { waiting: 1, in_flight: 2, done: 3, dead: 4 }),
+        line(63, |of: Sent| of.duplicates, Duplicates { waiting: 1, in_flight: 2, done: 3, dead: 4, scheduled: 0 }),
         line(64, |of: Exit| of.refused_line, Some(text())),
         line(65, |of| if let RunnerWord::Holds { window, .. } = of { window } else { None }, Some(300)),
         line(85, |of: ProcessSpec| of.redirect_stderr, true),
@@ -79,7 +79,22 @@ pub fn compare(golden: &mut Golden) {
         line(182, |of: Member| of.fatal_runs, Some(Arc::new(evidence))),
         line(183, |of: Head| of.loss_watch, Arc::new(watch)),
     ];
-    golden.bytes("added", &[&lines[..], &of_policies(), &health_and_limits()].concat());
+    golden.bytes("added", &[&lines[..], &of_schedules(), &of_policies(), &health_and_limits()].concat());
+}
+
+fn of_schedules() -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::mail::{MailboxRow, MessageRow};
+
+    use super::samples::schedules::{row, spec};
+
+    vec![
+        line(270, |of: TreePolicies| of.schedules, [(row().mailbox, vec![spec(row().missed)])].into()),
+        line(271, |of: Sent| of.due, Some(300)),
+        line(272, |of: Duplicates| of.scheduled, 300),
+        line(273, |of: MailboxRow| of.scheduled, 300),
+        line(274, |of: MailboxRow| of.schedules, vec![row()]),
+        line(275, |of: MessageRow| of.due, Some(300)),
+    ]
 }
 
 fn of_policies() -> Vec<(String, Vec<u8>)> {

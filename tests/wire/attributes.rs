@@ -20,6 +20,8 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
             let text = text.replace("#[serde(skip)]\n    pub failing: OrdSet<Path>,", "");
             // Snapshots store an unfinished restore in parts of its own.
             let text = text.replace("#[serde(skip)]\n    pub restore: Option<Arc<UnfinishedRestore>>,", "");
+            // The same holds for scheduled messages.
+            let text = text.replace("#[serde(skip)]\n    pub scheduled: ScheduledMail,", "");
             // The codec knows added fields. Their `default` is for JSON.
             let text = text.replace("serde(default, with = \"added::", "serde(with = \"added::");
             assert_eq!(forbidden(&text), [""; 0], "{}", file.display());

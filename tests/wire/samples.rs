@@ -16,6 +16,8 @@ mod mail;
 mod messages;
 #[path = "samples/rows.rs"]
 mod rows;
+#[path = "samples/schedules.rs"]
+pub mod schedules;
 #[path = "samples/sessions.rs"]
 mod sessions;
 #[path = "samples/specs.rs"]

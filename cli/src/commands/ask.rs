@@ -13,7 +13,7 @@ use pando_protocol::sentences;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::commands::send::what::{self, Labels};
-use crate::connection::{Connection, with};
+use crate::connection::{Connection, SendMode, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::terminal::ProgressLine;
@@ -61,7 +61,8 @@ impl AskCommand {
         let message = labels.message(what::payload(text, file.as_deref())?)?;
         let reply = with(target, async |connection| {
             let given = message.id.clone();
-            let Sent { first, accepted, known, .. } = connection.send_one(&path, message, true, timeout).await?;
+            let Sent { first, accepted, known, .. } =
+                connection.send_one(&path, message, SendMode::Ask, timeout).await?;
             let number = known.first().map_or(first, |known| known.number);
             let id = given.map_or_else(|| format!("#{number}"), |id| id.to_string());
             let question = AwaitedReply { path, id, number, is_new: accepted > 0, begun, timeout, fail_fast };
@@ -188,6 +189,7 @@ mod tests {
                 Call::Write(write) => {
                     assert!(matches!(write.change, Change::Send { asks: Some(_), .. }));
                     let mail = MailChanged::Sent(Sent {
+                        due: None,
                         first: 17,
                         accepted: 1,
                         known: Vec::new(),
@@ -215,7 +217,7 @@ mod tests {
         let connection = Connection::to(&cluster.context()).unwrap();
         let path: Path = "/shop/orders".parse().unwrap();
         let message = pando_protocol::mail::NewMessage::of("hello");
-        let sent = connection.send_one(&path, message, true, timeout).await.unwrap();
+        let sent = connection.send_one(&path, message, SendMode::Ask, timeout).await.unwrap();
         let (number, begun) = (sent.first, Instant::now());
         let question = AwaitedReply { path, id: "#17".into(), number, is_new: true, begun, timeout, fail_fast };
         let reply = question.reply(&connection).await;

@@ -57,7 +57,7 @@ enum MailboxVerb {
         #[arg(long, value_name = "N", requires = "messages")]
         limit: Option<u32>,
     },
-    /// Shows a message that waits or is in flight, with its payload and its attempts
+    /// Shows a message that is scheduled, waits or is in flight, with its payload and its attempts
     ShowMessage {
         #[command(flatten)]
         one: One,
@@ -77,7 +77,7 @@ enum MailboxVerb {
     Pause(One),
     /// Lets a paused mailbox hand out messages again
     Resume(One),
-    /// Deletes the waiting messages; dead letters and messages that workers hold are kept
+    /// Deletes the waiting messages; dead letters, scheduled messages and messages that workers hold are kept
     Purge {
         #[command(flatten)]
         one: One,

@@ -23,6 +23,7 @@ pub mod reload;
 pub mod restart;
 pub mod revert;
 pub mod scale;
+pub mod schedule;
 pub mod send;
 pub mod start;
 pub mod status;

@@ -16,10 +16,11 @@ use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::json::SentJson;
 use pando_protocol::mail::{Duplicates, NewMessage, Sent};
+use pando_protocol::schedule::{SendTime, describe_due};
 
 use self::lines::LineReader;
 use self::what::Labels;
-use crate::connection::{CALL_LIMIT, with};
+use crate::connection::{CALL_LIMIT, SendMode, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, Format};
@@ -52,6 +53,12 @@ pub struct SendCommand {
     /// With --lines: send one batch at a time, so that the lines reach the mailbox in order
     #[arg(long, conflicts_with_all = ["text", "file"])]
     in_order: bool,
+    /// Deliver only after this delay, such as 10m or 7d
+    #[arg(long, value_name = "DURATION", value_parser = SendTime::parse_delay)]
+    delay: Option<SendTime>,
+    /// Deliver only at this time, such as 2027-01-01T09:00+01:00; a time without an offset is UTC
+    #[arg(long, value_name = "TIME", conflicts_with = "delay", value_parser = SendTime::parse_time)]
+    at: Option<SendTime>,
     #[command(flatten)]
     labels: Labels,
     /// How the outcome is shown
@@ -65,25 +72,34 @@ impl SendCommand {
     /// # Errors
     /// The input cannot be read, the cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let Self { path, text, file, lines, skip, in_order, labels, output } = self;
+        let Self { path, text, file, lines, skip, in_order, delay, at, labels, output } = self;
+        let mode = SendMode::Tell(delay.or(at));
         let Some(file_of_lines) = lines else {
-            return send_one(target, &path, labels.message(what::payload(text, file.as_deref())?)?, output).await;
+            let message = labels.message(what::payload(text, file.as_deref())?)?;
+            return send_one(target, &path, message, mode, output).await;
         };
         let lines = LineReader::open(&file_of_lines, skip, labels)?;
-        let taken = with(target, async |connection| bulk::send(connection, &path, lines, in_order).await).await?;
-        let (accepted, known) = (taken.accepted, taken.known);
+        let taken = with(target, async |connection| bulk::send(connection, &path, lines, in_order, mode).await).await?;
+        let (accepted, known, due) = (taken.accepted, taken.known, taken.due);
         match output {
-            Format::Table => output::emit(&taken.describe(&path)),
+            Format::Table if accepted == 0 => output::emit(&taken.describe(&path)),
+            Format::Table => output::emit(&(taken.describe(&path) + &timing(mode, due))),
             Format::Json => {
-                output::emit_json(&SentJson { path, id: None, accepted, known, known_as: taken.duplicates })
+                output::emit_json(&SentJson { path, id: None, accepted, known, known_as: taken.duplicates, due })
             }
         }
     }
 }
 
-async fn send_one(target: &Target, path: &Path, message: NewMessage, format: Format) -> Result<(), Failure> {
+async fn send_one(
+    target: &Target,
+    path: &Path,
+    message: NewMessage,
+    mode: SendMode,
+    format: Format,
+) -> Result<(), Failure> {
     let given = message.id.clone();
-    let sent = with(target, async |connection| connection.send_one(path, message, false, CALL_LIMIT).await).await?;
+    let sent = with(target, async |connection| connection.send_one(path, message, mode, CALL_LIMIT).await).await?;
     let Sent { first, accepted, duplicates, .. } = sent;
     let id = given.map_or_else(|| format!("#{first}"), |id| id.to_string());
     match format {
@@ -91,8 +107,19 @@ async fn send_one(target: &Target, path: &Path, message: NewMessage, format: For
             "message {id} of {path} is known already: nothing was sent{}\n",
             state_of(duplicates)
         )),
-        Format::Table => output::emit(&format!("message {id} is in the mailbox of {path}\n")),
+        Format::Table => output::emit(&format!("message {id} is in the mailbox of {path}\n{}", timing(mode, sent.due))),
         Format::Json => output::emit_json(&SentJson::new(path.clone(), Some(id), &sent)),
+    }
+}
+
+/// A line that says when new messages are due, if the sender has named a time.
+fn timing(mode: SendMode, due: Option<u64>) -> String {
+    match (due, mode) {
+        (Some(due), _) => format!("scheduled for {}\n", describe_due(due, human::now())),
+        (None, SendMode::Tell(Some(SendTime::At(at)))) => {
+            format!("due immediately, because {} has passed\n", describe_due(at, human::now()))
+        }
+        (None, _) => String::new(),
     }
 }
 
@@ -103,6 +130,7 @@ fn state_of(duplicates: Duplicates) -> &'static str {
         Duplicates { done: 1.., .. } => "; it is done",
         Duplicates { in_flight: 1.., .. } => "; a worker holds it",
         Duplicates { waiting: 1.., .. } => "; it waits for a worker",
+        Duplicates { scheduled: 1.., .. } => "; it is scheduled: to change its time, cancel it and send again",
         Duplicates { .. } => "",
     }
 }

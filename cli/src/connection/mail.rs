@@ -6,6 +6,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::mail::{DeadLetterRow, Letters, MailboxRow, MessageRow, NewMessage, Sent};
 use pando_protocol::message::{Asked, Change, Found, Freshness, MailChanged, Query, Reply};
 use pando_protocol::rejection::Rejection;
+use pando_protocol::schedule::SendTime;
 use tokio::time::{Instant, sleep};
 
 use super::{CALL_LIMIT, Connection, Read, SHORTEST_CALL, another_question, unexpected};
@@ -18,6 +19,15 @@ pub struct SomeLetters {
     pub letters: Vec<DeadLetterRow>,
     /// How many are meant in all.
     pub total: u64,
+}
+
+/// How messages are sent.
+#[derive(Debug, Clone, Copy)]
+pub enum SendMode {
+    /// The sender waits for a reply.
+    Ask,
+    /// Nobody waits for a reply, and the messages may be for later.
+    Tell(Option<SendTime>),
 }
 
 impl Connection {
@@ -61,6 +71,21 @@ impl Connection {
         freshness: Freshness,
     ) -> Result<Read<Vec<MessageRow>>, Failure> {
         self.page(Query::Messages { of, after, limit, whole }, after, freshness, messages).await
+    }
+
+    /// A page of the scheduled messages, after this due time and number.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn scheduled(
+        &self,
+        of: Path,
+        after: (u64, u64),
+        limit: u32,
+        whole: bool,
+        freshness: Freshness,
+    ) -> Result<Read<Vec<MessageRow>>, Failure> {
+        self.page(Query::Scheduled { of, after, limit, whole }, after.1, freshness, messages).await
     }
 
     /// One message that waits or is in flight.
@@ -129,11 +154,13 @@ impl Connection {
         &self,
         to: &Path,
         messages: Vec<NewMessage>,
-        asks: bool,
+        mode: SendMode,
         limit: Duration,
     ) -> Result<Sent, Failure> {
-        let asks = asks.then(|| self.client.name().clone());
-        let change = Change::Send { to: to.clone(), messages, asks };
+        let change = match mode {
+            SendMode::Ask => Change::Send { to: to.clone(), messages, asks: Some(self.client.name().clone()) },
+            SendMode::Tell(when) => Change::send(to.clone(), messages, when),
+        };
         match self.client.change(change, limit.clamp(SHORTEST_CALL, CALL_LIMIT)).await? {
             Reply::Changed(changed) => match changed.mail {
                 Some(MailChanged::Sent(sent)) => Ok(sent),
@@ -147,8 +174,14 @@ impl Connection {
     ///
     /// # Errors
     /// The cluster cannot be reached, or refuses.
-    pub async fn send_one(&self, to: &Path, message: NewMessage, asks: bool, limit: Duration) -> Result<Sent, Failure> {
-        self.send(to, vec![message], asks, limit).await.map_err(|failure| match failure.rejection() {
+    pub async fn send_one(
+        &self,
+        to: &Path,
+        message: NewMessage,
+        mode: SendMode,
+        limit: Duration,
+    ) -> Result<Sent, Failure> {
+        self.send(to, vec![message], mode, limit).await.map_err(|failure| match failure.rejection() {
             Some(Rejection::BadMessage { why, .. }) => {
                 Failure::refused(anyhow::anyhow!("the message is refused: {why}"))
             }

@@ -92,7 +92,7 @@ fn summary(state: &Cluster, cluster: String, saved_at: u64, files: u64) -> Backu
         trees: state.trees.len() as u64,
         children: state.members.values().filter(|member| matches!(member.body, Body::Process(_))).count() as u64,
         mailboxes: state.mail.len() as u64,
-        messages: state.mail.values().map(|mailbox| mailbox.messages.len() as u64).sum(),
+        messages: state.mail.values().map(|mailbox| mailbox.messages.len() as u64 + mailbox.scheduled.count()).sum(),
         dead_letters: state.mail.values().map(|mailbox| mailbox.dead.len() as u64).sum(),
         files,
         state_bytes: weight(state),

@@ -65,7 +65,8 @@ impl Caller {
         };
         for write in writes {
             // Sending causes no event, so the log is spared these bytes.
-            write.by = (!matches!(write.change, Change::Send { .. })).then(|| self.to_string().into());
+            write.by = (!matches!(write.change, Change::Send { .. } | Change::SendLater { .. }))
+                .then(|| self.to_string().into());
         }
     }
 }

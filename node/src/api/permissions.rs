@@ -118,6 +118,7 @@ fn read_path(query: &Query) -> Option<Path> {
         Query::Explain(path) | Query::History(path) | Query::Settled(path) => Some(path.clone()),
         Query::Messages { of, .. }
         | Query::Message { of, .. }
+        | Query::Scheduled { of, .. }
         | Query::DeadLetters { of, .. }
         | Query::DeadLetter { of, .. }
         | Query::Asked { of, .. } => Some(of.clone()),
@@ -142,6 +143,7 @@ fn changed_path(change: &Change) -> Option<Path> {
         | Operation::Send { to: path, .. }
         | Operation::Redrive { from: path, .. }
         | Operation::PurgeDead { from: path, .. }
+        | Operation::CancelScheduled { from: path, .. }
         | Operation::PurgeMessages { from: path, .. } => Some(path.clone()),
         _ => None,
     }
@@ -193,6 +195,7 @@ fn deed(call: &Call) -> Deed {
             | Query::Mailboxes(_)
             | Query::Messages { .. }
             | Query::Message { .. }
+            | Query::Scheduled { .. }
             | Query::DeadLetters { .. }
             | Query::DeadLetter { .. } => Deed::Look,
             Query::Asked { .. } => Deed::Produce,
@@ -229,6 +232,7 @@ fn deed_of(change: &Change) -> Deed {
         | Operation::Resume(_)
         | Operation::Redrive { .. }
         | Operation::PurgeDead { .. }
+        | Operation::CancelScheduled { .. }
         | Operation::PurgeMessages { .. }
         | Operation::PurgeWaiting(_) => Deed::Operate,
         Operation::Send { .. } => Deed::Produce,

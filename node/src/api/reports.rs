@@ -37,6 +37,9 @@ pub(super) fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> 
             Found::Messages(mail::report::messages(cluster, &of, mail::report::Page { after, limit, whole })?)
         }
         Query::Message { of, id } => Found::Messages(vec![mail::report::message(cluster, &of, &id)?]),
+        Query::Scheduled { of, after: (due, after), limit, whole } => {
+            Found::Messages(mail::report::scheduled(cluster, &of, due, mail::report::Page { after, limit, whole })?)
+        }
         Query::Asked { of, number, by } => Found::Asked(mail::report::asked(cluster, &of, number, &by)?),
         Query::Tokens(Some(hash)) => {
             Found::Tokens(cluster.tokens.get(&hash).map(|token| (**token).clone()).into_iter().collect())
@@ -63,6 +66,7 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
     let is_searched = |path: &Path| is_large && cluster.member(path).is_none();
     let has_many = |path: &Path| is_large && below(cluster, path).nth(FEW).is_some();
     match query {
+        Query::Mailboxes(_) if cluster.timetable.schedules.len() > FEW => true,
         Query::Tree(None) | Query::Usage(None) | Query::Roots | Query::Mailboxes(None) => is_large,
         Query::Tree(Some(path))
         | Query::Usage(Some(path))
@@ -71,6 +75,9 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
         | Query::Mailboxes(Some(path)) => is_searched(path) || has_many(path),
         Query::History(path) | Query::DeadLetter { of: path, .. } | Query::Asked { of: path, .. } => is_searched(path),
         Query::Message { of, .. } => is_searched(of),
+        Query::Scheduled { of, .. } => {
+            is_searched(of) || cluster.mailbox(of).is_some_and(|mailbox| mailbox.scheduled.messages.len() > FEW)
+        }
         Query::Messages { of, .. } => {
             is_searched(of) || cluster.mailbox(of).is_some_and(|mailbox| mailbox.messages.len() > FEW)
         }

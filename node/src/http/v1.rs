@@ -15,6 +15,7 @@ mod mailboxes;
 mod pages;
 mod reading;
 mod request;
+mod scheduled;
 mod sending;
 mod specs;
 mod tokens;
@@ -66,6 +67,7 @@ fn described() -> ApiRoutes {
         discovery::routes,
         events::routes,
         mailboxes::routes,
+        scheduled::routes,
         sending::routes,
         specs::routes,
         tokens::routes,

@@ -43,7 +43,7 @@ impl<'a> Admission<'a> {
         let added = self.added + growth;
         let holds = weight(self.cluster);
         let fits = match &write.change {
-            Change::Send { .. } => holds + added <= capacity.now || self.cluster.head.mail_bytes + added <= ALWAYS,
+            Change::Send { .. } | Change::SendLater { .. } => fits_messages(self.cluster, added, capacity),
             // The cluster is empty, so its current use says nothing about what it can hold.
             Change::Restore(_) => growth <= capacity.planned + ALWAYS,
             _ => holds + added <= capacity.now + ALWAYS,
@@ -68,13 +68,24 @@ impl<'a> Admission<'a> {
             capacity.limit
         );
         Err(match &write.change {
-            Change::Send { to, .. } => Rejection::MailboxFull { path: to.clone(), why: format!("node {node} {why}") },
+            Change::Send { to, .. } | Change::SendLater { to, .. } => {
+                Rejection::MailboxFull { path: to.clone(), why: format!("node {node} {why}") }
+            }
             _ => {
                 let why = format!("{why}; nothing was changed. Give the node more memory, or remove trees or messages");
                 Rejection::WrongNodeState { node: node.clone(), why }
             }
         })
     }
+}
+
+/// Whether a voter has no memory for further messages.
+pub fn is_memory_short(cluster: &Cluster, capacities: &Capacities) -> bool {
+    !fits_messages(cluster, 0, &capacities.smallest(cluster).1)
+}
+
+fn fits_messages(cluster: &Cluster, added: u64, capacity: &Capacity) -> bool {
+    weight(cluster) + added <= capacity.now || cluster.head.mail_bytes + added <= ALWAYS
 }
 
 /// The bytes that a change adds to the state. It is 0 if the rules refuse the change for a better reason.
@@ -122,6 +133,7 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
         | Operation::Resume(_)
         | Operation::Redrive { .. }
         | Operation::PurgeDead { .. }
+        | Operation::CancelScheduled { .. }
         | Operation::PurgeMessages { .. }
         | Operation::PurgeWaiting(_) => 0,
     }

@@ -18,7 +18,9 @@ pub const MEMBER_BYTES: u64 = 1_500;
 
 /// The parts of a state that requests can make large, in bytes.
 pub fn weight(cluster: &Cluster) -> u64 {
-    cluster.head.mail_bytes + cluster.head.id_bytes + cluster.members.len() as u64 * MEMBER_BYTES
+    // A cron schedule weighs about as much as a member.
+    let members = cluster.members.len() + cluster.timetable.schedules.len();
+    cluster.head.mail_bytes + cluster.head.id_bytes + members as u64 * MEMBER_BYTES
 }
 
 /// The largest [`weight`] that a voter can hold.

@@ -39,6 +39,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
     let change = match command {
         Command::Write(write) => &write.change,
         Command::EndSession { node, .. } => return on(node),
+        Command::SendDue { .. } => return MOST / 4,
         Command::Observe { observation: Observation::Settled(all), .. } => return all.len() as u64 / MESSAGES_A_MEMBER,
         Command::Tick
         | Command::GrantSession(_)
@@ -59,6 +60,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         Operation::Send { messages, .. } => messages.len() as u64 / MESSAGES_A_MEMBER,
         Operation::Redrive { letters, .. } | Operation::PurgeDead { letters, .. } => of_letters(letters),
         Operation::PurgeMessages { ids, .. } => ids.len() as u64,
+        Operation::CancelScheduled { ids, .. } => ids.map_or(MOST, |ids| ids.len() as u64),
         Operation::Token(_) => 1 + cluster.tokens.len() as u64 / 100,
         Operation::PurgeWaiting(_) | Operation::Restore(_) => MOST,
         Operation::Pause(_) | Operation::Resume(_) => 1,

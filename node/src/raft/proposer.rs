@@ -27,8 +27,9 @@ use super::types::{CommittedLeaderId, Outcomes, Types};
 use super::{Raft, effort};
 use crate::control::{Leadership, NotProposed, Proposal, Published};
 use crate::instruments::Durations;
-use crate::memory::admission::Admission;
+use crate::memory::admission::{Admission, is_memory_short};
 use crate::memory::capacity::Capacities;
+use crate::schedules;
 
 /// Commands in one entry.
 const MOST_COMMANDS: usize = 1_024;
@@ -57,7 +58,7 @@ pub struct Proposer<R: AsyncRuntime> {
     pub proposals: mpsc::Receiver<Proposal>,
     /// Messages that wait: they go into an entry after all that waits beside them.
     pub mail: mpsc::Receiver<Proposal>,
-    /// Milliseconds since the Unix epoch, for people.
+    /// Milliseconds since the Unix epoch.
     pub wall: fn() -> u64,
     /// How long entries take.
     pub took: Durations,
@@ -128,6 +129,7 @@ impl<R: AsyncRuntime> Proposer<R> {
         };
         let mut waiting: Vec<Proposal> = Vec::new();
         let mut last_tick = clock.now();
+        let mut is_turn_of_others = false;
         loop {
             let is_over = {
                 let led = self.leadership.borrow();
@@ -140,7 +142,7 @@ impl<R: AsyncRuntime> Proposer<R> {
             let left_over = waiting.len();
             let mut is_tick = false;
             if waiting.is_empty() {
-                let tick = clock.instant(self.tick_due(last_tick));
+                let tick = clock.instant(self.tick_due(last_tick, &clock));
                 tokio::select! {
                     biased;
                     () = self.stop.cancelled() => return,
@@ -160,7 +162,14 @@ impl<R: AsyncRuntime> Proposer<R> {
             if waiting.is_empty() && !is_tick {
                 continue;
             }
+            // This goes first, so that a spec cannot take away a time that has already come. If it has kept all others out of
+            // an entry, they get the next one.
+            let others = waiting.len();
+            if !is_turn_of_others && let Some(command) = self.scheduled() {
+                waiting.insert(0, Proposal { command, round: None, reply: oneshot::channel().0, room: None });
+            }
             self.write(&clock, &id, &mut waiting).await;
+            is_turn_of_others = others > 0 && waiting.len() == others;
             clock.keep_up_with(self.published.borrow().cluster.head.now);
         }
     }
@@ -180,12 +189,21 @@ impl<R: AsyncRuntime> Proposer<R> {
         }
     }
 
+    /// The command for the scheduled messages and cron times that are due.
+    fn scheduled(&self) -> Option<Command> {
+        self.published.borrow().cluster.timetable.first_due()?;
+        let cluster = self.published.borrow().cluster.clone();
+        schedules::due_command(&cluster, (self.wall)(), || is_memory_short(&cluster, &self.capacities))
+    }
+
     /// When the next tick is due, in cluster time.
-    fn tick_due(&self, last_tick: Duration) -> Duration {
+    fn tick_due(&self, last_tick: Duration, clock: &Clock<R>) -> Duration {
         let published = self.published.borrow();
         let idle = published.cluster.head.now + IDLE_TICK;
         let due = next_deadline(&published.cluster).map_or(idle, |deadline| deadline.min(idle));
-        due.max(last_tick + TICK_GAP)
+        let in_cluster_time = |at: u64| clock.now() + Duration::from_millis(at.saturating_sub((self.wall)()));
+        let scheduled = published.cluster.timetable.first_due().map(in_cluster_time);
+        scheduled.map_or(due, |at| at.min(due)).max(last_tick + TICK_GAP)
     }
 
     /// Writes one entry of what waits, and answers everyone in it.
@@ -297,7 +315,10 @@ fn weight(command: &Command) -> usize {
             | Operation::Pause(_)
             | Operation::Resume(_)
             | Operation::PurgeWaiting(_) => USUAL_BYTES,
-            Operation::PurgeMessages { ids, .. } => USUAL_BYTES + ids.iter().map(|id| id.len() + 4).sum::<usize>(),
+            Operation::CancelScheduled { ids: None, .. } => USUAL_BYTES,
+            Operation::PurgeMessages { ids, .. } | Operation::CancelScheduled { ids: Some(ids), .. } => {
+                USUAL_BYTES + ids.iter().map(|id| id.len() + 4).sum::<usize>()
+            }
             Operation::Redrive { letters, .. } | Operation::PurgeDead { letters, .. } => {
                 let Letters { ids, cause: _, worker: _, older_than: _, text } = letters;
                 USUAL_BYTES
@@ -326,6 +347,7 @@ fn weight(command: &Command) -> usize {
             | Observation::Left
             | Observation::WorkerReady { .. } => USUAL_BYTES,
         },
+        Command::SendDue { steps, .. } => USUAL_BYTES + codec::encoded_length(steps).unwrap_or(FRAME_LIMIT),
         // Seven members at most have a vote, and few get the log beside them.
         Command::Tick
         | Command::GrantSession(_)

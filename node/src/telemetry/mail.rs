@@ -41,7 +41,7 @@ type SecondsTotal = Family<OfMailbox, Counter<f64, AtomicU64>>;
 
 /// Registers the metrics of every mailbox.
 pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
-    let gauges: [Metric<Mailbox>; 6] = [
+    let gauges: [Metric<Mailbox>; 7] = [
         ("mailbox_waiting", "Messages that wait for a worker, including delayed ones", Mailbox::waiting),
         ("mailbox_in_flight", "Messages that workers hold", Mailbox::in_flight),
         ("mailbox_undecided", "Messages that are held back until a worker is known to be well or sick", |mailbox| {
@@ -52,6 +52,7 @@ pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
             "Limit on the number of messages, including dead letters (max_messages)",
             |mailbox| u64::from(mailbox.spec.max_messages),
         ),
+        ("mailbox_scheduled", "Messages that are not due yet", |mailbox| mailbox.scheduled.count()),
         ("mailbox_paused", "1 while an operator has paused the mailbox", |mailbox| u64::from(mailbox.paused)),
         ("mailbox_sick_workers", "Workers that are considered sick: alert on it", |mailbox| {
             mailbox.workers.values().filter(|worker| worker.is_sick()).count() as u64

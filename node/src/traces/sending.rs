@@ -23,7 +23,9 @@ impl Traces {
         if !self.is_on() {
             return Sending::default();
         }
-        let Change::Send { to, messages, asks: _ } = &mut write.change else { return Sending::default() };
+        let (Change::Send { to, messages, .. } | Change::SendLater { to, messages, .. }) = &mut write.change else {
+            return Sending::default();
+        };
         let start = SystemTime::now();
         let spans = messages.iter_mut().filter_map(|message| {
             let (context, parent) = self.enter(&mut message.headers)?;

@@ -7,6 +7,7 @@ mod member;
 mod message;
 mod nodes;
 mod overview;
+mod scheduled;
 mod search;
 mod trees;
 

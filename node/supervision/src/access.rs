@@ -23,6 +23,9 @@ impl Transition<'_> {
         let slow = match change.operation() {
             Operation::Delete(tree, _) => Some((Path::root(tree), format!("tree {tree} is being deleted"))),
             Operation::PurgeWaiting(at) => Some((at.clone(), format!("the waiting messages of {at} are being purged"))),
+            Operation::CancelScheduled { from, ids: None } => {
+                Some((from.clone(), format!("the scheduled messages of {from} are being cancelled")))
+            }
             _ => None,
         };
         let first = self.events.len();

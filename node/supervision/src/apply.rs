@@ -91,6 +91,11 @@ impl Transition<'_> {
     fn command(&mut self, command: Command) -> Outcome {
         match command {
             Command::Tick => Ok(Done::Ticked),
+            Command::SendDue { steps, is_memory_short } => {
+                steps.into_iter().for_each(|step| self.mail().step_schedule(step, is_memory_short));
+                self.mail().release_due();
+                Ok(Done::Ticked)
+            }
             Command::Write(write) => self.write_once(write),
             Command::GrantSession(request) => self.grant_session(request),
             Command::EndSession { node, session, proof } => Ok(self.session_over(&node, session, proof)),
@@ -127,8 +132,10 @@ impl Transition<'_> {
     /// Does what an operator asks.
     pub fn request(&mut self, mut request: Change) -> Result<Changed, Rejection> {
         // Messages move into the state, because copies would cost time and memory.
-        let messages =
-            if let Change::Send { messages, .. } = &mut request { std::mem::take(messages) } else { Vec::new() };
+        let messages = match &mut request {
+            Change::Send { messages, .. } | Change::SendLater { messages, .. } => std::mem::take(messages),
+            _ => Vec::new(),
+        };
         let moved = |count| (Vec::new(), Some(MailChanged::Moved(count)));
         let (differences, mail) = match request.operation() {
             Operation::Apply(spec, leftover) => (self.apply_spec(spec.clone(), leftover, SpecOrigin::Apply)?, None),
@@ -147,10 +154,11 @@ impl Transition<'_> {
             Operation::Restore(step) => (self.restore(step)?, None),
             Operation::Pause(path) => (self.mail().pause(path)?, None),
             Operation::Resume(path) => (self.mail().resume(path)?, None),
-            Operation::Send { to, asks, .. } => {
-                (Vec::new(), Some(MailChanged::Sent(self.mail().send(to, messages, asks.cloned())?)))
+            Operation::Send { to, asks, when, .. } => {
+                (Vec::new(), Some(MailChanged::Sent(self.mail().send(to, messages, asks.cloned(), when)?)))
             }
             Operation::Redrive { from, letters, rate } => moved(self.mail().redrive(from, letters, rate)?),
+            Operation::CancelScheduled { from, ids } => moved(self.mail().cancel_scheduled(from, ids)?),
             Operation::PurgeDead { from, letters } => moved(self.mail().purge_dead(from, letters)?),
             Operation::PurgeMessages { from, ids } => moved(self.mail().purge_messages(from, ids)?),
             Operation::PurgeWaiting(from) => moved(self.mail().purge_waiting(from)?),

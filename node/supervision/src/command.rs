@@ -12,12 +12,14 @@ use pando_protocol::session::{Observation, SessionRequest};
 use pando_protocol::spec::Enforcement;
 use serde::{Deserialize, Serialize};
 
+use crate::state::schedules::ScheduleStep;
+
 /// When a batch was proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
     /// Cluster time: since the cluster began, by the leaders' monotonic clocks. Never runs backwards once applied.
     pub at: Duration,
-    /// Milliseconds since the Unix epoch by the leader's wall clock. For people; decides nothing.
+    /// Milliseconds since the Unix epoch by the leader's wall clock. It decides only about tokens and scheduled messages.
     pub wall: u64,
 }
 
@@ -74,6 +76,13 @@ pub enum Command {
         /// The limits that the node can enforce.
         #[serde(default, with = "added::KnownEnforces")]
         enforces: Option<Arc<Enforcement>>,
+    },
+    /// Moves cron schedules on, and enqueues the scheduled messages that are due by the wall clock of the stamp.
+    SendDue {
+        /// What the leader has computed for the schedules that are due.
+        steps: Vec<ScheduleStep>,
+        /// Whether a voter has no memory for further messages. Every mailbox then counts as full.
+        is_memory_short: bool,
     },
 }
 
@@ -263,6 +272,8 @@ event_kinds! {
     ChildRecovered = "child_recovered",
     /// An operator restored a backup.
     BackupRestored = "backup_restored",
+    /// A cron schedule has missed or skipped a time, or cannot be planned.
+    ScheduleDisturbed = "schedule_disturbed",
 }
 
 /// Who leads and who takes part in Raft.

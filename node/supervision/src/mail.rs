@@ -13,6 +13,7 @@
 mod attempts;
 pub(crate) mod context;
 mod crashes;
+mod cron;
 mod dead_letters;
 mod delivery;
 mod events;
@@ -25,6 +26,7 @@ mod queue;
 mod replies;
 pub mod report;
 mod results;
+mod scheduled;
 mod sending;
 mod sweeps;
 mod upkeep;

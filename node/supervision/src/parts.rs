@@ -12,7 +12,7 @@ use pando_protocol::token::{TokenHash, TokenRow};
 use serde::{Deserialize, Serialize};
 
 use crate::command::Event;
-use crate::mail::{Accusation, DeadLetter, Delivery, Mailbox, Message, StoredReply, Worker};
+use crate::mail::{Accusation, Content, DeadLetter, Delivery, Mailbox, Message, StoredReply, Worker};
 use crate::state::cluster::{Body, ClientRecord, Cluster, Head, HistoryEntry, Member, Node, Session};
 use crate::state::deferred::{Cooldown, Departure};
 use crate::state::gates::StartGate;
@@ -20,6 +20,7 @@ use crate::state::index::Index;
 use crate::state::intensity::{Crash, Window};
 use crate::state::restore::{RestoreProgress, UnfinishedRestore};
 use crate::state::rollouts::{Replacement, Rollout};
+use crate::state::schedules::{Schedule, ScheduleId};
 use crate::state::sharing::{share, share_with};
 use crate::state::spec_history::KeptSpec;
 
@@ -90,6 +91,10 @@ pub enum Part {
     Gated(Path, Duration, Path),
     /// An unfinished restore. All parts after this one belong to its backup. Since version 5 of the rules.
     Restore(RestoreProgress),
+    /// A scheduled message of a mailbox, with its number and its due time. Since version 5 of the rules.
+    Scheduled(Path, u64, u64, Content),
+    /// A cron schedule. Since version 5 of the rules.
+    Schedule(ScheduleId, Arc<Schedule>),
 }
 
 /// The state, piece by piece, in an order that [`from_parts`] takes back. Holds a cheap clone; costs nothing until iterated.
@@ -120,6 +125,7 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         restore: _,
         mail,
         mail_timers: _,
+        timetable,
         queue_resumes,
         departures,
         cooldown,
@@ -134,6 +140,7 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         .chain(events.into_iter().map(|(_, event)| Part::Event(event)))
         .chain(clients.into_iter().map(|(id, record)| Part::Client(id, record)))
         .chain(mail.into_iter().flat_map(|(path, mailbox)| mailbox_parts(path, &mailbox)))
+        .chain(timetable.schedules.into_iter().map(|(id, schedule)| Part::Schedule(id, schedule)))
         .chain(tokens.into_iter().map(|(hash, token)| Part::Token(hash, token)))
         .chain(spec_history.into_iter().flat_map(|(_, all)| all).map(Part::KeptSpec))
         .chain(rollouts.scopes.into_iter().map(|(scope, rollout)| Part::Rollout(scope, rollout)))
@@ -200,6 +207,12 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
                 cluster.mail.insert(path, Arc::new(*mailbox));
             }
             Part::Message(path, number, message) => mailbox(&mut cluster, &path)?.take_back(number, message),
+            Part::Scheduled(path, number, due, content) => {
+                let mailbox = mailbox(&mut cluster, &path)?;
+                mailbox.ids.extend(content.id().cloned().map(|id| (id, number)));
+                mailbox.scheduled.insert(number, due, content);
+            }
+            Part::Schedule(id, schedule) => cluster.timetable.insert(id, schedule),
             Part::DeadLetter(path, number, letter) => {
                 let mailbox = mailbox(&mut cluster, &path)?;
                 mailbox.ids.extend(letter.content.id().cloned().map(|id| (id, number)));
@@ -251,8 +264,10 @@ pub(crate) fn completed(mut cluster: Cluster) -> Result<Cluster, String> {
     }
     give_workers_what_they_hold(&mut cluster)?;
     let paths: Vec<Path> = cluster.mail.keys().cloned().collect();
+    let mut timetable = std::mem::take(&mut cluster.timetable);
     for path in paths {
         let mailbox = mailbox(&mut cluster, &path)?;
+        timetable.follow(&path, mailbox);
         let streaks = mailbox.workers.iter().filter(|(_, worker)| !worker.streak.is_empty());
         mailbox.streaks = streaks.map(|(path, _)| path.clone()).collect();
         let failing = mailbox.workers.iter().filter(|(_, worker)| worker.failing().is_some());
@@ -260,6 +275,7 @@ pub(crate) fn completed(mut cluster: Cluster) -> Result<Cluster, String> {
         mailbox.well = mailbox.workers.values().filter(|worker| worker.is_well()).count() as u64;
         mailbox.recount_free(); // Last: it goes by the streaks.
     }
+    cluster.timetable = timetable;
     cluster.index = Index::of(&cluster);
     Ok(cluster)
 }
@@ -330,8 +346,9 @@ fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + 
     let dead = std::mem::take(&mut rest.dead);
     let ended_ids = std::mem::take(&mut rest.ended_ids);
     let replies = std::mem::take(&mut rest.replies);
+    let scheduled = std::mem::take(&mut rest.scheduled).messages.into_iter();
     let [of_message, of_letter, of_id, of_reply] = [(); 4].map(|()| path.clone());
-    let [of_worker, of_accusation, of_risky] = [(); 3].map(|()| path.clone());
+    let [of_worker, of_accusation, of_risky, of_due] = [(); 4].map(|()| path.clone());
     std::iter::once(Part::Mailbox(path, Box::new(rest)))
         .chain(workers.into_iter().map(move |(name, worker)| worker_part(of_worker.clone(), name, worker)))
         .chain(accusations.into_iter().map(move |(key, one)| Part::Accusation(of_accusation.clone(), key, one)))
@@ -340,6 +357,7 @@ fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + 
         .chain(dead.into_iter().map(move |(number, letter)| Part::DeadLetter(of_letter.clone(), number, letter)))
         .chain(ended_ids.into_iter().map(move |(key, id)| Part::EndedId(of_id.clone(), key, id)))
         .chain(replies.into_iter().map(move |(key, reply)| Part::Reply(of_reply.clone(), key, reply)))
+        .chain(scheduled.map(move |(number, (due, content))| Part::Scheduled(of_due.clone(), number, due, content)))
 }
 
 fn worker_part(mailbox: Path, name: Path, mut worker: Arc<Worker>) -> Part {

@@ -19,6 +19,7 @@ pub(crate) mod queries;
 pub(crate) mod replies;
 pub mod restore;
 pub mod rollouts;
+pub mod schedules;
 pub(crate) mod sharing;
 pub mod spec_history;
 pub(crate) mod steps;

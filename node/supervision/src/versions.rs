@@ -42,6 +42,7 @@ impl Command {
         let kind = match self {
             Self::Tick | Self::GrantSession(_) | Self::EndSession { .. } | Self::RaiseRules(_) | Self::Stand(_) => None,
             Self::NodeKnows { .. } => Some(added::NODE_KNOWS),
+            Self::SendDue { .. } => Some(added::SCHEDULING),
             Self::Write(write) => added::of_change(&write.change),
             Self::Observe { observation, .. } => added::of_observation(observation),
         };

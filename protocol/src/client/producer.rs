@@ -157,7 +157,9 @@ mod tests {
     fn new_messages_are_numbered_in_order_around_those_that_were_known() {
         let known = vec![Known { index: 1, number: 3 }, Known { index: 3, number: 11 }];
         let numbers: Vec<_> =
-            receipts(Sent { first: 10, accepted: 2, known, duplicates: Default::default() }).take(4).collect();
+            receipts(Sent { first: 10, accepted: 2, known, duplicates: Default::default(), due: None })
+                .take(4)
+                .collect();
         let receipt = |number, known| Receipt { number, known };
         assert_eq!(numbers, [receipt(10, false), receipt(3, true), receipt(11, false), receipt(11, true)]);
     }

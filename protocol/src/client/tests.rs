@@ -403,7 +403,13 @@ fn taken_in(write: &Write) -> Result<Changed, Rejection> {
     if first == REFUSED {
         return Err(Rejection::TooMany { what: "messages".into(), limit: 7 });
     }
-    let mail = Some(MailChanged::Sent(Sent { first, accepted: 1, known: Vec::new(), duplicates: Default::default() }));
+    let mail = Some(MailChanged::Sent(Sent {
+        first,
+        accepted: 1,
+        known: Vec::new(),
+        duplicates: Default::default(),
+        due: None,
+    }));
     Ok(Changed { differences: Vec::new(), event: 0, mail })
 }
 

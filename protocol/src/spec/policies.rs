@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::check::Written;
-use super::{MAX_TIME, SpecMistake, TreeSpec, Work, find_cycle};
+use super::{MAX_TIME, ScheduleSpec, SpecMistake, TreeSpec, Work, find_cycle};
 use crate::added;
 use crate::ids::Path;
 
@@ -18,6 +18,9 @@ pub const MAX_DEPENDENCIES: usize = 16;
 /// The policies of a tree, by the path of the member that has the key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TreePolicies {
+    /// The cron schedules of each mailbox.
+    #[serde(default, with = "added::ScheduleKey")]
+    pub schedules: BTreeMap<Path, Vec<ScheduleSpec>>,
     /// How changed processes are replaced. The nearest key counts.
     #[serde(default, with = "added::UpdateKey")]
     pub update: BTreeMap<Path, UpdatePolicy>,
@@ -70,8 +73,8 @@ pub enum WhenSpent {
 impl TreeSpec {
     /// The mistakes in the policies of a tree whose size and depth are within the limits.
     pub(super) fn policy_mistakes(&self) -> Vec<SpecMistake> {
-        let TreePolicies { update, after, when_spent } = &self.policies;
-        let mut mistakes = Vec::new();
+        let TreePolicies { update, after, when_spent, .. } = &self.policies;
+        let mut mistakes = self.schedule_mistakes();
         if self.policies == TreePolicies::default() {
             return mistakes;
         }

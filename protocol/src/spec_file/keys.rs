@@ -11,8 +11,8 @@ use crate::files::Checksum;
 use crate::ids::Path;
 use crate::spec::{
     AutoShutdown, Backoff, ChildSpec, Command, ExitAction, Intensity, MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER,
-    MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, NetworkCheck, OnDisconnect, Otherwise, Place,
-    ProcessSpec, ResourceLimits, Restart, RunAs, Signal, Strategy, UpdatePolicy, WhenSpent,
+    MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed, NetworkCheck, OnDisconnect, Otherwise, Place,
+    ProcessSpec, ResourceLimits, Restart, RunAs, ScheduleSpec, Signal, Strategy, UpdatePolicy, WhenSpent,
 };
 
 /// A key of a table that is read into a `T`.
@@ -147,6 +147,15 @@ pub(super) const MAILBOX: &[SpecKey<MailboxSpec>] = &[
     key!("max_bytes" => max_bytes = mailbox_bytes()),
     key!("suspect_after" => suspect_after = integer(1..=MAX_ATTEMPTS)),
     key!("max_node_losses" => max_node_losses = integer(1..=MAX_ATTEMPTS)),
+    SpecKey { name: "schedule", read: |reader, element, _| reader.collect_schedules(element) },
+];
+
+pub(super) const SCHEDULE: &[SpecKey<ScheduleSpec>] = &[
+    key!("cron" => cron = string("a text such as \"0 3 * * *\"")),
+    key!("zone" => zone = string("a text such as \"Europe/Berlin\"")),
+    key!("payload" => payload = string("a text")),
+    key!("missed" => missed = choice(&[("once", Missed::Once), ("skip", Missed::Skip)])),
+    key!("missed_after" => missed_after = duration("1m")),
 ];
 
 const STRATEGIES: &[(&str, Strategy)] = &[

@@ -62,6 +62,10 @@ pub(super) fn is_misspelled(fields: TableEntries<'_>, missing: &str) -> bool {
 }
 
 fn not_a_key_of(kind: MemberKind, entry: &KeyValue) -> RawMistake {
+    if entry.key == "schedule" {
+        let what = "\"schedule\" is a key of a mailbox: write mailbox = { schedule = [...] }";
+        return RawMistake::new(entry.key_span.clone(), what);
+    }
     let finding = unknown(entry, kind.keys().map(|key| key.name));
     let Some((owners, key)) = MEMBER.iter().find(|(_, key)| key.name == entry.key) else { return finding };
     let owners: Vec<&str> = owners.iter().copied().map(describe).collect();

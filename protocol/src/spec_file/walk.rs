@@ -18,6 +18,7 @@ mod files;
 mod health;
 mod policies;
 mod process;
+mod schedules;
 
 /// The tree that the document describes, checked as a whole; or every mistake in it.
 pub(super) fn tree(text: &str, document: &Element, folder: Option<PathBuf>) -> Result<SpecBundle, Vec<RawMistake>> {

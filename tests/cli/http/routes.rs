@@ -13,6 +13,7 @@ async fn every_documented_route_works() {
     reading(&cluster, &curl);
     children(&cluster, &curl);
     messages(&cluster, &curl);
+    scheduled(&cluster, &curl);
     dead_letters(&cluster, &curl);
     tokens(&cluster, &curl);
     specs(&cluster, &curl);
@@ -96,6 +97,27 @@ fn messages(cluster: &Cluster, curl: &Curl) {
     assert_eq!(curl.ok("DELETE /v1/messages/t/w?all=true")["count"], 3);
     curl.ok("POST /v1/resume/t/w");
     curl.send("POST /v1/ask/t/w?fail_fast=true", "fail").problem("attempt-failed");
+}
+
+fn scheduled(cluster: &Cluster, curl: &Curl) {
+    let midnight = (pando_protocol::human::now() / 86_400_000 + 2) * 86_400_000;
+    let at = pando_protocol::timestamp::full(midnight).replace('Z', "+01:00");
+    assert_eq!(curl.send(&format!("POST /v1/messages/t/w?at={at}"), "four").ok()["due"], midnight - 3_600_000);
+    curl.send("POST /v1/lines/t/w?delay=2h", "two\nthree").ok();
+    curl.send("POST /v1/batches/t/w?delay=1h", r#"[{"id": "soon", "payload": "one"}]"#).ok();
+    for wrong in
+        ["messages/t/w?delay=soon", "messages/t/w?delay=1h&at=12:00", "lines/t/w?at=9999-01-01", "ask/t/w?delay=1h"]
+    {
+        curl.send(&format!("POST /v1/{wrong}"), "lost").problem("bad-request");
+    }
+    let pages = curl.pages("/v1/scheduled/t/w?limit=2");
+    assert_eq!(pages.iter().map(|page| column(page, "payload")).collect::<Vec<_>>(), ["one two", "three four"]);
+    assert_eq!(json!(pages.concat()), printed(cluster, "schedule ls")["messages"]);
+    assert_eq!(curl.ok("GET /v1/message/t/w?id=soon"), pages[0][0]);
+    curl.call("DELETE /v1/scheduled/t/w").problem("bad-request");
+    curl.call("DELETE /v1/scheduled/t/w?id=soon&id=typo").problem("not-found");
+    assert_eq!(curl.ok("DELETE /v1/scheduled/t/w?id=soon")["count"], 1);
+    assert_eq!(curl.ok("DELETE /v1/scheduled/t/w?all=true")["count"], 3);
 }
 
 fn dead_letters(cluster: &Cluster, curl: &Curl) {

@@ -106,6 +106,7 @@ pub(super) fn no_message_is_held_by_a_run_that_is_over(cluster: &Cluster) -> Res
 pub(super) fn a_mailbox_knows_what_it_weighs(cluster: &Cluster) -> Result<(), Broken> {
     each(cluster, |_, mailbox| {
         let messages: u64 = mailbox.messages.values().map(Message::weight).sum();
+        let messages = messages + mailbox.scheduled.messages.values().map(|(_, one)| one.weight()).sum::<u64>();
         let dead: u64 = mailbox.dead.values().map(|letter| letter.weight()).sum();
         let replies: u64 = mailbox.replies.values().map(|reply| reply.weight()).sum();
         if mailbox.bytes != messages + dead + replies {
@@ -333,7 +334,7 @@ pub(super) fn messages_that_had_all_their_attempts_are_dead(cluster: &Cluster) -
         if let Some((number, message)) = swept.find(|(_, message)| spent(message)) {
             return Err(format!("{number} waits with {} charged attempts", message.charged()));
         }
-        let closing = |chore: &Chore| matches!(chore, Chore::SetAside | Chore::PurgeDead);
+        let closing = |chore: &Chore| matches!(chore, Chore::SetAside | Chore::PurgeDead | Chore::SetAsideScheduled);
         if mailbox.closed.is_none() && mailbox.sweeps.keys().any(closing) {
             return Err(format!("it is open, and still being closed: {:?}", mailbox.sweeps));
         }
@@ -396,6 +397,7 @@ pub(super) fn what_a_mailbox_keeps_is_bounded(cluster: &Cluster) -> Result<(), B
         let mut ids: BTreeMap<&Arc<str>, u64> = BTreeMap::new();
         let named = mailbox.messages.iter().map(|(number, message)| (number, &message.content));
         let named = named.chain(mailbox.dead.iter().map(|(number, letter)| (*number, &letter.content)));
+        let named = named.chain(mailbox.scheduled.messages.iter().map(|(number, (_, content))| (*number, content)));
         ids.extend(named.filter_map(|(number, content)| Some((content.id()?, number))));
         ids.extend(mailbox.ended_ids.iter().map(|((_, number), id)| (id, *number)));
         if !ids.into_iter().eq(mailbox.ids.iter().map(|(id, number)| (id, *number))) {

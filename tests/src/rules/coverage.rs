@@ -89,7 +89,7 @@ impl Coverage {
                 }
             }
             Command::RaiseRules(_) => self.count("command raise_rules".into()),
-            Command::NodeKnows { .. } => {}
+            Command::NodeKnows { .. } | Command::SendDue { .. } => {}
             Command::Stand(_) => self.count("command stand".into()),
         }
     }
@@ -147,5 +147,6 @@ fn is_of_mail(kind: EventKind) -> bool {
             | MailboxClosed
             | LettersRedriven
             | MailPurged
+            | EventKind::ScheduleDisturbed
     )
 }

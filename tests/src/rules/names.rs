@@ -21,6 +21,8 @@ pub fn change_name(change: &Change) -> &'static str {
         Change::DeleteLeaving(..) => "delete_leaving",
         Change::Scale { .. } => "scale",
         Change::Send { .. } => "send",
+        Change::SendLater { .. } => "send_later",
+        Change::CancelScheduled { .. } => "cancel_scheduled",
         Change::Token(_) => "token",
         Change::Pause(_) => "pause",
         Change::Restore(_) => "restore",

@@ -128,7 +128,7 @@ fn draw_policies(dice: &mut Dice, cluster: &Cluster, spec: &mut TreeSpec) {
     let all: Vec<&Path> = own.iter().chain(cluster.members.keys()).collect();
     for (path, key) in own.iter().flat_map(|path| [0, 1, 2].map(|key| (path, key))) {
         let valid = spec.policies.clone();
-        let TreePolicies { update, after, when_spent } = &mut spec.policies;
+        let TreePolicies { update, after, when_spent, .. } = &mut spec.policies;
         match key {
             0 if dice.once_in(5) != (path.depth() == 1) => {
                 let policy = UpdatePolicy {

@@ -24,7 +24,11 @@ pub fn replay(log: &[(Stamp, Command)], each: usize, restored: Option<usize>) ->
     Ok(hashes)
 }
 
-pub(super) fn restore(cluster: &Cluster) -> Result<Cluster, String> {
+/// Writes a state as a snapshot does, and reads it back.
+///
+/// # Errors
+/// The state cannot be written or read.
+pub fn restore(cluster: &Cluster) -> Result<Cluster, String> {
     let bytes: Result<Vec<Vec<u8>>, _> = parts(cluster).map(|part| encode::<SECTION_LIMIT>(&part)).collect();
     let bytes = bytes.map_err(|error| error.to_string())?;
     let back: Result<Vec<Part>, _> = bytes.iter().map(|part| decode::<Part, SECTION_LIMIT>(part)).collect();

@@ -23,6 +23,7 @@ pub fn batches() -> Vec<Batch> {
     }));
     commands.extend([
         Command::Tick,
+        super::schedules::command(),
         Command::GrantSession(session_request()),
         Command::EndSession { node: node(), session: SessionId(3), proof: EndProof::Lease },
         Command::EndSession { node: node(), session: SessionId(3), proof: EndProof::Obituary("killed".into()) },

@@ -45,6 +45,7 @@ pub fn queries() -> Vec<Query> {
         Query::Asked { of: path(), number: 300, by: node() },
         Query::Messages { of: path(), after: 300, limit: 100, whole: true },
         Query::Message { of: path(), id: "#7".into() },
+        Query::Scheduled { of: path(), after: (300, 7), limit: 100, whole: true },
     ]);
     queries
 }
@@ -69,7 +70,7 @@ pub fn found() -> Vec<Found> {
 pub fn mail_changed() -> Vec<MailChanged> {
     let known = vec![Known { index: 1, number: 299 }];
     vec![
-        MailChanged::Sent(Sent { first: 300, accepted: 2, known, duplicates: Default::default() }),
+        MailChanged::Sent(Sent { first: 300, accepted: 2, known, duplicates: Default::default(), due: None }),
         MailChanged::Moved(300),
     ]
 }
@@ -132,6 +133,8 @@ fn mailbox_row() -> MailboxRow {
         charged: 9,
         redelivered: 11,
         ids_forgotten: 0,
+        scheduled: 0,
+        schedules: Vec::new(),
         bytes: 70_000,
         max_messages: 100_000,
         max_bytes: 64 << 20,
@@ -179,6 +182,7 @@ fn dead_letter_row() -> DeadLetterRow {
 
 fn message_row(state: MessageState) -> MessageRow {
     MessageRow {
+        due: None,
         id: "order-7".into(),
         number: 300,
         mailbox: path(),

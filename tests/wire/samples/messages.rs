@@ -60,6 +60,7 @@ pub fn changes() -> Vec<Change> {
         Change::Quarantine(path()),
         Change::RemoveDeadNode(node()),
     ]);
+    changes.extend(super::schedules::changes());
     changes.extend(backups::changes());
     changes.extend(mail::changes());
     changes.push(Change::Revert {

@@ -55,6 +55,7 @@ pub fn parts() -> Vec<Part> {
     parts.extend(events().into_iter().map(|event| Part::Event(Arc::new(event))));
     parts.push(Part::Client(ClientId(u128::MAX / 3), Arc::new(client())));
     parts.extend(mail::parts());
+    parts.extend(super::schedules::parts(path(24)));
     parts.push(Part::Token(super::tokens::HASH, Arc::new(super::tokens::rows().remove(0))));
     parts.extend(policies::parts());
     parts.push(Part::Apart(path(20)));

@@ -3,14 +3,12 @@
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{MessageRow, MessageState};
 use pando_protocol::safe_text::one_line;
+use pando_protocol::schedule::describe_due;
 
 use crate::connection::{Connection, Reading};
 use crate::exit::Failure;
 use crate::output::{self, Format, Style, Table};
 use crate::{human, message_text};
-
-/// The number of characters of a payload that a list shows.
-const PREVIEW: usize = 60;
 
 /// Lists the messages of a mailbox, the oldest first.
 pub async fn list(connection: &Connection, path: &Path, limit: Option<u32>, reading: Reading) -> Result<(), Failure> {
@@ -51,16 +49,13 @@ pub async fn show(connection: &Connection, path: Path, id: String, reading: Read
 fn table(rows: &[MessageRow], now: u64) -> Table {
     let mut table = Table::new(["ID", "STATE", "SENT", "CHARGED", "BYTES", "PAYLOAD"]);
     for row in rows {
-        let mut characters = row.payload.chars();
-        let mut preview: String = characters.by_ref().take(PREVIEW).collect();
-        preview.extend(characters.next().map(|_| '…'));
         table.row([
             one_line(&row.id).into(),
             state(row).into(),
             human::ago(row.enqueued, now).into(),
             row.charged.to_string().into(),
             row.bytes.to_string().into(),
-            one_line(&preview).into(),
+            message_text::preview(&row.payload).into(),
         ]);
     }
     table
@@ -69,7 +64,8 @@ fn table(rows: &[MessageRow], now: u64) -> Table {
 fn one(row: &MessageRow, now: u64, colour: bool) -> String {
     let (id, sent) = (Style::Bold.paint(&one_line(&row.id), colour), human::ago(row.enqueued, now));
     let charged = human::count(row.charged.into(), "attempt");
-    format!("message {id} of {}: {}\n  sent {sent}, life {}, {charged} charged\n", row.mailbox, state(row), row.life)
+    let state = row.due.map_or_else(|| state(row).into(), |due| format!("scheduled for {}", describe_due(due, now)));
+    format!("message {id} of {}: {state}\n  sent {sent}, life {}, {charged} charged\n", row.mailbox, row.life)
         + &message_text::content(&row.headers, &row.payload, row.payload_base64.as_deref(), row.bytes, colour)
         + &message_text::attempts(&row.attempts, row.attempts_left_out, now, colour)
 }

@@ -66,12 +66,19 @@ fn sentences(row: &MailboxRow) -> Vec<(&'static str, String)> {
     if let Some(oldest) = row.oldest_ms {
         sentences.push(("waiting", format!("the oldest since {}{}", human::millis(oldest), held_back(row))));
     }
+    if row.scheduled > 0 {
+        let count = human::count(row.scheduled, "message");
+        sentences.push(("scheduled", format!("{count} for later: see `pando schedule ls {}`", row.path)));
+    }
+    for one in &row.schedules {
+        sentences.push(("cron", format!("\"{}\" in {}, next {}", one.cron, one.zone, one.outlook(human::now()))));
+    }
     let (taken, handled) = (row.enqueued_per_minute, row.done_per_minute);
     sentences.push(("rates", format!("{taken} taken in and {handled} done in the last minute")));
     let attempts = human::count(*charged, "attempt");
     sentences
         .push(("attempts", format!("{attempts} charged, {} handed out again", human::count(*redelivered, "message"))));
-    let (held, most) = (row.waiting + row.in_flight + row.dead, row.max_messages);
+    let (held, most) = (row.waiting + row.in_flight + row.dead + row.scheduled, row.max_messages);
     let room = format!("{held} of {most} messages, {} of {}", bytes(row.bytes), bytes(row.max_bytes));
     sentences.push(("room", room));
     if row.ids_forgotten > 0 {
@@ -138,7 +145,9 @@ fn remark(row: &MailboxRow) -> Cell {
     if row.workers.iter().any(|worker| worker.sick) {
         return Cell::styled("a worker is sick", Style::Red);
     }
-    Cell::styled(row.blocked.clone().unwrap_or_default(), Style::Cyan)
+    let upcoming = [(row.scheduled, "scheduled message"), (row.schedules.len() as u64, "cron schedule")];
+    let upcoming = upcoming.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| human::count(count, what));
+    Cell::styled(row.blocked.clone().unwrap_or_else(|| upcoming.collect::<Vec<_>>().join(", ")), Style::Cyan)
 }
 
 /// Why nothing flows, or would not.
@@ -195,6 +204,8 @@ mod tests {
             charged: 4,
             redelivered: 6,
             ids_forgotten: 0,
+            scheduled: 0,
+            schedules: Vec::new(),
             bytes: 12_700,
             max_messages: 100_000,
             max_bytes: 64 << 20,

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::lines::{LineBatch, LineReader};
 use super::messages;
 use super::taken::Taken;
-use crate::connection::{CALL_LIMIT, Connection};
+use crate::connection::{CALL_LIMIT, Connection, SendMode};
 use crate::exit::Failure;
 use crate::terminal::ProgressLine;
 
@@ -30,9 +30,10 @@ pub async fn send(
     path: &Path,
     mut lines: LineReader,
     in_order: bool,
+    mode: SendMode,
 ) -> Result<Taken, Failure> {
     let skipped = lines.skipped();
-    let mut sending = BulkSender::new(connection, path, if in_order { 1 } else { UNDER_WAY });
+    let mut sending = BulkSender::new(connection, path, mode, if in_order { 1 } else { UNDER_WAY });
     let ended = sending.all(&mut lines).await;
     let mut taken = sending.taken;
     taken.took = sending.begun.elapsed();
@@ -48,6 +49,7 @@ type Answered = (LineBatch, Result<Sent, Failure>);
 struct BulkSender<'c> {
     connection: &'c Connection,
     path: &'c Path,
+    mode: SendMode,
     /// Most batches under way at once.
     under_way: usize,
     taken: Taken,
@@ -59,9 +61,9 @@ struct BulkSender<'c> {
 }
 
 impl<'c> BulkSender<'c> {
-    fn new(connection: &'c Connection, path: &'c Path, under_way: usize) -> Self {
+    fn new(connection: &'c Connection, path: &'c Path, mode: SendMode, under_way: usize) -> Self {
         let (taken, too_large, begun) = (Taken::default(), Vec::new(), Instant::now());
-        Self { connection, path, under_way, taken, too_large, begun, progress: ProgressLine::new(), shown: begun }
+        Self { connection, path, mode, under_way, taken, too_large, begun, progress: ProgressLine::new(), shown: begun }
     }
 
     /// Sends all lines.
@@ -90,7 +92,7 @@ impl<'c> BulkSender<'c> {
                     }
                 }
                 next = lines.next_batch(), if wants_more => match next {
-                    Ok(Some(batch)) => under_way.push(ask(self.connection, self.path, batch)),
+                    Ok(Some(batch)) => under_way.push(ask(self.connection, self.path, self.mode, batch)),
                     Ok(None) => ended = Some(Ok(())),
                     Err(failure) => ended = Some(Err(failure)),
                 },
@@ -106,6 +108,7 @@ impl<'c> BulkSender<'c> {
             Ok(sent) => {
                 self.taken.add(batch.first, batch.last(), sent.accepted, sent.known.len() as u64);
                 self.taken.duplicates += sent.duplicates;
+                self.taken.due = self.taken.due.max(sent.due);
                 self.show();
                 Ok(())
             }
@@ -137,7 +140,7 @@ impl<'c> BulkSender<'c> {
         let mut parts = std::mem::take(&mut self.too_large);
         parts.sort_by_key(|part| std::cmp::Reverse(part.first));
         while let Some(part) = parts.pop() {
-            let (part, answer) = ask(self.connection, self.path, part).await;
+            let (part, answer) = ask(self.connection, self.path, self.mode, part).await;
             let is_full = |failure: &Failure| matches!(failure.rejection(), Some(Rejection::MailboxFull { .. }));
             match answer {
                 Err(failure) if is_full(&failure) && part.messages.len() == 1 => return Err(failure),
@@ -161,7 +164,7 @@ impl<'c> BulkSender<'c> {
     }
 }
 
-async fn ask(connection: &Connection, path: &Path, batch: LineBatch) -> Answered {
-    let answer = connection.send(path, batch.messages.clone(), false, CALL_LIMIT).await;
+async fn ask(connection: &Connection, path: &Path, mode: SendMode, batch: LineBatch) -> Answered {
+    let answer = connection.send(path, batch.messages.clone(), mode, CALL_LIMIT).await;
     (batch, answer)
 }

@@ -18,6 +18,8 @@ pub struct Taken {
     pub known: u64,
     /// The states of those.
     pub duplicates: Duplicates,
+    /// When the last of the new messages is due, if they are scheduled.
+    pub due: Option<u64>,
     /// Lines that the mailbox has, as ranges from and to in order, none beside another.
     lines: Vec<(u64, u64)>,
     /// Lines of which nobody knows whether it has them.

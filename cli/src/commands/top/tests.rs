@@ -148,6 +148,8 @@ fn orders() -> MailboxRow {
         charged: 4,
         redelivered: 6,
         ids_forgotten: 0,
+        scheduled: 0,
+        schedules: Vec::new(),
         bytes: 12_700,
         max_messages: 100_000,
         max_bytes: 64 << 20,

@@ -83,7 +83,7 @@ pub struct IdParams {
     pub id: String,
 }
 
-/// Shows one message that waits or is in flight.
+/// Shows one message that is scheduled, waits or is in flight.
 #[utoipa::path(
     get, path = "/v1/message/{*path}", tag = "mailboxes",
     params(IdParams, StaleParams),
@@ -131,8 +131,8 @@ impl PurgeParams {
 
 /// How many messages were deleted.
 #[derive(Serialize, ToSchema)]
-struct PurgedJson {
-    count: u64,
+pub struct PurgedJson {
+    pub count: u64,
 }
 
 /// Deletes waiting messages for good.

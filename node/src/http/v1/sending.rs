@@ -18,6 +18,7 @@ use utoipa_axum::routes;
 
 use super::reading::outcome;
 use super::request::{ApiRequest, from_json};
+use super::scheduled::WhenParams;
 use super::{ApiResult, ApiRoutes};
 use crate::api::{LARGE, mismatch};
 use crate::http::problem::{HttpProblem, ProblemKind, malformed};
@@ -71,7 +72,7 @@ struct NewMessageJson {
 /// Sends the body as one message. The answer comes once a majority of the voters has it on disk.
 #[utoipa::path(
     post, path = "/v1/messages/{*path}", tag = "messages",
-    params(MessageParams, KeyParams),
+    params(MessageParams, WhenParams, KeyParams),
     request_body(content = RawBytes, content_type = "application/octet-stream"),
     responses((status = 200, body = SentJson))
 )]
@@ -83,7 +84,7 @@ async fn send_message(request: ApiRequest, body: Body) -> ApiResult {
 /// Sends each line of the body as a message. Either all are accepted or none.
 #[utoipa::path(
     post, path = "/v1/lines/{*path}", tag = "messages",
-    params(MessageParams, KeyParams),
+    params(MessageParams, WhenParams, KeyParams),
     request_body(content = String, content_type = "text/plain"),
     responses((status = 200, body = SentJson))
 )]
@@ -103,7 +104,7 @@ async fn send_lines(request: ApiRequest, body: Body) -> ApiResult {
 /// Sends several messages, each with its own id and headers. Either all are accepted or none.
 #[utoipa::path(
     post, path = "/v1/batches/{*path}", tag = "messages",
-    params(MessageParams, KeyParams),
+    params(MessageParams, WhenParams, KeyParams),
     request_body = Vec<NewMessageJson>,
     responses((status = 200, body = SentJson))
 )]
@@ -135,7 +136,12 @@ pub async fn single_message(
 }
 
 async fn submit(request: &ApiRequest, messages: Vec<NewMessage>, asks: Option<NodeName>) -> ApiResult<Sent> {
-    match request.api.change(&request.caller, Change::Send { to: request.path()?, messages, asks }).await?.mail {
+    let to = request.path()?;
+    let change = match asks {
+        Some(_) => Change::Send { to, messages, asks },
+        None => Change::send(to, messages, WhenParams::of(request)?),
+    };
+    match request.api.change(&request.caller, change).await?.mail {
         Some(MailChanged::Sent(sent)) => Ok(sent),
         _ => Err(mismatch().into()),
     }

@@ -5,7 +5,7 @@ use pando_protocol::mail::{DeathKind, MailboxRow};
 use pando_protocol::rejection::Rejection;
 use pando_supervision::mail::report::{self, Page};
 
-use super::{PageContent, PageVisit, message};
+use super::{PageContent, PageVisit, message, scheduled};
 use crate::web::action::{PageAction, letters};
 use crate::web::address::PageAddress;
 use crate::web::problems::blockage;
@@ -15,7 +15,7 @@ use crate::web::widgets::{
 };
 
 /// The page of a mailbox shows so many waiting messages, and so many workers.
-const SHOWN: usize = 20;
+pub(super) const SHOWN: usize = 20;
 
 pub fn list_page(visit: &PageVisit) -> PageContent {
     let mut mailboxes: Vec<_> = visit.survey.mailboxes().iter().collect();
@@ -57,12 +57,15 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             (figure("Waiting", number(row.waiting), ""))
             @if row.oldest_ms.is_some() { (figure("Oldest", oldest(row, visit), "")) }
             (figure("In flight", number(row.in_flight), ""))
+            @if row.scheduled > 0 { (figure("Scheduled", number(row.scheduled), "")) }
             (figure("Done", number(row.done), &format!("{} per minute", number(row.done_per_minute))))
             (figure("Dead letters", number(row.dead), ""))
             (figure("Size", size(row.bytes), &format!("of {}", size(row.max_bytes))))
         }
         (dead_letters(row, visit)?)
         @if row.waiting + row.in_flight > 0 { (queue(row, visit)?) }
+        @if row.scheduled > 0 { (scheduled::messages(row, visit)?) }
+        @if !row.schedules.is_empty() { (scheduled::schedules(row)) }
         @if !row.closed { (workers(row)) }
     };
     Ok(PageContent::new("Mailboxes", format!("Mailbox {path}"), body))

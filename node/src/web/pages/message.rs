@@ -7,7 +7,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::{human, safe_text};
 use pando_supervision::mail::report;
 
-use super::{PageContent, PageVisit};
+use super::{PageContent, PageVisit, scheduled};
 use crate::web::action::PageAction;
 use crate::web::address::PageAddress;
 use crate::web::widgets::{
@@ -31,7 +31,12 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
         let title = format!("Message {}", excerpt(&message.id));
         let body = html! {
             div.head { h1 { (title) } (badge(PageTone::Quiet, &word(message.state))) }
-            div.card { dl.facts { (mailbox) dt { "Sent" } dd { (ago(message.enqueued)) } (headers(&message.headers)) } }
+            div.card { dl.facts {
+                (mailbox)
+                dt { "Sent" } dd { (ago(message.enqueued)) }
+                @if let Some(due) = message.due { dt { "Due" } dd { (scheduled::moment(due)) } }
+                (headers(&message.headers))
+            } }
             (payload(&message.payload, message.payload_base64.as_deref(), message.bytes))
             (attempts(&message.attempts, message.attempts_left_out))
         };

@@ -62,7 +62,13 @@ impl Mailbox {
     pub fn find(&self, id: &str) -> Option<u64> {
         let is_named = |number: u64| {
             let dead = self.dead.get(&number).map(|letter| &letter.content);
-            self.messages.get(number).map(|message| &message.content).or(dead).is_some_and(|one| one.id().is_some())
+            let scheduled = self.scheduled.messages.get(&number).map(|(_, content)| content);
+            self.messages
+                .get(number)
+                .map(|message| &message.content)
+                .or(dead)
+                .or(scheduled)
+                .is_some_and(|one| one.id().is_some())
         };
         self.number_of(id).or_else(|| self.number_of(&format!("#{id}")).filter(|number| !is_named(*number)))
     }
@@ -108,6 +114,9 @@ pub(super) fn not_found(at: &Path, mailbox: &Mailbox, id: &str, consequence: &st
         Some((_, Some(_))) => format!("has message {shown:?} waiting for a worker: {consequence}"),
         Some((number, None)) if mailbox.dead.contains_key(&number) => {
             format!("has message {shown:?} as a dead letter: use `pando dead-letters` to show, redrive or purge it")
+        }
+        Some((number, None)) if mailbox.scheduled.messages.contains_key(&number) => {
+            format!("has message {shown:?} scheduled for later: use `pando schedule` to list or cancel it")
         }
         Some(_) => format!("has no message {shown:?}: it is done, was purged or belongs to another mailbox"),
     };

@@ -7,7 +7,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::mail::Leftover;
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::{MailboxSpec, SupervisorSpec, Work};
+use pando_protocol::spec::{MailboxSpec, SupervisorSpec, TreeSpec, Work};
 
 use super::Chore;
 use super::context::Mail;
@@ -18,18 +18,21 @@ use crate::state::text::quantity;
 
 impl Mail<'_> {
     /// Makes the mailboxes of a tree those of its spec. `leftover` says what becomes of the messages of others.
-    pub fn put_mailboxes(&mut self, root: &Path, spec: Option<&SupervisorSpec>, leftover: Leftover) {
+    pub fn put_mailboxes(&mut self, root: &Path, tree: Option<&TreeSpec>, leftover: Leftover) {
         let mut wanted = BTreeMap::new();
-        if let Some(spec) = spec {
-            mailboxes(root, spec, &mut wanted);
+        if let Some(tree) = tree {
+            mailboxes(root, &tree.root, &mut wanted);
         }
         for path in self.mailboxes_below(root) {
             if !wanted.contains_key(&path) {
                 self.close(&path, leftover);
+                self.put_schedules(&path, &[]);
             }
         }
         for (path, spec) in wanted {
             self.open(&path, spec);
+            let schedules = tree.and_then(|tree| tree.policies.schedules.get(&path));
+            self.put_schedules(&path, schedules.map_or(&[], Vec::as_slice));
         }
     }
 
@@ -43,7 +46,10 @@ impl Mail<'_> {
             |path: &Path| self.cluster.mailbox(path).filter(|mailbox| mailbox.closed.is_none() && !mailbox.is_empty());
         for path in self.mailboxes_below(root).iter().filter(|path| !wanted.contains_key(path)) {
             if let Some(mailbox) = holds(path) {
-                let messages = quantity(self.cluster, mailbox.messages.len(), "message[|s]");
+                let mut messages = quantity(self.cluster, mailbox.messages.len(), "message[|s]");
+                if let count @ 1.. = mailbox.scheduled.count() {
+                    messages += &format!(", {}", quantity(self.cluster, count, "scheduled message[|s]"));
+                }
                 let dead = quantity(self.cluster, mailbox.dead.len(), "dead letter[|s]");
                 let why = format!(
                     "would lose its mailbox, which holds {messages} and {dead}: nothing was changed. Say \
@@ -94,11 +100,16 @@ impl Mail<'_> {
         match leftover {
             Leftover::Purge => {
                 self.end_sweep(path, Chore::SetAside);
+                self.end_sweep(path, Chore::SetAsideScheduled);
                 let mailbox = self.mailbox(path);
                 mailbox.begin_sweep(Chore::PurgeWaiting);
                 mailbox.begin_sweep(Chore::PurgeDead);
+                mailbox.sweep_scheduled(Chore::CancelScheduled);
             }
-            Leftover::DeadLetter | Leftover::Refuse => mailbox.begin_sweep(Chore::SetAside),
+            Leftover::DeadLetter | Leftover::Refuse => {
+                mailbox.begin_sweep(Chore::SetAside);
+                mailbox.sweep_scheduled(Chore::SetAsideScheduled);
+            }
         }
         self.event(EventKind::MailboxClosed, path, format!("the mailbox {path} was taken out of its tree"));
         self.sweep(path);

@@ -11,7 +11,7 @@ use super::crashes::Finding;
 use super::dead_letters::MOVED_AT_ONCE;
 use super::ids::not_found;
 use super::sending::any_mailbox;
-use super::{Chore, State};
+use super::{Chore, Mailbox, State};
 use crate::command::EventKind;
 use crate::state::text::{first_few, quantity};
 
@@ -45,17 +45,10 @@ impl Mail<'_> {
     /// Deletes the messages with these ids. If one of them is not waiting, nothing is deleted.
     pub fn purge_messages(&mut self, from: &Path, ids: &[String]) -> Result<u64, Rejection> {
         let mailbox = any_mailbox(self.cluster, from)?;
-        if ids.len() > MOVED_AT_ONCE {
-            return Err(Rejection::TooMany {
-                what: format!("{} ids in one request", ids.len()),
-                limit: MOVED_AT_ONCE as u64,
-            });
-        }
         let waits =
             |number: &u64| mailbox.messages.get(*number).is_some_and(|one| !matches!(one.state, State::Held(_)));
-        let refusal = |id| not_found(from, mailbox, id, "only waiting messages can be purged, so nothing was changed");
-        let numbers = ids.iter().map(|id| mailbox.find(id).filter(waits).ok_or_else(|| refusal(id)));
-        let numbers = numbers.collect::<Result<BTreeSet<u64>, _>>()?;
+        let numbers =
+            numbers_of(from, mailbox, ids, waits, "only waiting messages can be purged, so nothing was changed")?;
         let names = first_few(numbers.iter().map(|number| mailbox.messages[*number].content.shown_id(*number)));
         numbers.iter().for_each(|number| self.purge(from, *number));
         if !numbers.is_empty() {
@@ -79,4 +72,23 @@ impl Mail<'_> {
         self.end_message(at, number, Err("it was purged by an operator".into()), true);
         self.mailbox(at).ledger.purged += 1;
     }
+}
+
+/// The numbers of the messages with these ids. If one of them is not eligible, the refusal ends with `otherwise`.
+pub(super) fn numbers_of(
+    at: &Path,
+    mailbox: &Mailbox,
+    ids: &[String],
+    is_eligible: impl Fn(&u64) -> bool,
+    otherwise: &str,
+) -> Result<BTreeSet<u64>, Rejection> {
+    if ids.len() > MOVED_AT_ONCE {
+        return Err(Rejection::TooMany {
+            what: format!("{} ids in one request", ids.len()),
+            limit: MOVED_AT_ONCE as u64,
+        });
+    }
+    ids.iter()
+        .map(|id| mailbox.find(id).filter(&is_eligible).ok_or_else(|| not_found(at, mailbox, id, otherwise)))
+        .collect()
 }

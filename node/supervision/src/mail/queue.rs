@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 
-use super::{Mailbox, Message, Queues, State, Trouble, Worker};
+use super::{Content, Mailbox, Message, Queues, State, Trouble, Worker};
 
 impl Queues {
     fn insert(&mut self, number: u64, state: State) {
@@ -34,6 +34,12 @@ impl Queues {
 }
 
 impl Mailbox {
+    /// Puts a message into the queue for the first time.
+    pub(super) fn enqueue(&mut self, number: u64, content: Content) {
+        self.put(number, Message { content, trouble: None, state: State::Fresh });
+        self.ledger.enqueued += 1;
+    }
+
     /// Puts a new message in, where it is to stand.
     pub(super) fn put(&mut self, number: u64, message: Message) {
         self.bytes += message.weight();

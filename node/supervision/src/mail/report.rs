@@ -6,12 +6,15 @@ use pando_protocol::mail::{
 };
 use pando_protocol::message::Asked;
 use pando_protocol::rejection::Rejection;
+use pando_protocol::schedule::ScheduleRow;
 
+use super::cron::NO_ROOM;
 use super::dead_letters::select;
 use super::ids::not_found;
 use super::sending::any_mailbox;
 use super::{Attempt, Content, DeadLetter, Mailbox, Message, Payer, State, Worker};
 use crate::state::cluster::Cluster;
+use crate::state::schedules::{NextTime, Schedule};
 use crate::state::text::{first_few, human};
 
 /// Most dead letters that one question is answered with.
@@ -64,6 +67,29 @@ fn row(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> MailboxRow {
         closed: mailbox.closed.is_some(),
         blocked: blocked(cluster, path, mailbox),
         workers: workers(cluster, path, mailbox),
+        scheduled: mailbox.scheduled.count(),
+        schedules: cluster.timetable.of(path).map(|(_, schedule)| schedule_row(path, schedule)).collect(),
+    }
+}
+
+fn schedule_row(mailbox: &Path, schedule: &Schedule) -> ScheduleRow {
+    let Schedule { spec, position, last, lacks_room } = schedule;
+    let (next, problem) = match &position.next {
+        NextTime::Unplanned => (None, None),
+        NextTime::At(next) => {
+            (Some(*next), lacks_room.then(|| format!("the last time was skipped, because {NO_ROOM}")))
+        }
+        NextTime::Failed(why) => (None, Some(why.clone())),
+    };
+    ScheduleRow {
+        mailbox: mailbox.clone(),
+        cron: spec.cron.to_string(),
+        zone: spec.zone.to_string(),
+        payload: spec.payload[..spec.payload.floor_char_boundary(PREVIEW_BYTES)].into(),
+        missed: spec.missed,
+        next,
+        last: last.map(|(time, _)| time),
+        problem,
     }
 }
 
@@ -71,7 +97,7 @@ fn row(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> MailboxRow {
 fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> {
     let left: u64 = mailbox.sweeps.values().map(|sweep| sweep.upto - sweep.after).sum();
     if left > 0 {
-        let left = left.min((mailbox.messages.len() + mailbox.dead.len()) as u64);
+        let left = left.min((mailbox.messages.len() + mailbox.dead.len()) as u64 + mailbox.scheduled.count());
         return Some(format!("what is in it is purged, set aside or looked at again: at most {left} are left"));
     }
     if mailbox.waiting() == 0 || mailbox.closed.is_some() {
@@ -198,22 +224,50 @@ pub fn dead_letter(cluster: &Cluster, of: &Path, id: &str) -> Result<DeadLetterR
 /// There is no such mailbox.
 pub fn messages(cluster: &Cluster, of: &Path, page: Page) -> Result<Vec<MessageRow>, Rejection> {
     let rest = any_mailbox(cluster, of)?.messages.range(page.after.saturating_add(1)..);
-    let mut bytes = 0;
-    let rest = rest.take(LETTERS_SHOWN.min(page.limit as usize)).take_while(|(_, message)| {
-        let has_room = bytes < LETTERS_BYTES as u64;
-        bytes += of.as_str().len() as u64 + if page.whole { message.weight() } else { 0 };
-        has_room
-    });
-    Ok(rest.map(|(number, message)| message_row(of, number, message, page.whole)).collect())
+    let rows = rest.map(|(number, message)| (message.weight(), message_row(of, number, message, page.whole)));
+    Ok(first_rows(rows, page))
 }
 
-/// One message that waits or is in flight.
+/// A page of the scheduled messages, in the order in which they are due. It begins after the message that has the time
+/// `due` and the number `page.after`.
+///
+/// # Errors
+/// There is no such mailbox.
+pub fn scheduled(cluster: &Cluster, of: &Path, due: u64, page: Page) -> Result<Vec<MessageRow>, Rejection> {
+    let scheduled = &any_mailbox(cluster, of)?.scheduled;
+    let rows = scheduled.by_time.range((due, page.after.saturating_add(1))..).map(|(_, number)| {
+        let one = &scheduled.messages[number];
+        (one.1.weight(), scheduled_row(of, *number, one, page.whole))
+    });
+    Ok(first_rows(rows, page))
+}
+
+/// The rows that fit into a page. Each comes with the weight of its message.
+fn first_rows(rows: impl Iterator<Item = (u64, MessageRow)>, page: Page) -> Vec<MessageRow> {
+    let mut bytes = 0;
+    let fitting = rows.take(LETTERS_SHOWN.min(page.limit as usize)).take_while(|(weight, row)| {
+        let has_room = bytes < LETTERS_BYTES as u64;
+        bytes += row.mailbox.as_str().len() as u64 + if page.whole { *weight } else { 0 };
+        has_room
+    });
+    fitting.map(|(_, row)| row).collect()
+}
+
+fn scheduled_row(of: &Path, number: u64, (due, content): &(u64, Content), whole: bool) -> MessageRow {
+    let message = Message { content: content.clone(), trouble: None, state: State::Fresh };
+    MessageRow { state: MessageState::Delayed, due: Some(*due), ..message_row(of, number, &message, whole) }
+}
+
+/// One message that is scheduled, waits or is in flight.
 ///
 /// # Errors
 /// There is no such mailbox or message.
 pub fn message(cluster: &Cluster, of: &Path, id: &str) -> Result<MessageRow, Rejection> {
     let mailbox = any_mailbox(cluster, of)?;
-    let found = mailbox.find(id).and_then(|number| Some(message_row(of, number, mailbox.messages.get(number)?, true)));
+    let found = mailbox.find(id).and_then(|number| match mailbox.messages.get(number) {
+        Some(message) => Some(message_row(of, number, message, true)),
+        None => Some(scheduled_row(of, number, mailbox.scheduled.messages.get(&number)?, true)),
+    });
     found.ok_or_else(|| not_found(of, mailbox, id, "it cannot be shown"))
 }
 
@@ -240,6 +294,7 @@ fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> Messag
         bytes: content.payload.len() as u64,
         attempts: attempts.map(|attempt| attempt_row(attempt, true)).collect(),
         attempts_left_out: trouble.as_ref().map_or(0, |trouble| trouble.left_out),
+        due: None,
     }
 }
 

@@ -6,19 +6,27 @@ use pando_protocol::mail::{
     NewMessage, Sent,
 };
 use pando_protocol::rejection::Rejection;
+use pando_protocol::schedule::SendTime;
 
 use super::context::Mail;
-use super::{Content, Label, Mailbox, Message, State};
+use super::{Content, Label, Mailbox, State};
 use crate::state::cluster::Cluster;
 use crate::state::nearest::nearest;
 
 impl Mail<'_> {
     /// Puts messages into the mailbox at `to`.
-    pub fn send(&mut self, to: &Path, messages: Vec<NewMessage>, asks: Option<NodeName>) -> Result<Sent, Rejection> {
+    pub fn send(
+        &mut self,
+        to: &Path,
+        messages: Vec<NewMessage>,
+        asks: Option<NodeName>,
+        when: Option<SendTime>,
+    ) -> Result<Sent, Rejection> {
         let mailbox = open_mailbox(self.cluster, to)?;
         check(&messages, asks.is_some())?;
         let (mut known, weight) = sort_out(mailbox, &messages);
         let accepted = (messages.len() - known.len()) as u64;
+        let due = self.due_time(when)?.filter(|_| accepted > 0);
         room_for(self.cluster, mailbox, to, accepted, weight)?;
         let (at, wall) = (self.now(), self.wall);
         let first = self.next_number(mailbox, accepted);
@@ -40,21 +48,26 @@ impl Mail<'_> {
                 mailbox.ids.insert(id.clone(), number);
             }
             let content = Content::new(payload, Label { id, headers, asks: asks.clone() }, at, wall);
-            mailbox.put(number, Message { content, trouble: None, state: State::Fresh });
+            match due {
+                Some(due) => mailbox.schedule(number, due, content),
+                None => mailbox.enqueue(number, content),
+            }
         }
-        mailbox.ledger.enqueued += accepted;
-        mailbox.enqueue_rate.count_many(at, accepted);
+        if due.is_none() {
+            mailbox.enqueue_rate.count_many(at, accepted);
+        }
         let mut duplicates = Duplicates::default();
         for Known { number, .. } in known.iter().filter(|_| has_rules_4) {
             match mailbox.messages.get(*number).map(|message| message.state) {
                 Some(State::Held(_)) => duplicates.in_flight += 1,
                 Some(_) => duplicates.waiting += 1,
                 None if mailbox.dead.contains_key(number) => duplicates.dead += 1,
+                None if mailbox.scheduled.messages.contains_key(number) => duplicates.scheduled += 1,
                 None => duplicates.done += 1,
             }
         }
         self.mail_changed(to);
-        Ok(Sent { first, accepted, known, duplicates })
+        Ok(Sent { first, accepted, known, duplicates, due })
     }
 }
 
@@ -146,13 +159,23 @@ fn sort_out(mailbox: &Mailbox, messages: &[NewMessage]) -> (Vec<Known>, u64) {
     (known, weight)
 }
 
-fn room_for(cluster: &Cluster, mailbox: &Mailbox, path: &Path, count: u64, weight: u64) -> Result<(), Rejection> {
+pub(super) fn room_for(
+    cluster: &Cluster,
+    mailbox: &Mailbox,
+    path: &Path,
+    count: u64,
+    weight: u64,
+) -> Result<(), Rejection> {
     let full = |why: String| Err(Rejection::MailboxFull { path: path.clone(), why });
-    let held = (mailbox.messages.len() + mailbox.dead.len()) as u64;
+    let scheduled = mailbox.scheduled.count();
+    let held = (mailbox.messages.len() + mailbox.dead.len()) as u64 + scheduled;
     let most = u64::from(mailbox.spec.max_messages);
     if held + count > most {
         let dead = mailbox.dead.len();
-        return full(format!("it holds {held} messages, {dead} of them dead letters, and max_messages is {most}"));
+        let later = if scheduled > 0 { format!(" and {scheduled} scheduled") } else { String::new() };
+        return full(format!(
+            "it holds {held} messages, {dead} of them dead letters{later}, and max_messages is {most}"
+        ));
     }
     if mailbox.bytes + weight > mailbox.spec.max_bytes {
         let (holds, most) = (mailbox.bytes, mailbox.spec.max_bytes);

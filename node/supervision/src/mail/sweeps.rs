@@ -51,8 +51,10 @@ impl Mail<'_> {
     pub(super) fn end_closing(&mut self, at: &Path) {
         if self.mailbox(at).closed == Some(Leftover::Purge) {
             self.end_sweep(at, Chore::PurgeWaiting);
+            self.end_sweep(at, Chore::CancelScheduled);
         }
         self.end_sweep(at, Chore::SetAside);
+        self.end_sweep(at, Chore::SetAsideScheduled);
         self.end_sweep(at, Chore::PurgeDead);
     }
 
@@ -66,10 +68,20 @@ impl Mail<'_> {
     /// Whether something was done to the message.
     fn swept(&mut self, at: &Path, chore: Chore, number: u64) -> bool {
         let now = self.now();
-        if chore == Chore::PurgeDead {
-            self.purge_letter(at, number);
-            return true;
+        match chore {
+            Chore::PurgeDead => self.purge_letter(at, number),
+            Chore::CancelScheduled => self.mailbox(at).cancel(number),
+            Chore::SetAsideScheduled => {
+                self.mailbox(at).release(number, now);
+                self.set_aside(at, number, DeathKind::Closed, format!("{CLOSED} before the message was due"));
+            }
+            Chore::PurgeWaiting | Chore::SetAside | Chore::Review => return self.swept_waiting(at, chore, number),
         }
+        true
+    }
+
+    fn swept_waiting(&mut self, at: &Path, chore: Chore, number: u64) -> bool {
+        let now = self.now();
         let mailbox = self.mailbox(at);
         let waits = |message: &&Message| !matches!(message.state, State::Held(_));
         let Some(message) = mailbox.messages.get(number).filter(waits) else { return false };
@@ -92,7 +104,7 @@ impl Mail<'_> {
                 let why = self.attempts_spent(charged);
                 self.set_aside(at, number, DeathKind::Attempts, why);
             }
-            Chore::PurgeDead => {}
+            Chore::PurgeDead | Chore::CancelScheduled | Chore::SetAsideScheduled => {}
         }
         true
     }
@@ -110,7 +122,11 @@ impl Mail<'_> {
                 EventKind::MailPurged,
                 quantity(self.cluster, count, &format!("dead letter[|s] of {at} [was|were] purged")),
             ),
-            Chore::SetAside => (
+            Chore::CancelScheduled => (
+                EventKind::MailPurged,
+                quantity(self.cluster, count, &format!("scheduled message[|s] of {at} [was|were] cancelled")),
+            ),
+            Chore::SetAside | Chore::SetAsideScheduled => (
                 EventKind::MessageDead,
                 quantity(
                     self.cluster,
@@ -148,6 +164,10 @@ impl Mailbox {
         match chore {
             Chore::PurgeDead => {
                 self.dead.range(after + 1..).map(|(number, _)| *number).take_while(is_meant).take(most).collect()
+            }
+            Chore::CancelScheduled | Chore::SetAsideScheduled => {
+                let numbers = self.scheduled.messages.range(after + 1..).map(|(number, _)| *number);
+                numbers.take_while(is_meant).take(most).collect()
             }
             Chore::PurgeWaiting | Chore::Review | Chore::SetAside => {
                 self.messages.range(after + 1..).map(|(number, _)| number).take_while(is_meant).take(most).collect()

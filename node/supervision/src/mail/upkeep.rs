@@ -29,9 +29,9 @@ impl Mail<'_> {
         }
     }
 
-    /// Keeps the sums of what all mailboxes weigh: no command walks through them for it.
+    /// Keeps the sums of what all mailboxes weigh, and the timetable: no command walks through them for it.
     fn sum_up(&mut self, path: &Path) {
-        let Cluster { head, mail, .. } = &mut *self.cluster;
+        let Cluster { head, mail, timetable, .. } = &mut *self.cluster;
         let Some(mailbox) = mail.get_mut(path).map(Arc::make_mut) else { return };
         let others = head.id_bytes - mailbox.ids_summed;
         mailbox.keep_ids_within(IDS_BYTES.saturating_sub(others), head.now);
@@ -39,6 +39,7 @@ impl Mail<'_> {
         head.id_bytes = others + mailbox.id_bytes;
         let before = std::mem::replace(&mut mailbox.summed, mailbox.bytes);
         head.mail_bytes = head.mail_bytes + mailbox.bytes - before;
+        timetable.follow(path, mailbox);
     }
 
     /// What is due of a mailbox: retry delays that are over, and what was kept for a time.

@@ -23,6 +23,7 @@ use crate::state::index::Index;
 use crate::state::mailbox::{Delivery, Mailbox};
 use crate::state::restore::UnfinishedRestore;
 use crate::state::rollouts::Rollouts;
+use crate::state::schedules::Timetable;
 use crate::state::spec_history::KeptSpec;
 use crate::state::subtree::ByText;
 use crate::state::suspicion::LossWatch;
@@ -67,6 +68,8 @@ pub struct Cluster {
     pub mail: OrdMap<Path, Arc<Mailbox>>,
     /// When something of a mailbox is due: each has at most one.
     pub mail_timers: OrdSet<(Duration, Path)>,
+    /// The cron schedules, and when scheduled messages are due.
+    pub timetable: Timetable,
     /// The newest events, by number.
     pub events: OrdMap<u64, Arc<Event>>,
     /// The tokens of the HTTP API, including expired ones.

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::cluster::{Cluster, Supervisor};
 use crate::state::intensity::Rate;
 use crate::state::numbered::{NumberMap, NumberSet};
+use crate::state::schedules::ScheduledMail;
 
 mod content;
 mod pace;
@@ -111,6 +112,9 @@ pub struct Mailbox {
     /// Workers that are sick because of their failures.
     #[serde(skip)]
     pub failing: OrdSet<Path>,
+    /// Messages that are not due yet. Snapshots store them in parts of their own.
+    #[serde(skip)]
+    pub scheduled: ScheduledMail,
 }
 
 /// What became of messages.
@@ -452,7 +456,7 @@ impl Mailbox {
 
     /// Whether nothing is left that anybody could ask for.
     pub fn is_empty(&self) -> bool {
-        self.messages.is_empty() && self.dead.is_empty()
+        self.messages.is_empty() && self.dead.is_empty() && self.scheduled.messages.is_empty()
     }
 }
 
@@ -506,6 +510,10 @@ pub enum Chore {
     SetAside,
     /// Dead letters are purged, with their mailbox.
     PurgeDead,
+    /// Scheduled messages are deleted.
+    CancelScheduled,
+    /// The mailbox is closed, and its scheduled messages are kept as dead letters.
+    SetAsideScheduled,
 }
 
 /// How far a sweep is.

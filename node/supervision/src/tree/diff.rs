@@ -55,6 +55,7 @@ fn compare_policies(current: &TreeSpec, spec: &TreeSpec, found: &mut Vec<Differe
     let lines: BTreeMap<Path, usize> = found.iter().map(|one| one.path.clone()).zip(0..).collect();
     for path in order.keys() {
         let mut keys = Vec::new();
+        push_if(&mut keys, old.schedules.get(path) != new.schedules.get(path), "mailbox.schedule");
         push_if(&mut keys, old.update.get(path) != new.update.get(path), "update");
         push_if(&mut keys, old.after.get(path) != new.after.get(path), "after");
         push_if(&mut keys, old.when_spent.get(path) != new.when_spent.get(path), "when_spent");

@@ -124,7 +124,7 @@ impl Transition<'_> {
         begin_rollouts(self, &root, plan);
         // Their dependencies may have changed.
         self.to_pace.extend(entries_within(&self.cluster.gates.waiting, &root).map(|(path, _)| path.clone()));
-        self.mail().put_mailboxes(&root, Some(&spec.root), leftover);
+        self.mail().put_mailboxes(&root, Some(&spec), leftover);
         self.start_root(&root);
         self.end_delays(&differences);
         self.note_apart(&root);
@@ -179,7 +179,8 @@ impl Transition<'_> {
     /// Ends the backoff of the supervisors and groups above each changed or removed member, which may have caused it.
     fn end_delays(&mut self, differences: &[Difference]) {
         for Difference { path, what, keys, .. } in differences {
-            if *what == DifferenceKind::Added || keys == &["mailbox"] {
+            let is_about_mail = !keys.is_empty() && keys.iter().all(|key| key.starts_with("mailbox"));
+            if *what == DifferenceKind::Added || is_about_mail {
                 continue;
             }
             let is_settled = |(_, above): (_, &Supervisor)| above.group() == Some(&Group::Settled);

@@ -62,7 +62,11 @@ impl Books {
                 self.lost(node, *session, step.now());
                 Ok(None)
             }
-            Command::Tick | Command::RaiseRules(_) | Command::Stand(_) | Command::NodeKnows { .. } => Ok(None),
+            Command::Tick
+            | Command::SendDue { .. }
+            | Command::RaiseRules(_)
+            | Command::Stand(_)
+            | Command::NodeKnows { .. } => Ok(None),
         }
     }
 
@@ -232,7 +236,7 @@ impl Books {
                 Chore::SetAside => self.closed.is_some_and(|leftover| leftover != Leftover::Purge),
                 Chore::PurgeDead => self.closed == Some(Leftover::Purge),
                 Chore::PurgeWaiting => !was_purged || self.closed == Some(Leftover::Purge),
-                Chore::Review => true,
+                Chore::Review | Chore::CancelScheduled | Chore::SetAsideScheduled => true,
             };
             if !goes_on {
                 continue;
@@ -276,7 +280,7 @@ impl Books {
                 self.die(number, DeathKind::Closed);
                 self.reach("died with its mailbox");
             }
-            Chore::Review | Chore::PurgeDead => {}
+            Chore::Review | Chore::PurgeDead | Chore::CancelScheduled | Chore::SetAsideScheduled => {}
         }
     }
 

@@ -1,0 +1,103 @@
+//! Cron schedules. The leader computes their times, and these rules send one message for each.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use pando_protocol::ids::Path;
+use pando_protocol::schedule::SCHEDULED_FOR;
+use pando_protocol::spec::{Missed, ScheduleSpec};
+use pando_protocol::timestamp;
+
+use super::context::Mail;
+use super::sending::room_for;
+use super::{Content, Label};
+use crate::command::EventKind;
+use crate::state::schedules::{NextTime, Schedule, ScheduleId, SchedulePosition, ScheduleStep, StepReason};
+
+impl Mail<'_> {
+    /// Gives a mailbox these schedules. One that it already has keeps its position.
+    pub(super) fn put_schedules(&mut self, mailbox: &Path, specs: &[ScheduleSpec]) {
+        let timetable = &mut self.cluster.timetable;
+        let mut old: BTreeMap<_, _> = timetable.of(mailbox).map(|(id, one)| (id.clone(), one.clone())).collect();
+        // An edited expression must not repeat a time that an earlier leader with a faster clock has fired.
+        let handled = old.values().map(|one| one.position.handled).fold(self.wall, u64::max);
+        let mut twins = BTreeMap::new();
+        for spec in specs {
+            let twin = *twins.entry((&spec.cron, &spec.zone)).and_modify(|twin| *twin += 1).or_insert(0);
+            let id = ScheduleId { mailbox: mailbox.clone(), cron: spec.cron.clone(), zone: spec.zone.clone(), twin };
+            let schedule = match old.remove(&id) {
+                Some(known) => Schedule { spec: spec.clone(), ..Arc::unwrap_or_clone(known) },
+                None => {
+                    let position = SchedulePosition { handled, next: NextTime::Unplanned };
+                    Schedule { spec: spec.clone(), position, last: None, lacks_room: false }
+                }
+            };
+            timetable.insert(id, Arc::new(schedule));
+        }
+        old.keys().for_each(|id| timetable.remove(id));
+    }
+
+    /// Moves a schedule on, and sends its message in the same command.
+    pub fn step_schedule(&mut self, step: ScheduleStep, is_memory_short: bool) {
+        let ScheduleStep { id, from, to, reason } = step;
+        let Some(known) = self.cluster.timetable.schedules.get(&id).filter(|known| known.position == from) else {
+            return;
+        };
+        let mut schedule = Schedule { position: to, ..Schedule::clone(known) };
+        match (reason, schedule.spec.missed) {
+            (StepReason::Planned, _) => {}
+            (StepReason::Due(time), _) => self.fire(&id, &mut schedule, time, is_memory_short),
+            (StepReason::Missed(time), Missed::Once) => {
+                self.disturbed(&id, &format!("has missed its times since {} and fires once", timestamp::full(time)));
+                self.fire(&id, &mut schedule, time, is_memory_short);
+            }
+            (StepReason::Missed(time), Missed::Skip) => {
+                self.disturbed(&id, &format!("has missed its times since {} and skips them", timestamp::full(time)));
+            }
+            (StepReason::ClockCorrected, _) => {
+                self.disturbed(&id, "starts again from now, because the leader's clock went back by hours");
+            }
+        }
+        if let NextTime::Failed(why) = &schedule.position.next
+            && schedule.position.next != from.next
+        {
+            self.disturbed(&id, &format!("cannot be planned: {why}"));
+        }
+        self.cluster.timetable.insert(id, Arc::new(schedule));
+    }
+
+    /// A full mailbox still takes one message from each schedule, so a busy moment does not cost a nightly job.
+    fn fire(&mut self, id: &ScheduleId, schedule: &mut Schedule, time: u64, is_memory_short: bool) {
+        let Some(mailbox) = self.cluster.mailbox(&id.mailbox) else { return };
+        let headers = [(SCHEDULED_FOR.into(), timestamp::full(time))].into();
+        let (label, now) = (Label { headers, ..Label::default() }, self.now());
+        let content = Content::new(schedule.spec.payload.as_ref().into(), label, now, self.wall);
+        let is_full = is_memory_short || room_for(self.cluster, mailbox, &id.mailbox, 1, content.weight()).is_err();
+        let is_held = |(_, number)| mailbox.messages.contains_key(number) || mailbox.dead.contains_key(&number);
+        if is_full && schedule.last.is_some_and(is_held) {
+            if !std::mem::replace(&mut schedule.lacks_room, true) {
+                self.disturbed(id, &format!("skips its times from {} on: {NO_ROOM}", timestamp::full(time)));
+            }
+            return;
+        }
+        let number = self.next_number(mailbox, 1);
+        self.use_numbers(&id.mailbox, number);
+        let mailbox = self.mailbox(&id.mailbox);
+        mailbox.enqueue(number, content);
+        mailbox.enqueue_rate.count(now);
+        (schedule.last, schedule.lacks_room) = (Some((time, number)), false);
+        self.mail_changed(&id.mailbox);
+    }
+
+    fn disturbed(&mut self, id: &ScheduleId, what: &str) {
+        let ScheduleId { mailbox, cron, zone, twin: _ } = id;
+        self.event(
+            EventKind::ScheduleDisturbed,
+            mailbox,
+            format!("the schedule \"{cron}\" ({zone}) of {mailbox} {what}"),
+        );
+    }
+}
+
+/// Why a schedule skips a time that is due.
+pub(super) const NO_ROOM: &str = "the mailbox is full and still holds the previous message";

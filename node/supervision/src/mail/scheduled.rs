@@ -1,0 +1,107 @@
+//! Messages that were sent for later. They get their number, id and room at once, and enter the queue when they are due.
+
+use std::time::Duration;
+
+use pando_protocol::ids::Path;
+use pando_protocol::rejection::Rejection;
+use pando_protocol::schedule::{MAX_DELAY, SendTime};
+
+use super::context::Mail;
+use super::purging::numbers_of;
+use super::sending::any_mailbox;
+use super::{Chore, Content, Mailbox};
+use crate::command::EventKind;
+use crate::state::steps::CHILD;
+use crate::state::text::first_few;
+
+/// The work of moving one message from the two maps of scheduled messages into the queue.
+const RELEASE: usize = 3;
+
+impl Mail<'_> {
+    /// When a message that is sent now is due. It is `None` if that time has already come.
+    pub(super) fn due_time(&self, when: Option<SendTime>) -> Result<Option<u64>, Rejection> {
+        let left = when.map_or(Duration::ZERO, |when| when.left(self.wall));
+        if left > MAX_DELAY {
+            let why = "a message can be scheduled at most ten years ahead: check the time; nothing was sent";
+            return Err(Rejection::BadRequest(why.into()));
+        }
+        Ok((!left.is_zero()).then(|| self.wall.saturating_add(left.as_millis() as u64)))
+    }
+
+    /// Enqueues the messages that are due, until the step is over.
+    pub fn release_due(&mut self) {
+        let (now, wall) = (self.now(), self.wall);
+        let timers = self.cluster.timetable.mailboxes.clone();
+        for (_, path) in timers.iter().take_while(|(due, _)| *due <= wall) {
+            self.mail_changed(path);
+            *self.work += CHILD;
+            while let Some(&(_, number)) =
+                self.mailbox(path).scheduled.by_time.get_min().filter(|(due, _)| *due <= wall)
+            {
+                if self.is_step_over() {
+                    return;
+                }
+                self.mailbox(path).release(number, now);
+                *self.work += RELEASE;
+            }
+        }
+    }
+
+    /// Deletes the scheduled messages with these ids, or all of them. Returns their number.
+    pub fn cancel_scheduled(&mut self, from: &Path, ids: Option<&[String]>) -> Result<u64, Rejection> {
+        let mailbox = any_mailbox(self.cluster, from)?;
+        let scheduled = &mailbox.scheduled.messages;
+        let Some(ids) = ids else {
+            let count = mailbox.scheduled.count();
+            self.mailbox(from).sweep_scheduled(Chore::CancelScheduled);
+            self.sweep(from);
+            self.mail_changed(from);
+            return Ok(count);
+        };
+        let otherwise = "it is not scheduled any more, so nothing was cancelled";
+        let numbers = numbers_of(from, mailbox, ids, |number| scheduled.contains_key(number), otherwise)?;
+        let names = first_few(numbers.iter().map(|number| scheduled[number].1.shown_id(*number)));
+        numbers.iter().for_each(|number| self.mailbox(from).cancel(*number));
+        if !numbers.is_empty() {
+            self.event(
+                EventKind::MailPurged,
+                from,
+                format!("an operator cancelled scheduled messages of {from}: {names}"),
+            );
+        }
+        self.mail_changed(from);
+        Ok(numbers.len() as u64)
+    }
+}
+
+impl Mailbox {
+    pub(super) fn schedule(&mut self, number: u64, due: u64, content: Content) {
+        self.bytes += content.weight();
+        self.scheduled.insert(number, due, content);
+    }
+
+    /// Enqueues a scheduled message. Its age counts from now, so that the planned wait does not look like a backlog.
+    pub(super) fn release(&mut self, number: u64, now: Duration) {
+        let Some(mut content) = self.unschedule(number) else { return };
+        content.at = now;
+        self.enqueue(number, content);
+        self.enqueue_rate.count(now);
+    }
+
+    pub(super) fn cancel(&mut self, number: u64) {
+        if let Some(id) = self.unschedule(number).as_ref().and_then(Content::id) {
+            self.ids.remove(id);
+        }
+    }
+
+    /// Begins a sweep if there are scheduled messages. Older rules have none, and do not know these chores.
+    pub(super) fn sweep_scheduled(&mut self, chore: Chore) {
+        if self.scheduled.count() > 0 {
+            self.begin_sweep(chore);
+        }
+    }
+
+    fn unschedule(&mut self, number: u64) -> Option<Content> {
+        self.scheduled.remove(number).inspect(|content| self.bytes -= content.weight())
+    }
+}

@@ -1,0 +1,179 @@
+//! Scheduled messages and cron schedules. Their times are wall-clock milliseconds since the Unix epoch, not cluster time.
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use pando_protocol::ids::Path;
+use pando_protocol::spec::ScheduleSpec;
+use serde::{Deserialize, Serialize};
+
+use crate::state::mailbox::{Content, Mailbox};
+
+/// The messages of one mailbox that are not due yet. They are kept apart, so ordinary messages need no due time.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ScheduledMail {
+    /// The due time and the content of each message, by number.
+    pub messages: OrdMap<u64, (u64, Content)>,
+    /// The due time and the number of each message.
+    pub by_time: OrdSet<(u64, u64)>,
+    /// The time under which the mailbox stands in [`Timetable::mailboxes`].
+    pub(crate) timer: Option<u64>,
+}
+
+impl ScheduledMail {
+    /// The number of messages.
+    pub fn count(&self) -> u64 {
+        self.messages.len() as u64
+    }
+
+    pub(crate) fn insert(&mut self, number: u64, due: u64, content: Content) {
+        self.by_time.insert((due, number));
+        self.messages.insert(number, (due, content));
+    }
+
+    pub(crate) fn remove(&mut self, number: u64) -> Option<Content> {
+        let (due, content) = self.messages.remove(&number)?;
+        self.by_time.remove(&(due, number));
+        Some(content)
+    }
+}
+
+/// Identifies a schedule across specs. A new payload or position in the list leaves it the same schedule.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ScheduleId {
+    /// Its mailbox.
+    pub mailbox: Path,
+    /// Its expression.
+    pub cron: Arc<str>,
+    /// Its time zone.
+    pub zone: Arc<str>,
+    /// How many schedules before it have the same mailbox, expression and zone.
+    pub twin: u32,
+}
+
+/// A cron schedule and how far it has come.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Schedule {
+    /// What the spec says.
+    pub spec: ScheduleSpec,
+    /// Where it stands in time.
+    pub position: SchedulePosition,
+    /// The time and the number of its last message.
+    pub last: Option<(u64, u64)>,
+    /// Whether its last time was skipped because the mailbox was full.
+    pub lacks_room: bool,
+}
+
+/// Where a schedule stands in time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SchedulePosition {
+    /// All times up to this one have been dealt with.
+    pub handled: u64,
+    /// The first time after that.
+    pub next: NextTime,
+}
+
+/// The next time of a schedule.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NextTime {
+    /// The leader has yet to compute it.
+    Unplanned,
+    /// It is known.
+    At(u64),
+    /// The leader could not compute it, for this reason. It tries again after [`RETRY_MILLIS`].
+    Failed(String),
+}
+
+/// A schedule that cannot be planned is tried once a minute, because another leader may know its zone.
+pub const RETRY_MILLIS: u64 = 60_000;
+
+impl SchedulePosition {
+    /// When the leader has to look at the schedule.
+    fn due(&self) -> u64 {
+        match self.next {
+            NextTime::Unplanned => 0,
+            NextTime::At(at) => at,
+            NextTime::Failed(_) => self.handled.saturating_add(RETRY_MILLIS),
+        }
+    }
+}
+
+/// Everything in the cluster that waits for the wall clock. Only `schedules` is stored, and the rest is derived.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timetable {
+    /// All cron schedules.
+    pub schedules: OrdMap<ScheduleId, Arc<Schedule>>,
+    /// The schedules by when the leader has to look at them.
+    pub by_due: OrdSet<(u64, ScheduleId)>,
+    /// The schedules by the time up to which they are handled. This finds those that a wrong clock has moved ahead.
+    pub by_handled: OrdSet<(u64, ScheduleId)>,
+    /// The mailboxes by their first scheduled message.
+    pub mailboxes: OrdSet<(u64, Path)>,
+}
+
+impl Timetable {
+    /// When the first message or schedule is due.
+    pub fn first_due(&self) -> Option<u64> {
+        let message = self.mailboxes.get_min().map(|(due, _)| *due);
+        self.by_due.get_min().map(|(due, _)| *due).into_iter().chain(message).min()
+    }
+
+    /// The schedules of one mailbox.
+    pub fn of<'t>(&'t self, mailbox: &'t Path) -> impl Iterator<Item = (&'t ScheduleId, &'t Arc<Schedule>)> {
+        let first = ScheduleId { mailbox: mailbox.clone(), cron: Arc::default(), zone: Arc::default(), twin: 0 };
+        self.schedules.range(first..).take_while(move |(id, _)| id.mailbox == *mailbox)
+    }
+
+    pub(crate) fn insert(&mut self, id: ScheduleId, schedule: Arc<Schedule>) {
+        self.remove(&id);
+        self.by_due.insert((schedule.position.due(), id.clone()));
+        self.by_handled.insert((schedule.position.handled, id.clone()));
+        self.schedules.insert(id, schedule);
+    }
+
+    pub(crate) fn remove(&mut self, id: &ScheduleId) {
+        let Some(old) = self.schedules.remove(id) else { return };
+        self.by_due.remove(&(old.position.due(), id.clone()));
+        self.by_handled.remove(&(old.position.handled, id.clone()));
+    }
+
+    /// Updates the entry of a mailbox. It has none during a sweep, so that no message escapes a cancellation or gets
+    /// into a purge that was not meant for it.
+    pub(crate) fn follow(&mut self, path: &Path, mailbox: &mut Mailbox) {
+        let new = mailbox.scheduled.by_time.get_min().map(|(due, _)| *due).filter(|_| mailbox.sweeps.is_empty());
+        let old = std::mem::replace(&mut mailbox.scheduled.timer, new);
+        if old == new {
+            return;
+        }
+        if let Some(old) = old {
+            self.mailboxes.remove(&(old, path.clone()));
+        }
+        self.mailboxes.extend(new.map(|due| (due, path.clone())));
+    }
+}
+
+/// The leader's decision to move a schedule on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleStep {
+    /// The schedule.
+    pub id: ScheduleId,
+    /// The step applies only if the schedule still stands here, so no time can fire twice.
+    pub from: SchedulePosition,
+    /// Where it stands afterwards.
+    pub to: SchedulePosition,
+    /// Why it moves.
+    pub reason: StepReason,
+}
+
+/// Why a schedule moves on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StepReason {
+    /// It had no next time.
+    Planned,
+    /// This time has come.
+    Due(u64),
+    /// This time was missed, and perhaps later ones too.
+    Missed(u64),
+    /// The clock was set back by hours.
+    ClockCorrected,
+}

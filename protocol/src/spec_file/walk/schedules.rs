@@ -1,0 +1,41 @@
+//! The value of the key `mailbox.schedule`.
+
+use super::super::document::{Element, ElementValue};
+use super::super::keys;
+use super::super::values::SpecReader;
+use crate::cron::{BadCron, CronTimes};
+use crate::spec::{MAX_SCHEDULES, ScheduleSpec};
+
+impl SpecReader<'_> {
+    /// Adds the schedules of the current member to the policies of the tree. A single one needs no array.
+    pub fn collect_schedules(&mut self, element: &Element) {
+        let items = match &element.value {
+            ElementValue::Array(items) => &items[..],
+            _ => std::slice::from_ref(element),
+        };
+        // One more than the limit is enough to have the tree refused.
+        let schedules: Vec<_> = items.iter().take(MAX_SCHEDULES + 1).filter_map(|item| self.schedule(item)).collect();
+        if !schedules.is_empty() {
+            self.policies.schedules.insert(self.at.clone(), schedules);
+        }
+    }
+
+    fn schedule(&mut self, element: &Element) -> Option<ScheduleSpec> {
+        let expected = "a table such as { cron = \"0 3 * * *\", zone = \"Europe/Berlin\", payload = \"clean up\" }";
+        let earlier = self.findings.len();
+        let (spec, fields) = self.subtable(element, "mailbox.schedule", keys::SCHEDULE, expected)?;
+        if self.findings.len() > earlier {
+            return None;
+        }
+        let without_times = || match CronTimes::new(&spec.cron, &spec.zone).err()? {
+            _ if fields.get("cron").is_none() => {
+                Some(("cron", format!("a schedule without cron: expected {expected}")))
+            }
+            error @ BadCron::Zone => Some(("zone", error.to_string())),
+            error => Some(("cron", error.to_string())),
+        };
+        let Some((key, what)) = spec.mistake().or_else(without_times) else { return Some(spec) };
+        self.refuse(&fields.get(key).unwrap_or(element).span, what);
+        None
+    }
+}
