@@ -27,6 +27,8 @@ mod mail;
 mod node_flags;
 #[path = "cli/node_upgrade.rs"]
 mod node_upgrade;
+#[path = "cli/on_demand.rs"]
+mod on_demand;
 #[path = "cli/policies.rs"]
 mod policies;
 #[path = "cli/reading.rs"]

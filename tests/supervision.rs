@@ -55,6 +55,8 @@ mod many_children;
 mod nodes;
 #[path = "supervision/number_maps.rs"]
 mod number_maps;
+#[path = "supervision/on_demand.rs"]
+mod on_demand;
 #[path = "supervision/operators.rs"]
 mod operators;
 #[path = "supervision/placement.rs"]

@@ -9,7 +9,7 @@ use crate::exit::Failure;
 /// Runs supervision trees on a cluster, and keeps their processes running when a process, a node or the leader fails.
 ///
 /// Exit codes: 0 success; 1 the operation failed; 2 wrong usage or a bad spec file; 3 no cluster or no leader was
-/// reached; 4 the cluster refused the request. `pando ask` has more exit codes: see `pando ask --help`.
+/// reached; 4 the cluster refused the request. `pando ask` and `pando run` have more exit codes: see their help.
 #[derive(Debug, Parser)]
 #[command(name = "pando", version, max_term_width = 110)]
 pub struct CommandLine {
@@ -43,6 +43,9 @@ enum Verb {
     Reload(commands::reload::ReloadCommand),
     Kill(commands::kill::KillCommand),
     Quarantine(commands::quarantine::QuarantineCommand),
+    Spawn(commands::spawn::SpawnCommand),
+    Despawn(commands::despawn::DespawnCommand),
+    Run(commands::run::RunCommand),
     Scale(commands::scale::ScaleCommand),
     Send(commands::send::SendCommand),
     Ask(commands::ask::AskCommand),
@@ -86,6 +89,9 @@ impl CommandLine {
             Verb::Reload(verb) => verb.run(&target).await,
             Verb::Kill(verb) => verb.run(&target).await,
             Verb::Quarantine(verb) => verb.run(&target).await,
+            Verb::Spawn(verb) => verb.run(&target).await,
+            Verb::Despawn(verb) => verb.run(&target).await,
+            Verb::Run(verb) => verb.run(&target).await,
             Verb::Scale(verb) => verb.run(&target).await,
             Verb::Send(verb) => verb.run(&target).await,
             Verb::Ask(verb) => verb.run(&target).await,

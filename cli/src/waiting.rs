@@ -119,6 +119,7 @@ impl WaitLimit {
 /// What a path that is whole is, in a sentence. What is stopped lacks nothing, and runs nothing.
 pub fn whole(path: &Path, settled: &Settled) -> String {
     match settled.configured {
+        0 if settled.can_spawn => format!("{path} is whole: nothing runs until `pando spawn` starts a child\n"),
         0 => format!(
             "{path} is stopped: nothing in it is meant to run; `pando tree {path}` shows what was stopped or has \
              ended\n"
@@ -154,6 +155,7 @@ mod tests {
             updating: false,
             stuck: None,
             reverted: None,
+            can_spawn: false,
         }
     }
 

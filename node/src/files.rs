@@ -21,7 +21,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use pando_protocol::files::{Checksum, ChildFile};
-use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::ids::NodeName;
 use pando_protocol::spec::ProcessSpec;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify, oneshot};
@@ -132,12 +132,16 @@ impl NodeFiles {
         content.ok_or_else(|| format!("no voter that answers has the file {file}; apply its spec again to send it"))
     }
 
-    /// Makes sure that the child's own folder has the files of its spec.
+    /// Makes sure that the own folder of a run has the files of its spec. `child` is that folder, relative to `work/`.
     ///
     /// # Errors
     /// A file cannot be obtained or written. The text is the cause of the failed start.
-    pub async fn install(&self, child: &Path, spec: Arc<ProcessSpec>) -> Result<(), String> {
-        for file in self.in_folder(child, move |folder| folder.update_list(&spec.files)).await? {
+    pub async fn install(&self, child: &str, spec: Arc<ProcessSpec>) -> Result<(), String> {
+        let missing = match spec.on_demand {
+            Some(_) => spec.files.to_vec(),
+            None => self.in_folder(child, move |folder| folder.update_list(&spec.files)).await?,
+        };
+        for file in missing {
             // A damaged source is deleted when it is read, so the second try gets a new one.
             if self.copy(child, &file, self.source(&file).await?).await.is_err() {
                 self.copy(child, &file, self.source(&file).await?).await?;
@@ -146,7 +150,7 @@ impl NodeFiles {
         Ok(())
     }
 
-    async fn copy(&self, child: &Path, file: &ChildFile, from: FileFolder) -> Result<(), String> {
+    async fn copy(&self, child: &str, file: &ChildFile, from: FileFolder) -> Result<(), String> {
         let file = file.clone();
         self.in_folder(child, move |folder| folder.copy(&file, &from)).await
     }
@@ -183,10 +187,10 @@ impl NodeFiles {
 
     async fn in_folder<T: Send + 'static>(
         &self,
-        child: &Path,
+        child: &str,
         step: impl FnOnce(ChildFolder) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
-        let lock = &self.installing[crc32c::crc32c(child.as_str().as_bytes()) as usize % INSTALLS_AT_ONCE];
+        let lock = &self.installing[crc32c::crc32c(child.as_bytes()) as usize % INSTALLS_AT_ONCE];
         let (turn, folder) = (lock.clone().lock_owned().await, ChildFolder::new(&self.data, child));
         on_own_thread(move || {
             let _turn = turn; // The step continues even if its run is cancelled.

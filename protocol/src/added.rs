@@ -101,6 +101,12 @@ fields! {
     201 EventAuthor: Detail since 5, "the author of a stored event";
     202 EventRowAuthor: Detail since 5, "the author of an event";
 
+    // Children on demand: 250 to 269.
+    250 OnDemandKeys: Demand since 5, "a template or a task";
+    251 MaxChildren: Detail since 5, "the size limit of a template";
+    252 LogNode: Detail since 5, "the node whose logs are asked for";
+    253 SettledTemplate: Detail since 5, "whether a template takes children";
+
     // The web page: 220 to 229.
 
     // Scheduled messages: 270 to 289.
@@ -145,6 +151,7 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         | Change::RemoveDeadNode(_)
         | Change::Quarantine(_) => return None,
         Change::Token(_) => return Some(TOKENS),
+        Change::OnDemand(_) => (5, "a request about children on demand"),
         Change::Revert { .. } => (5, "reverting a tree"),
         Change::Restore(_) => (5, "restoring a backup"),
         Change::Scale { .. } => (2, "scaling a pool"),

@@ -30,6 +30,7 @@ pub mod live;
 pub mod logs;
 pub mod mail;
 pub mod message;
+pub mod on_demand;
 pub mod operation;
 #[cfg(feature = "client")]
 pub mod page;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::added;
 use crate::ids::{Incarnation, NodeName, Path};
 use crate::message::{Call, Item, LogLine};
 
@@ -35,6 +36,9 @@ pub struct LogReadOptions {
     pub recursive: bool,
     /// Set if the request continues a stream that broke.
     pub resume: Option<LogResume>,
+    /// Asks only this node.
+    #[serde(default, with = "added::LogNode")]
+    pub node: Option<NodeName>,
 }
 
 /// Says where a stream continues.
@@ -65,7 +69,7 @@ impl LogRequest {
     /// Asks for the lines at and below a path. Without `tail`, these are all lines since `since`, or else the last 100.
     pub fn below(path: Path, tail: Option<u32>, follow: bool, since: Option<Duration>) -> Self {
         let tail = tail.unwrap_or(if since.is_some() { u32::MAX } else { 100 });
-        Self { path, tail, follow, options: LogReadOptions { since, recursive: true, resume: None } }
+        Self { path, tail, follow, options: LogReadOptions { since, recursive: true, resume: None, node: None } }
     }
 }
 

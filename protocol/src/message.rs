@@ -16,6 +16,7 @@ use crate::files::{FileCall, FileReply};
 use crate::ids::{ClientId, Incarnation, NodeName, Path, TreeName};
 use crate::logs::{LogPosition, LogPositions, LogReadOptions};
 use crate::mail::{DeadLetterRow, Leftover, Letters, MailboxRow, MessageRow, NewMessage, Payload, Sent};
+use crate::on_demand::OnDemandChange;
 use crate::rejection::Rejection;
 use crate::schedule::SendTime;
 use crate::session::Build;
@@ -341,6 +342,8 @@ pub enum Change {
         /// At most 1,000 ids, or `None` for all scheduled messages.
         ids: Option<Vec<String>>,
     },
+    /// Spawns or ends the child of a template, or renews a task.
+    OnDemand(OnDemandChange),
 }
 
 /// What a change did.
@@ -649,6 +652,9 @@ pub struct Settled {
     /// Why the last update of the tree was reverted automatically.
     #[serde(default, with = "added::SettledReverted")]
     pub reverted: Option<String>,
+    /// Whether a template at or below the path is up, so that children can be spawned.
+    #[serde(default, with = "added::SettledTemplate")]
+    pub can_spawn: bool,
 }
 
 /// One item of a stream.

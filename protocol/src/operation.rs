@@ -7,6 +7,7 @@ use crate::backup::RestoreStep;
 use crate::ids::{NodeName, Path, TreeName};
 use crate::mail::{Leftover, Letters, NewMessage};
 use crate::message::Change;
+use crate::on_demand::OnDemandChange;
 use crate::schedule::SendTime;
 use crate::spec::TreeSpec;
 use crate::token::TokenChange;
@@ -23,6 +24,7 @@ pub enum Operation<'a> {
     Restart(&'a Path),
     Quarantine(&'a Path),
     Scale { pool: &'a Path, count: u32 },
+    OnDemand(&'a OnDemandChange),
     Drain(&'a NodeName),
     Undrain(&'a NodeName),
     Restore(&'a RestoreStep),
@@ -77,6 +79,7 @@ impl Change {
             Self::Restart(path) => Operation::Restart(path),
             Self::Quarantine(path) => Operation::Quarantine(path),
             Self::Scale { pool, count } => Operation::Scale { pool, count: *count },
+            Self::OnDemand(change) => Operation::OnDemand(change),
             Self::Drain(node) => Operation::Drain(node),
             Self::Undrain(node) => Operation::Undrain(node),
             Self::Send { to, messages, asks } => Operation::Send { to, messages, asks: asks.as_ref(), when: None },

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::added;
 use crate::files::ChildFile;
 use crate::ids::{ChildId, Path, TreeName};
+use crate::on_demand::OnDemand;
 
 mod budget;
 mod check;
@@ -146,7 +147,7 @@ pub enum Work {
 /// holds for each of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool {
-    /// How many; at least 1.
+    /// How many; at least 1. A [template](ChildSpec::template) begins without children, and may have this many.
     pub count: u32,
     /// The restart budget that they share. Default 5 within 10 s.
     pub intensity: Intensity,
@@ -198,6 +199,9 @@ pub struct ProcessSpec {
     /// Its user and group. `None`: those of the node.
     #[serde(default, with = "added::RunAsKeys")]
     pub run_as: Option<Box<RunAs>>,
+    /// Set if it starts on request.
+    #[serde(default, with = "added::OnDemandKeys")]
+    pub on_demand: Option<Box<OnDemand>>,
     /// Its umask. `None`: that of the node.
     #[serde(default, with = "added::UmaskKey")]
     pub umask: Option<u16>,
@@ -472,6 +476,7 @@ impl ProcessSpec {
             reload_signal: None,
             limits: None,
             run_as: None,
+            on_demand: None,
             umask: None,
             env_files: BTreeMap::new(),
             redirect_stderr: false,
@@ -481,10 +486,17 @@ impl ProcessSpec {
 
 impl ChildSpec {
     /// The supervisor that a pool is: each of its processes as a child by its index. `None` for a child that is no pool.
+    /// A template has no children here.
     pub fn as_supervisor(&self) -> Option<SupervisorSpec> {
-        let Work::Pool(Pool { count, intensity, process }) = &self.work else { return None };
-        let worker = |index: u32| ChildSpec {
-            id: ChildId::index(index),
+        let Work::Pool(pool) = &self.work else { return None };
+        self.with_workers((0..self.template().map_or(pool.count, |_| 0)).map(ChildId::index))
+    }
+
+    /// The same with workers of these names.
+    pub fn with_workers(&self, names: impl IntoIterator<Item = ChildId>) -> Option<SupervisorSpec> {
+        let Work::Pool(Pool { count: _, intensity, process }) = &self.work else { return None };
+        let worker = |id| ChildSpec {
+            id,
             restart: self.restart,
             backoff: self.backoff,
             significant: false,
@@ -495,7 +507,7 @@ impl ChildSpec {
             intensity: *intensity,
             auto_shutdown: AutoShutdown::Never,
             colocate: false,
-            children: (0..*count).map(worker).collect(),
+            children: names.into_iter().map(worker).collect(),
         })
     }
 }

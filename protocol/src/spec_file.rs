@@ -33,6 +33,8 @@ mod size;
 mod sources;
 mod spelling;
 mod tables;
+#[cfg(feature = "json")]
+mod task;
 mod toml;
 mod values;
 mod walk;
@@ -40,6 +42,8 @@ mod walk;
 pub(crate) use keys::is_member_key;
 pub use mistake::Mistake;
 pub(crate) use spelling::nearest as nearest_word;
+#[cfg(feature = "json")]
+pub use task::{read_task, task_path};
 
 /// Most bytes in a spec file: a larger one is refused before it is read.
 pub const MAX_FILE: u64 = 1 << 20;

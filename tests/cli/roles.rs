@@ -30,7 +30,7 @@ const READING: [&str; 21] = [
     "dead-letters redrive /t/fed --dry-run",
 ];
 /// Every verb that only an admin may use.
-const CHANGING: [&str; 32] = [
+const CHANGING: [&str; 35] = [
     "apply t.toml",
     "delete t",
     "delete t --purge",
@@ -40,6 +40,9 @@ const CHANGING: [&str; 32] = [
     "kill /t/stay",
     "quarantine /t/stay",
     "scale /t/fed 2",
+    "spawn /t/fed a",
+    "despawn /t/fed/a",
+    "run -- true",
     "reload /t/stay",
     "revert t",
     "token create ci --role viewer",

@@ -100,6 +100,7 @@ fn web() -> ChildSpec {
         reload_signal: None,
         limits: None,
         run_as: None,
+        on_demand: None,
         umask: None,
         env_files: Default::default(),
         on_disconnect: OnDisconnect::Stop,

@@ -17,6 +17,7 @@ use pando_supervision::state::transition::EVENTS_KEPT;
 mod drains;
 mod groups;
 mod mail;
+mod on_demand;
 mod policies;
 mod steps;
 
@@ -39,7 +40,7 @@ pub fn check(cluster: &Cluster) -> Result<(), Vec<Broken>> {
 type Invariant = fn(&Cluster) -> Result<(), Broken>;
 
 /// Every invariant of one state, by its name.
-const ALL: [(&str, Invariant); 41] = [
+const ALL: [(&str, Invariant); 42] = [
     ("the indexes match the state", pando_supervision::check::the_indexes_match_the_state),
     ("a session lists exactly the runs assigned under it", a_session_lists_exactly_the_runs_assigned_under_it),
     ("no run is assigned under a session that is over", no_run_is_assigned_under_a_session_that_is_over),
@@ -76,6 +77,7 @@ const ALL: [(&str, Invariant); 41] = [
         "no group is pending while all of it fits a drained node it goes back to",
         groups::no_group_is_pending_while_all_of_it_fits_a_drained_node_it_goes_back_to,
     ),
+    ("children on demand leave nothing behind", on_demand::children_on_demand_leave_nothing_behind),
     ("updates and gates lose nothing", policies::updates_and_gates_lose_nothing),
     ("messages are conserved", mail::messages_are_conserved),
     ("each message stands where its state says", mail::each_message_stands_where_its_state_says),

@@ -19,6 +19,7 @@ pub mod healing;
 pub mod ledger;
 pub mod load;
 pub mod names;
+pub mod on_demand;
 pub mod payers;
 pub mod picture;
 pub mod places;

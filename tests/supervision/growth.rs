@@ -10,11 +10,12 @@ use pando_protocol::spec::{OnDisconnect, Strategy};
 use pando_supervision::mail::report::{self, Page};
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::probes::looks;
-use pando_supervision::{Command, EndProof};
+use pando_supervision::{Command, EndProof, RULES};
 use pando_tests::invariants;
 use pando_tests::rules::load::{Load, pool};
+use pando_tests::rules::on_demand::{despawn, spawn};
 use pando_tests::rules::sizes::{CONSTANT, Case, LINEAR, dead_letters, running, wide, workers};
-use pando_tests::rules::specs::{path, permanent, process, tree};
+use pando_tests::rules::specs::{path, permanent, process, tree, written};
 
 fn work_of(deed: impl FnOnce()) -> u64 {
     let before = looks();
@@ -38,6 +39,32 @@ fn an_event_costs_the_same_however_many_children_wait() {
 #[test]
 fn a_command_for_ten_times_the_members_costs_at_most_twelve_times_as_much() {
     assert_tenfold_size_costs_at_most(12, &LINEAR);
+}
+
+#[test]
+fn a_child_on_demand_costs_the_same_among_100_and_10_000_siblings() {
+    let load = &mut Load::new(&[5_000; 3]);
+    for (node, known) in load.cluster.nodes.clone() {
+        load.step(Command::NodeKnows { node, session: known.current.unwrap(), rules: RULES, enforces: None });
+    }
+    load.apply(written("name = 't'", &[("s", "max_children = 10001\nparameters = ['user=']")]));
+    let [few, many] = [0..100, 100..10_000].map(|numbers| {
+        numbers.for_each(|number| load.change(spawn(&format!("/t/s/c{number}"), &[("user", "alice")])));
+        work_of(|| {
+            for ending in [None, Some(despawn("/t/s/x"))] {
+                load.change(spawn("/t/s/x", &[]));
+                load.step(load.ready("/t/s/x"));
+                ending.into_iter().for_each(|change| load.change(change));
+                load.step(load.exit("/t/s/x"));
+            }
+        })
+    });
+    assert_eq!(few, many);
+    load.step(load.loss("n1"));
+    load.advance(Duration::from_secs(100));
+    assert_eq!((load.running().count(), invariants::check(&load.cluster)), (10_000, Ok(())));
+    (0..10_000).for_each(|number| load.step(load.exit(&format!("/t/s/c{number}"))));
+    assert_eq!((load.cluster.members.len(), load.cluster.spawned.bytes), (2, 0));
 }
 
 /// The work to start, restart, drain and delete a tree.

@@ -4,8 +4,11 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use pando_supervision::EventKind;
 use pando_tests::rules::coverage::{Coverage, OF_POLICIES};
 use pando_tests::rules::generator;
+use pando_tests::rules::on_demand;
+use pando_tests::rules::sim::Sim;
 use pando_tests::rules::{is_long_run, policies};
 
 /// Commands of one sequence, before its healing.
@@ -89,11 +92,20 @@ fn sequences_that_found_a_fault_of_the_rules_pass() {
 
 #[test]
 fn random_sequences_with_updates_dependencies_and_holds_break_no_rule_and_heal() {
+    sequences_reach(OF_POLICIES, policies::run);
+}
+
+#[test]
+fn random_sequences_with_children_on_demand_break_no_rule_and_heal() {
+    sequences_reach([EventKind::ChildSpawned, EventKind::ChildGone], on_demand::run);
+}
+
+fn sequences_reach<const N: usize>(kinds: [EventKind; N], run: fn(u64, usize) -> Result<Sim, String>) {
     let first = number("PANDO_SEED").unwrap_or(1);
     let count = number("PANDO_SEQUENCES").unwrap_or(if is_long_run() { SEQUENCES / 5 } else { FEW_SEQUENCES / 5 });
-    let (mut reached, mut failures) = (OF_POLICIES.map(|kind| (kind, 0)), Vec::new());
+    let (mut reached, mut failures) = (kinds.map(|kind| (kind, 0)), Vec::new());
     for seed in first..first + count {
-        match catch_unwind(|| policies::run(seed, COMMANDS)).unwrap_or_else(|_| Err("the rules panicked".into())) {
+        match catch_unwind(|| run(seed, COMMANDS)).unwrap_or_else(|_| Err("the rules panicked".into())) {
             Ok(sim) => reached
                 .iter_mut()
                 .for_each(|(kind, times)| *times += sim.events.iter().filter(|event| event.kind == *kind).count()),

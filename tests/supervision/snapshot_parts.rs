@@ -77,6 +77,7 @@ fn pool() -> Member {
         colocate: false,
         recovery: None,
         is_pool: true,
+        max_children: None,
         children: children.collect(),
         window: Window { crashes: std::iter::repeat_n(crash, MAX_MAX_RESTARTS as usize + 1).collect() },
         phase: SupervisorPhase::Up { since: Duration::ZERO, group: Group::Settled },

@@ -79,7 +79,7 @@ pub fn compare(golden: &mut Golden) {
         line(182, |of: Member| of.fatal_runs, Some(Arc::new(evidence))),
         line(183, |of: Head| of.loss_watch, Arc::new(watch)),
     ];
-    golden.bytes("added", &[&lines[..], &of_schedules(), &of_policies(), &health_and_limits()].concat());
+    golden.bytes("added", &[&lines[..], &of_schedules(), &of_policies(), &on_demand(), &health_and_limits()].concat());
 }
 
 fn of_schedules() -> Vec<(String, Vec<u8>)> {
@@ -110,6 +110,20 @@ fn of_policies() -> Vec<(String, Vec<u8>)> {
         line(146, |of: Settled| of.stuck, text()),
         line(147, |of: Settled| of.reverted, text()),
         line(148, |of: Explanation| of.update, text()),
+    ]
+}
+
+fn on_demand() -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::on_demand::OnDemand;
+
+    let template = OnDemand::Template([("plan".into(), Some("free".into())), ("user".into(), None)].into());
+    let task = OnDemand::Task { abandon_after: Duration::from_secs(60) };
+    vec![
+        line(250, |of: ProcessSpec| of.on_demand, Some(Box::new(template))),
+        line(250, |of: ProcessSpec| of.on_demand, Some(Box::new(task))),
+        line(251, |of: pando_supervision::cluster::Supervisor| of.max_children, Some(300)),
+        line(252, |of: pando_protocol::logs::LogReadOptions| of.node, "n1".parse().ok()),
+        line(253, |of: Settled| of.can_spawn, true),
     ]
 }
 

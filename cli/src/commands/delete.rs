@@ -53,7 +53,12 @@ impl DeleteCommand {
     }
 }
 
-async fn until_gone(connection: &Connection, root: &Path, begun: Instant, limit: Duration) -> Result<(), Failure> {
+pub(super) async fn until_gone(
+    connection: &Connection,
+    root: &Path,
+    begun: Instant,
+    limit: Duration,
+) -> Result<(), Failure> {
     waiting::until(&format!("{root} to be gone"), begun, limit, async || {
         let read = match connection.tree(Some(root.clone()), Freshness::Linearizable).await {
             Ok(read) => read,
@@ -74,6 +79,6 @@ async fn until_gone(connection: &Connection, root: &Path, begun: Instant, limit:
     .await
 }
 
-fn says_gone(failure: &Failure) -> bool {
+pub(super) fn says_gone(failure: &Failure) -> bool {
     matches!(failure.rejection(), Some(Rejection::NoSuchPath { .. } | Rejection::NoSuchTree(_)))
 }

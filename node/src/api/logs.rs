@@ -55,7 +55,8 @@ impl NodeApi {
             false => None,
         };
         let _reserved = self.reserve_for(&request)?;
-        if !is_known {
+        // A client that names a node may know of a child before this node does.
+        if !is_known && request.options.node.is_none() {
             self.find_removed(&mut request, sink).await?;
         }
         let sending = send_collected(LogCollector::start(request, self.log_nodes()), is_older, sink);

@@ -130,6 +130,7 @@ fn read_path(query: &Query) -> Option<Path> {
 
 fn changed_path(change: &Change) -> Option<Path> {
     match change.operation() {
+        Operation::OnDemand(change) => Some(change.path()),
         Operation::Apply(spec, ..) => Some(Path::root(&spec.name)),
         Operation::Delete(tree, _) | Operation::Revert { tree, .. } => Some(Path::root(tree)),
         Operation::Start(path)
@@ -227,6 +228,7 @@ fn deed_of(change: &Change) -> Deed {
         | Operation::RemoveNode { .. }
         | Operation::Quarantine(_)
         | Operation::Scale { .. }
+        | Operation::OnDemand(_)
         | Operation::Token(_)
         | Operation::Pause(_)
         | Operation::Resume(_)

@@ -10,7 +10,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path as FilePath, PathBuf};
 
 use pando_protocol::files::{Checksum, ChildFile};
-use pando_protocol::ids::Path;
 use rustix::fs::{AtFlags, Mode, OFlags, mkdirat, openat, renameat, unlinkat};
 use rustix::io::Errno;
 
@@ -23,19 +22,20 @@ const CAREFUL: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC).union(OFlags::NO
 
 pub(super) struct ChildFolder {
     work: PathBuf,
-    child: Path,
+    /// The folder below `work`, with a slash in front.
+    child: String,
     /// The folder with one list for each child. A list names the files of the child's last start.
     lists: PathBuf,
 }
 
 impl ChildFolder {
-    pub fn new(data: &FilePath, child: &Path) -> Self {
-        Self { work: data.join("work"), child: child.clone(), lists: data.join("files/installed") }
+    pub fn new(data: &FilePath, own_folder: &str) -> Self {
+        Self { work: data.join("work"), child: format!("/{own_folder}"), lists: data.join("files/installed") }
     }
 
     /// Removes the files that only the previous spec had, and returns those that are missing or differ.
     pub fn update_list(&self, files: &[ChildFile]) -> Result<Vec<ChildFile>, String> {
-        let list = self.lists.join(Checksum::of(self.child.as_str().as_bytes()).to_string());
+        let list = self.lists.join(Checksum::of(self.child.as_bytes()).to_string());
         let old = fs::read_to_string(&list).unwrap_or_default();
         let new: String = files.iter().map(|file| format!("{} {}\n", file.checksum, file.to)).collect();
         if old != new {
@@ -89,7 +89,7 @@ impl ChildFolder {
         }
         let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
         let mut folder = OwnedFd::from(File::open(&self.work)?);
-        for part in self.child.as_str().split('/').chain(above.split('/')).filter(|part| !part.is_empty()) {
+        for part in self.child.split('/').chain(above.split('/')).filter(|part| !part.is_empty()) {
             if creates
                 && let Err(error) = mkdirat(&folder, part, Mode::from_raw_mode(0o755))
                 && error != Errno::EXIST
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     fn install(data: &FilePath, paths: &[&str]) -> Result<(), String> {
-        let (stored, folder) = (FileFolder::stored(data), ChildFolder::new(data, &"/t/a".parse().unwrap()));
+        let (stored, folder) = (FileFolder::stored(data), ChildFolder::new(data, "t/a"));
         let checksum = stored.put(b"sent").unwrap();
         let files =
             Vec::from_iter(paths.iter().map(|to| ChildFile { to: (*to).into(), checksum, mode: 0o640, url: None }));

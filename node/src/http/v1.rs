@@ -12,6 +12,7 @@ mod events;
 mod files;
 mod logs;
 mod mailboxes;
+mod on_demand;
 mod pages;
 mod reading;
 mod request;
@@ -66,6 +67,7 @@ fn described() -> ApiRoutes {
         dead_letters::routes,
         discovery::routes,
         events::routes,
+        on_demand::routes,
         mailboxes::routes,
         scheduled::routes,
         sending::routes,

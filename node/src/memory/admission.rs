@@ -7,10 +7,12 @@ use pando_protocol::codec;
 use pando_protocol::ids::{ClientId, NodeName};
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Change, Write};
+use pando_protocol::on_demand::OnDemandChange;
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{MAX_MEMBERS, SupervisorSpec, TreeSpec, Work};
 use pando_supervision::Cluster;
+use pando_supervision::state::on_demand::SpawnedValues;
 use pando_supervision::tree::revert::spec_to_restore;
 
 use super::capacity::{Capacities, Capacity, MEMBER_BYTES, weight};
@@ -104,13 +106,15 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
         }
         Operation::Apply(spec, _) => {
             let bytes = |spec: &TreeSpec| codec::encoded_length(spec).unwrap_or_default() as u64;
-            let (count, size) =
-                cluster.trees.get(&spec.name).map_or((0, 0), |tree| (members(&tree.root), bytes(tree) + SMALL_EDIT));
-            more(members(&spec.root), count) + bytes(spec).saturating_sub(size)
+            let (count, size) = cluster
+                .trees
+                .get(&spec.name)
+                .map_or((0, 0), |tree| (fixed_members(&tree.root), bytes(tree) + SMALL_EDIT));
+            more(fixed_members(&spec.root), count) + bytes(spec).saturating_sub(size)
         }
         Operation::Revert { tree, to, .. } => {
             let specs = spec_to_restore(cluster, tree, to).ok().zip(cluster.trees.get(tree));
-            specs.map_or(0, |(kept, current)| more(members(&kept.spec.root), members(&current.root)))
+            specs.map_or(0, |(kept, current)| more(fixed_members(&kept.spec.root), fixed_members(&current.root)))
         }
         Operation::Restore(step) => match &step.action {
             // The number comes from a file, and must not overflow a sum.
@@ -120,7 +124,11 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
         Operation::Scale { pool, count } => {
             cluster.supervisor(pool).map_or(0, |pool| more(u64::from(count), pool.children.len() as u64))
         }
+        Operation::OnDemand(OnDemandChange::Spawn(child, values)) if cluster.member(child).is_none() => {
+            MEMBER_BYTES + SpawnedValues::weight(values)
+        }
         Operation::Delete(..)
+        | Operation::OnDemand(_)
         | Operation::Start(_)
         | Operation::Stop(_)
         | Operation::Restart(_)
@@ -139,12 +147,22 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
     }
 }
 
-/// The number of members that a supervisor stands for, itself included.
+/// The most members that a supervisor can stand for, itself included.
 pub fn members(supervisor: &SupervisorSpec) -> u64 {
+    count_members(supervisor, true)
+}
+
+/// The same without the children of templates, which take memory only once they are spawned.
+fn fixed_members(supervisor: &SupervisorSpec) -> u64 {
+    count_members(supervisor, false)
+}
+
+fn count_members(supervisor: &SupervisorSpec, with_spawned: bool) -> u64 {
     let below = supervisor.children.iter().map(|child| match &child.work {
         Work::Process(_) => 1,
+        Work::Pool(_) if !with_spawned && child.template().is_some() => 1,
         Work::Pool(pool) => 1 + u64::from(pool.count),
-        Work::Supervisor(supervisor) => members(supervisor),
+        Work::Supervisor(supervisor) => count_members(supervisor, with_spawned),
     });
     1 + below.sum::<u64>()
 }

@@ -20,7 +20,7 @@ pub const MEMBER_BYTES: u64 = 1_500;
 pub fn weight(cluster: &Cluster) -> u64 {
     // A cron schedule weighs about as much as a member.
     let members = cluster.members.len() + cluster.timetable.schedules.len();
-    cluster.head.mail_bytes + cluster.head.id_bytes + members as u64 * MEMBER_BYTES
+    cluster.head.mail_bytes + cluster.head.id_bytes + members as u64 * MEMBER_BYTES + cluster.spawned.bytes
 }
 
 /// The largest [`weight`] that a voter can hold.

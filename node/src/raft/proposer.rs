@@ -301,6 +301,7 @@ fn weight(command: &Command) -> usize {
     match command {
         Command::Write(write) => match write.change.operation() {
             Operation::Apply(spec, _) => codec::encode::<FRAME_LIMIT>(spec).map_or(FRAME_LIMIT, |bytes| bytes.len()),
+            Operation::OnDemand(change) => USUAL_BYTES + codec::encoded_length(change).unwrap_or(FRAME_LIMIT),
             Operation::Delete(..)
             | Operation::Revert { .. }
             | Operation::Start(_)

@@ -24,6 +24,7 @@ mod error;
 pub mod lease;
 pub mod logs;
 mod messages;
+mod own_folder;
 pub mod record;
 mod session;
 pub mod voters;

@@ -19,6 +19,8 @@ const PIECE_BYTES: usize = 256 << 10;
 /// The state as if all nodes had shut down at the time `wall` and had been removed. This visits every run.
 pub fn portable(mut cluster: Cluster, wall: u64) -> Cluster {
     let mut change = Transition::new(&mut cluster, wall);
+    // No client would wait for a restored task, and it must not run a second time.
+    change.cluster.tasks.of.clone().keys().for_each(|root| change.abandon_task(root));
     change.dismiss_all_nodes();
     change.settle();
     (cluster.events, cluster.clients, cluster.client_ages, cluster.answered, cluster.restore) = Default::default();

@@ -254,7 +254,7 @@ event_kinds! {
     TokenCreated = "token_created",
     /// An operator revoked a token.
     TokenRevoked = "token_revoked",
-    /// An operator asked to delete a tree or to purge a mailbox, and that is not complete yet.
+    /// A tree or a spawned child is to be deleted, or a mailbox to be purged, and that is not complete yet.
     RemovalRequested = "removal_requested",
     /// A rolling update begins, or tries again.
     UpdateStarted = "update_started",
@@ -274,6 +274,10 @@ event_kinds! {
     BackupRestored = "backup_restored",
     /// A cron schedule has missed or skipped a time, or cannot be planned.
     ScheduleDisturbed = "schedule_disturbed",
+    /// A child was added to a template.
+    ChildSpawned = "child_spawned",
+    /// A spawned child has ended for good and is forgotten.
+    ChildGone = "child_gone",
 }
 
 /// Who leads and who takes part in Raft.

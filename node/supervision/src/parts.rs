@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::{ClientId, NodeName, Path, SessionId, TreeName};
+use pando_protocol::on_demand::ParameterValues;
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::token::{TokenHash, TokenRow};
 use serde::{Deserialize, Serialize};
@@ -95,6 +96,10 @@ pub enum Part {
     Scheduled(Path, u64, u64, Content),
     /// A cron schedule. Since version 5 of the rules.
     Schedule(ScheduleId, Arc<Schedule>),
+    /// The values of a spawned child. Since version 5 of the rules.
+    Spawned(Path, Arc<ParameterValues>),
+    /// When a task counts as abandoned. Since version 5 of the rules.
+    Task(Path, Duration),
 }
 
 /// The state, piece by piece, in an order that [`from_parts`] takes back. Holds a cheap clone; costs nothing until iterated.
@@ -112,6 +117,8 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         spec_history,
         rollouts,
         gates,
+        spawned,
+        tasks,
         members,
         nodes,
         pending,
@@ -147,6 +154,8 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         .chain(rollouts.processes.into_iter().map(|(path, replacement)| Part::Replacement(path, replacement)))
         .chain(gates.gates.into_iter().map(|(at, gate)| Part::Gate(at, gate)))
         .chain(gates.waiting.into_iter().map(|(child, (not_before, gate))| Part::Gated(child, not_before, gate)))
+        .chain(spawned.of.into_iter().map(|(child, values)| Part::Spawned(child, values)))
+        .chain(tasks.of.into_iter().map(|(root, deadline)| Part::Task(root, deadline)))
         .chain(apart.into_iter().map(Part::Apart))
         .chain(queue_resumes.map(Part::QueueResumes))
         .chain(departures.into_iter().map(Part::Departure))
@@ -247,6 +256,8 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             Part::Replacement(path, replacement) => cluster.rollouts.set_process(&path, replacement),
             Part::Gate(at, gate) => _ = cluster.gates.set_gate(&at, Some(gate)),
             Part::Gated(child, not_before, gate) => cluster.gates.join(child, not_before, gate),
+            Part::Spawned(child, values) => cluster.spawned.insert(child, values),
+            Part::Task(root, deadline) => cluster.tasks.set(root, deadline),
             Part::Apart(path) => _ = cluster.apart.insert(path),
             Part::QueueResumes(at) => cluster.queue_resumes = Some(at),
             Part::Departure(departure) => cluster.departures.push(departure),

@@ -14,6 +14,7 @@ pub mod intensity;
 pub(crate) mod mailbox;
 pub mod nearest;
 pub mod numbered;
+pub mod on_demand;
 pub(crate) mod policies;
 pub(crate) mod queries;
 pub(crate) mod replies;

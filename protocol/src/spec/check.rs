@@ -18,6 +18,7 @@ use crate::mail::MAX_MAIL_BYTES;
 
 mod confinement;
 mod health;
+mod on_demand;
 
 /// A mistake that a spec has as a whole. `at` names the member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -39,9 +40,11 @@ impl TreeSpec {
     /// # Errors
     /// Every mistake, in the order of the spec; at least one, and not more than a thousand.
     pub fn check(&self) -> Result<(), Vec<SpecMistake>> {
-        let mut check = Check { members: 0, files: 0, mistakes: Vec::new(), colocated_by: None, grouped_by: None };
+        let mut check =
+            Check { members: 0, files: 0, spawned: 0, mistakes: Vec::new(), colocated_by: None, grouped_by: None };
         let root = Path::root(&self.name);
         check.supervisor(&root, &self.root);
+        check.task(self);
         let members = check.members;
         if members > MAX_MEMBERS {
             let what = format!(
@@ -59,6 +62,8 @@ impl TreeSpec {
 struct Check {
     members: usize,
     files: usize,
+    /// The sum of the `max_children` so far.
+    spawned: u32,
     mistakes: Vec<SpecMistake>,
     /// The outermost supervisor above that keeps everything below it on one node.
     colocated_by: Option<Path>,
@@ -110,8 +115,10 @@ impl Check {
             self.refuse(at, "significant", what);
         }
         self.backoff(at, &child.backoff);
+        self.stray_parameters(at, child);
         match &child.work {
             Work::Supervisor(spec) => self.supervisor(at, spec),
+            Work::Pool(pool) if child.template().is_some() => self.template(at, child, pool),
             Work::Pool(pool) => self.pool(at, child, pool),
             Work::Process(spec) => {
                 self.members += 1;
@@ -133,10 +140,7 @@ impl Check {
         if child.significant {
             self.refuse(at, "significant", "a pool cannot be significant: it does not end while it has workers");
         }
-        if at.depth() >= MAX_DEPTH {
-            let what = format!("its workers would be {} levels deep: at most {MAX_DEPTH} are allowed", at.depth() + 1);
-            self.refuse(at, "count", what);
-        }
+        self.depth_of_workers(at, "count");
         self.intensity(at, pool.intensity);
         self.process(at, &pool.process);
         self.ports(at, &pool.process, Some(pool.count));
@@ -147,6 +151,13 @@ impl Check {
             && let Some(most) = budget::most_crashes(max_restarts, within, &supervisor.children)
         {
             self.refuse_budget(at, max_restarts, within, most);
+        }
+    }
+
+    fn depth_of_workers(&mut self, at: &Path, key: &str) {
+        if at.depth() >= MAX_DEPTH {
+            let what = format!("its workers would be {} levels deep: at most {MAX_DEPTH} are allowed", at.depth() + 1);
+            self.refuse(at, key, what);
         }
     }
 

@@ -9,6 +9,7 @@ use super::document::Element;
 use super::values::SpecReader;
 use crate::files::Checksum;
 use crate::ids::Path;
+use crate::on_demand::MAX_SPAWNED;
 use crate::spec::{
     AutoShutdown, Backoff, ChildSpec, Command, ExitAction, Intensity, MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER,
     MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed, NetworkCheck, OnDisconnect, Otherwise, Place,
@@ -70,6 +71,8 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("umask" => process.umask = umask())),
     (PROCESSES, key!("place" => process.place = place())),
     (PROCESSES, key!("on_exit" => process.on_exit = exit_rules())),
+    (PROCESSES, key!("max_children" => max_children = integer(1..=MAX_SPAWNED))),
+    (PROCESSES, key!("parameters" => process.on_demand = parameters())),
     (PROCESSES, key!("count" => count = integer(0..=u32::MAX))),
     (PROCESSES, key!("mailbox" => process.mailbox = mailbox())),
     (PROCESSES, key!("redirect_stderr" => process.redirect_stderr = boolean())),
@@ -236,6 +239,7 @@ pub(super) struct MemberKeys {
     pub limits: ResourceLimits,
     pub run_as: RunAs,
     pub count: Option<u32>,
+    pub max_children: Option<u32>,
 }
 
 impl Default for MemberKeys {
@@ -257,6 +261,7 @@ impl Default for MemberKeys {
             limits: ResourceLimits::default(),
             run_as: RunAs::default(),
             count: None,
+            max_children: None,
         }
     }
 }

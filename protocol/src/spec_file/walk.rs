@@ -19,6 +19,7 @@ mod health;
 mod policies;
 mod process;
 mod schedules;
+mod template;
 
 /// The tree that the document describes, checked as a whole; or every mistake in it.
 pub(super) fn tree(text: &str, document: &Element, folder: Option<PathBuf>) -> Result<SpecBundle, Vec<RawMistake>> {
@@ -78,7 +79,8 @@ impl SpecReader<'_> {
         self.at = parent.child(&id);
         self.places.member(&self.at, fields.get("id").map_or(span.clone(), |element| element.span.clone()));
         let kind = self.kind(fields, span);
-        let member = self.member(fields, kind).with_whole_process();
+        let mut member = self.member(fields, kind).with_whole_process();
+        self.complete_template(fields, &mut member);
         self.at = parent;
         let MemberKeys { restart, backoff, significant, .. } = member;
         let supervises = kind == MemberKind::Supervisor || fields.get("children").is_some();

@@ -18,6 +18,7 @@ async fn every_documented_route_works() {
     tokens(&cluster, &curl);
     specs(&cluster, &curl);
     files(&curl);
+    on_demand(&curl);
     members(&mut cluster, &curl);
     let uncalled = document::operations().map(|(name, _)| name).filter(|name| !curl.succeeded.borrow().contains(name));
     assert_eq!(uncalled.collect::<Vec<_>>(), [""; 0], "these routes need a test");
@@ -193,6 +194,26 @@ fn files(curl: &Curl) {
         || curl.ok("GET /v1/tree/f/a?usage=true"),
         |rows| rows[0]["live"]["usage"].is_object(),
     );
+}
+
+fn on_demand(curl: &Curl) {
+    let template = json!({ "id": "s", "command": ["sleep", "infinity"], "max_children": 2, "parameters": ["user="] });
+    curl.send("PUT /v1/specs/d", json!({ "name": "d", "children": [template] }).to_string()).ok();
+    // This token may choose values, but not programs.
+    let created = curl.ok("POST /v1/tokens/app?role=admin&path=/d/s");
+    let app = curl.with(&["--oauth2-bearer", created["token"].as_str().unwrap()]);
+    app.send("POST /v1/spawn/d/s/a", r#"{"user": "alice"}"#).ok();
+    app.send("POST /v1/spawn/d/s/b", r#"{"PATH": "/tmp"}"#).problem("bad-request");
+    curl.ok("POST /v1/spawn/d/s/b");
+    assert_eq!(curl.ok("POST /v1/despawn/d/s/a")["differences"][0]["what"], "removed");
+
+    let task = r#"{"command": ["sh", "-c", "exit 7"]}"#;
+    app.send("PUT /v1/tasks/d", task).problem("forbidden");
+    curl.send("PUT /v1/tasks/d", task).problem("conflict");
+    curl.send("PUT /v1/tasks/job", r#"{"command": ["true"], "count": 2}"#).problem("bad-spec");
+    curl.send("PUT /v1/tasks/job?abandon_after=1h", task).ok();
+    until(curl, "history/job/task", "/0/cause/code", 7);
+    curl.ok("POST /v1/tasks/job/renew");
 }
 
 fn members(cluster: &mut Cluster, curl: &Curl) {

@@ -123,7 +123,9 @@ fn could_move_to<'c>(cluster: &'c Cluster, by: &Path) -> Option<&'c NodeName> {
     let needed: u64 = below.iter().map(|(_, process)| u64::from(process.spec.slots)).sum();
     let takes_all = |name: &NodeName, node: &Node| {
         let is_elsewhere = runs.iter().all(|run| run.node != *name);
-        let has_labels = below.iter().all(|(_, process)| process.spec.place.require.is_subset(&node.labels));
+        let has_labels = below.iter().all(|(_, process)| {
+            process.spec.place.require.is_subset(&node.labels) && node.too_old_for(&process.spec).is_none()
+        });
         node.current.is_some() && !node.drained && is_elsewhere && has_labels && needed <= free(node)
     };
     cluster.nodes.iter().find(|(name, node)| takes_all(name, node)).map(|(name, _)| name)
@@ -221,7 +223,7 @@ fn all_fit_beside(cluster: &Cluster, starting: &[Path], Reservation { node: name
             nodes if nodes.is_empty() => needed += u64::from(process.spec.slots),
             _ => {}
         }
-        if !process.spec.place.require.is_subset(&node.labels) {
+        if !process.spec.place.require.is_subset(&node.labels) || node.too_old_for(&process.spec).is_some() {
             return false;
         }
     }

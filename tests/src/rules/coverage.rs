@@ -115,6 +115,8 @@ impl Coverage {
         let kinds = kinds.filter(|kind| !of_access.contains(kind) && !OF_POLICIES.contains(kind));
         // Liveness has random sequences of its own.
         let kinds = kinds.filter(|kind| !matches!(kind, EventKind::ChildUnhealthy | EventKind::ChildRecovered));
+        // So have templates.
+        let kinds = kinds.filter(|kind| !matches!(kind, EventKind::ChildSpawned | EventKind::ChildGone));
         // Restores have their own sequences.
         let kinds = kinds.filter(|kind| **kind != EventKind::BackupRestored);
         let events = kinds.map(|kind| format!("event {}", kind.as_str()));

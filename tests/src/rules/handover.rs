@@ -17,13 +17,20 @@ impl Handovers {
     /// An added process has started too early.
     pub fn check(&mut self, Step { before, after, .. }: Step<'_>) -> Result<(), String> {
         let removed = after.members.iter().filter(|(_, member)| member.removed && after.head.rules >= 4);
+        // A despawned child cannot come back under another name, so nothing waits for it.
+        let template_stays = |path: &Path| path.parent().and_then(|at| after.member(&at)).is_some_and(|at| !at.removed);
+        let removed = removed.filter(|(path, member)| !(member.is_spawned() && template_stays(path)));
         let removed: Vec<_> =
             removed.filter_map(|(path, _)| Some((path.clone(), after.run(path)?.incarnation))).collect();
         if removed.is_empty() {
             self.0.clear();
             return Ok(());
         }
-        let scales_up = |path: &Path| path.parent().and_then(|at| before.supervisor(&at)).is_some_and(|at| at.is_pool);
+        let scales_up = |path: &Path| {
+            path.parent()
+                .and_then(|at| before.supervisor(&at))
+                .is_some_and(|at| at.is_pool || at.max_children.is_some())
+        };
         for path in after.members.keys().filter(|path| after.process(path).is_some() && before.process(path).is_none())
         {
             let awaited = removed.iter().filter(|(old, _)| old.tree() == path.tree() && !scales_up(path));

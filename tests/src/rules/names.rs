@@ -9,6 +9,7 @@ pub fn change_name(change: &Change) -> &'static str {
         Change::Apply(_) => "apply",
         Change::Delete(_) => "delete",
         Change::Revert { .. } => "revert",
+        Change::OnDemand(_) => "on_demand",
         Change::Start(_) => "start",
         Change::Stop(_) => "stop",
         Change::Restart(_) => "restart",

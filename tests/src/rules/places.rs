@@ -163,6 +163,7 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
             && !node.drained
             && place.require.iter().all(|label| node.labels.contains(label))
             && node.can_enforce(process.spec.needed_abilities())
+            && node.too_old_for(&process.spec).is_none()
             && had_room(step.before, name)
             && had_room(step.after, name)
             && preferred(node) >= preferred(there);
@@ -192,6 +193,7 @@ fn fits(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         && room
         && process.spec.place.require.iter().all(|label| node.labels.contains(label))
         && node.can_enforce(process.spec.needed_abilities())
+        && node.too_old_for(&process.spec).is_none()
 }
 
 fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> (bool, i64, u32, usize, usize) {
@@ -237,7 +239,8 @@ fn what_never_started_is_tried_elsewhere(step: Step<'_>) -> Result<(), String> {
     };
     let another = step.before.nodes.iter().find(|(name, node)| {
         let has_labels = process.spec.place.require.iter().all(|label| node.labels.contains(label))
-            && node.can_enforce(process.spec.needed_abilities());
+            && node.can_enforce(process.spec.needed_abilities())
+            && node.too_old_for(&process.spec).is_none();
         **name != run.node && node.current.is_some() && !node.drained && has_labels && had_room(node)
     });
     let is_over = step.after.process(path).is_some_and(|process| matches!(process.phase, ProcessPhase::Down(_)));

@@ -21,8 +21,12 @@ use super::trees::vary;
 /// # Errors
 /// What does not hold, with the evidence.
 pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
+    run_with(seed, commands, |generator| generator.rewrite = with_policies)
+}
+
+pub(super) fn run_with(seed: u64, commands: usize, prepare: fn(&mut Generator)) -> Result<Sim, String> {
     let mut generator = Generator::new(seed);
-    generator.rewrite = with_policies;
+    prepare(&mut generator);
     match play(&mut generator, Dice::new(!seed), commands).and_then(|()| finish(&mut generator.sim)) {
         Ok(()) => Ok(generator.sim),
         Err(broken) => Err(format!("{broken}\n\n{}", story(&generator.sim))),
@@ -73,7 +77,7 @@ fn finish(sim: &mut Sim) -> Result<(), String> {
     Err("children still wait for dependencies that were removed".into())
 }
 
-fn with_policies(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
+pub(super) fn with_policies(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
     let trees: Vec<&Arc<TreeSpec>> = cluster.trees.values().collect();
     let is_pool = |path: &&Path| cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool);
     let pools: Vec<&Path> = cluster.members.keys().filter(is_pool).collect();

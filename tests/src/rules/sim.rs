@@ -53,6 +53,8 @@ pub struct Sim {
     pub silent: BTreeSet<NodeName>,
     /// What was reached.
     pub coverage: Coverage,
+    /// Whether a machine says its version when it has joined. Children with newer keys wait for that.
+    pub announces_versions: bool,
     handovers: Handovers,
     next_nonce: u64,
     /// Whether a tree has had a policy. The books know only plain budgets, so the invariants of policies replace them.
@@ -165,6 +167,14 @@ impl Sim {
             return Err(format!("{node} gets no session: {granted:?}"));
         };
         runner.begin(*session);
+        if self.announces_versions {
+            self.step(Command::NodeKnows {
+                node: node.clone(),
+                session: *session,
+                rules: pando_supervision::RULES,
+                enforces: None,
+            })?;
+        }
         Ok(())
     }
 

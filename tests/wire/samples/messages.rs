@@ -8,6 +8,7 @@ use pando_protocol::message::{
     Answer, Call, Change, Changed, Difference, DifferenceKind, Found, Freshness, Item, LogLine, MemberChange,
     MembersChanged, Query, Reply, Settled, ViewAge, Write,
 };
+use pando_protocol::on_demand::OnDemandChange;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{Signal, SpecMistake};
 use pando_protocol::view::{EventRow, Explanation, MemberRole, MemberRow, NodeRow, SpecRow, StartFailure, Verdict};
@@ -21,6 +22,9 @@ pub fn calls() -> Vec<Call> {
     let read = |query| Call::Read { query, freshness: Freshness::Linearizable };
     let mut calls: Vec<Call> = changes().into_iter().map(write).collect();
     calls.extend(tokens::changes().map(write));
+    let spawn = OnDemandChange::Spawn(path(), [("user".into(), "alice".into())].into());
+    let on_demand = [spawn, OnDemandChange::Despawn(path()), OnDemandChange::RenewTask(path().tree())];
+    calls.extend(on_demand.map(Change::OnDemand).map(write));
     calls.push(read(Query::Tokens(Some(tokens::HASH))));
     calls.extend(queries().into_iter().map(read));
     calls.extend([
@@ -172,7 +176,7 @@ pub fn items() -> Vec<Item> {
 fn log_options() -> LogReadOptions {
     let positions = [(node(), [(path(), LogPosition { series: 7, offset: 300 })].into())].into();
     let resume = LogResume { positions, began: Duration::from_secs(9), tail: 5 };
-    LogReadOptions { since: Some(Duration::from_secs(8)), recursive: true, resume: Some(resume) }
+    LogReadOptions { since: Some(Duration::from_secs(8)), recursive: true, resume: Some(resume), node: None }
 }
 
 pub fn rejections() -> Vec<Rejection> {
@@ -243,6 +247,7 @@ fn settled() -> Settled {
         updating: false,
         stuck: None,
         reverted: None,
+        can_spawn: false,
         whole: false,
         failed: Some("/shop: 6 crashes in 10 s".into()),
         verdict: Verdict::Short,

@@ -289,6 +289,7 @@ fn supervisor(phase: SupervisorPhase) -> Supervisor {
         colocate: true,
         recovery: None,
         is_pool: true,
+        max_children: None,
         children: [child(), "load".parse().unwrap()].into_iter().collect(),
         window: Window::default(),
         phase,

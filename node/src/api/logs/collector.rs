@@ -62,7 +62,8 @@ impl LogCollector {
 
     fn ask_new_nodes(&mut self, is_late: bool) {
         self.next_look = Instant::now() + NEW_NODES_EVERY;
-        for name in self.nodes.names().into_iter().filter(|name| self.asked.insert(name.clone())) {
+        let names = self.request.options.node.clone().map_or_else(|| self.nodes.names(), |only| [only].into());
+        for name in names.into_iter().filter(|name| self.asked.insert(name.clone())) {
             let mut request = self.request.clone();
             if let Some(resume) = &mut request.options.resume {
                 resume.positions.retain(|node, _| *node == name);

@@ -94,7 +94,7 @@ impl ChildDriver {
             events,
             reports,
             table: RunTable::new(&options, report)?,
-            preparing: PreparingRuns::new(options.files),
+            preparing: PreparingRuns::new(options.files, options.data.join("work")),
             lock: Some(options.lock),
             outbox: GuardQueue::default(),
             configuration,

@@ -7,6 +7,7 @@
 //! | `PANDO_PATH` | the child's path: `/shop/web` |
 //! | `PANDO_INCARNATION` | the number of this run: a fencing token that grows from run to run |
 //! | `PANDO_NODE` `PANDO_TREE` `PANDO_SESSION` | where, in which tree and under which session (a number) it runs |
+//! | `PANDO_PARAM_…` | the parameters of a spawned child |
 //! | `PANDO_MARK` | the mark of the node's data folder, by which leftovers are found |
 //! | `NOTIFY_SOCKET` | only if the spec's `ready` or `alive` is `notify` |
 //! | `WATCHDOG_USEC` | only if `alive` is `notify` |
@@ -79,6 +80,10 @@ impl BaseEnvironment {
             if !key.starts_with("PANDO_") {
                 variables.insert(key.into(), value.into());
             }
+        }
+        for (name, value) in spec.parameters().into_iter().flatten() {
+            let variable = format!("PANDO_PARAM_{}", name.to_ascii_uppercase());
+            variables.extend(value.as_ref().map(|value| (variable.into(), value.into())));
         }
         let own = [
             ("PANDO_PATH", run.path.to_string()),

@@ -1,6 +1,7 @@
 //! Holds back the start of a run until its files are in its folder.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use pando_protocol::cause::{Exit, ExitHow};
@@ -11,18 +12,20 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::files::NodeFiles;
 use crate::runner::messages::{ChildEvent, ChildOrder, RunStart};
+use crate::runner::own_folder;
 use crate::threads::Pool;
 
 /// The runs that wait for their files.
 pub struct PreparingRuns {
     files: NodeFiles,
+    work: PathBuf,
     waiting: BTreeMap<Incarnation, (RunStart, AbortHandle)>,
     tasks: JoinSet<(Incarnation, Result<(), String>)>,
 }
 
 impl PreparingRuns {
-    pub fn new(files: NodeFiles) -> Self {
-        Self { files, waiting: BTreeMap::new(), tasks: JoinSet::new() }
+    pub fn new(files: NodeFiles, work: PathBuf) -> Self {
+        Self { files, work, waiting: BTreeMap::new(), tasks: JoinSet::new() }
     }
 
     /// Applies an order to the waiting runs. Returns the order unless it is a start that has to wait.
@@ -44,8 +47,9 @@ impl PreparingRuns {
             ChildOrder::Shutdown { .. } => std::mem::take(&mut self.waiting).into_iter().collect(),
             _ => Vec::new(),
         };
-        for (incarnation, (RunStart { path, .. }, task)) in cancelled {
+        for (incarnation, (RunStart { path, spec, .. }, task)) in cancelled {
             task.abort();
+            own_folder::discard(&self.work, incarnation, &spec);
             events.push_back(ChildEvent::Observed(Observation::NeverStarted { path, incarnation }));
         }
         Some(order)
@@ -57,6 +61,7 @@ impl PreparingRuns {
             let Ok((run, result)) = self.tasks.join_next().await? else { continue };
             let Some((start, _)) = self.waiting.remove(&run) else { continue };
             let Err(why) = result else { return Some(Ok(start)) };
+            own_folder::discard(&self.work, run, &start.spec);
             return Some(Err(Box::new(ChildEvent::Exited {
                 path: start.path,
                 incarnation: run,
@@ -70,7 +75,8 @@ impl PreparingRuns {
 
     fn begin(&mut self, start: RunStart) {
         let (files, RunStart { path, incarnation, spec, .. }) = (self.files.clone(), start.clone());
-        let install = async move { (incarnation, files.install(&path, spec).await) };
+        let install =
+            async move { (incarnation, files.install(&own_folder::name(&path, incarnation, &spec), spec).await) };
         self.waiting.insert(incarnation, (start, self.tasks.spawn_on(install, &Pool::Work.handle())));
     }
 }

@@ -3,12 +3,12 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path as FilePath, PathBuf};
 
-use pando_protocol::ids::{Incarnation, Path, SessionId};
+use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::spec::{Command, OnDisconnect, ProcessSpec};
 
 use super::environment::{BaseEnvironment, RunIdentity, Sockets};
 use crate::guard::words::{Confinement, RunId, StartOrder};
-use crate::runner::logs::folder_of;
+use crate::runner::own_folder;
 
 /// What a run and its probes begin with.
 #[derive(Debug, Clone)]
@@ -31,7 +31,8 @@ impl RunSetup {
         spec: &ProcessSpec,
         sockets: Sockets<'_>,
     ) -> Self {
-        let (folder, make_folder) = working_folder(work, run.path, spec);
+        let own_folder = own_folder::name(run.path, run.incarnation, spec);
+        let (folder, make_folder) = working_folder(work.join(&own_folder), spec);
         Self {
             incarnation: run.incarnation,
             session: run.session,
@@ -46,7 +47,7 @@ impl RunSetup {
                 limits: spec.resource_limits(),
                 cgroup: crate::cgroups::of_run(run.incarnation),
                 work: work.as_os_str().as_bytes().to_vec(),
-                own_folder: run.path.as_str().trim_start_matches('/').into(),
+                own_folder,
                 worker_socket: sockets.worker.map(|socket| socket.as_os_str().as_bytes().to_vec()),
             }),
         }
@@ -84,8 +85,7 @@ impl RunSetup {
 
 /// The working folder, and whether it is made where it is missing: those below the child's own are, a folder that the spec
 /// names absolutely is not.
-fn working_folder(work: &FilePath, path: &Path, spec: &ProcessSpec) -> (PathBuf, bool) {
-    let own = folder_of(work, path);
+fn working_folder(own: PathBuf, spec: &ProcessSpec) -> (PathBuf, bool) {
     match spec.cwd.as_deref().map(FilePath::new) {
         None => (own, true),
         Some(folder) if folder.is_absolute() => (folder.to_owned(), false),

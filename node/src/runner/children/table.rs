@@ -26,6 +26,7 @@ use crate::runner::logs::capture::{Pipes, capture};
 use crate::runner::logs::expiry::LOGS_KEPT_FOR;
 use crate::runner::logs::writer::LogWriter;
 use crate::runner::messages::{ChildEvent, Reporter, RunReport, RunStart, Signalled};
+use crate::runner::own_folder;
 use crate::runner::worker::WorkerHandle;
 use crate::runner::worker::socket::SocketFolder;
 use crate::runner::worker::state::WorkerLimits;
@@ -64,6 +65,8 @@ struct PathMemory {
     newest: Incarnation,
     /// When its last run ended; `None` while one is there.
     ended: Option<Instant>,
+    /// Such paths are forgotten soon after their end, because there is no limit to their number.
+    is_on_demand: bool,
 }
 
 impl RunTable {
@@ -74,9 +77,11 @@ impl RunTable {
     pub fn new(options: &ChildOptions, report: Reporter) -> Result<Self, ChildrenError> {
         let cannot = |what| move |source| ChildrenError::Io { what, source };
         let sockets = SocketFolder::open(&options.data, &options.mark);
+        let work = options.data.join("work");
+        own_folder::discard_leftovers(&work);
         Ok(Self {
             base: BaseEnvironment::of_node(&options.node, &options.mark, options.program.parent()),
-            work: options.data.join("work"),
+            work,
             sockets: sockets.map_err(cannot("make the folder of the sockets of workers"))?,
             logs: LogWriter::start(options.data.clone(), options.log_file_bytes)
                 .map_err(cannot("start the thread that writes logs"))?,
@@ -118,13 +123,15 @@ impl RunTable {
             return;
         }
         if self.stopping || incarnation <= memory.newest {
+            own_folder::discard(&self.work, incarnation, &spec);
             self.events.push_back(ChildEvent::Observed(Observation::NeverStarted { path, incarnation }));
             return;
         }
-        (memory.newest, memory.ended) = (incarnation, None);
+        *memory = PathMemory { newest: incarnation, ended: None, is_on_demand: spec.on_demand.is_some() };
         // The new process may get the id of an earlier victim.
         self.note_oom_victims();
         if let Err(why) = self.try_start(&path, incarnation, session, &spec, outbox) {
+            self.note_end(&path, incarnation, &spec);
             self.refuse_start(path, incarnation, why);
         }
     }
@@ -160,7 +167,7 @@ impl RunTable {
         outbox
             .push(&ToGuard::Start(setup.order(0, &spec.command)), ends)
             .map_err(|error| format!("its command and environment cannot be handed over: {error}"))?;
-        let output = self.capture(pipes, path, incarnation);
+        let output = self.capture(pipes.awaited(spec.abandon_after().is_some()), path, incarnation);
         let worker = mail.map(|(mailbox, socket)| {
             let (limits, handling) = (limits(path, mailbox, spec), Handling::new(self.traces.clone()));
             WorkerHandle::open(
@@ -183,6 +190,9 @@ impl RunTable {
         let now = Instant::now();
         if now.duration_since(self.old_logs) >= OLD_LOGS_EVERY {
             self.old_logs = now;
+            self.memory_of_paths.retain(|_, memory| {
+                !memory.is_on_demand || memory.ended.is_none_or(|at| now.duration_since(at) < OLD_LOGS_EVERY)
+            });
             // What waits for its next run is here, too.
             let is_here = |memory: &PathMemory| memory.ended.is_none_or(|at| now.duration_since(at) < LOGS_KEPT_FOR);
             let here = self.memory_of_paths.iter().filter(|(_, memory)| is_here(memory));
@@ -222,14 +232,14 @@ impl RunTable {
         }
     }
 
-    fn note_end(&mut self, path: &Path, incarnation: Incarnation) {
+    fn note_end(&mut self, path: &Path, incarnation: Incarnation, spec: &ProcessSpec) {
+        own_folder::discard(&self.work, incarnation, spec);
         if let Some(memory) = self.memory_of_paths.get_mut(path).filter(|memory| memory.newest == incarnation) {
             memory.ended = Some(Instant::now());
         }
     }
 
     fn refuse_start(&mut self, path: Path, incarnation: Incarnation, why: String) {
-        self.note_end(&path, incarnation);
         let exit = Exit { stderr: Some(String::new()), ..Exit::new(ExitHow::StartFailed(why), Duration::ZERO) };
         let (started, age) = (Vec::new(), Duration::ZERO);
         self.events.push_back(ChildEvent::Exited { path, incarnation, exit, started, age, may_be_service_stop: false });
@@ -395,7 +405,7 @@ impl RunTable {
 
     fn not_started(&mut self, incarnation: Incarnation) {
         if let Some(run) = self.runs.remove(&incarnation) {
-            self.note_end(&run.path, incarnation);
+            self.note_end(&run.path, incarnation, &run.spec);
             self.events.push_back(ChildEvent::Observed(Observation::NeverStarted { path: run.path, incarnation }));
         }
     }
@@ -552,7 +562,7 @@ impl RunTable {
             return;
         }
         let Some(run) = self.runs.remove(&incarnation) else { return };
-        self.note_end(&run.path, incarnation);
+        self.note_end(&run.path, incarnation, &run.spec);
         let (Some((ending, at)), Some(stderr)) = (run.end.clone(), run.stderr.clone()) else { return };
         let started = run.accused(&ending);
         let (age, may_be_service_stop) = (at.elapsed(), ending.may_be_service_stop());

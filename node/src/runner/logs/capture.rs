@@ -21,6 +21,8 @@ use super::writer::{LinePart, LogBatch, LogWriter};
 
 /// How long the report of an ending waits for the last output to be read and written.
 const DRAIN_LIMIT: Duration = Duration::from_millis(100);
+/// The same for a run whose output a client waits for. Such a run also waits this long for the disk before it loses lines.
+const AWAITED_LIMIT: Duration = Duration::from_secs(5);
 /// Reading continues for so long after that, so that a busy machine loses no lines. Only a process outside the run can
 /// hold the pipes open longer.
 const LINGER: Duration = Duration::from_secs(2);
@@ -37,6 +39,7 @@ pub struct Pipes {
     stderr: Receiver,
     /// The run writes both streams to `stdout`.
     redirect_stderr: bool,
+    is_awaited: bool,
 }
 
 impl Pipes {
@@ -48,7 +51,12 @@ impl Pipes {
         let (stdout, write_stdout) = pipe()?;
         let (stderr, write_stderr) = pipe()?;
         let write_stderr = if redirect_stderr { write_stdout.try_clone()? } else { write_stderr };
-        Ok((Self { stdout, stderr, redirect_stderr }, vec![write_stdout, write_stderr]))
+        Ok((Self { stdout, stderr, redirect_stderr, is_awaited: false }, vec![write_stdout, write_stderr]))
+    }
+
+    /// Says whether a client waits for the whole output. That matters more than the speed of the run.
+    pub fn awaited(self, is_awaited: bool) -> Self {
+        Self { is_awaited, ..self }
     }
 }
 
@@ -68,11 +76,11 @@ pub async fn capture(
     writer: LogWriter,
 ) -> String {
     let (last_errors, reported) = watch::channel(LastLines::default());
-    let streams = Default::default();
-    let output = RunOutput { path, incarnation, writer, streams, last_errors, lost: 0, lost_at: None };
+    let (streams, is_awaited) = (Default::default(), pipes.is_awaited);
+    let output = RunOutput { path, incarnation, writer, streams, last_errors, is_awaited, lost: 0, lost_at: None };
     let copying = tokio::spawn(output.copy(pipes));
     _ = ended.await;
-    _ = timeout(DRAIN_LIMIT, copying).await;
+    _ = timeout(if is_awaited { AWAITED_LIMIT } else { DRAIN_LIMIT }, copying).await;
     reported.borrow().text()
 }
 
@@ -83,6 +91,7 @@ struct RunOutput {
     /// Standard output, then standard error.
     streams: [Splitter; 2],
     last_errors: watch::Sender<LastLines>,
+    is_awaited: bool,
     /// Lost lines that the writer does not know of yet.
     lost: u64,
     lost_at: Option<Instant>,
@@ -95,11 +104,11 @@ impl RunOutput {
             let last = self.streams[usize::from(is_stderr)].finish();
             self.write(is_stderr, last.into_iter().collect()).await;
         }
-        _ = timeout(LINGER, self.writer.flush()).await;
+        _ = timeout(if self.is_awaited { AWAITED_LIMIT } else { LINGER }, self.writer.flush()).await;
         self.report_lost().await;
     }
 
-    async fn read_to_the_end(&mut self, Pipes { mut stdout, mut stderr, redirect_stderr }: Pipes) {
+    async fn read_to_the_end(&mut self, Pipes { mut stdout, mut stderr, redirect_stderr, .. }: Pipes) {
         let (mut from_stdout, mut from_stderr) = ([0; READ_BYTES], [0; READ_BYTES]);
         let (mut stdout_open, mut stderr_open) = (true, !redirect_stderr);
         let last_errors = self.last_errors.clone();
@@ -177,6 +186,9 @@ impl RunOutput {
     async fn write(&mut self, is_stderr: bool, lines: Vec<LinePart>) {
         if lines.is_empty() && self.lost == 0 {
             return;
+        }
+        if self.is_awaited && self.lost == 0 {
+            _ = timeout(AWAITED_LIMIT, self.writer.room()).await;
         }
         let (path, at) = (self.path.clone(), SystemTime::now());
         let batch = LogBatch { path, incarnation: self.incarnation, at, is_stderr, lost: self.lost, lines };

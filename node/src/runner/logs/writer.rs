@@ -100,6 +100,11 @@ impl LogWriter {
         Ok(())
     }
 
+    /// Returns when the queue has room. The caller needs a deadline, because a disk may hang.
+    pub async fn room(&self) {
+        _ = self.queue.reserve().await;
+    }
+
     /// Records lost lines that no further batch will report.
     pub fn count_lost(&self, path: &Path, lines: u64) {
         unwritten::add(log_folder(&self.data, path), lines);

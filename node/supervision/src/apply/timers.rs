@@ -61,7 +61,7 @@ fn one_by_one(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
 fn give_up(cluster: &mut Cluster, wall: u64, timer: &DueTimer) -> Vec<Event> {
     let mut change = Transition::new(cluster, wall);
     let path = match timer {
-        DueTimer::Member(_, path) | DueTimer::Mailbox(_, path) | DueTimer::Pace(path) => path,
+        DueTimer::Member(_, path) | DueTimer::Mailbox(_, path) | DueTimer::Pace(path) | DueTimer::Task(path) => path,
         DueTimer::Departure(Departure { node, .. }) => {
             let text = format!("a rule panicked while the children of {node} ended: please report this bug");
             change.event(EventKind::RulePanicked, None, Some(node), text);
@@ -96,6 +96,8 @@ enum DueTimer {
     Member(Duration, Path),
     /// The rolling update or the gate of a member.
     Pace(Path),
+    /// The client of a task is gone.
+    Task(Path),
     /// Something of a mailbox.
     Mailbox(Duration, Path),
     /// The next step of a session that ends.
@@ -111,12 +113,14 @@ impl DueTimer {
                 cluster.rollouts.set_timer(path, None);
                 cluster.gates.stop_timer(path);
             }
+            Self::Task(root) => cluster.tasks.remove(root),
             Self::Departure(_) => _ = cluster.departures.remove(0),
         }
     }
 
     fn run(&self, change: &mut Transition<'_>) {
         match self {
+            Self::Task(root) => change.abandon_task(root),
             Self::Departure(departure) => change.continue_departure(departure.clone()),
             Self::Pace(path) => {
                 change.work += CHILD;
@@ -133,6 +137,7 @@ fn first_timer(cluster: &Cluster) -> Option<DueTimer> {
         |timers: &imbl::OrdSet<(Duration, Path)>| timers.get_min().filter(|(at, _)| *at <= cluster.head.now).cloned();
     let member = due(&cluster.timers).map(|(at, path)| DueTimer::Member(at, path));
     let member = member.or_else(|| cluster.departures.first().cloned().map(DueTimer::Departure));
+    let member = member.or_else(|| due(&cluster.tasks.timers).map(|(_, root)| DueTimer::Task(root)));
     let pace = || due(&cluster.rollouts.timers).or_else(|| due(&cluster.gates.timers));
     let member = member.or_else(|| pace().map(|(_, path)| DueTimer::Pace(path)));
     member.or_else(|| due(&cluster.mail_timers).map(|(at, path)| DueTimer::Mailbox(at, path)))

@@ -12,7 +12,7 @@ use crate::endings::causes::{RunEnd, action_for, cause_of, is_service_stop};
 use crate::endings::liveness::whole_pool_fails;
 use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone, has_place};
 use crate::placement::drained::keeps_way_back;
-use crate::state::cluster::{Cluster, DownReason, ProcessPhase, Refusal, Run, Stage, StopReason};
+use crate::state::cluster::{Cluster, DownReason, Process, ProcessPhase, Refusal, Run, Stage, StopReason};
 use crate::state::gates::GateStage;
 use crate::state::groups::{is_group, is_taken_down, is_taken_down_with};
 use crate::state::history::{chain, escalated};
@@ -99,6 +99,9 @@ impl Transition<'_> {
             }
             CauseClass::Escalated | CauseClass::AutoShutdown => {} // Of supervisors only.
         }
+        if spec.parameters().is_some() && self.cluster.process(path).is_some_and(Process::has_finished) {
+            self.forget(path);
+        }
     }
 
     /// Frees what the run took of its node.
@@ -156,7 +159,9 @@ impl Transition<'_> {
             false => "stays down",
         };
         self.note(path, cause, false, why.into(), decision.into());
-        if self.member(path).removed {
+        let member = self.member(path);
+        // A temporary child of a template does not run a second time with its supervisor.
+        if member.removed || (is_temporary && !unbegun && member.is_spawned() && !member.is_held()) {
             return self.forget(path);
         }
         self.delay_group(path, owed(self.cluster, run).max(brake)); // Before its group can go on.

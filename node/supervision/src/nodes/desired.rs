@@ -44,11 +44,11 @@ pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
     Some(match run.stopping.is_some() || run.is_stopped_as_unhealthy() {
         true => Assignment::End(Ending { path, incarnation, stop: run.stop }),
         false => Assignment::Run(Wanted {
+            spec: cluster.spawned.fill_in(&path, &process.spec),
             path,
             incarnation,
             after: run.after,
             delay: if run.gate == GateStage::Passed { Duration::ZERO } else { run.delay },
-            spec: process.spec.clone(),
         }),
     })
 }

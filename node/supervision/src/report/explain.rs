@@ -127,6 +127,12 @@ fn now_sentence(cluster: &Cluster, path: &Path, member: &Member) -> String {
             SupervisorPhase::Up { since, group } => {
                 let since = human(now.saturating_sub(*since));
                 match group {
+                    Group::Settled if let Some(most) = supervisor.max_children => {
+                        format!(
+                            "has been up for {since} and has {} of at most {most} spawned children",
+                            supervisor.children.len()
+                        )
+                    }
                     Group::Settled => format!("has been up for {since}"),
                     Group::TakingDown { .. } => format!("has been up for {since} and is restarting its group"),
                     Group::Pending { .. } => {

@@ -359,6 +359,10 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
         updating: false,
         stuck: None,
         reverted: None,
+        can_spawn: rows.iter().any(|row| {
+            (row.kind, row.state) == (Kind::Supervisor, State::Running)
+                && cluster.member(&row.path).is_some_and(Member::is_template)
+        }),
     };
     add_outlook(cluster, path, &rows, &mut settled);
     Some(settled)

@@ -21,6 +21,7 @@ use crate::state::deferred::{Cooldown, Departure};
 use crate::state::gates::StartGates;
 use crate::state::index::Index;
 use crate::state::mailbox::{Delivery, Mailbox};
+use crate::state::on_demand::{SpawnedValues, TaskDeadlines};
 use crate::state::restore::UnfinishedRestore;
 use crate::state::rollouts::Rollouts;
 use crate::state::schedules::Timetable;
@@ -54,6 +55,10 @@ pub struct Cluster {
     pub rollouts: Rollouts,
     /// The runs that wait for a dependency.
     pub gates: StartGates,
+    /// The values of spawned children.
+    pub spawned: SpawnedValues,
+    /// When tasks count as abandoned.
+    pub tasks: TaskDeadlines,
     /// Every supervisor and child, those that are being removed included.
     pub members: OrdMap<Path, Arc<Member>>,
     /// Every node that ever had a session.

@@ -48,7 +48,7 @@ pub(crate) struct Index {
     pub apart: NeedQueue,
     /// The mailboxes that try a message alone on a node, or wait to do so.
     pub trials: OrdSet<Path>,
-    /// The members that are being removed.
+    /// The members that are being removed. Spawned children are left out, because no added child waits for them.
     pub removed: OrdSet<Path>,
     pub siblings: siblings::Candidates,
     pub spread: spread::Spread,
@@ -60,8 +60,12 @@ impl Index {
         let mut index = Self::default();
         index.update(cluster, cluster.members.keys());
         cluster.members.iter().for_each(|(path, member)| index.spread.update(path, member));
-        index.removed =
-            cluster.members.iter().filter(|(_, member)| member.removed).map(|(path, _)| path.clone()).collect();
+        index.removed = cluster
+            .members
+            .iter()
+            .filter(|(_, member)| member.removed && !member.is_spawned())
+            .map(|(path, _)| path.clone())
+            .collect();
         cluster.mail.iter().for_each(|(path, mailbox)| index.update_trials(path, Some(mailbox)));
         index
     }

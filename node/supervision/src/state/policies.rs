@@ -35,6 +35,7 @@ impl Cluster {
             _ if is_finished(member) => has_succeeded(member),
             Body::Process(_) => self.healthy_run(path).is_some(),
             Body::Supervisor(supervisor) if !supervisor.is_up() => false,
+            Body::Supervisor(_) if member.is_template() => true,
             Body::Supervisor(supervisor) => {
                 let mut children = supervisor.children.iter().map(|id| path.child(id));
                 if supervisor.is_pool {

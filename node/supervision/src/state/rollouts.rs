@@ -133,6 +133,13 @@ impl Rollouts {
         }
     }
 
+    /// Takes a process out of its update, and returns the scope of that update.
+    pub(crate) fn remove_process(&mut self, path: &Path) -> Option<Path> {
+        let replacement = self.processes.remove(path)?;
+        self.queues.get_mut(&replacement.scope)?.toggle(path.clone(), &replacement);
+        Some(replacement.scope)
+    }
+
     pub(crate) fn remove(&mut self, scope: &Path) {
         self.set_scope(scope, None);
         let RolloutQueues { outdated, on_trial, passed } = self.queues.remove(scope).unwrap_or_default();

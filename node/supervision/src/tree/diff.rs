@@ -14,6 +14,7 @@ use crate::state::sharing::Compared;
 use crate::state::subtree::{upwards, within};
 use crate::tree::rollout_plan::{RolloutPlan, plan_rollouts};
 use crate::tree::specs::SpecOrigin;
+use crate::tree::tasks::refuse_to_change_task;
 use crate::versions::RULES_4;
 
 /// The key that turns a process into a pool.
@@ -35,6 +36,7 @@ pub(crate) fn compare(
     if let Some(cycle) = find_cycle(spec, |name| cluster.trees.get(name).map(Arc::as_ref)) {
         return Err(Rejection::BadSpec { tree: spec.name.clone(), mistakes: vec![cycle] });
     }
+    refuse_to_change_task(cluster, spec)?;
     let mut found = Vec::new();
     compare_supervisor(cluster, &root, &spec.root, None, &mut found)?;
     if cluster.follows(RULES_4) {
@@ -77,8 +79,11 @@ fn postpone_additions(cluster: &Cluster, root: &Path, found: &mut [Difference]) 
     let now = removed.flat_map(|one| cluster.walk(&one.path)).find(|path| cluster.run(path).is_some());
     let added: BTreeSet<_> =
         found.iter().filter(|one| one.what == DifferenceKind::Added).map(|one| &one.path).collect();
-    let earlier =
-        within(&cluster.index.removed, root).find(|path| cluster.run(path).is_some() && !added.contains(path));
+    let runs = |path: &Path| {
+        cluster.run(path).is_some()
+            || cluster.member(path).is_some_and(|member| member.is_template() && !member.is_down())
+    };
+    let earlier = within(&cluster.index.removed, root).find(|path| runs(path) && !added.contains(path));
     for one in found.iter_mut().filter(|one| one.what == DifferenceKind::Added || converts(one)) {
         // More workers for a running pool cannot be an earlier child under a new name.
         let parent = one.path.parent().and_then(|parent| cluster.supervisor(&parent));
@@ -102,6 +107,10 @@ fn compare_supervisor(
             };
             let mut keys = own_keys(member, child);
             supervisor_keys(known, spec, &mut keys);
+            if let Some(template) = child.and_then(ChildSpec::template) {
+                push_if(&mut keys, known.max_children != Some(template.count), "max_children");
+                push_if(&mut keys, cluster.wanted_spec(path) != Some(&template.process), "template");
+            }
             if member.removed {
                 found.push(Difference::new(path.clone(), DifferenceKind::Added));
             } else if !keys.is_empty() {
@@ -124,7 +133,12 @@ fn compare_supervisor(
     let mut compared = Compared::default();
     for child in &spec.children {
         let below = path.child(&child.id);
-        let converting = cluster.member(&below).filter(|known| changes_kind(known, child) && cluster.follows(RULES_4));
+        let known = cluster.member(&below);
+        if let Some(known) = known.filter(|known| known.is_template() != child.template().is_some()) {
+            let kind = |is_template| if is_template { "template" } else { "child without max_children" };
+            return Err(kind_changed(&below, known, kind(known.is_template()), kind(!known.is_template())));
+        }
+        let converting = known.filter(|known| changes_kind(known, child) && cluster.follows(RULES_4));
         match &child.work {
             Work::Pool(pool) if converting.is_some() => {
                 compare_conversion(cluster, &below, child, &pool.process, found)?;
@@ -137,7 +151,7 @@ fn compare_supervisor(
             Work::Supervisor(spec) => compare_supervisor(cluster, &below, spec, Some(child), found)?,
             Work::Process(spec) => compare_process(cluster, &below, child, spec, &mut compared, found)?,
             Work::Pool(_) => {
-                let pool = child.as_supervisor().unwrap_or_else(|| unreachable!("a pool"));
+                let pool = cluster.expanded(&below, child).unwrap_or_else(|| unreachable!("a pool"));
                 compare_supervisor(cluster, &below, &pool, Some(child), found)?;
             }
         }
@@ -270,6 +284,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         reload_signal,
         limits: _,
         run_as,
+        on_demand,
         umask,
         env_files,
         place,
@@ -280,6 +295,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     } = spec;
     push_if(keys, known.command != *command, "command");
     push_if(keys, known.env != *env || known.env_files != *env_files, "env");
+    push_if(keys, known.on_demand != *on_demand, "parameters");
     push_if(keys, known.cwd != *cwd, "cwd");
     push_if(keys, known.files != *files, "files");
     push_if(keys, known.max_node_losses != *max_node_losses, "max_node_losses");
@@ -311,7 +327,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
 /// Whether a process must start afresh for a new spec. `keys` are the keys that differ.
 pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSpec, keys: &[String]) -> bool {
     keys.iter().any(|key| match (key.as_str(), &known.phase) {
-        ("files", _) => true,
+        ("files" | "parameters", _) => true,
         (key, _) if ENFORCED.contains(&key) => true,
         ("port" | "umask", _) => true,
         ("alive", _) if known.spec.watchdog() != spec.watchdog() => true,

@@ -151,12 +151,12 @@ impl Transition<'_> {
     }
 }
 
-fn has_failed(cluster: &Cluster, path: &Path) -> bool {
+pub(super) fn has_failed(cluster: &Cluster, path: &Path) -> bool {
     let supervisor = cluster.supervisor(path);
     matches!(supervisor, Some(Supervisor { phase: SupervisorPhase::Failed(_), .. }))
 }
 
-fn known(cluster: &Cluster, path: &Path) -> Result<(), Rejection> {
+pub(super) fn known(cluster: &Cluster, path: &Path) -> Result<(), Rejection> {
     match cluster.member(path) {
         Some(member) if member.is_converting() => {
             let why =

@@ -107,6 +107,9 @@ impl RolloutPlanner<'_> {
         let cluster = self.cluster;
         let (paths, new) = match &child.work {
             Work::Process(spec) => (vec![at.clone()], spec),
+            Work::Pool(pool) if child.template().is_some() => {
+                (cluster.spawned_below(at).map(|id| at.child(id)).collect(), &pool.process)
+            }
             Work::Pool(pool) => {
                 ((0..pool.count).map(|index| at.child(&ChildId::index(index))).collect(), &pool.process)
             }

@@ -63,6 +63,16 @@ pub(crate) fn begin_rollouts(change: &mut Transition<'_>, root: &Path, plan: Rol
     change.cluster.note_completion(&root.tree());
 }
 
+/// Takes a spawned child that goes away out of its update.
+pub(crate) fn leave_rollout(change: &mut Transition<'_>, path: &Path) {
+    let Some(scope) = change.cluster.rollouts.remove_process(path) else { return };
+    if running(change.cluster, &scope).is_some() {
+        change.to_pace.insert(scope);
+    } else if change.cluster.rollouts.queues[&scope].total() == 0 {
+        change.cluster.rollouts.remove(&scope);
+    }
+}
+
 /// Takes the next steps of the updates that these members belong to.
 pub(crate) fn advance_rollouts(change: &mut Transition<'_>, changed: &BTreeSet<Path>) {
     let mut scopes = BTreeSet::new();

@@ -72,10 +72,9 @@ impl Transition<'_> {
             self.mail().refuse_to_lose_mail(&root, Some(&spec.root))?;
         }
         let added = differences.iter().filter(|difference| difference.what == DifferenceKind::Added).count();
-        let paths = self.cluster.members.len() + added;
-        if paths > MAX_PATHS {
-            let what = format!("{paths} paths in the cluster (`pando delete` makes room)");
-            return Err(Rejection::TooMany { what, limit: MAX_PATHS as u64 });
+        ensure_room_for(self.cluster, added)?;
+        if let Some(time) = spec.abandon_after() {
+            self.cluster.tasks.set(root.clone(), self.cluster.head.now + time);
         }
         if origin == SpecOrigin::Apply {
             self.cluster.edit_current_spec(&spec.name, |kept| kept.restored_because = None);
@@ -207,6 +206,9 @@ impl Transition<'_> {
             false => self.add(path, child, Body::Supervisor(new_supervisor(spec, is_pool(child)))),
             true => self.update_supervisor(path, spec, child),
         }
+        if let Some(template) = child.and_then(ChildSpec::template) {
+            self.supervisor(path).max_children = Some(template.count);
+        }
         let converts = |child: &&ChildSpec| {
             self.cluster.member(&path.child(&child.id)).is_some_and(|known| changes_kind(known, child))
         };
@@ -236,7 +238,9 @@ impl Transition<'_> {
         match &child.work {
             Work::Supervisor(spec) => self.put_supervisor(path, spec, Some(child)),
             Work::Process(spec) => self.put_process(path, child, spec),
-            Work::Pool(_) => child.as_supervisor().iter().for_each(|pool| self.put_supervisor(path, pool, Some(child))),
+            Work::Pool(_) => {
+                self.cluster.expanded(path, child).iter().for_each(|pool| self.put_supervisor(path, pool, Some(child)));
+            }
         }
     }
 
@@ -393,15 +397,18 @@ impl Transition<'_> {
     }
 
     /// Stops a member and everything below it. The member is forgotten as soon as it is down.
-    fn remove(&mut self, path: &Path, handover: Option<Handover>) {
+    pub fn remove(&mut self, path: &Path, handover: Option<Handover>) {
         for below in self.cluster.walk(path) {
             let member = self.member(&below);
             (member.removed, member.handover) = (true, handover.filter(|_| below == *path));
+            let is_spawned = member.is_spawned();
             if !matches!(member.body, Body::Process(Process { phase: ProcessPhase::Assigned(_), place: None, .. })) {
                 self.stand_down(&below);
                 self.release_place(&below);
             }
-            self.cluster.index.removed.insert(below.clone());
+            if !is_spawned {
+                self.cluster.index.removed.insert(below.clone());
+            }
             self.unsettled.insert(below);
         }
         let member = self.member(path);
@@ -426,6 +433,7 @@ impl Transition<'_> {
         }
         self.mail().put_mailboxes(&root, None, leftover);
         self.cluster.rollouts.remove_tree(&root);
+        self.cluster.tasks.remove(&root);
         self.remove(&root, None);
         Ok(vec![Difference::new(root, DifferenceKind::Removed)])
     }
@@ -434,12 +442,17 @@ impl Transition<'_> {
     pub fn forget(&mut self, path: &Path) {
         self.release_places_below(path);
         self.unsettled.insert(path.clone());
-        self.to_hand_over.insert(Path::root(&path.tree()));
-        let converting = self.cluster.member(path).filter(|member| member.is_converting()).cloned();
+        let member = self.cluster.member(path);
+        if !member.is_some_and(Member::is_spawned) {
+            self.to_hand_over.insert(Path::root(&path.tree()));
+        }
+        let converting = member.filter(|member| member.is_converting()).cloned();
         for gone in self.cluster.walk(path) {
             self.mail().worker_gone(&gone);
             self.counted.clear();
-            self.cluster.members.remove(&gone);
+            if self.cluster.members.remove(&gone).is_some_and(|member| member.is_spawned()) {
+                self.forget_spawned(&gone);
+            }
             self.cluster.index.removed.remove(&gone);
             self.cluster.index.siblings.forget(&gone);
             self.reindex(&gone);
@@ -478,6 +491,16 @@ impl Transition<'_> {
     }
 }
 
+/// Refuses to add more members than the cluster can hold.
+pub(super) fn ensure_room_for(cluster: &Cluster, added: usize) -> Result<(), Rejection> {
+    let paths = cluster.members.len() + added;
+    if paths > MAX_PATHS {
+        let what = format!("{paths} paths in the cluster (`pando delete` makes room)");
+        return Err(Rejection::TooMany { what, limit: MAX_PATHS as u64 });
+    }
+    Ok(())
+}
+
 fn pool_of<'s>(supervisor: &'s mut SupervisorSpec, at: &Path, pool: &Path) -> Option<&'s mut Pool> {
     supervisor.children.iter_mut().find_map(|child| {
         let path = at.child(&child.id);
@@ -498,7 +521,7 @@ fn uses_mail(supervisor: &SupervisorSpec) -> bool {
 }
 
 fn is_pool(child: Option<&ChildSpec>) -> bool {
-    child.is_some_and(|child| matches!(child.work, Work::Pool(_)))
+    child.is_some_and(|child| matches!(child.work, Work::Pool(_)) && child.template().is_none())
 }
 
 /// The body of a child that has not run yet. A supervisor gets its children later.
@@ -520,6 +543,7 @@ fn new_supervisor(spec: &SupervisorSpec, is_pool: bool) -> Supervisor {
         auto_shutdown: *auto_shutdown,
         colocate: *colocate,
         is_pool,
+        max_children: None,
         recovery: None,
         children: Default::default(),
         window: Window::default(),

@@ -216,7 +216,8 @@ impl Transition<'_> {
     }
 }
 
-/// Whether the children of a supervisor stop all at once. The workers of a pool do, because none depends on another.
+/// Whether the children of a supervisor stop all at once. Those of a pool or template do, because none depends on another.
 pub(crate) fn stops_side_by_side(cluster: &Cluster, path: &Path) -> bool {
-    cluster.follows(RULES_3) && cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool)
+    cluster.follows(RULES_3)
+        && cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool || supervisor.max_children.is_some())
 }

@@ -1,4 +1,4 @@
-//! Kept specs, rolling updates and the gates of dependencies.
+//! Kept specs, rolling updates, the gates of dependencies, and children on demand.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,5 +43,7 @@ pub fn parts() -> Vec<Part> {
         Part::Replacement(path(14), replacement(ReplacementStage::Passed)),
         Part::Gate(path(10), StartGate { since: time, scout, is_proven: true, opens: time * 2, wake: Some(time * 3) }),
         Part::Gated(path(12), time, path(10)),
+        Part::Spawned(path(10), Arc::new([("user".into(), "alice".into())].into())),
+        Part::Task(path(11), time),
     ]
 }

@@ -67,6 +67,12 @@ impl Children {
         Tail { children: self, from: position }
     }
 
+    pub(crate) fn push(&mut self, id: ChildId) {
+        let position = self.ids.get_max().map_or(0, |(last, _)| last + 1);
+        self.positions.insert(id.clone(), position);
+        self.ids.insert(position, id);
+    }
+
     pub(crate) fn remove(&mut self, name: &str) {
         if let Some(id) = self.position(name).and_then(|position| self.ids.remove(&position)) {
             self.positions.remove(&id);
@@ -111,7 +117,8 @@ impl FromIterator<ChildId> for Children {
 
 impl PartialEq for Children {
     fn eq(&self, other: &Self) -> bool {
-        self.iter().eq(other.iter())
+        // From the end, because that is where a template gains children.
+        self.ids.ptr_eq(&other.ids) || (self.len() == other.len() && self.iter().rev().eq(other.iter().rev()))
     }
 }
 

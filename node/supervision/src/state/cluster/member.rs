@@ -276,6 +276,9 @@ pub struct Supervisor {
     pub colocate: bool,
     /// Whether its children are the workers of a pool.
     pub is_pool: bool,
+    /// The most children that it may have, if it is a template.
+    #[serde(default, with = "added::MaxChildren")]
+    pub max_children: Option<u32>,
     /// Set while workers of this pool fail their liveness check.
     #[serde(default, with = "added::PoolRecovering")]
     pub recovery: Option<Box<PoolRecovery>>,

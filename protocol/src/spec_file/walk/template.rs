@@ -1,0 +1,37 @@
+//! The keys `max_children` and `parameters`.
+
+use super::super::document::Element;
+use super::super::keys::MemberKeys;
+use super::super::values::{SpecReader, TableEntries};
+use crate::on_demand::{OnDemand, Parameters};
+use crate::spec::Restart;
+
+impl SpecReader<'_> {
+    pub fn parameters(&mut self, element: &Element) -> Option<Box<OnDemand>> {
+        let mut parameters = Parameters::new();
+        for text in
+            self.texts(element, "an array of names with optional defaults, such as [\"user\", \"plan=free\"]")?
+        {
+            let (name, default) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value.into())));
+            if parameters.insert(name.into(), default).is_some() {
+                self.refuse(&element.span, format!("the parameter {name:?} occurs twice: remove one"));
+            }
+        }
+        Some(Box::new(OnDemand::Template(parameters)))
+    }
+
+    /// Makes a child with `max_children` a template.
+    pub fn complete_template(&mut self, fields: TableEntries<'_>, member: &mut MemberKeys) {
+        if fields.get("max_children").is_some() {
+            member.count = member.max_children.or(Some(1));
+            member.process.on_demand.get_or_insert_with(|| Box::new(OnDemand::Template(Parameters::new())));
+            if fields.get("restart").is_none() {
+                member.restart = Restart::Transient;
+            }
+        }
+        if let Some(count) = fields.entry("count").filter(|_| member.process.on_demand.is_some()) {
+            let what = "a child is either a pool with count, or a template with max_children and parameters";
+            self.refuse(&count.key_span, what);
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Templates, their children, and tasks.
+
+use pando_protocol::ids::Path;
+use pando_protocol::message::Change;
+use pando_protocol::on_demand::{ABANDON_AFTER, OnDemandChange};
+use pando_protocol::spec::TreeSpec;
+use pando_protocol::spec_file::{self, Format};
+use pando_protocol::view::State;
+use pando_supervision::desired::{Assignment, assignment};
+use pando_supervision::parts::{from_parts, parts};
+use pando_supervision::{EventKind, backup};
+use pando_tests::rules::on_demand::{despawn, spawn};
+use pando_tests::rules::specs::{ms, path, written};
+use pando_tests::rules::world::World;
+
+fn sessions(keys: &str) -> TreeSpec {
+    written("name = 't'", &[("s", &format!("max_children = 3\nparameters = ['user', 'plan=free']\n{keys}"))])
+}
+
+/// The template `/t/s` with the children `a`, `b` and `c`.
+fn running(keys: &str) -> World {
+    let mut world = World::default();
+    world.sim.announces_versions = true;
+    for node in ["n1", "n2", "n3"] {
+        world.join(node, 100, &[]);
+    }
+    world.apply(&sessions(keys));
+    for name in ["a", "b", "c"] {
+        world.change(spawn(&format!("/t/s/{name}"), &[("user", name)])).unwrap();
+    }
+    world.settle();
+    world
+}
+
+fn names(world: &World) -> String {
+    world.sim.cluster.walk(&path("/t/s")).iter().skip(1).map(Path::name).collect()
+}
+
+fn values(world: &World, child: &str) -> Vec<String> {
+    let Some(Assignment::Run(wanted)) = assignment(&world.sim.cluster, &path(child)) else { panic!("{child} is down") };
+    wanted.spec.parameters().unwrap().values().flatten().cloned().collect()
+}
+
+fn task(name: &str) -> TreeSpec {
+    let keys = [("command".into(), vec!["true"].into())].into_iter().collect();
+    spec_file::read_task(&name.parse().unwrap(), keys, ABANDON_AFTER, None).unwrap().spec
+}
+
+#[test]
+fn a_child_restarts_after_a_crash_and_disappears_when_it_ends() {
+    let mut world = running("");
+    world.crash("/t/s/a", 1);
+    world.crash("/t/s/b", 0);
+    world.change(despawn("/t/s/c")).unwrap();
+    world.change(spawn("/t/s/c", &[("user", "c")])).expect_err("the old process still runs");
+    world.advance_to_run("/t/s/a");
+    assert_eq!(names(&world), "a");
+    assert_eq!(values(&world, "/t/s/a"), ["free", "a"]);
+    assert_eq!(world.change(despawn("/t/s/c")).unwrap().differences, []);
+    world.change(spawn("/t/s/c", &[("user", "x"), ("plan", "gold")])).unwrap();
+    assert_eq!(values(&world, "/t/s/c"), ["gold", "x"]);
+}
+
+#[test]
+fn wrong_requests_are_refused_and_change_nothing() {
+    let mut world = running("");
+    let before = world.sim.cluster.members.clone();
+    for (change, why) in [
+        (spawn("/t/s/d", &[("user", "d")]), "max_children = 3"),
+        (spawn("/t/s/a", &[("user", "b")]), "other values"),
+        (spawn("/t/s/d", &[]), "--set user=VALUE"),
+        (spawn("/t/s/d", &[("PATH", "/tmp")]), "[plan, user]"),
+        (spawn("/t/s/d", &[("user", "\0")]), "NUL"),
+        (spawn("/t/s/d", &[("user", &"x".repeat(5_000))]), "at most 4096"),
+        (spawn("/t/s/a/b", &[]), "not a template"),
+        (spawn("/t", &[]), "not a template"),
+        (despawn("/t/s"), "not a spawned child"),
+        (Change::Scale { pool: path("/t/s"), count: 1 }, "no pool"),
+        (Change::Apply(written("name = 't'", &[("s", "count = 3")])), "from a template"),
+        (Change::Apply(task("t")), "another name"),
+    ] {
+        let refusal = world.change(change).unwrap_err().to_string();
+        assert!(refusal.contains(why), "{refusal}");
+    }
+    assert_eq!(world.change(spawn("/t/s/a", &[("user", "a")])).unwrap().differences, []);
+    assert_eq!(world.sim.cluster.members, before);
+}
+
+#[test]
+fn wrong_templates_are_refused() {
+    for (keys, why) in [
+        ("parameters = ['a']", "add max_children"),
+        ("parameters = ['a']\ncount = 2", "either a pool"),
+        ("max_children = 2\ncount = 2", "either a pool"),
+        ("max_children = 20001", "20000"),
+        ("max_children = 2\nparameters = ['a b']", "not the name"),
+        ("max_children = 2\nparameters = ['a', 'a=1']", "twice"),
+        ("max_children = 2\nport = 80", "same port"),
+        ("max_children = 2\nmailbox = {}", "cannot have a mailbox"),
+    ] {
+        let text = format!("name = 't'\n[[children]]\nid = 's'\ncommand = ['x']\n{keys}");
+        let refusal = spec_file::parse("t.toml", Format::Toml, &text).unwrap_err().to_string();
+        assert!(refusal.contains(why), "{refusal}");
+    }
+}
+
+#[test]
+fn a_new_spec_keeps_the_children_and_updates_them_in_turn() {
+    let mut world = running("");
+    assert_eq!(world.apply(&sessions("")), []);
+    let smaller = written("name = 't'", &[("s", "max_children = 1\nparameters = ['user', 'plan=free']"), ("x", "")]);
+    assert_eq!(world.apply(&smaller)[0].keys, ["max_children"]);
+    world.apply(&sessions("cwd = 'new'\nupdate = {}"));
+    assert_eq!(["/t/s/a", "/t/s/b", "/t/s/c"].map(|child| world.history(child).len()), [1, 0, 0]);
+    world.change(despawn("/t/s/a")).unwrap();
+    world.crash("/t/s/c", 0);
+    world.advance(ms(30_000));
+    assert_eq!(world.count(EventKind::UpdateFinished, "/t/s"), 1);
+    assert_eq!(values(&world, "/t/s/b"), ["free", "b"]);
+}
+
+#[test]
+fn the_children_share_one_budget_and_come_back_after_an_escalation() {
+    let mut world = running("");
+    world.crash_times("/t/s/a", 3);
+    world.crash_times("/t/s/b", 3);
+    world.advance(ms(5_000));
+    assert_eq!((world.count(EventKind::Escalated, "/t/s"), world.row("/t/s").alive), (1, 3));
+
+    let mut world = running("when_spent = 'hold'");
+    world.crash_times("/t/s/a", 6);
+    assert_eq!((world.row("/t/s/a").state, world.row("/t/s").alive), (State::Failed, 2));
+}
+
+#[test]
+fn children_survive_losses_drains_and_restarts_unless_they_are_temporary() {
+    for (keys, left) in [("", "abc"), ("restart = 'temporary'", "")] {
+        let mut world = running(keys);
+        world.lose("n1");
+        world.change(Change::Drain("n2".parse().unwrap())).unwrap();
+        world.advance(ms(5_000));
+        world.restart("/t");
+        assert_eq!((names(&world).as_str(), world.row("/t").alive as usize), (left, left.len()));
+    }
+}
+
+#[test]
+fn a_task_lives_while_it_is_renewed_and_is_left_out_of_backups() {
+    let mut world = running("");
+    let renewal = || Change::OnDemand(OnDemandChange::RenewTask("job".parse().unwrap()));
+    world.apply(&task("job"));
+    for _ in 0..3 {
+        world.advance(ms(59_000));
+        world.change(renewal()).unwrap();
+    }
+    let saved = from_parts(parts(&backup::portable(world.sim.cluster.clone(), 0))).unwrap();
+    assert_eq!((saved.trees.len(), saved.members.len(), saved.spawned.of.len()), (1, 5, 3));
+    world.sim.cluster = from_parts(parts(&world.sim.cluster)).unwrap();
+    assert!(world.is_ready("/job/task"));
+    world.advance(ms(61_000));
+    assert_eq!(world.count(EventKind::TreeDeleted, "/job"), 1);
+    world.change(renewal()).unwrap_err();
+}
