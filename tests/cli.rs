@@ -7,6 +7,8 @@ use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::wait::wait_until;
 use serde_json::Value;
 
+#[path = "cli/addresses.rs"]
+mod addresses;
 #[path = "cli/backups.rs"]
 mod backups;
 #[path = "cli/changing.rs"]

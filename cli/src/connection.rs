@@ -15,6 +15,7 @@ use pando_protocol::message::{
 };
 use pando_protocol::rejection::Rejection;
 pub use pando_protocol::sentences::unconfirmed;
+use pando_protocol::service::InstanceRow;
 use pando_protocol::session::Build;
 use pando_protocol::spec::{Signal, TreeSpec};
 use pando_protocol::token::TokenRow;
@@ -211,6 +212,15 @@ impl Connection {
     pub async fn history(&self, path: Path, freshness: Freshness) -> Result<Read<Vec<HistoryRow>>, Failure> {
         let take = |found| if let Found::History(rows) = found { Some(rows) } else { None };
         self.read(Query::History(path), freshness, take).await
+    }
+
+    /// Where the processes at and below a path run and listen.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn instances(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<InstanceRow>>, Failure> {
+        let take = |found| if let Found::Instances(rows) = found { Some(rows) } else { None };
+        self.read(Query::Where(at), freshness, take).await
     }
 
     /// The nodes.

@@ -79,6 +79,9 @@ pub struct Arguments {
     /// Requests per second that one IP address may make to the HTTP API and the web page
     #[arg(long, env = "PANDO_NODE_HTTP_RATE", default_value_t = 5_000, value_name = "N", value_parser = values::rate)]
     http_rate: u32,
+    /// Address that answers DNS queries for names such as web.shop.pando, over UDP and TCP; for example 127.0.0.1:7453
+    #[arg(long, env = "PANDO_NODE_DNS", default_value = "off", value_name = "HOST:PORT", value_parser = values::http)]
+    dns: AddressOrOff,
     /// URL of an OpenTelemetry collector that accepts OTLP over HTTP, such as http://127.0.0.1:4318. Needs a build with
     /// the feature `traces`
     #[arg(long, env = "PANDO_NODE_OTLP", value_name = "URL", value_parser = values::collector)]
@@ -194,6 +197,8 @@ pub struct Config {
     pub https: Option<HttpsConfig>,
     /// The requests per second that one address may make over HTTP.
     pub http_rate: u32,
+    /// Where DNS queries are answered; `None`: nowhere.
+    pub dns: Option<SocketAddr>,
     /// Where its traces go; `None`: none are made.
     pub collector: Option<Collector>,
     /// Whether it ends with its standard input.
@@ -290,6 +295,7 @@ impl Arguments {
             https_cert,
             https_key,
             http_rate,
+            dns,
             otlp,
             otlp_share,
             exit_with_stdin,
@@ -342,6 +348,7 @@ impl Arguments {
             http,
             https,
             http_rate,
+            dns,
             collector: otlp.map(|url| Collector { url, share: otlp_share }),
             exit_with_stdin,
             network,

@@ -9,6 +9,7 @@ use openraft::AsyncRuntime;
 use pando_protocol::ids::NodeName;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Change, MemberChange, Write};
+use pando_protocol::service::ServiceRoutes;
 use pando_protocol::session::{Member, Members};
 use pando_protocol::view::{MemberRow, VoterRow};
 use pando_supervision::{Cluster, Command, Outcome};
@@ -55,6 +56,8 @@ pub struct Control<R: AsyncRuntime> {
     pub on_disk: watch::Receiver<OnDisk>,
     /// Which program each node runs.
     pub builds: Builds,
+    /// Where the services run, as of the last time that this voter led.
+    pub routes: watch::Sender<Arc<ServiceRoutes>>,
 }
 
 impl<R: AsyncRuntime> Clone for Control<R> {
@@ -72,6 +75,7 @@ impl<R: AsyncRuntime> Clone for Control<R> {
             instruments,
             on_disk,
             builds,
+            routes,
         } = self;
         Self {
             own: own.clone(),
@@ -86,6 +90,7 @@ impl<R: AsyncRuntime> Clone for Control<R> {
             instruments: instruments.clone(),
             on_disk: on_disk.clone(),
             builds: builds.clone(),
+            routes: routes.clone(),
         }
     }
 }

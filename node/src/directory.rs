@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use pando_protocol::codec::{self, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
+use pando_protocol::service::ServiceRoutes;
 use pando_protocol::session::{Member, Members};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -40,6 +41,7 @@ pub struct KnownMembers {
 pub struct Directory {
     configured: Arc<BTreeMap<NodeName, String>>,
     known: watch::Sender<KnownMembers>,
+    routes: watch::Sender<Arc<ServiceRoutes>>,
 }
 
 impl Directory {
@@ -47,7 +49,7 @@ impl Directory {
     pub fn new(configured: BTreeMap<NodeName, String>) -> Self {
         let members = Members { index: 0, members: Vec::new() };
         let (known, _) = watch::channel(KnownMembers { members, is_told: false });
-        Self { configured: Arc::new(configured), known }
+        Self { configured: Arc::new(configured), known, routes: Default::default() }
     }
 
     /// The same with what an earlier process of this node left in its data folder. A file that cannot be read is left out: the
@@ -79,6 +81,18 @@ impl Directory {
             }
             false
         });
+    }
+
+    /// Takes the routes that a leader has sent, unless newer ones are known.
+    pub fn learn_routes(&self, routes: Arc<ServiceRoutes>) {
+        if routes.index > self.routes.borrow().index {
+            self.routes.send_replace(routes);
+        }
+    }
+
+    /// Where the services run.
+    pub fn routes(&self) -> watch::Receiver<Arc<ServiceRoutes>> {
+        self.routes.subscribe()
     }
 
     /// What is known now, and what will be.

@@ -141,6 +141,8 @@ fn words_between_nodes(golden: &mut Golden) {
         PeerCall::Files(PeerFileCall::Get(checksum)),
         PeerCall::Files(PeerFileCall::Download(file)),
         PeerCall::Upgrade { restart: true },
+        PeerCall::Ports,
+        PeerCall::Unserved,
     ];
     golden.values("PeerCall", &calls);
     let limits = ResourceLimits { memory: Some(1), millicores: Some(2), processes: Some(3), open_files: Some(4) };
@@ -157,6 +159,12 @@ fn words_between_nodes(golden: &mut Golden) {
         PeerAnswer::Files(PeerFileAnswer::Has([checksum].into())),
         PeerAnswer::Files(PeerFileAnswer::Content("content".into())),
         PeerAnswer::Files(PeerFileAnswer::Failed("why".into())),
+        PeerAnswer::Ports(vec![(Incarnation(4), [("http".into(), 300)].into())]),
+        PeerAnswer::Unserved(vec![pando_protocol::service::UnservedAddress {
+            path: "/t".parse().unwrap(),
+            address: "a".into(),
+            why: "b".into(),
+        }]),
     ];
     golden.values("PeerAnswer", &answers);
     let line = LogLine {

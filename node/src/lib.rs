@@ -36,6 +36,7 @@ pub mod raft;
 pub mod read_queue;
 pub mod runner;
 pub mod schedules;
+pub mod services;
 pub mod sessions;
 pub mod storage;
 mod systemd;

@@ -9,10 +9,10 @@ mod stop_requests;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use futures_util::FutureExt;
 use openraft::impls::TokioRuntime;
 use pando_protocol::session::NodeRole;
 use rand::Rng;
-use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -35,6 +35,7 @@ use crate::read_queue::ReadQueue;
 use crate::runner::children::{ChildOptions, ChildProcesses};
 use crate::runner::voters::{OwnVoter, connect};
 use crate::runner::{ChildEvent, Facts, Feeds, LeaseTimes, Runner, RunnerHandle};
+use crate::services::{self, DnsSockets, UnservedAddresses};
 use crate::sessions::{KeeperHandle, LeaseKeeper, take_beat};
 use crate::threads::Pool;
 use crate::traces::{self, Traces};
@@ -44,6 +45,8 @@ use crate::web::Dashboard;
 
 /// Obituaries that may wait.
 const OBITUARIES_WAITING: usize = 64;
+/// New tunnels of other nodes that may wait for the threads that forward connections.
+const TUNNELS_WAITING: usize = 256;
 
 type NodeRunner = Runner<TokioRuntime, ChildProcesses>;
 /// What a voter needs to serve the sessions of runners.
@@ -77,12 +80,16 @@ impl StartedNode {
         let (resources, claim) = Resources::open(config, &mut tasks).await?;
         let Resources { config, folder, credentials, peers, directory, memory, stop, .. } = &resources;
         let (tcp, web) = resources::listen(config, &resources.cluster).await?;
+        let dns = config.dns.map(DnsSockets::open).transpose()?;
         let voter = match config.takes_part() {
             true => Some(ControlPlane::start(config, folder, credentials, peers, directory, memory, stop).await?),
             false => None,
         };
         let control = voter.as_ref().map(|voter| voter.control.clone());
-        let sessions = control.clone().map(|control| serve_sessions(control, tcp, &resources, &mut tasks));
+        let ((obituaries, died), (tunnels, dialled)) =
+            (mpsc::channel(OBITUARIES_WAITING), mpsc::channel(TUNNELS_WAITING));
+        tasks.spawn(liveness::serve(tcp, credentials.clone(), obituaries, tunnels, stop.clone()));
+        let sessions = control.clone().map(|control| serve_sessions(control, died, &resources, &mut tasks));
         if let Some(control) = control.clone().filter(|_| resources.traces.is_on()) {
             let follow = traces::follow(control, resources.traces.clone(), resources.cluster.clone(), stop.clone());
             tasks.spawn_on(follow, &Pool::Work.handle());
@@ -95,6 +102,11 @@ impl StartedNode {
             runner.children.board(),
         );
         let (api, dashboard) = serve_api(voter.as_ref(), sessions, &local, &resources, &mut tasks);
+        let forward = services::serve(&resources, local.board().ports.clone(), api.unserved.clone(), dialled);
+        tasks.spawn_on(forward, &Pool::Work.handle());
+        if let Some(dns) = dns {
+            tasks.spawn_on(dns.serve(api.clone(), config.advertise.clone(), stop.clone()), &Pool::Read.handle());
+        }
         let freshness = api.freshness.clone();
         if let Some(web) = web {
             serve_http(web, api, dashboard, &resources, &mut tasks);
@@ -103,18 +115,20 @@ impl StartedNode {
     }
 }
 
-/// Starts to keep the leases of runners and to accept obituaries.
+/// Starts to keep the leases of runners, to accept obituaries and to derive the routes of services.
 fn serve_sessions(
     control: Control<TokioRuntime>,
-    tcp: TcpListener,
+    died: mpsc::Receiver<liveness::Notice>,
     resources: &Resources,
     tasks: &mut JoinSet<()>,
 ) -> SessionService {
-    let Resources { config, credentials, stop, .. } = resources;
-    let (obituaries, died) = mpsc::channel(OBITUARIES_WAITING);
+    let Resources { config, stop, .. } = resources;
     let (keeper, handle) = LeaseKeeper::new(control.clone(), config.times.lease, died, stop.clone());
     tasks.spawn(keeper.run());
-    tasks.spawn(liveness::serve(tcp, credentials.clone(), obituaries, stop.clone()));
+    tasks.spawn_on(
+        stop.clone().run_until_cancelled_owned(services::derive_routes(control.clone())).map(drop),
+        &Pool::Work.handle(),
+    );
     (control, handle)
 }
 
@@ -143,6 +157,7 @@ fn serve_api(
         memory: memory.clone(),
         reads: Default::default(),
         writers: Default::default(),
+        unserved: UnservedAddresses::default(),
     });
     if let Some((control, freshness)) = control.clone().zip(api.freshness.clone()) {
         let follow = files::upkeep::run(resources.files.clone(), control, freshness, stop.clone());

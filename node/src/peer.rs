@@ -8,11 +8,13 @@ use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::live::LiveRun;
 use pando_protocol::logs::{LogPositions, LogReadOptions};
 use pando_protocol::message::{Answer, Call, Channel, LogLine, Query};
+use pando_protocol::service::UnservedAddress;
 use pando_protocol::spec::Signal;
 use serde::{Deserialize, Serialize};
 
 use crate::files::{PeerFileAnswer, PeerFileCall};
 use crate::memory::capacity::Capacity;
+use crate::runner::children::PortNumbers;
 use crate::transport::{Lane, Peers};
 
 /// One request between nodes.
@@ -57,6 +59,10 @@ pub enum PeerCall {
         /// Whether to restart with it.
         restart: bool,
     },
+    /// Say which ports your runs have.
+    Ports,
+    /// Say on which service addresses you cannot listen.
+    Unserved,
 }
 
 /// The answer to a [`PeerCall`] with one answer.
@@ -83,6 +89,10 @@ pub enum PeerAnswer {
     Files(PeerFileAnswer),
     /// The status and the resource usage of runs.
     Live(Vec<(Incarnation, LiveRun)>),
+    /// The ports of runs.
+    Ports(Vec<(Incarnation, PortNumbers)>),
+    /// The service addresses on which the node cannot listen.
+    Unserved(Vec<UnservedAddress>),
 }
 
 /// One item of a stream between nodes.

@@ -5,6 +5,7 @@
 //! | main | as started | the UDP socket, Raft's heartbeats, votes and replication, and the answers to beats |
 //! | `pando-lease` | as started | the runner: it sends beats, and passes renewals and orders to the guard |
 //! | `pando-work` | +2 | clients, the rules, sessions, workers and the output of children |
+//! | `pando-forward` | +2 | the connections of services; it starts with the first service |
 //! | `pando-read` | +3 | large reports, metrics, and the reading of logs |
 //! | `pando-snapshot` | +10 | writes snapshots |
 //!
@@ -61,6 +62,17 @@ pub fn start() -> io::Result<Runtime> {
         .spawn(move || leasing.block_on(std::future::pending::<()>()))?;
     _ = POOLS.set(Pools { lease, work, read });
     urgent()
+}
+
+/// The runtime that forwards the connections of services. The first call starts its threads.
+pub fn forwarding() -> Handle {
+    static FORWARD: OnceLock<io::Result<Runtime>> = OnceLock::new();
+    let started = FORWARD.get_or_init(|| {
+        // The other half of the cores is for the servers and their clients.
+        let threads = std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2).min(MOST_WORKERS);
+        runtime(Builder::new_multi_thread().worker_threads(threads), "pando-forward", WORK)
+    });
+    started.as_ref().map_or_else(|_| Pool::Work.handle(), |runtime| runtime.handle().clone())
 }
 
 fn runtime(builder: &mut Builder, name: &str, nice: i32) -> io::Result<Runtime> {

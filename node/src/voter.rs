@@ -227,6 +227,7 @@ fn make_control(config: &Config, storage: &VoterStorage) -> (Control<TokioRuntim
     let (disk_usage, on_disk) = watch::channel(OnDisk::default());
     let control = Control {
         builds: Default::default(),
+        routes: Default::default(),
         own: config.name.clone(),
         proposals,
         mail,

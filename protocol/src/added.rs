@@ -109,6 +109,12 @@ fields! {
 
     // The web page: 220 to 229.
 
+    // Ports and services: 230 to 249.
+    230 PortsKey: Demand since 5, "the spec key ports";
+    231 ServiceKey: Demand since 5, "the spec key service";
+    232 CheckedPort: Demand since 5, "a check of a named port";
+    233 RowUnserved: Detail since 5, "the service addresses that a node cannot serve";
+
     // Scheduled messages: 270 to 289.
     270 ScheduleKey: Demand since 5, "the spec key mailbox.schedule";
     271 SentDue: Detail since 5, "the time for which messages were scheduled";
@@ -133,6 +139,9 @@ pub const UPGRADE: Feature = Feature { since: 5, name: "upgrading a node" };
 
 /// The part of [`NODE_KNOWS`] that says what the node can enforce.
 pub const LIMITS_KNOWN: Feature = Feature { since: 5, name: "recording the limits of a node" };
+
+/// The routes that the leader sends to the nodes, and the questions about ports.
+pub const SERVICES: Feature = Feature { since: 5, name: "showing the ports of children" };
 
 /// The call behind `pando reload`.
 pub const RELOAD: Feature = Feature { since: 5, name: "reloading a child" };
@@ -190,6 +199,7 @@ pub fn of_observation(observation: &Observation) -> Option<Feature> {
 fn of_query(query: &Query) -> Option<Feature> {
     let (since, name) = match query {
         Query::Tokens(_) => return Some(TOKENS),
+        Query::Where(_) => return Some(SERVICES),
         Query::Specs(_) => (5, "listing the specs of a tree"),
         Query::Usage(_) => (5, "showing the resource usage"),
         Query::Roots => (3, "a summary of all trees"),

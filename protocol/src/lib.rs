@@ -40,6 +40,7 @@ pub mod role;
 pub mod safe_text;
 pub mod schedule;
 pub mod sentences;
+pub mod service;
 pub mod session;
 pub mod spec;
 #[cfg(feature = "spec-files")]

@@ -19,6 +19,7 @@ use crate::mail::{DeadLetterRow, Leftover, Letters, MailboxRow, MessageRow, NewM
 use crate::on_demand::OnDemandChange;
 use crate::rejection::Rejection;
 use crate::schedule::SendTime;
+use crate::service::InstanceRow;
 use crate::session::Build;
 use crate::spec::{Signal, TreeSpec};
 use crate::token::{TokenChange, TokenHash, TokenRow};
@@ -509,6 +510,8 @@ pub enum Query {
         /// Whether to include headers and whole payloads.
         whole: bool,
     },
+    /// Where the processes at and below a path run and listen: [`Found::Instances`].
+    Where(Option<Path>),
 }
 
 /// The answer to a [`Call`] with one answer.
@@ -601,6 +604,8 @@ pub enum Found {
     Tokens(Vec<TokenRow>),
     /// The kept specs of a tree, the oldest first.
     Specs(Vec<SpecRow>),
+    /// Processes with their ports, in tree order.
+    Instances(Vec<InstanceRow>),
 }
 
 /// What became of a message whose sender waits for a reply.

@@ -21,6 +21,7 @@ use crate::added;
 use crate::cause::Exit;
 use crate::ids::{Incarnation, NodeName, Path, SessionId};
 use crate::mail::{Hand, Readiness, Settlement};
+use crate::service::ServiceRoutes;
 use crate::spec::{Enforcement, Label, ProcessSpec, Shutdown, Signal};
 
 /// From a runner to each voter.
@@ -244,6 +245,8 @@ pub enum LeaderWord {
     Part(Desired),
     /// How what should run differs from what was last sent on this stream. Runners of the first release never get this.
     Changes(DesiredChanges),
+    /// Where the services run. Only runners that know version 5 of the rules get this.
+    Routes(Arc<ServiceRoutes>),
 }
 
 impl LeaderWord {

@@ -25,6 +25,7 @@ mod label;
 mod limits;
 mod mailbox;
 mod policies;
+mod ports;
 mod schedule;
 mod signal;
 mod warnings;
@@ -36,6 +37,7 @@ pub use label::Label;
 pub use limits::{Enforcement, NodeAbilities, ResourceLimits, RunAs};
 pub use mailbox::{Attempts, MailboxSpec};
 pub use policies::{MAX_DEPENDENCIES, Otherwise, TreePolicies, UpdatePolicy, WhenSpent};
+pub use ports::{MAX_PORTS, MAX_SERVICES, NamedPort, PLAIN_PORT, ServiceSpec};
 pub use schedule::{MAX_SCHEDULES, Missed, ScheduleSpec};
 pub use signal::Signal;
 
@@ -190,6 +192,12 @@ pub struct ProcessSpec {
     /// The value of `$PORT`. A worker of a pool adds its index.
     #[serde(default, with = "added::PortKey")]
     pub port: Option<u16>,
+    /// Its named ports, in order of name.
+    #[serde(default, with = "added::PortsKey")]
+    pub ports: Box<[NamedPort]>,
+    /// The address at which every node accepts connections for it.
+    #[serde(default, with = "added::ServiceKey")]
+    pub service: Option<Box<ServiceSpec>>,
     /// The signal for `pando reload`. `None`: SIGHUP, but only if the process handles it.
     #[serde(default, with = "added::ReloadSignal")]
     pub reload_signal: Option<Signal>,
@@ -473,6 +481,8 @@ impl ProcessSpec {
             max_node_losses: None,
             alive: None,
             port: None,
+            ports: Box::default(),
+            service: None,
             reload_signal: None,
             limits: None,
             run_as: None,

@@ -6,6 +6,7 @@ use crate::added;
 use crate::cause::{Cause, CauseChain, CauseClass};
 use crate::ids::{Incarnation, NodeName, Path, SessionId};
 use crate::live::LiveRun;
+use crate::service::UnservedAddress;
 use crate::session::NodeRole;
 use crate::spec::Enforcement;
 
@@ -279,6 +280,9 @@ pub struct NodeRow {
     /// The programs that it recently failed to start; at most ten.
     #[serde(default, with = "added::NodeStartFailures")]
     pub start_failures: Vec<StartFailure>,
+    /// The service addresses on which it cannot listen.
+    #[serde(default, with = "added::RowUnserved")]
+    pub unserved: Vec<UnservedAddress>,
 }
 
 /// Whether a node has a session.

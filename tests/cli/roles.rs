@@ -6,11 +6,12 @@ use pando_tests::cluster::{Cluster, Options};
 use super::{Ran, TREE, apply_with_mailboxes, pando, spec_file};
 
 /// Every verb that reads.
-const READING: [&str; 21] = [
+const READING: [&str; 22] = [
     "tree",
     "status",
     "explain /t/stay",
     "history /t/stay",
+    "where /t/stay",
     "events --after 0",
     "logs /t/stay",
     "wait /t",

@@ -27,7 +27,12 @@ fn addresses_are_read_as_people_write_them() {
         ("tcp = true", "127.0.0.1", None, None),
     ] {
         let alive = read(&format!("port = 1\nalive = {{ {check} }}")).alive.unwrap();
-        let check = LivenessCheck::Network(NetworkCheck { host: host.into(), port, path: path.map(String::from) });
+        let check = LivenessCheck::Network(NetworkCheck {
+            host: host.into(),
+            port,
+            path: path.map(String::from),
+            port_name: None,
+        });
         assert_eq!(
             *alive,
             LivenessSpec { check, every: Duration::from_secs(10), timeout: Duration::from_secs(5), failures: 3 }
@@ -70,6 +75,21 @@ fn a_bad_value_is_refused_at_its_line_with_advice() {
         ("ready = { http = '/up' }", "the key port"),
         ("port = 65535\ncount = 2", "lower port"),
         ("env = { PORT = '1' }\nport = 2", "remove one"),
+        ("ports = ['http']", "a table such as"),
+        ("ports = { http = 0 }\nservice = 80", "\"auto\""),
+        ("ports = { 'a b' = 1 }", "begin with a letter"),
+        ("ports = { a-b = 1, A_b = 2 }", "$PANDO_PORT_A_B"),
+        ("ports = { a = 65535 }\ncount = 2", "lower port"),
+        ("ports = { a = 1 }\nmax_children = 2", "the same port"),
+        ("service = 80", "add ports"),
+        ("service = {}\nport = 1", "port = 18080"),
+        ("service = { prot = 80 }\nport = 1", "unknown key"),
+        ("service = { port = 80, to = 'htp' }\nports = { http = 1 }", "no port named \"htp\""),
+        ("service = { port = 80, address = 'shop:80' }\nport = 1", "without a port"),
+        ("service = 80\nports = { a = 1, b = 2 }", "several ports"),
+        ("ready = { http = '/up' }\nports = { a = 1, b = 2 }", "\":a/up\""),
+        ("ready = { tcp = 'a' }\nports = { a = 1 }", "\":a\""),
+        ("ready = { tcp = ':b' }\nports = { a = 1 }", "no port named"),
         ("reload_signal = 'SIGKILL'", "SIGHUP"),
         ("memory = 256", "with a unit"),
         ("memory = '1KiB'", "4MiB"),

@@ -97,6 +97,8 @@ fn web() -> ChildSpec {
         ],
         alive: None,
         port: None,
+        ports: Box::default(),
+        service: None,
         reload_signal: None,
         limits: None,
         run_as: None,

@@ -14,7 +14,7 @@ mod node;
 mod sleepers;
 
 use std::collections::BTreeMap;
-use std::net::{TcpListener, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path as FilePath, PathBuf};
 use std::process::Output;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -250,6 +250,16 @@ impl Cluster {
         get(address, path).await
     }
 
+    /// The node that accepts the clients of the only service, as its log says since its last start.
+    pub async fn service_entry(&self) -> String {
+        let accepts = |node: &&NodeProcess| {
+            let log = node.log_tail(10_000);
+            node.is_running() && log.rfind("accepts the clients of a service") > log.rfind("the node starts")
+        };
+        let find = async || self.nodes.values().find(accepts).map(|node| node.name().to_string());
+        wait_until("a node to accept clients", SOON, find, Option::is_some).await.unwrap_or_default()
+    }
+
     /// The processes of children that run on a node.
     pub fn children(&self, node: &str) -> Vec<u32> {
         self.nodes[&name(node)].mark().map(|mark| marked_processes(&mark)).unwrap_or_default()
@@ -368,6 +378,11 @@ pub fn free_address(host: &str) -> String {
         }
     }
     panic!("no free port on {host}");
+}
+
+/// [`free_address`] on 127.0.0.1, parsed.
+pub fn free_socket() -> SocketAddr {
+    free_address("127.0.0.1").parse().expect("an address")
 }
 
 /// The first port that a test may use, and how many there are: below what Linux lends, and apart from those of `pando dev`.

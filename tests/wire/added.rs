@@ -79,7 +79,10 @@ pub fn compare(golden: &mut Golden) {
         line(182, |of: Member| of.fatal_runs, Some(Arc::new(evidence))),
         line(183, |of: Head| of.loss_watch, Arc::new(watch)),
     ];
-    golden.bytes("added", &[&lines[..], &of_schedules(), &of_policies(), &on_demand(), &health_and_limits()].concat());
+    golden.bytes(
+        "added",
+        &[&lines[..], &of_schedules(), &of_policies(), &on_demand(), &health_and_limits(), &of_services()].concat(),
+    );
 }
 
 fn of_schedules() -> Vec<(String, Vec<u8>)> {
@@ -94,6 +97,24 @@ fn of_schedules() -> Vec<(String, Vec<u8>)> {
         line(273, |of: MailboxRow| of.scheduled, 300),
         line(274, |of: MailboxRow| of.schedules, vec![row()]),
         line(275, |of: MessageRow| of.due, Some(300)),
+    ]
+}
+
+fn of_services() -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::service::UnservedAddress;
+    use pando_protocol::spec::{NamedPort, NetworkCheck, ServiceSpec};
+
+    let text = || String::from("text");
+    let unserved = UnservedAddress { path: "/t".parse().unwrap(), address: "a".into(), why: text() };
+    vec![
+        line(230, |of: ProcessSpec| of.ports, [NamedPort { name: text(), number: Some(300) }].into()),
+        line(
+            231,
+            |of: ProcessSpec| of.service,
+            Some(Box::new(ServiceSpec { port: 300, to: Some(text()), ..Default::default() })),
+        ),
+        line(232, |of: NetworkCheck| of.port_name, Some(text())),
+        line(233, |of: NodeRow| of.unserved, vec![unserved]),
     ]
 }
 

@@ -14,6 +14,7 @@ pub mod diff;
 pub mod events;
 pub mod explain;
 pub mod history;
+pub mod instances;
 pub mod kill;
 pub mod logs;
 pub mod mailbox;

@@ -76,6 +76,9 @@ pub fn render(rows: &[NodeRow], colour: bool) -> String {
     let mut table = Table::new(HEADINGS);
     for row in rows {
         table.row(cells(row));
+        for address in &row.unserved {
+            table.note(format!("  {address}"));
+        }
         for failure in &row.start_failures {
             table.note(format!("  {}", start_failure(failure)));
         }
@@ -108,6 +111,7 @@ pub fn cells(row: &NodeRow) -> [Cell; 10] {
         losses,
         address,
         start_failures: _,
+        unserved: _,
     } = row;
     let (state, style) = match state {
         NodeState::Up => ("up", Style::Green),
@@ -161,6 +165,7 @@ mod tests {
             losses: 0,
             address: "127.0.0.1:7601".into(),
             start_failures: Vec::new(),
+            unserved: Vec::new(),
         };
         let mut down =
             NodeRow { name: "n2".parse().unwrap(), role: NodeRole::Agent, state: NodeState::Down, ..up.clone() };

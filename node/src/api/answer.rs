@@ -118,7 +118,9 @@ impl NodeApi {
 
     async fn read_within_limits(&self, query: Query, freshness: Freshness) -> Result<EncodedAnswer, Rejection> {
         let asked = Instant::now();
-        let body = match self.control.as_ref().filter(|control| reports::is_long(&control.cluster(), &query)) {
+        // The nodes complete the answer about ports, so it cannot be encoded in the queue.
+        let control = self.control.as_ref().filter(|_| !matches!(query, Query::Where(_)));
+        let body = match control.filter(|control| reports::is_long(&control.cluster(), &query)) {
             Some(control) => self.read_long(control, query, freshness).await?,
             None => encoded(&Ok(self.read(query, freshness).await?)),
         };

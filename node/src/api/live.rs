@@ -23,7 +23,7 @@ use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
 use crate::threads::Pool;
 
 /// A dead node delays an answer by this much, until its session has ended.
-const NODE_LIMIT: Duration = Duration::from_millis(400);
+pub(super) const NODE_LIMIT: Duration = Duration::from_millis(400);
 /// One answer asks at most so many nodes, because each may cost a new connection.
 const MOST_NODES: usize = 64;
 /// Large reports share one round of questions for this long.

@@ -27,6 +27,7 @@ mod long_reads;
 mod members;
 mod operate;
 mod permissions;
+mod ports;
 mod read;
 mod relay;
 pub mod reports;
@@ -56,6 +57,7 @@ use crate::local::LocalChildren;
 use crate::memory::Memory;
 use crate::peer::OtherNodes;
 use crate::read_queue::Busy;
+use crate::services::UnservedAddresses;
 use crate::sessions::KeeperHandle;
 use crate::traces::Traces;
 use crate::transport::Peers;
@@ -91,6 +93,8 @@ pub struct Api<R: AsyncRuntime, N> {
     pub reads: LongReads,
     /// The client ids for changes that this node numbers.
     pub writers: IdleWriters,
+    /// The service addresses on which this node cannot listen.
+    pub unserved: UnservedAddresses,
 }
 
 impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {

@@ -114,7 +114,7 @@ fn stays_within(call: &Call, within: &Path) -> bool {
 
 fn read_path(query: &Query) -> Option<Path> {
     match query {
-        Query::Tree(path) | Query::Usage(path) | Query::Mailboxes(path) => path.clone(),
+        Query::Tree(path) | Query::Usage(path) | Query::Where(path) | Query::Mailboxes(path) => path.clone(),
         Query::Explain(path) | Query::History(path) | Query::Settled(path) => Some(path.clone()),
         Query::Messages { of, .. }
         | Query::Message { of, .. }
@@ -186,6 +186,7 @@ fn deed(call: &Call) -> Deed {
             | Query::Roots
             | Query::Specs(_)
             | Query::Usage(_)
+            | Query::Where(_)
             | Query::Explain(_)
             | Query::History(_)
             | Query::Nodes

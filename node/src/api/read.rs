@@ -29,6 +29,9 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
         if let (Some(scope), Some(control), Reply::Found { found, .. }) = (scope, &self.control, &mut reply) {
             self.add_live_runs(&control.cluster(), scope, found).await;
         }
+        if let Reply::Found { found, .. } = &mut reply {
+            self.add_ports(found).await;
+        }
         Ok(reply)
     }
 

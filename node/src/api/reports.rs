@@ -20,6 +20,10 @@ pub(super) fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> 
             Found::Tree(existing(cluster, &path, |cluster, path| Some(report::tree(cluster, Some(path))))?)
         }
         Query::Specs(tree) => Found::Specs(report::kept_specs(cluster, &tree)?),
+        Query::Where(None) => Found::Instances(report::services::instances(cluster, None)),
+        Query::Where(Some(path)) => Found::Instances(existing(cluster, &path, |cluster, path| {
+            Some(report::services::instances(cluster, Some(path)))
+        })?),
         Query::Roots => Found::Tree(report::roots(cluster)),
         Query::Explain(path) => Found::Explanation(Box::new(existing(cluster, &path, report::explain)?)),
         Query::History(path) => Found::History(existing(cluster, &path, report::history)?),
@@ -67,9 +71,10 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
     let has_many = |path: &Path| is_large && below(cluster, path).nth(FEW).is_some();
     match query {
         Query::Mailboxes(_) if cluster.timetable.schedules.len() > FEW => true,
-        Query::Tree(None) | Query::Usage(None) | Query::Roots | Query::Mailboxes(None) => is_large,
+        Query::Tree(None) | Query::Usage(None) | Query::Where(None) | Query::Roots | Query::Mailboxes(None) => is_large,
         Query::Tree(Some(path))
         | Query::Usage(Some(path))
+        | Query::Where(Some(path))
         | Query::Explain(path)
         | Query::Settled(path)
         | Query::Mailboxes(Some(path)) => is_searched(path) || has_many(path),

@@ -103,6 +103,8 @@ impl NodeApi {
                 Err(error) => PeerAnswer::NotSignalled(error.to_string()),
             },
             PeerCall::Live { below, with_usage } => PeerAnswer::Live(self.own_live_runs(below, with_usage).await),
+            PeerCall::Ports => self.own_ports(),
+            PeerCall::Unserved => self.own_unserved(),
             PeerCall::Logs { path, tail, follow, options } => {
                 return self.own_logs(path, tail, follow, options, stream).await;
             }

@@ -120,6 +120,7 @@ impl Grove {
         let (instruments, (_, on_disk)) = (Instruments::default(), watch::channel(OnDisk::default()));
         let control = Control {
             builds: Default::default(),
+            routes: Default::default(),
             own: name,
             proposals,
             mail,
@@ -136,6 +137,7 @@ impl Grove {
             memory: Memory::new(None),
             reads: Default::default(),
             writers: Default::default(),
+            unserved: Default::default(),
             own: own.clone(),
             cluster: "grove".into(),
             control: Some(control),

@@ -195,7 +195,7 @@ impl Group {
         let (streams, mut queue) = mpsc::channel(16);
         tasks.spawn(server::serve(endpoint, "grove".to_owned(), streams, stop.clone()));
         let (obituaries, _) = mpsc::channel(1);
-        tasks.spawn(liveness::serve(listener, credentials.clone(), obituaries, stop.clone()));
+        tasks.spawn(liveness::serve(listener, credentials.clone(), obituaries, mpsc::channel(1).0, stop.clone()));
         let election_min = Duration::from_millis(self.timing.election.0);
         tasks.spawn(pace::keep(raft.clone(), heartbeat, election_min, stop.clone()));
         let (sender, held) = watch::channel(None);

@@ -18,6 +18,7 @@ mod liveness;
 mod network_check;
 mod notify;
 mod oom;
+mod ports;
 mod preparing;
 mod probe;
 mod ready;
@@ -34,6 +35,7 @@ use pando_protocol::ids::NodeName;
 use tokio::sync::{mpsc, oneshot};
 
 pub use self::board::{RunBoard, RunFigures};
+pub use self::ports::{ChildConnection, PortBoard, PortNumbers};
 use crate::files::NodeFiles;
 use crate::guard::words::VoterAddress;
 use crate::guard::{BootTime, GuardLock, OBITUARY_LIMIT};
@@ -172,6 +174,10 @@ impl ChildProcesses {
 impl Processes for ChildProcesses {
     fn now(&self) -> BootTime {
         BootTime::now()
+    }
+
+    fn hurry(&self) {
+        self.board.ports.hurry();
     }
 
     fn order(&self, order: ChildOrder) {

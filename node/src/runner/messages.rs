@@ -26,6 +26,9 @@ pub trait Processes: Send + 'static {
     fn now(&self) -> BootTime;
     /// Queues an order and returns at once. The result arrives as a [`ChildEvent`].
     fn order(&self, order: ChildOrder);
+
+    /// From now on, no stop waits for the connections of a service. The node is shutting down and has little time.
+    fn hurry(&self) {}
 }
 
 /// What the node wants done with its children. An order for a run that is unknown or has ended has no effect.
@@ -147,6 +150,8 @@ pub(crate) enum RunReport {
     KillProbe,
     /// The output has been read to its end. These are the last lines of standard error.
     Drained(String),
+    /// The connections of its service have ended, or have had their time.
+    ConnectionsOver,
     /// The exit may be reported now.
     DelayOver,
     /// The worker is ready for messages.

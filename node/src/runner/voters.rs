@@ -28,6 +28,7 @@ use pando_protocol::client::frames::{FrameError, FrameReader, FrameWriter, SENT_
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
+use pando_protocol::service::ServiceRoutes;
 use pando_protocol::session::{DesiredChanges, LeaderWord, Members, RunnerWord};
 use rand::RngExt;
 use tokio::sync::{mpsc, watch};
@@ -182,6 +183,13 @@ impl Voters {
             ways.get(voter).is_none_or(|way| way.unacknowledged.load(Ordering::Relaxed) >= UNREACHABLE_AFTER)
         });
         (voters, all)
+    }
+
+    /// Takes the leader's word for where the services run.
+    pub fn learn_routes(&self, routes: Arc<ServiceRoutes>) {
+        if let Some(directory) = &self.directory {
+            directory.learn_routes(routes);
+        }
     }
 
     /// Takes the leader's word for who the voters are.

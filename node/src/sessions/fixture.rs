@@ -64,6 +64,7 @@ impl Plane {
         let (instruments, (_, on_disk)) = (Instruments::default(), watch::channel(OnDisk::default()));
         let control = Control {
             builds: Default::default(),
+            routes: Default::default(),
             own,
             proposals,
             mail,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, Instant};
-use pando_protocol::added::{LIMITS_KNOWN, NODE_KNOWS};
+use pando_protocol::added::{LIMITS_KNOWN, NODE_KNOWS, SERVICES};
 use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::client::quic::Purpose;
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
@@ -143,6 +143,7 @@ pub async fn attend<R: AsyncRuntime>(
         takes_changes,
         sent: None,
         sent_members: None,
+        sent_routes: 0,
         rules: None,
         enforces: None,
         recorded: None,
@@ -168,6 +169,8 @@ struct SessionStream<R: AsyncRuntime> {
     sent: Option<SentAssignments>,
     /// The leadership in which the members were last told, and the log index of their entry.
     sent_members: Option<(u64, u64)>,
+    /// The log index of the routes that were last sent.
+    sent_routes: u64,
     /// The version of the rules that the runner knows, once it has said so.
     rules: Option<u32>,
     /// The limits that the runner can enforce.
@@ -231,6 +234,7 @@ impl<R: AsyncRuntime> SessionStream<R> {
     async fn run(mut self, mut words: mpsc::Receiver<RunnerWord>) {
         let mut published = self.control.published.clone();
         let mut leadership = self.control.leadership.clone();
+        let mut routes = self.control.routes.subscribe();
         loop {
             let leads = self.control.leads();
             let answers: [Option<LeaderWord>; 2] = tokio::select! {
@@ -249,10 +253,11 @@ impl<R: AsyncRuntime> SessionStream<R> {
                 },
                 // Only a leader tells; whoever begins to lead hears of that.
                 changed = published.changed(), if leads => if changed.is_ok() { [self.tell(), None] } else { return },
+                _ = routes.changed() => [None, None],
             };
             self.record_version().await;
             let members = self.tell_members();
-            for answer in members.into_iter().chain(answers.into_iter().flatten()) {
+            for answer in members.into_iter().chain(answers.into_iter().flatten()).chain(self.tell_routes()) {
                 if self.say.send(answer).await.is_err() {
                     return;
                 }
@@ -463,6 +468,16 @@ impl<R: AsyncRuntime> SessionStream<R> {
         self.sent
             .get_or_insert_with(|| SentAssignments::nothing((session, round), self.takes_changes))
             .next(&self.node, &cluster, index)
+    }
+
+    /// The routes of the services, if they are new and the runner can read them.
+    fn tell_routes(&mut self) -> Option<LeaderWord> {
+        let routes = self.control.routes.borrow().clone();
+        if routes.index <= self.sent_routes || self.rules? < SERVICES.since || !self.control.leads() {
+            return None;
+        }
+        self.sent_routes = routes.index;
+        Some(LeaderWord::Routes(routes))
     }
 
     /// Who takes part in Raft, where that changed since it was last told under this leadership. Told before a session is

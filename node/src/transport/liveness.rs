@@ -45,13 +45,18 @@ pub enum FirstWord {
 /// An obituary whose sender is verified to be the node it is about, and where its reply goes.
 pub type Notice = (Obituary, oneshot::Sender<ObituaryReply>);
 
+/// A connection that begins with this byte is a tunnel for services. A TLS handshake never begins with it.
+pub const TUNNEL_MARK: u8 = b'T';
+
 /// Accepts connections of peers until `stop`, then closes them all.
 ///
 /// `obituaries` is a bounded queue; while it is full for longer than some seconds, senders are told to try another voter.
+/// Tunnels go to `tunnels` before their handshake, so that they cost this thread nothing more.
 pub async fn serve(
     listener: TcpListener,
     credentials: Credentials,
     obituaries: mpsc::Sender<Notice>,
+    tunnels: mpsc::Sender<std::net::TcpStream>,
     stop: CancellationToken,
 ) {
     let places = Arc::new(Semaphore::new(CONNECTIONS));
@@ -71,7 +76,7 @@ pub async fn serve(
             debug!(%peer, "refused: {CONNECTIONS} liveness connections are open");
             continue;
         };
-        let served = connection(socket, credentials.now(), obituaries.clone());
+        let served = connection(socket, credentials.now(), obituaries.clone(), tunnels.clone());
         let stop = stop.clone();
         tasks.spawn(async move {
             let _place = place;
@@ -90,9 +95,20 @@ pub async fn serve(
     tasks.wait().await;
 }
 
-async fn connection(socket: TcpStream, identity: Identity, obituaries: mpsc::Sender<Notice>) -> io::Result<()> {
+async fn connection(
+    socket: TcpStream,
+    identity: Identity,
+    obituaries: mpsc::Sender<Notice>,
+    tunnels: mpsc::Sender<std::net::TcpStream>,
+) -> io::Result<()> {
     notice_lost_machines(&socket)?;
     socket.set_nodelay(true)?;
+    let mut first = [0];
+    timeout(SETUP, socket.peek(&mut first)).await.map_err(|_| late("handshake", SETUP))??;
+    if first == [TUNNEL_MARK] {
+        // If the queue is full, the other node tries again.
+        return tunnels.try_send(socket.into_std()?).map_err(|error| io::Error::other(error.to_string()));
+    }
     let opened = timeout(SETUP, async {
         let mut stream = accept(&identity, socket).await?;
         let peer = verified(&stream, identity.cluster())?;
@@ -140,7 +156,8 @@ async fn take(obituary: Obituary, peer: &NodeName, obituaries: &mpsc::Sender<Not
     taken.await.ok().flatten().unwrap_or(ObituaryReply::NotLeader)
 }
 
-fn verified(stream: &server::TlsStream<TcpStream>, cluster: &str) -> io::Result<NodeName> {
+/// The name of the peer, if it is a node of this cluster.
+pub(crate) fn verified<S>(stream: &server::TlsStream<S>, cluster: &str) -> io::Result<NodeName> {
     let (_, session) = stream.get_ref();
     if !tls::is_our_protocol(session.alpn_protocol()) {
         return Err(unwelcome(tls::versions_meet("an unnamed version")));
@@ -258,7 +275,7 @@ async fn read_frame<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) 
 }
 
 /// A peer whose machine vanished closes nothing; without this its place would be taken for ever.
-fn notice_lost_machines(socket: &TcpStream) -> io::Result<()> {
+pub(crate) fn notice_lost_machines(socket: &TcpStream) -> io::Result<()> {
     rustix::net::sockopt::set_socket_keepalive(socket, true)?;
     rustix::net::sockopt::set_tcp_keepidle(socket, KEEP_ALIVE)?;
     Ok(())
@@ -307,7 +324,8 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let (sender, notices) = mpsc::channel(4);
         let stop = CancellationToken::new();
-        let serving = tokio::spawn(serve(listener, cluster.credentials(name), sender, stop.clone()));
+        let serving =
+            tokio::spawn(serve(listener, cluster.credentials(name), sender, mpsc::channel(1).0, stop.clone()));
         Voter { address, notices, stop, serving }
     }
 

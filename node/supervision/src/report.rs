@@ -4,6 +4,7 @@ pub(crate) mod explain;
 mod liveness;
 mod policies;
 pub mod reach;
+pub mod services;
 mod start_failures;
 pub mod views;
 pub(crate) mod waiting;

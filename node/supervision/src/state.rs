@@ -16,6 +16,7 @@ pub mod nearest;
 pub mod numbered;
 pub mod on_demand;
 pub(crate) mod policies;
+pub(crate) mod ports;
 pub(crate) mod queries;
 pub(crate) mod replies;
 pub mod restore;

@@ -19,6 +19,7 @@ use crate::mail::MAX_MAIL_BYTES;
 mod confinement;
 mod health;
 mod on_demand;
+mod ports;
 
 /// A mistake that a spec has as a whole. `at` names the member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Command, ProcessSpec, Ready};
+use super::{Command, NamedPort, ProcessSpec, Ready};
+use crate::added;
 
 /// How a ready process is checked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,10 +37,13 @@ pub enum LivenessCheck {
 pub struct NetworkCheck {
     /// A name, an IPv4 address, or an IPv6 address in brackets. It is never empty.
     pub host: String,
-    /// `None`: the child's `$PORT`.
+    /// `None`: one of the child's own ports.
     pub port: Option<u16>,
     /// The path and query of a GET request. `None`: the connection alone counts.
     pub path: Option<String>,
+    /// The name of the child's port, if `port` is `None`. Without a name, the check uses `$PORT`.
+    #[serde(default, with = "added::CheckedPort")]
+    pub port_name: Option<String>,
 }
 
 impl NetworkCheck {
@@ -55,16 +59,17 @@ impl NetworkCheck {
             None => (false, url),
         };
         let (address, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        let Self { host, port, .. } = Self::tcp(address)?;
-        if port.is_none() && !has_scheme && !rest.starts_with('/') {
+        let Self { host, port, port_name, .. } = Self::tcp(address)?;
+        if port.is_none() && port_name.is_none() && !has_scheme && !rest.starts_with('/') {
             return Err(r#"expected a URL such as "http://127.0.0.1:8080/health", or a path such as "/health""#.into());
         }
         let path = format!("/{}", path.strip_prefix('/').unwrap_or(path));
-        let check = Self { host, port: port.or(has_scheme.then_some(80)), path: Some(path) };
+        let port = port.or((has_scheme && port_name.is_none()).then_some(80));
+        let check = Self { host, port, path: Some(path), port_name };
         check.validate().map(|()| check)
     }
 
-    /// Reads `HOST:PORT`. The default host is 127.0.0.1, and the default port is the child's own.
+    /// Reads `HOST:PORT` or `HOST:NAME`. The default host is 127.0.0.1, and the default port is the child's own.
     ///
     /// # Errors
     /// What is wrong with the address.
@@ -72,7 +77,8 @@ impl NetworkCheck {
         let address = address.trim().trim_start_matches("tcp://");
         if address.contains(['$', '{']) {
             return Err(
-                r#"variables are not expanded: set the key port, and write http = "/health" or tcp = true"#.into()
+                r#"variables are not expanded: set the key port or ports, and write http = "/health" or tcp = true"#
+                    .into(),
             );
         }
         if address.contains('@') {
@@ -84,12 +90,14 @@ impl NetworkCheck {
             None => (address, None),
         };
         let host = if host.is_empty() { "127.0.0.1" } else { host }.into();
-        let check = Self { host, port: port.map(|port| port.parse().unwrap_or(0)), path: None };
+        let port_name = port.map(str::to_ascii_lowercase).filter(|name| NamedPort::is_name(name));
+        let port = port.filter(|_| port_name.is_none()).map(|port| port.parse().unwrap_or(0));
+        let check = Self { host, port, path: None, port_name };
         check.validate().map(|()| check)
     }
 
     pub(super) fn validate(&self) -> Result<(), String> {
-        let Self { host, port, path } = self;
+        let Self { host, port, path, port_name: _ } = self;
         let is_host = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
             Some(address) => address.parse::<Ipv6Addr>().is_ok(),
             None => {

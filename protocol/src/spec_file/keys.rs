@@ -13,7 +13,7 @@ use crate::on_demand::MAX_SPAWNED;
 use crate::spec::{
     AutoShutdown, Backoff, ChildSpec, Command, ExitAction, Intensity, MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER,
     MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed, NetworkCheck, OnDisconnect, Otherwise, Place,
-    ProcessSpec, ResourceLimits, Restart, RunAs, ScheduleSpec, Signal, Strategy, UpdatePolicy, WhenSpent,
+    ProcessSpec, ResourceLimits, Restart, RunAs, ScheduleSpec, ServiceSpec, Signal, Strategy, UpdatePolicy, WhenSpent,
 };
 
 /// A key of a table that is read into a `T`.
@@ -61,6 +61,8 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("ready" => process.ready = ready())),
     (PROCESSES, key!("alive" => process.alive = alive())),
     (PROCESSES, key!("port" => process.port = integer(1..=u16::MAX))),
+    (PROCESSES, key!("ports" => process.ports = named_ports())),
+    (PROCESSES, key!("service" => process.service = service())),
     (PROCESSES, key!("reload_signal" => process.reload_signal = signal())),
     (PROCESSES, key!("memory" => limits.memory = memory())),
     (PROCESSES, key!("cpu" => limits.millicores = millicores())),
@@ -117,6 +119,14 @@ pub(super) const ALIVE: &[SpecKey<AliveKeys>] = &[
     key!("every" => every = duration("10s")),
     key!("timeout" => timeout = duration("5s")),
     key!("failures" => failures = integer(1..=MAX_ATTEMPTS)),
+];
+
+pub(super) const SERVICE: &[SpecKey<ServiceSpec>] = &[
+    key!("port" => port = integer(1..=u16::MAX)),
+    key!("to" => to = port_name()),
+    key!("address" => address = ip_address()),
+    key!("wait" => wait = duration("10s")),
+    key!("drain" => drain = duration("5s")),
 ];
 
 pub(super) const VARIABLE: &[SpecKey<VariableKeys>] =

@@ -143,7 +143,9 @@ impl UnreadableKeys {
                 is_unreadable(at, "restart")
                     || at.parent().is_some_and(|parent| is_unreadable(&parent, "auto_shutdown"))
             }
-            "ready.http" | "ready.tcp" | "alive.http" | "alive.tcp" => is_unreadable(at, "port"),
+            "ready.http" | "ready.tcp" | "alive.http" | "alive.tcp" | "service" | "service.to" => {
+                is_unreadable(at, "port") || is_unreadable(at, "ports")
+            }
             "backoff.cap" => is_unreadable(at, "backoff.base"),
             _ => false,
         };

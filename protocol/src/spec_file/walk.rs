@@ -17,6 +17,7 @@ mod confinement;
 mod files;
 mod health;
 mod policies;
+mod ports;
 mod process;
 mod schedules;
 mod template;

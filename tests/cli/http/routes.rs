@@ -46,12 +46,15 @@ fn reading(cluster: &Cluster, curl: &Curl) {
     curl.call("GET /v1/tree?after=/t/gone").problem("too-old");
     let typo = curl.call("GET /v1/explain/t/b").problem("not-found");
     assert_eq!(format!("pando: {typo}\n"), pando(cluster, "explain t/b").stderr);
+    assert_eq!(curl.ok("GET /v1/where"), printed(cluster, "where"));
+    assert_eq!(curl.ok("GET /v1/where/t/a"), printed(cluster, "where t/a"));
     assert_eq!(curl.ok("GET /v1/logs/t/a"), printed(cluster, "logs t/a"));
     curl.call("GET /v1/logs/nowhere?follow=true").problem("not-found");
     assert_eq!(curl.ok("GET /v1/events"), json!(pando(cluster, "events --output json").json_lines()));
     assert!(curl.with(&["--max-time", "2"]).call("GET /v1/events/stream").text.contains("id: 1\ndata: {\"number\":1,"));
     assert_eq!(curl.ok("GET /v1/openapi.json")["info"]["title"], "Pando");
     assert_eq!(curl.ok("GET /v1/discovery/nodes")[0]["targets"], json!(["127.0.0.1:7480"]));
+    assert_eq!(curl.ok("GET /v1/discovery/children?port_name=http"), json!([]));
     assert_eq!(curl.ok("GET /v1/discovery/children?path=/gone"), json!([]));
 }
 

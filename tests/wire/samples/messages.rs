@@ -10,6 +10,7 @@ use pando_protocol::message::{
 };
 use pando_protocol::on_demand::OnDemandChange;
 use pando_protocol::rejection::Rejection;
+use pando_protocol::service::InstanceRow;
 use pando_protocol::spec::{Signal, SpecMistake};
 use pando_protocol::view::{EventRow, Explanation, MemberRole, MemberRow, NodeRow, SpecRow, StartFailure, Verdict};
 
@@ -89,6 +90,7 @@ fn queries() -> Vec<Query> {
         Query::Members,
         Query::Roots,
         Query::Usage(Some(path())),
+        Query::Where(Some(path())),
     ];
     queries.extend(mail::queries());
     queries.push(Query::Specs("shop".parse().unwrap()));
@@ -126,6 +128,17 @@ pub fn answers() -> Vec<Answer> {
         found(Found::Nodes(vec![NodeRow { start_failures: vec![failure.clone()], ..node_rows().remove(0) }])),
         found(Found::Explanation(Box::new(Explanation { avoided_nodes: vec![failure], ..explanation() }))),
     ]);
+    answers.push(found(Found::Instances(vec![InstanceRow {
+        path: path(),
+        incarnation: Some(Incarnation(4)),
+        node: Some(node()),
+        host: Some("host".into()),
+        ready: true,
+        ports: [("http".into(), Some(300))].into(),
+        main_port: Some("http".into()),
+        service: Some("127.0.0.1:80".into()),
+        served_port: Some("admin".into()),
+    }])));
     answers.push(found(Found::Tokens(tokens::rows())));
     answers.extend(tokens::refusals().map(Err));
     let kept = SpecRow { number: 3, applied: Some(300), current: true, previous: false, complete: true };

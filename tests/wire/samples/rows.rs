@@ -131,6 +131,7 @@ fn node_row() -> NodeRow {
         losses: 1,
         address: "n1:7000".into(),
         start_failures: Vec::new(),
+        unserved: Vec::new(),
     }
 }
 

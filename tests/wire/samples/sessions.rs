@@ -6,6 +6,7 @@ use std::time::Duration;
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::mail::{Readiness, Settlement, Word};
+use pando_protocol::service::{RouteNode, ServiceRoute, ServiceRoutes};
 use pando_protocol::session::{
     Desired, DesiredChanges, Ending, LeaderWord, Member, Members, NodeRole, Obituary, Observation, RunnerWord,
     SessionRequest, Wanted,
@@ -52,6 +53,13 @@ pub fn leader_words() -> Vec<LeaderWord> {
     };
     let run = processes().into_iter().map(wanted).collect();
     let end = vec![Ending { path: path(), incarnation: Incarnation(2), stop: None }];
+    let route = |address: &str| ServiceRoute {
+        path: path(),
+        address: address.parse().unwrap(),
+        to: "http".into(),
+        wait: Duration::from_secs(10),
+        workers: vec![(Incarnation(300), 0)],
+    };
     vec![
         LeaderWord::Granted { nonce: u64::MAX, session: SessionId(3) },
         LeaderWord::Refused { nonce: 1, why: "another cluster".into() },
@@ -63,6 +71,11 @@ pub fn leader_words() -> Vec<LeaderWord> {
             members: vec![Member { name: node(), raft_id: u64::MAX, address: "n1:7400".into(), votes: true }],
         }),
         LeaderWord::Desired(Desired { session: SessionId(3), index: 10, run, end }),
+        LeaderWord::Routes(Arc::new(ServiceRoutes {
+            index: 10,
+            services: vec![route("127.0.0.1:80"), route("[::1]:81")],
+            nodes: vec![RouteNode { name: node(), address: "n1:7400".into(), losses: 2 }],
+        })),
         LeaderWord::Hands { session: SessionId(3), hands: vec![hand()] },
         LeaderWord::Part(Desired { session: SessionId(3), index: 10, run: vec![], end: vec![] }),
         LeaderWord::Changes(DesiredChanges {

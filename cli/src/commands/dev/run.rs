@@ -286,6 +286,7 @@ mod tests {
             losses: 0,
             address: String::new(),
             start_failures: Vec::new(),
+            unserved: Vec::new(),
         };
         let voter = |name: &NodeName, lag| VoterRow { name: name.clone(), raft_id: 1, address: String::new(), lag };
         let up: Vec<_> = names.iter().map(|name| row(name, NodeState::Up)).collect();

@@ -188,6 +188,7 @@ mod tests {
             losses: 0,
             address: String::new(),
             start_failures: Vec::new(),
+            unserved: Vec::new(),
         }
     }
 

@@ -130,6 +130,7 @@ fn node(text: &str) -> NodeRow {
         losses: 0,
         address: "127.0.0.1:7601".into(),
         start_failures: Vec::new(),
+        unserved: Vec::new(),
     }
 }
 

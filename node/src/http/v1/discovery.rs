@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 
-use pando_protocol::ids::NodeName;
+use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::input;
 use pando_protocol::message::{Found, Freshness, Query};
 use pando_protocol::rejection::Rejection;
+use pando_protocol::service::host_of;
 use pando_protocol::view::{NodeRow, TreeRow};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -64,6 +65,8 @@ struct ChildTargetParams {
     /// Add the index of each worker of a pool to the port.
     #[serde(default)]
     add_index: bool,
+    /// A name from the spec key `ports`, in place of `port`. Only the children that have this port are listed.
+    port_name: Option<String>,
 }
 
 /// Lists the children that have a process as targets.
@@ -73,8 +76,9 @@ struct ChildTargetParams {
     responses((status = 200, body = Vec<TargetGroupJson>))
 )]
 async fn discover_children(request: ApiRequest) -> ApiResult {
-    let ChildTargetParams { path, port, add_index } = request.params()?;
-    let query = Query::Tree(parsed(path.as_deref(), input::path)?);
+    let ChildTargetParams { path, port, add_index, port_name } = request.params()?;
+    let path = parsed(path.as_deref(), input::path)?;
+    let query = Query::Tree(path.clone());
     let rows = match request.api.query(&request.caller, query, Freshness::Linearizable).await {
         Ok((Found::Tree(rows), _)) => rows,
         Ok(_) => return Err(mismatch().into()),
@@ -84,9 +88,16 @@ async fn discover_children(request: ApiRequest) -> ApiResult {
     };
     // A caller who may see a child may also know its node.
     let nodes = nodes(&request, &Caller { within: None, ..request.caller.clone() }).await?;
+    let named = match port_name.filter(|_| !rows.is_empty()) {
+        Some(name) => Some(named_ports(&request, path, &name.to_ascii_lowercase()).await?),
+        None => None,
+    };
     let target = |row: &TreeRow| {
         let index = row.path.name().parse().ok().filter(|_| add_index).unwrap_or(0);
-        let port = port.map(|port| port.get().saturating_add(index));
+        let port = match &named {
+            Some(ports) => Some(*ports.get(&row.incarnation?)?),
+            None => port.map(|port| port.get().saturating_add(index)),
+        };
         let mut group = TargetGroupJson::on(nodes.get(row.node.as_ref()?)?, port, &request.api.cluster);
         group.label("path", &row.path);
         group.label("tree", row.path.tree());
@@ -98,6 +109,15 @@ async fn discover_children(request: ApiRequest) -> ApiResult {
     stand_aside(|| request.json(&LazyList(rows.iter().filter(|row| row.pid.is_some()).filter_map(target))))
 }
 
+async fn named_ports(request: &ApiRequest, path: Option<Path>, name: &str) -> ApiResult<BTreeMap<Incarnation, u16>> {
+    match request.api.query(&request.caller, Query::Where(path), Freshness::Linearizable).await? {
+        (Found::Instances(rows), _) => {
+            Ok(rows.iter().filter_map(|row| row.incarnation.zip(*row.ports.get(name)?)).collect())
+        }
+        _ => Err(mismatch().into()),
+    }
+}
+
 async fn nodes(request: &ApiRequest, caller: &Caller) -> ApiResult<BTreeMap<NodeName, NodeRow>> {
     match request.api.query(caller, Query::Nodes, Freshness::Linearizable).await? {
         (Found::Nodes(rows), _) => Ok(rows.into_iter().map(|row| (row.name.clone(), row)).collect()),
@@ -107,7 +127,7 @@ async fn nodes(request: &ApiRequest, caller: &Caller) -> ApiResult<BTreeMap<Node
 
 impl TargetGroupJson {
     fn on(node: &NodeRow, port: Option<u16>, cluster: &str) -> Self {
-        let host = node.address.rsplit_once(':').map_or(node.address.as_str(), |(host, _)| host);
+        let host = host_of(&node.address);
         let target = port.map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
         let mut group = Self { targets: vec![target], labels: BTreeMap::new() };
         group.label("cluster", cluster);

@@ -6,6 +6,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Query, Settled};
 use pando_protocol::readiness::{ReadinessVerdict, ReadinessWatch};
 use pando_protocol::sentences;
+use pando_protocol::service::InstanceRow;
 use pando_protocol::view::{Explanation, HistoryRow, TreeRow};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
@@ -28,6 +29,8 @@ pub fn routes() -> ApiRoutes {
         .routes(routes!(get_tree))
         .routes(routes!(explain))
         .routes(routes!(get_history))
+        .routes(routes!(list_instances))
+        .routes(routes!(get_instances))
         .routes(routes!(wait_until_ready))
 }
 
@@ -62,6 +65,31 @@ async fn get_tree(request: ApiRequest) -> ApiResult {
 async fn tree_page(request: &ApiRequest, at: Option<Path>) -> ApiResult {
     let query = if request.params::<UsageParams>()?.usage { Query::Usage(at) } else { Query::Tree(at) };
     let (rows, view) = read!(request, query, Tree);
+    request.page(rows, |row| row.path.as_str(), &view)
+}
+
+/// Lists the node, address and ports of each process that has ports, like `pando where`.
+#[utoipa::path(
+    get, path = "/v1/where", tag = "trees",
+    params(PageParams, StaleParams),
+    responses((status = 200, body = Vec<InstanceRow>))
+)]
+async fn list_instances(request: ApiRequest) -> ApiResult {
+    instance_page(&request, None).await
+}
+
+/// Lists the node, address and ports of the processes at and below a path.
+#[utoipa::path(
+    get, path = "/v1/where/{*path}", tag = "trees",
+    params(PageParams, StaleParams),
+    responses((status = 200, body = Vec<InstanceRow>))
+)]
+async fn get_instances(request: ApiRequest) -> ApiResult {
+    instance_page(&request, Some(request.path()?)).await
+}
+
+async fn instance_page(request: &ApiRequest, at: Option<Path>) -> ApiResult {
+    let (rows, view) = read!(request, Query::Where(at), Instances);
     request.page(rows, |row| row.path.as_str(), &view)
 }
 

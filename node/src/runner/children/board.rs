@@ -9,6 +9,7 @@ use pando_protocol::spec::Signal;
 use rustix::process::Pid;
 
 use super::notify::NoticeWatch;
+use super::ports::PortBoard;
 use super::usage::{ProcessTable, UsageMeter};
 use crate::guard::procfs;
 use crate::threads::Pool;
@@ -16,6 +17,8 @@ use crate::threads::Pool;
 /// The runs that have a process. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct RunBoard {
+    /// The ports of the runs.
+    pub ports: PortBoard,
     runs: Arc<Mutex<OrdMap<Incarnation, Arc<ShownRun>>>>,
     /// Readers take turns, so that many of them share one measurement.
     reading: Arc<tokio::sync::Mutex<()>>,
@@ -78,5 +81,6 @@ pub struct BoardEntry(RunBoard, Incarnation);
 impl Drop for BoardEntry {
     fn drop(&mut self) {
         self.0.runs().remove(&self.1);
+        self.0.ports.hide(self.1);
     }
 }

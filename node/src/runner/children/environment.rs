@@ -12,7 +12,8 @@
 //! | `NOTIFY_SOCKET` | only if the spec's `ready` or `alive` is `notify` |
 //! | `WATCHDOG_USEC` | only if `alive` is `notify` |
 //! | `PANDO_INDEX` | only for a worker of a pool |
-//! | `PORT` | the spec's `port` plus that index |
+//! | `PORT` | the main port, unless the spec's `env` sets it |
+//! | `PANDO_PORT_HTTP` and so on | each of the spec's `ports` |
 //! | `PANDO_SOCKET` | only where the spec has a `mailbox`: where messages come from |
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::spec::ProcessSpec;
 use pando_protocol::worker::SOCKET_VARIABLE;
 
+use super::ports::RunPorts;
 use crate::guard::MARK_VARIABLE;
 
 const PASSED_ON: [&str; 4] = ["PATH", "HOME", "LANG", "TZ"];
@@ -54,6 +56,8 @@ pub struct Sockets<'a> {
     pub notify: Option<&'a str>,
     /// Where it gets its messages.
     pub worker: Option<&'a FilePath>,
+    /// Where it should listen.
+    pub ports: Option<&'a RunPorts>,
 }
 
 impl BaseEnvironment {
@@ -92,9 +96,15 @@ impl BaseEnvironment {
             ("PANDO_SESSION", run.session.0.to_string()),
         ];
         variables.extend(own.map(|(key, value)| (key.into(), value.into())));
+        let port = |name: Option<&str>| sockets.ports?.number(name);
+        for named in &spec.ports {
+            variables
+                .extend(port(Some(&named.name)).map(|number| (named.variable().into(), number.to_string().into())));
+        }
+        let sets_port = spec.env.contains_key("PORT") || spec.env_files.contains_key("PORT");
         let numbers = [
             ("PANDO_INDEX", run.path.index().map(u128::from)),
-            ("PORT", port_of(run.path, spec).map(u128::from)),
+            ("PORT", port(None).filter(|_| !sets_port).map(u128::from)),
             // `WATCHDOG_PID` stays unset, so that any process of the run may answer.
             ("WATCHDOG_USEC", spec.watchdog().map(|every| every.as_micros())),
         ];
@@ -108,11 +118,6 @@ impl BaseEnvironment {
         }
         variables.into_iter().map(|(key, value)| entry(key, &value)).collect()
     }
-}
-
-/// The value of `$PORT`. It is `None` if the spec has no port, or if the sum with the index is not a port.
-pub fn port_of(path: &Path, spec: &ProcessSpec) -> Option<u16> {
-    spec.port?.checked_add(path.index().unwrap_or(0).try_into().ok()?)
 }
 
 fn append(path: OsString, folder: Option<&FilePath>) -> OsString {
@@ -148,7 +153,7 @@ mod tests {
         spec.env = [("HOME".into(), "/there".into()), ("COLOUR".into(), "red".into())].into();
         let path = "/shop/web".parse().unwrap();
         let run = RunIdentity { path: &path, incarnation: Incarnation(7), session: SessionId(3) };
-        let sockets = Sockets { notify: Some("@x"), worker: Some(FilePath::new("/run/s")) };
+        let sockets = Sockets { notify: Some("@x"), worker: Some(FilePath::new("/run/s")), ports: None };
         let environment: Vec<String> =
             base.of_run(run, &spec, sockets).into_iter().map(|entry| String::from_utf8(entry).unwrap()).collect();
         for expected in [

@@ -21,7 +21,7 @@ pub async fn watch_liveness(spec: LivenessSpec, prober: Prober, notices: NoticeW
             LivenessCheck::Notify => return watchdog(&spec, notices, reports).await,
             LivenessCheck::Exec(command) => after(spec.every, prober.exec(command, spec.timeout)).await,
             LivenessCheck::Network(check) => {
-                after(spec.every, network_check::run(check, prober.port, spec.timeout)).await
+                after(spec.every, network_check::run(check, &prober.ports, spec.timeout)).await
             }
         };
         let heard = notices.now();

@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::ports::RunPorts;
 use super::probe::{CheckResult, TAIL_BYTES, in_one_line};
 
 /// So much of a body is read. Servers log an error if a client leaves before the end.
@@ -20,8 +21,9 @@ const BODY_BYTES: usize = 64 << 10;
 /// The status decides, so a body that is slow or endless gets only this long.
 const BODY_LIMIT: Duration = Duration::from_millis(200);
 
-/// Runs one check. `own_port` is the child's `$PORT`.
-pub async fn run(check: &NetworkCheck, own_port: Option<u16>, limit: Duration) -> CheckResult {
+/// Runs one check.
+pub async fn run(check: &NetworkCheck, ports: &RunPorts, limit: Duration) -> CheckResult {
+    let own_port = ports.number(check.port_name.as_deref());
     let address = format!("{}:{}", check.host, check.port.or(own_port).ok_or("has no port")?);
     let (end, late) = (Instant::now() + limit, |_| format!("got no answer from {address} within {limit:?}"));
     let stream = timeout_at(end, TcpStream::connect(&address)).await.map_err(late)?;

@@ -12,6 +12,7 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::ports::RunPorts;
 use crate::guard::words::{EndedHow, RunEnding};
 use crate::runner::messages::{Reporter, RunReport};
 use crate::threads::Pool;
@@ -31,8 +32,8 @@ pub struct Prober {
     pub incarnation: Incarnation,
     /// The way to the table.
     pub reporter: Reporter,
-    /// The run's `$PORT`.
-    pub port: Option<u16>,
+    /// The ports of the run.
+    pub ports: Arc<RunPorts>,
 }
 
 impl Prober {

@@ -43,7 +43,7 @@ async fn until_ready(ready: &Ready, prober: &Prober, mut notices: NoticeWatch, f
         }
         Ready::Network { check, interval, .. } => {
             *failure = Some("got no answer".into());
-            while let Err(why) = network_check::run(check, prober.port, limit(interval)).await {
+            while let Err(why) = network_check::run(check, &prober.ports, limit(interval)).await {
                 *failure = Some(why);
                 sleep(*interval).await;
             }

@@ -6,21 +6,21 @@ use std::time::{Duration, Instant};
 use pando_protocol::cause::ExitHow;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::mail::Readiness;
-use pando_protocol::spec::{Command, ProcessSpec, Ready};
+use pando_protocol::spec::{Command, ProcessSpec, Ready, Shutdown};
 use rustix::process::Pid;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::board::{BoardEntry, RunBoard, ShownRun};
-use super::environment::port_of;
 use super::liveness::watch_liveness;
 use super::notify::{NoticeWatch, NotifySocket};
+use super::ports::RunPorts;
 use super::probe::{CheckResult, Probe, Prober};
 use super::ready::await_readiness;
 use super::setup::RunSetup;
 use super::usage::UsageMeter;
 use crate::guard::words::{EndedHow, RunEnding};
-use crate::runner::messages::Reporter;
+use crate::runner::messages::{Reporter, RunReport};
 use crate::runner::worker::WorkerHandle;
 use crate::runner::worker::state::{KillReason, Remains};
 use crate::threads::Pool;
@@ -38,6 +38,10 @@ pub struct LocalRun {
     pub spec: Arc<ProcessSpec>,
     /// What it and its probes begin with.
     pub setup: RunSetup,
+    /// Its ports.
+    pub ports: Arc<RunPorts>,
+    /// The task that waits for its connections before it is stopped.
+    pub draining: Option<AbortOnDropHandle<()>>,
     /// Its notify socket, until somebody listens there.
     pub notify: Option<NotifySocket>,
     /// `None` until it has started.
@@ -103,6 +107,7 @@ impl LocalRun {
         path: Path,
         spec: Arc<ProcessSpec>,
         setup: RunSetup,
+        ports: RunPorts,
         notify: Option<NotifySocket>,
         worker: Option<WorkerHandle>,
         output: oneshot::Sender<()>,
@@ -111,6 +116,8 @@ impl LocalRun {
             path,
             spec,
             setup,
+            ports: Arc::new(ports),
+            draining: None,
             notices: notify.as_ref().map(NotifySocket::watch).unwrap_or_default(),
             notify,
             process: None,
@@ -146,6 +153,7 @@ impl LocalRun {
         };
         self.listener =
             self.notify.take().map(|socket| spawn(socket.listen(main, reaper, self.prober(incarnation, reporter))));
+        board.ports.show(incarnation, main, &self.ports);
         let meter = UsageMeter::new(incarnation, reaper, self.spec.resource_limits());
         self.shown = Some(
             board.show(incarnation, ShownRun { path: self.path.clone(), main, notices: self.notices.clone(), meter }),
@@ -165,8 +173,21 @@ impl LocalRun {
         };
     }
 
+    /// Starts to wait for the open connections of its service, unless the spec gives them no time.
+    pub fn drain(&mut self, incarnation: Incarnation, reporter: &Reporter, board: &RunBoard) {
+        let Some(service) = self.spec.service.as_ref().filter(|_| self.spec.shutdown != Shutdown::BrutalKill) else {
+            return;
+        };
+        let (limit, ports, board, reporter) =
+            (service.drain, self.ports.clone(), board.ports.clone(), reporter.clone());
+        self.draining = Some(spawn(async move {
+            board.drain(&ports, limit).await;
+            _ = reporter.send((incarnation, RunReport::ConnectionsOver));
+        }));
+    }
+
     fn prober(&self, incarnation: Incarnation, reporter: &Reporter) -> Prober {
-        Prober { incarnation, reporter: reporter.clone(), port: port_of(&self.path, &self.spec) }
+        Prober { incarnation, reporter: reporter.clone(), ports: self.ports.clone() }
     }
 
     /// How long to wait before the exit is reported. If SIGTERM from outside may have ended the run, the node's own

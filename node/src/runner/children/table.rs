@@ -13,10 +13,11 @@ use pando_protocol::session::Observation;
 use pando_protocol::spec::{Command, MailboxSpec, ProcessSpec, Ready, Shutdown, Signal};
 use tokio::sync::{oneshot, watch};
 
-use super::environment::{BaseEnvironment, RunIdentity, Sockets, port_of};
+use super::environment::{BaseEnvironment, RunIdentity, Sockets};
 use super::guard_queue::GuardQueue;
 use super::notify::{MAX_EXTENSION, NotifySocket};
 use super::oom::KernelLog;
+use super::ports::RunPorts;
 use super::probe::{CheckResult, Probe};
 use super::run::{LocalRun, MainProcess};
 use super::setup::RunSetup;
@@ -147,9 +148,7 @@ impl RunTable {
         // The sockets, pipes and tasks of a run belong to other threads than the one that holds the lease.
         let threads = Pool::Work.handle();
         let _on_them = threads.enter();
-        if spec.port.is_some() && port_of(path, spec).is_none() {
-            return Err("its port would be above 65535: lower the port or the count of its pool".into());
-        }
+        let ports = RunPorts::assign(path, spec)?;
         let notify = spec.notifies().then(NotifySocket::make).transpose();
         let notify = notify.map_err(|error| format!("cannot make its notify socket: {error}"))?;
         let (pipes, ends) =
@@ -161,6 +160,7 @@ impl RunTable {
         let sockets = Sockets {
             notify: notify.as_ref().map(NotifySocket::name),
             worker: mail.as_ref().map(|(_, socket)| socket.path()),
+            ports: Some(&ports),
         };
         let run = RunIdentity { path, incarnation, session };
         let setup = RunSetup::of(&self.base, &self.work, run, spec, sockets);
@@ -179,7 +179,7 @@ impl RunTable {
                 handling,
             )
         });
-        let run = LocalRun::new(path.clone(), Arc::clone(spec), setup, notify, worker, output);
+        let run = LocalRun::new(path.clone(), Arc::clone(spec), setup, ports, notify, worker, output);
         self.runs.insert(incarnation, run);
         self.remove_old_logs();
         Ok(())
@@ -268,8 +268,14 @@ impl RunTable {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         // Probing ends. A notify socket stays open, because the child may still send `STOPPING=1`.
         run.checks = None;
+        run.draining = None;
+        if run.ports.close() && most.is_none() && !run.stopping {
+            run.drain(incarnation, &self.report, &self.board);
+        }
         run.stopping = true;
-        self.begin_stop(incarnation, most, outbox);
+        if run.draining.is_none() {
+            self.begin_stop(incarnation, most, outbox);
+        }
     }
 
     fn begin_stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
@@ -412,7 +418,9 @@ impl RunTable {
 
     /// Stops the processes that have outlived the main process.
     fn main_ended(&mut self, incarnation: Incarnation, outbox: &mut GuardQueue) {
-        if self.runs.get(&incarnation).is_some_and(|run| !run.stopping) {
+        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        run.ports.close();
+        if run.draining.take().is_some() || !run.stopping {
             self.begin_stop(incarnation, None, outbox);
         }
     }
@@ -422,6 +430,8 @@ impl RunTable {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         run.checks = None;
         run.output = None;
+        run.draining = None;
+        run.ports.close();
         if let Some(delay) = run.report_delay(&ending) {
             run.is_delayed = true;
             let report = self.report.clone();
@@ -505,6 +515,11 @@ impl RunTable {
                 }
             }
             RunReport::Drained(stderr) => run.stderr = Some(stderr),
+            RunReport::ConnectionsOver => {
+                if run.draining.take().is_some() {
+                    self.begin_stop(incarnation, None, outbox);
+                }
+            }
             RunReport::DelayOver => run.is_delayed = false,
             RunReport::WorkerReady(readiness) => {
                 run.worker_ready = Some(readiness);

@@ -79,6 +79,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             return;
         }
         leaving.stops_alone = true;
+        self.processes.hurry();
         tracing::warn!(
             is_unheard,
             is_unanswered,
@@ -133,6 +134,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// process of this node proves to the cluster that it is gone.
     fn has_left_unheard(&mut self, now: BootTime) -> bool {
         let Some(since) = self.leaves_since else { return false };
+        self.processes.hurry();
         let alive = self.kept.runs.alive();
         for (_, incarnation, state) in &alive {
             if *state == Local::Running {

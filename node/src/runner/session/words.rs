@@ -67,6 +67,10 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             self.voters.learn(members);
             return Ok(());
         }
+        if let LeaderWord::Routes(routes) = word {
+            self.voters.learn_routes(routes);
+            return Ok(());
+        }
         if let LeaderWord::Refused { nonce: _, why } = word {
             // It is asked again with each beat, and refused again.
             if self.refusal.as_ref() != Some(&why) {
@@ -121,7 +125,10 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             | LeaderWord::Desired(_)
             | LeaderWord::Hands { .. } => {}
             LeaderWord::Part(_) | LeaderWord::Changes(_) => {} // Put together where it is read.
-            LeaderWord::Granted { .. } | LeaderWord::Refused { .. } | LeaderWord::Members(_) => {}
+            LeaderWord::Granted { .. }
+            | LeaderWord::Refused { .. }
+            | LeaderWord::Members(_)
+            | LeaderWord::Routes(_) => {}
         }
         Ok(())
     }

@@ -54,6 +54,9 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             @if let Some(problem) = row.enforces.as_ref().and_then(|limits| limits.cgroup_problem.as_ref()) {
                 dt { "Limits" } dd { (sentence(problem)) }
             }
+            @for service in &row.unserved {
+                dt { "Cannot serve" } dd { (member_link(&service.path)) " at " (service.address) ": " (sentence(&service.why)) }
+            }
             @for failure in &row.start_failures {
                 dt { "Cannot start" } dd { (member_link(&failure.path)) ": " (sentence(&failure.why)) }
             }

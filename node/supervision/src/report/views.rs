@@ -398,6 +398,7 @@ pub fn nodes(cluster: &Cluster) -> Vec<NodeRow> {
             losses: node.losses,
             address: node.address.clone(),
             start_failures: failures.remove(name).unwrap_or_default(),
+            unserved: Vec::new(),
         }
     };
     cluster.nodes.iter().map(row).collect()

@@ -15,6 +15,7 @@ use pando_protocol::spec::{Restart, Strategy};
 use crate::state::cluster::{Cluster, Supervisor};
 use crate::state::groups::{is_taken_down_with, moves_as_one, processes_to_start, stays_with};
 use crate::state::mailbox::Mailbox;
+use crate::state::ports::PortIndex;
 use crate::state::steps::LARGE;
 use crate::state::subtree::{entries_within, upwards, within};
 use crate::state::transition::Transition;
@@ -52,6 +53,7 @@ pub(crate) struct Index {
     pub removed: OrdSet<Path>,
     pub siblings: siblings::Candidates,
     pub spread: spread::Spread,
+    pub ports: PortIndex,
 }
 
 impl Index {
@@ -66,6 +68,7 @@ impl Index {
             .filter(|(_, member)| member.removed && !member.is_spawned())
             .map(|(path, _)| path.clone())
             .collect();
+        cluster.trees.values().for_each(|spec| index.ports.put(spec));
         cluster.mail.iter().for_each(|(path, mailbox)| index.update_trials(path, Some(mailbox)));
         index
     }
@@ -251,9 +254,9 @@ impl Cluster {
 
 /// The invariant that the indexes match the state.
 pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
-    let (Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings, spread, removed }, built) =
+    let (Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings, spread, removed, ports }, built) =
         (&cluster.index, Index::of(cluster));
-    let kept = (due, waiting, colocated, to_leave, leaving, apart, trials, spread, removed);
+    let kept = (due, waiting, colocated, to_leave, leaving, apart, trials, spread, removed, ports);
     let built = (
         &built.due,
         &built.waiting,
@@ -264,6 +267,7 @@ pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
         &built.trials,
         &built.spread,
         &built.removed,
+        &built.ports,
     );
     if kept != built {
         return Err(format!("the indexes hold {kept:?}, and the state gives {built:?}"));

@@ -37,6 +37,7 @@ pub(crate) fn compare(
         return Err(Rejection::BadSpec { tree: spec.name.clone(), mistakes: vec![cycle] });
     }
     refuse_to_change_task(cluster, spec)?;
+    cluster.index.ports.refuse_conflicts(spec)?;
     let mut found = Vec::new();
     compare_supervisor(cluster, &root, &spec.root, None, &mut found)?;
     if cluster.follows(RULES_4) {
@@ -281,6 +282,8 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         ready,
         alive,
         port,
+        ports,
+        service,
         reload_signal,
         limits: _,
         run_as,
@@ -307,6 +310,8 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     push_if(keys, known.ready != *ready, "ready");
     push_if(keys, known.alive != *alive, "alive");
     push_if(keys, known.port != *port, "port");
+    push_if(keys, known.ports != *ports, "ports");
+    push_if(keys, known.service != *service, "service");
     push_if(keys, known.reload_signal != *reload_signal, "reload_signal");
     let (old, new) = (known.resource_limits(), spec.resource_limits());
     push_if(keys, old.memory != new.memory, "memory");
@@ -329,7 +334,7 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
     keys.iter().any(|key| match (key.as_str(), &known.phase) {
         ("files" | "parameters", _) => true,
         (key, _) if ENFORCED.contains(&key) => true,
-        ("port" | "umask", _) => true,
+        ("port" | "ports" | "umask", _) => true,
         ("alive", _) if known.spec.watchdog() != spec.watchdog() => true,
         ("mailbox", _) => known.spec.mailbox.is_some() != spec.mailbox.is_some(),
         // The guard learns of `on_disconnect` only when it starts the process.

@@ -103,6 +103,7 @@ impl Transition<'_> {
             }
         }
         self.cluster.trees.insert(spec.name.clone(), spec.clone());
+        self.cluster.index.ports.put(&spec);
         let text =
             format!("tree {} applied: {}", spec.name, quantity(self.cluster, differences.len(), "difference[|s]"));
         self.event(EventKind::TreeApplied, Some(&root), None, text);
@@ -460,6 +461,7 @@ impl Transition<'_> {
         let Some(parent) = path.parent() else {
             let tree = path.tree();
             self.cluster.trees.remove(&tree);
+            self.cluster.index.ports.remove(&tree);
             self.cluster.spec_history.remove(&tree);
             return self.event(EventKind::TreeDeleted, Some(path), None, format!("tree {tree} is gone"));
         };

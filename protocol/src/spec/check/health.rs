@@ -1,4 +1,4 @@
-//! The bounds of health checks and ports.
+//! The bounds of health checks.
 
 use super::{Check, Written};
 use crate::ids::Path;
@@ -34,31 +34,19 @@ impl Check {
         let key = format!("{table}.{kind}");
         if let Err(why) = check.validate() {
             self.refuse(at, &key, why);
-        } else if check.port.or(spec.port).is_none() {
+        } else if let Some(name) = &check.port_name {
+            self.declared_port(at, &key, name, spec);
+        } else if check.port.is_none() && spec.all_ports().any(|port| port.name == check.host) {
+            self.refuse(at, &key, format!("the name of a port needs a colon before it: write \":{}\"", check.host));
+        } else if let (None, None, Some(first)) = (check.port, spec.main_port(), spec.ports.first()) {
+            let example = format!(":{}{}", first.name, check.path.as_deref().unwrap_or_default());
+            self.refuse(at, &key, format!("the child has several ports: name one, as in {kind} = {example:?}"));
+        } else if check.port.is_none() && !spec.has_ports() {
             self.refuse(
                 at,
                 &key,
-                format!("the check has no port: write {kind} = {example}, or give the child the key port"),
+                format!("the check has no port: write {kind} = {example}, or give the child the key port or ports"),
             );
-        }
-    }
-
-    /// `count` is the number of workers if the child is a pool.
-    pub(super) fn ports(&mut self, at: &Path, spec: &ProcessSpec, count: Option<u32>) {
-        let Some(port) = spec.port else { return };
-        self.count(at, "port", port.into(), 1..=u16::MAX.into());
-        match count {
-            Some(count) if u64::from(port) + u64::from(count) > 1 << 16 => {
-                self.refuse(at, "port", format!("{count} workers would need ports above 65535: choose a lower port"));
-            }
-            None if at.index().is_some() => {
-                let what = "the id of this child is a number, which would be added to its port as in a pool: rename it";
-                self.refuse(at, "port", what);
-            }
-            _ => {}
-        }
-        if spec.env.contains_key("PORT") || spec.env_files.contains_key("PORT") {
-            self.refuse(at, "env.PORT", "the key port sets this variable: remove one of the two");
         }
     }
 }

@@ -22,6 +22,10 @@ impl Check {
         }
         if process.port.is_some() {
             self.refuse(at, "port", "all children of this template would get the same port: remove this key");
+        } else if process.ports.iter().any(|port| port.number.is_some()) {
+            self.refuse(at, "ports", "all children of this template would get the same port: use \"auto\"");
+        } else {
+            self.ports(at, process, None);
         }
         if let Some(what) = process.parameters().and_then(mistake_in) {
             self.refuse(at, "parameters", what);

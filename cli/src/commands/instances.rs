@@ -1,0 +1,66 @@
+//! `pando where`: where children run and listen.
+
+use clap::Args;
+use pando_protocol::ids::Path;
+use pando_protocol::service::InstanceRow;
+
+use crate::connection::{Reading, with};
+use crate::context::Target;
+use crate::exit::Failure;
+use crate::output::{self, Cell, Format, Style, Table};
+use crate::values;
+
+/// Shows the node, address and ports of each instance of a child, and the address of its service
+#[derive(Debug, Args)]
+pub struct WhereCommand {
+    /// Tree, supervisor or child; default: all children that have ports
+    #[arg(value_parser = values::path)]
+    path: Option<Path>,
+    #[command(flatten)]
+    reading: Reading,
+}
+
+impl WhereCommand {
+    /// Shows them.
+    ///
+    /// # Errors
+    /// There is no such path, or the cluster cannot be reached.
+    pub async fn run(self, target: &Target) -> Result<(), Failure> {
+        let Self { path, reading } = self;
+        let read =
+            with(target, async |connection| connection.instances(path.clone(), reading.freshness()).await).await?;
+        match reading.output {
+            Format::Table => output::emit(&render(&read.value, output::wants_colour()))?,
+            Format::Json => output::emit_json(&read.value)?,
+        }
+        reading.judge(&read.view)
+    }
+}
+
+/// One line for each port.
+fn render(rows: &[InstanceRow], colour: bool) -> String {
+    if rows.is_empty() {
+        return "no child has a port: declare one with ports = { http = \"auto\" }\n".into();
+    }
+    let mut table = Table::new(["PATH", "NODE", "READY", "PORT", "ADDRESS", "SERVICE"]);
+    for row in rows {
+        let ports = row.ports.iter().map(|(name, number)| (name.as_str(), *number));
+        for (name, number) in ports.chain(row.ports.is_empty().then_some(("", None))) {
+            let address = match (&row.host, number) {
+                (None, _) => String::new(),
+                (Some(host), Some(number)) => format!("{host}:{number}"),
+                (Some(host), None) if name.is_empty() => host.clone(),
+                (Some(host), None) => format!("{host}:?"),
+            };
+            table.row([
+                row.path.as_str().into(),
+                row.node.as_ref().map(ToString::to_string).unwrap_or_default().into(),
+                if row.ready { Cell::styled("yes", Style::Green) } else { Cell::styled("no", Style::Yellow) },
+                name.into(),
+                address.into(),
+                row.service.as_deref().filter(|_| row.served_port.as_deref() == Some(name)).unwrap_or_default().into(),
+            ]);
+        }
+    }
+    table.render(colour)
+}

@@ -1,0 +1,125 @@
+//! Gives each service one address on every node. See `docs/addresses.md`.
+//!
+//! ```text
+//!   client ──► entry ══ tunnel, mutual TLS ══► target ──► child, on loopback
+//!                ▲ └─────────────────────────────────────► child on the same node
+//!              routes ◄── session ◄── the leader's state
+//! ```
+//!
+//! The entry node reads nothing from a client until a child has accepted the connection. It can therefore try one worker
+//! after the other, and no byte is ever sent twice.
+
+mod buffer;
+mod dns;
+mod entry;
+mod listener;
+mod pump;
+mod routes;
+mod target;
+mod tunnel;
+
+use std::collections::BTreeMap;
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::service::{ServiceRoutes, UnservedAddress};
+use rustix::process::{Resource, getrlimit};
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+
+pub use self::dns::DnsSockets;
+pub use self::routes::derive_routes;
+use self::tunnel::{SPARE_FOR, SpareTunnels};
+use crate::node::Resources;
+use crate::runner::children::PortBoard;
+use crate::threads::forwarding;
+use crate::transport::Credentials;
+
+/// When the node stops, the connections of its clients have this long to end.
+const LAST_CONNECTIONS: Duration = Duration::from_secs(1);
+
+/// The service addresses on which this node cannot listen, by port.
+pub type UnservedAddresses = watch::Sender<BTreeMap<u16, UnservedAddress>>;
+
+/// What all forwarded connections of a node share.
+struct Forwarder {
+    own: NodeName,
+    advertise: String,
+    credentials: Credentials,
+    routes: watch::Receiver<Arc<ServiceRoutes>>,
+    children: PortBoard,
+    unserved: UnservedAddresses,
+    spare: SpareTunnels,
+    /// The time for the first try to reach a worker.
+    dial: Duration,
+    /// The most connections of clients, and the most tunnels from other nodes.
+    limit: usize,
+    client_places: Arc<Semaphore>,
+    clients: TaskTracker,
+}
+
+/// Serves the addresses of all services, and the tunnels that other nodes dial, until the node stops.
+pub fn serve(
+    resources: &Resources,
+    children: PortBoard,
+    unserved: UnservedAddresses,
+    tunnels: mpsc::Receiver<TcpStream>,
+) -> impl Future<Output = ()> + use<> {
+    let Resources { config, credentials, directory, memory, tuning, stop, .. } = resources;
+    let (limit, stop) = (connection_limit(memory.reading().usable), stop.clone());
+    let forwarder = Arc::new(Forwarder {
+        own: config.name.clone(),
+        advertise: config.advertise.clone(),
+        credentials: credentials.clone(),
+        routes: directory.routes(),
+        children,
+        unserved,
+        spare: SpareTunnels::new(limit / 4),
+        dial: tuning.dial,
+        limit,
+        client_places: Arc::new(Semaphore::new(limit)),
+        clients: TaskTracker::new(),
+    });
+    async move {
+        let serving = async { tokio::join!(follow_routes(&forwarder), target::serve(&forwarder, tunnels)) };
+        stop.run_until_cancelled(serving).await;
+        forwarder.clients.close();
+        _ = timeout(LAST_CONNECTIONS, forwarder.clients.wait()).await;
+    }
+}
+
+/// Keeps one listening task for each service.
+async fn follow_routes(forwarder: &Arc<Forwarder>) {
+    let mut routes = forwarder.routes.clone();
+    let mut listening = BTreeMap::<_, AbortOnDropHandle<()>>::new();
+    let mut sweeps = interval(SPARE_FOR);
+    sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let wanted: Vec<_> = routes.borrow_and_update().services.iter().map(|service| service.address).collect();
+        let gone: Vec<_> = listening.extract_if(.., |address, _| !wanted.contains(address)).collect();
+        for (address, task) in gone {
+            // The same port may be needed again at once, with another IP address.
+            task.abort();
+            _ = task.await;
+            forwarder.unserved.send_modify(|all| _ = all.remove(&address.port()));
+        }
+        for address in wanted {
+            let listen = || AbortOnDropHandle::new(forwarding().spawn(entry::serve(forwarder.clone(), address)));
+            listening.entry(address).or_insert_with(listen);
+        }
+        tokio::select! {
+            changed = routes.changed() => if changed.is_err() { return },
+            _ = sweeps.tick(), if !listening.is_empty() || !forwarder.spare.is_empty() => forwarder.spare.close_old(),
+        }
+    }
+}
+
+/// A connection takes two descriptors, and at worst about 256 KiB. Clients and tunnels together thus leave about half of
+/// the descriptors and half of the memory to the rest of the node.
+fn connection_limit(memory: u64) -> usize {
+    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    (descriptors / 8).min(memory >> 20).clamp(4, 50_000) as usize
+}

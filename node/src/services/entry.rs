@@ -1,0 +1,155 @@
+//! Accepts the clients of one service, and finds a worker for each.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::ids::Incarnation;
+use pando_protocol::service::{RouteNode, ServiceRoute, ServiceRoutes};
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::listener::ServiceListener;
+use super::tunnel::{self, Tunnel};
+use super::{Forwarder, pump};
+use crate::runner::children::ChildConnection;
+use crate::transport::liveness::notice_lost_machines;
+
+/// A child without a readiness check counts as ready before it listens, so a refused connection is soon tried again.
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
+/// The pause doubles up to this. New routes end it early.
+const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+/// A service at its limit of connections warns this often.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+/// A connection that a worker has accepted.
+enum WorkerLink {
+    Local(ChildConnection),
+    Remote(Tunnel, RouteNode),
+}
+
+/// Serves an address until the task is aborted. Open connections outlive it.
+pub async fn serve(forwarder: Arc<Forwarder>, address: SocketAddr) {
+    let mut listener = ServiceListener::acquire(&forwarder, address).await;
+    // The clients of one service cannot take all places.
+    let own_places = Arc::new(Semaphore::new(forwarder.limit * 3 / 4));
+    let mut next_warning = Instant::now();
+    // Each node begins with another worker.
+    let mut turn = usize::from(rand::random::<u16>());
+    loop {
+        let client = listener.accept(&forwarder.advertise).await;
+        let is_full = own_places.available_permits() == 0 || forwarder.client_places.available_permits() == 0;
+        if is_full && Instant::now() >= next_warning {
+            next_warning = Instant::now() + WARN_EVERY;
+            tracing::warn!(
+                %address, limit = forwarder.limit,
+                "too many connections, so new ones wait: give the node more memory or more open files"
+            );
+        }
+        let places = (own_places.clone().acquire_owned().await, forwarder.client_places.clone().acquire_owned().await);
+        turn = turn.wrapping_add(1);
+        let shared = forwarder.clone();
+        forwarder.clients.spawn(async move {
+            shared.forward(client, address.port(), turn).await;
+            drop(places);
+        });
+    }
+}
+
+impl Forwarder {
+    async fn forward(&self, mut client: TcpStream, port: u16, turn: usize) {
+        _ = client.set_nodelay(true).and_then(|()| notice_lost_machines(&client));
+        match self.find_worker(port, turn).await {
+            None => pump::reset(&client),
+            Some(WorkerLink::Local(mut child)) => pump::directly(&mut client, &mut child.socket).await,
+            Some(WorkerLink::Remote(mut tunnel, node)) => {
+                // A machine that vanishes closes nothing.
+                let is_lost =
+                    |routes: &ServiceRoutes| routes.node(&node.name).is_some_and(|now| now.losses > node.losses);
+                tokio::select! {
+                    biased;
+                    is_reusable = pump::through(&mut tunnel, &mut client) => if is_reusable {
+                        self.spare.put(&node.name, tunnel);
+                    },
+                    () = self.until(is_lost) => pump::reset(&client),
+                }
+            }
+        }
+    }
+
+    /// Tries the workers in turn until one accepts, the service is gone, or its `wait` is over.
+    async fn find_worker(&self, port: u16, turn: usize) -> Option<WorkerLink> {
+        let (began, mut pause, mut patience) = (Instant::now(), FIRST_PAUSE, self.dial);
+        loop {
+            let routes = self.routes.borrow().clone();
+            let service = routes.service(port)?;
+            let left = || service.wait.saturating_sub(began.elapsed());
+            let (later, first) = service.workers.split_at(turn % service.workers.len().max(1));
+            let mut failed_nodes = Vec::new();
+            for worker @ (run, at) in first.iter().chain(later) {
+                let Some(node) = routes.nodes.get(*at as usize).filter(|_| !failed_nodes.contains(at)) else {
+                    continue;
+                };
+                let is_gone = |now: &ServiceRoutes| now.service(port).is_none_or(|now| !now.workers.contains(worker));
+                let tried = tokio::select! {
+                    biased;
+                    tried = timeout(patience.min(left()).max(self.dial), self.connect(*run, node, service)) => tried,
+                    () = self.until(|now| now.index > routes.index && is_gone(now)) => break,
+                };
+                match tried {
+                    Ok(Ok(Some(link))) => return Some(link),
+                    Ok(Ok(None)) => continue,
+                    Ok(Err(error)) => tracing::debug!(node = %node.name, %error, "no tunnel"),
+                    Err(_) if left().is_zero() => return None,
+                    // The node may only be slow.
+                    Err(_) => patience = patience.saturating_mul(2),
+                }
+                self.spare.close_to(&node.name);
+                failed_nodes.push(*at);
+            }
+            if left().is_zero() {
+                return None;
+            }
+            pause = tokio::select! {
+                () = self.until(|now| now.index > routes.index) => FIRST_PAUSE,
+                () = sleep(if service.workers.is_empty() { left() } else { pause.min(left()) }) => LONGEST_PAUSE.min(pause * 2),
+            };
+        }
+    }
+
+    /// Returns `None` if the worker refuses, and an error if its node cannot be reached.
+    async fn connect(
+        &self,
+        run: Incarnation,
+        node: &RouteNode,
+        service: &ServiceRoute,
+    ) -> io::Result<Option<WorkerLink>> {
+        if node.name == self.own {
+            return Ok(self.children.connect(run, &service.to).await.map(WorkerLink::Local));
+        }
+        loop {
+            let (mut tunnel, is_new) = match self.spare.take(&node.name) {
+                Some(tunnel) => (tunnel, false),
+                None => (Box::pin(tunnel::dial(node, &self.credentials.now())).await?, true),
+            };
+            match tunnel::request(&mut tunnel, run, &service.to).await {
+                Ok(true) => return Ok(Some(WorkerLink::Remote(tunnel, node.clone()))),
+                Ok(false) => {
+                    self.spare.put(&node.name, tunnel);
+                    return Ok(None);
+                }
+                Err(error) if is_new => return Err(error),
+                // The other node has closed this spare tunnel.
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn until(&self, holds: impl Fn(&ServiceRoutes) -> bool) {
+        if self.routes.clone().wait_for(|routes| holds(routes)).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}

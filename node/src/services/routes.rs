@@ -1,0 +1,51 @@
+//! Derives the routes from the state while this voter leads. The sessions send them to the nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::impls::TokioRuntime;
+use pando_supervision::report::services::routes;
+use tokio::time::sleep;
+
+use crate::control::Control;
+
+/// The pause for each worker or node that is sent to one node. Finding it in the state counts ten times.
+const NANOS_PER_ITEM: u64 = 200;
+/// Routes are never later than this.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// Keeps [`Control::routes`] current until the control plane ends.
+pub async fn derive_routes(mut control: Control<TokioRuntime>) {
+    let mut last_round = None;
+    while let Ok(round) = control.leadership.wait_for(|now| now.leads).await.map(|now| now.round) {
+        // The nodes may have newer routes from another leader, so each leadership sends its own.
+        let is_new_round = last_round.replace(round) != Some(round);
+        let pause = update(&mut control, is_new_round);
+        if pause >= Duration::from_millis(1) {
+            sleep(pause).await;
+        }
+        let changed = tokio::select! {
+            changed = control.published.changed() => changed,
+            changed = control.leadership.changed() => changed,
+        };
+        if changed.is_err() {
+            return;
+        }
+    }
+}
+
+/// Publishes the routes if they have changed. Returns a pause that keeps large services from occupying the leader.
+fn update(control: &mut Control<TokioRuntime>, is_new_round: bool) -> Duration {
+    let (cluster, index) = {
+        let published = control.published.borrow_and_update();
+        (published.cluster.clone(), published.applied.map_or(0, |applied| applied.index))
+    };
+    let (old, new) = (control.routes.borrow().clone(), routes(&cluster, index));
+    let size = new.nodes.len() + new.services.iter().map(|service| 1 + service.workers.len()).sum::<usize>();
+    let mut work = size * 10;
+    if is_new_round || (&old.services, &old.nodes) != (&new.services, &new.nodes) {
+        work += size * new.nodes.len();
+        control.routes.send_replace(Arc::new(new));
+    }
+    Duration::from_nanos(work as u64 * NANOS_PER_ITEM).min(LONGEST_PAUSE)
+}

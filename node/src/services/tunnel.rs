@@ -1,0 +1,119 @@
+//! A TLS connection between two nodes. It carries one forwarded connection at a time, and is then used again.
+//!
+//! ```text
+//!   entry ── mark, handshake ──►          once
+//!         ── run and port name ──►        for each connection
+//!         ◄── 1: connected, 0: not ──
+//!         ◄══ chunks ══►                  until both directions have ended
+//! ```
+
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use pando_protocol::client::identity::Identity;
+use pando_protocol::client::tls;
+use pando_protocol::ids::{Incarnation, NodeName};
+use pando_protocol::service::RouteNode;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+
+use super::buffer::BufferedSocket;
+use super::pump::read_chunk;
+use crate::transport::liveness::{TUNNEL_MARK, notice_lost_machines, verified};
+
+/// An unused tunnel is closed after one to two times this long.
+pub const SPARE_FOR: Duration = Duration::from_secs(5);
+/// A node keeps at most so many unused tunnels.
+const MOST_SPARE: usize = 256;
+
+pub type Tunnel = Box<TlsStream<BufferedSocket>>;
+
+pub async fn dial(node: &RouteNode, identity: &Identity) -> io::Result<Tunnel> {
+    let mut socket = TcpStream::connect(&node.address).await?;
+    socket.set_nodelay(true)?;
+    notice_lost_machines(&socket)?;
+    socket.write_u8(TUNNEL_MARK).await?;
+    let name = ServerName::try_from(identity.server_name(&node.name)).map_err(io::Error::other)?;
+    let stream = TlsConnector::from(tls::client(identity)).connect(name, BufferedSocket::new(socket)).await?;
+    Ok(Box::new(stream.into()))
+}
+
+/// Returns the tunnel and the node that has dialled it.
+pub async fn accept(mut socket: TcpStream, identity: &Identity) -> io::Result<(Tunnel, NodeName)> {
+    let _mark = socket.read_u8().await?;
+    let stream = TlsAcceptor::from(tls::server(identity)).accept(BufferedSocket::new(socket)).await?;
+    let peer = verified(&stream, identity.cluster())?;
+    Ok((Box::new(stream.into()), peer))
+}
+
+/// Asks the other node to connect to a port of a run. Returns whether it did.
+pub async fn request(tunnel: &mut Tunnel, run: Incarnation, port: &str) -> io::Result<bool> {
+    let run = run.0.to_be_bytes();
+    let length = u16::try_from(run.len() + port.len()).map_err(io::Error::other)?;
+    tunnel.write_all(&[&length.to_be_bytes()[..], &run, port.as_bytes()].concat()).await?;
+    tunnel.flush().await?;
+    Ok(tunnel.read_u8().await? == 1)
+}
+
+pub async fn next_request(tunnel: &mut Tunnel) -> io::Result<(Incarnation, String)> {
+    let chunk = read_chunk(tunnel).await?;
+    let (run, port) =
+        chunk.as_ref().and_then(|chunk| chunk.data().split_first_chunk()).ok_or(io::ErrorKind::InvalidData)?;
+    Ok((Incarnation(u64::from_be_bytes(*run)), String::from_utf8_lossy(port).into_owned()))
+}
+
+pub async fn answer(tunnel: &mut Tunnel, is_connected: bool) -> io::Result<()> {
+    tunnel.write_u8(is_connected.into()).await?;
+    tunnel.flush().await
+}
+
+/// The tunnels that wait for their next connection, the newest last.
+pub struct SpareTunnels {
+    tunnels: Mutex<Vec<SpareTunnel>>,
+    most: usize,
+}
+
+struct SpareTunnel {
+    node: NodeName,
+    since: Instant,
+    tunnel: Tunnel,
+}
+
+impl SpareTunnels {
+    pub fn new(most: usize) -> Self {
+        Self { tunnels: Mutex::default(), most: most.min(MOST_SPARE) }
+    }
+
+    pub fn take(&self, node: &NodeName) -> Option<Tunnel> {
+        let mut tunnels = self.tunnels();
+        let newest = tunnels.iter().rposition(|spare| spare.node == *node)?;
+        Some(tunnels.remove(newest).tunnel)
+    }
+
+    pub fn put(&self, node: &NodeName, tunnel: Tunnel) {
+        let mut tunnels = self.tunnels();
+        tunnels.push(SpareTunnel { node: node.clone(), since: Instant::now(), tunnel });
+        if tunnels.len() > self.most {
+            tunnels.remove(0);
+        }
+    }
+
+    pub fn close_to(&self, node: &NodeName) {
+        self.tunnels().retain(|spare| spare.node != *node);
+    }
+
+    pub fn close_old(&self) {
+        self.tunnels().retain(|spare| spare.since.elapsed() < SPARE_FOR);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.tunnels().is_empty()
+    }
+
+    fn tunnels(&self) -> MutexGuard<'_, Vec<SpareTunnel>> {
+        self.tunnels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

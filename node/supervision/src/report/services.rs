@@ -1,0 +1,76 @@
+//! Where the services and the other children with ports run.
+
+use std::collections::BTreeMap;
+
+use pando_protocol::ids::Path;
+use pando_protocol::service::{InstanceRow, RouteNode, ServiceRoute, ServiceRoutes, host_of};
+
+use crate::state::cluster::{Body, Cluster, Process, ProcessPhase, Run, Stage};
+use crate::state::subtree::entries_within;
+
+/// All services, without their workers.
+pub fn declared(cluster: &Cluster) -> impl Iterator<Item = &ServiceRoute> {
+    cluster.index.ports.services()
+}
+
+/// The routes of a state with this log index. This visits the workers of all services, and no other member.
+pub fn routes(cluster: &Cluster, index: u64) -> ServiceRoutes {
+    let mut services: Vec<ServiceRoute> = declared(cluster).cloned().collect();
+    if services.is_empty() {
+        return ServiceRoutes { index, ..Default::default() };
+    }
+    services.sort_by_key(|service| service.address.port());
+    let positions: BTreeMap<_, u32> = cluster.nodes.keys().zip(0..).collect();
+    for service in &mut services {
+        let runs = entries_within(&cluster.members, &service.path).filter_map(|(_, member)| match &member.body {
+            Body::Process(Process { phase: ProcessPhase::Assigned(run), .. }) => Some(run),
+            Body::Process(_) | Body::Supervisor(_) => None,
+        });
+        let (sound, doubtful): (Vec<_>, Vec<_>) = runs.filter(|run| is_up(run)).partition(|run| is_sound(cluster, run));
+        // A worker that fails its check may still answer, which is better than no answer.
+        let runs = if sound.is_empty() { doubtful } else { sound };
+        service.workers = runs.iter().filter_map(|run| Some((run.incarnation, *positions.get(&run.node)?))).collect();
+    }
+    let nodes = cluster.nodes.iter();
+    let nodes =
+        nodes.map(|(name, node)| RouteNode { name: name.clone(), address: node.address.clone(), losses: node.losses });
+    ServiceRoutes { index, services, nodes: nodes.collect() }
+}
+
+/// The processes with ports at and below a path, or in all trees. If the path has none, it gives all its processes.
+/// Only the nodes know the numbers of automatic ports.
+pub fn instances(cluster: &Cluster, top: Option<&Path>) -> Vec<InstanceRow> {
+    let mut paths = match top {
+        Some(top) => cluster.walk(top),
+        None => cluster.trees.keys().flat_map(|tree| cluster.walk(&Path::root(tree))).collect(),
+    };
+    let has_ports = |path: &Path| cluster.process(path).is_some_and(|process| process.spec.has_ports());
+    if top.is_none() || paths.iter().any(has_ports) {
+        paths.retain(has_ports);
+    }
+    let services: BTreeMap<_, _> = declared(cluster).map(|service| (&service.path, service)).collect();
+    let row = |path: &Path| {
+        let (spec, run) = (&cluster.process(path)?.spec, cluster.run(path));
+        let service = services.get(path).or_else(|| services.get(&path.parent()?));
+        Some(InstanceRow {
+            path: path.clone(),
+            incarnation: run.map(|run| run.incarnation),
+            node: run.map(|run| run.node.clone()),
+            host: run.and_then(|run| cluster.nodes.get(&run.node)).map(|node| host_of(&node.address).into()),
+            ready: run.is_some_and(|run| is_up(run) && is_sound(cluster, run)),
+            ports: spec.all_ports().map(|port| (port.name.clone(), port.number_at(path))).collect(),
+            main_port: spec.main_port().map(String::from),
+            service: service.map(|service| service.address.to_string()),
+            served_port: service.map(|service| service.to.clone()),
+        })
+    };
+    paths.iter().filter_map(row).collect()
+}
+
+fn is_up(run: &Run) -> bool {
+    matches!(run.stage, Stage::Ready { .. }) && run.stopping.is_none() && !run.is_stopped_as_unhealthy()
+}
+
+fn is_sound(cluster: &Cluster, run: &Run) -> bool {
+    run.failing.is_none() && !cluster.is_unreachable(run)
+}

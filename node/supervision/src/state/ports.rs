@@ -1,0 +1,106 @@
+//! The service ports and fixed ports of each tree. Every node listens on a service port, so nothing else may have it.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use pando_protocol::ids::{Path, TreeName};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::service::ServiceRoute;
+use pando_protocol::spec::{MAX_SERVICES, SpecMistake, SupervisorSpec, TreeSpec, Work};
+
+/// The trees that have such ports. It is derived from their specs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct PortIndex(OrdMap<TreeName, Arc<TreePorts>>);
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct TreePorts {
+    services: Vec<ServiceRoute>,
+    fixed: Vec<(Path, RangeInclusive<u16>)>,
+}
+
+impl PortIndex {
+    pub fn put(&mut self, spec: &TreeSpec) {
+        match TreePorts::of(spec) {
+            Some(ports) => _ = self.0.insert(spec.name.clone(), Arc::new(ports)),
+            None => self.remove(&spec.name),
+        }
+    }
+
+    pub fn remove(&mut self, tree: &TreeName) {
+        self.0.remove(tree);
+    }
+
+    /// All services, without their workers.
+    pub fn services(&self) -> impl Iterator<Item = &ServiceRoute> {
+        self.0.values().flat_map(|tree| &tree.services)
+    }
+
+    /// Refuses a spec that would give a service port a second use.
+    pub fn refuse_conflicts(&self, spec: &TreeSpec) -> Result<(), Rejection> {
+        let Some(new) = TreePorts::of(spec) else { return Ok(()) };
+        let others = self.0.iter().filter(|(name, _)| **name != spec.name).map(|(_, ports)| ports.as_ref());
+        let all: Vec<&TreePorts> = others.chain([&new]).collect();
+        let refuse = |at: &Path, key: &str, what| {
+            let mistakes = vec![SpecMistake { at: at.clone(), key: key.into(), what }];
+            Err(Rejection::BadSpec { tree: spec.name.clone(), mistakes })
+        };
+        let mut owners = BTreeMap::new();
+        for ServiceRoute { path, address, .. } in all.iter().flat_map(|tree| &tree.services) {
+            let port = address.port();
+            if let Some(owner) = owners.insert(port, path) {
+                return refuse(path, "service", format!("the service of {owner} has port {port}: choose another port"));
+            }
+            if owners.len() > MAX_SERVICES {
+                return refuse(path, "service", format!("a cluster may have at most {MAX_SERVICES} services"));
+            }
+        }
+        for (child, range) in all.iter().flat_map(|tree| &tree.fixed) {
+            if let Some((port, owner)) = owners.range(range.clone()).next() {
+                let what = format!(
+                    "the nodes listen on port {port} for the service of {owner}, so {child} cannot listen there too: \
+                     change one of the two ports"
+                );
+                let (at, key) = if owner.tree() == spec.name { (*owner, "service") } else { (child, "") };
+                return refuse(at, key, what);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl TreePorts {
+    fn of(spec: &TreeSpec) -> Option<Self> {
+        let mut ports = Self::default();
+        ports.add(&Path::root(&spec.name), &spec.root);
+        (ports != Self::default()).then_some(ports)
+    }
+
+    fn add(&mut self, at: &Path, supervisor: &SupervisorSpec) {
+        for child in &supervisor.children {
+            let (spec, count) = match &child.work {
+                Work::Process(spec) => (spec, 1),
+                Work::Pool(pool) => (&pool.process, pool.count),
+                Work::Supervisor(below) => {
+                    self.add(&at.child(&child.id), below);
+                    continue;
+                }
+            };
+            let further = u16::try_from(count.saturating_sub(1)).unwrap_or(u16::MAX);
+            for first in spec.all_ports().filter_map(|port| port.number) {
+                self.fixed.push((at.child(&child.id), first..=first.saturating_add(further)));
+            }
+            if let Some((service, to)) = spec.service.as_ref().zip(spec.served_port()) {
+                let (path, address) = (at.child(&child.id), service.socket());
+                self.services.push(ServiceRoute {
+                    path,
+                    address,
+                    to: to.into(),
+                    wait: service.wait,
+                    workers: Vec::new(),
+                });
+            }
+        }
+    }
+}
