@@ -5,6 +5,7 @@
 //!                                 │
 //!                                 ├── supervision: restart, failover, always, idle, many, busy
 //!                                 ├── size and load: overload, growth, terminal
+//!                                 ├── services: addresses
 //!                                 ├── the log: commands, gaps
 //!                                 ├── mailboxes: throughput, over_http, poison, leader, memory
 //!                                 └── peers: their own daemons and clients, as processes; and the floor
@@ -19,6 +20,7 @@
 //!
 //! To add a row: name it in `rows`, and measure it in the subject that it belongs to; a new subject is one more file.
 
+mod addresses;
 mod always;
 mod arguments;
 mod busy;
@@ -132,6 +134,8 @@ async fn measure_once(subject: Subject, time: Duration) -> Measured {
         Subject::Commands => commands::run().await,
         Subject::Restart => restart::run().await,
         Subject::Failover => failover::run().await,
+        Subject::Forwarding => addresses::throughput().await,
+        Subject::ServiceWaits => addresses::waits().await,
         Subject::Gaps => gaps::run().await,
         Subject::AlwaysFailing => always::run().await,
         Subject::Idle => idle::run().await,

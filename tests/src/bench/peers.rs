@@ -12,6 +12,7 @@ mod daemons;
 mod members;
 mod otp;
 mod programs;
+pub mod web;
 
 use self::daemons::Daemons;
 use super::load::PREFETCH;
@@ -29,6 +30,7 @@ pub fn run(peer: Peer, subject: Subject) -> Result<Measured, String> {
         (Peer::Floor, Subject::Commands) => commands::floor(),
         (Peer::Floor, _) => restart::floor(),
         (Peer::Runsv, _) => restart::runsv(),
+        (Peer::Haproxy, _) => web::haproxy(),
         (Peer::Otp, _) => otp::run(subject),
         (_, Subject::Commands) => writes(peer),
         (_, Subject::Gaps) => gaps(peer),

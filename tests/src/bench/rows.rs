@@ -21,6 +21,18 @@ pub enum Row {
     NodeGone,
     /// A node process is stopped (SIGSTOP).
     NodeHung,
+    /// Small HTTP requests through a service address to another node, over 50 open connections.
+    ServiceSmall,
+    /// The same with a new connection for each request.
+    ServiceConnect,
+    /// Answers of 10 MB through a service address to another node, over 4 connections.
+    ServiceLarge,
+    /// The longest wait of a new request after the child of a service is killed.
+    ServiceWaitChild,
+    /// The same after its node is killed.
+    ServiceWaitNode,
+    /// The same if that node is the leader.
+    ServiceWaitLeader,
     /// Leader killed under the writes of 8 clients: the longest gap between acknowledged ones.
     WriteGap,
     /// Leader stopped (SIGSTOP): the same.
@@ -112,6 +124,10 @@ pub enum Subject {
     Restart,
     /// Nodes that die or hang, and what ran there.
     Failover,
+    /// The throughput of a service address.
+    Forwarding,
+    /// The clients of a service during a failover.
+    ServiceWaits,
     /// Leaders that die or hang, and who writes meanwhile.
     Gaps,
     /// A child that always fails.
@@ -161,6 +177,8 @@ pub enum Peer {
     Rabbit,
     /// Erlang/OTP, three connected nodes.
     Otp,
+    /// Two HAProxy in TCP mode, with mutual TLS between them.
+    Haproxy,
     /// Another build of Pando, which `--baseline` names.
     Baseline,
 }
@@ -215,6 +233,8 @@ impl Row {
     pub fn facts(self) -> Facts {
         use Goal::{AtLeast, AtMost, AtMostTimes, Between, EachAtMost, Times, Within};
         let row = |subject, what, unit, goal| Facts { subject, what, unit, goal: Some(goal) };
+        let forwarded = |what, unit| row(Subject::Forwarding, what, unit, Times(&[(Peer::Haproxy, 0.8)]));
+        let waited = |what| Facts { subject: Subject::ServiceWaits, what, unit: "ms", goal: None };
         match self {
             Self::Command => {
                 row(Subject::Commands, "a durable command, one client", "ms", AtMostTimes(Peer::Etcd, 1.0))
@@ -234,6 +254,12 @@ impl Row {
             Self::LeadingNodeKilled => row(Subject::Failover, "the same of the leader's node", "ms", AtMost(150.0)),
             Self::NodeGone => row(Subject::Failover, "node process and guard `kill -9`: the same", "ms", GONE_WITHIN),
             Self::NodeHung => row(Subject::Failover, "node process stopped with SIGSTOP: the same", "ms", GONE_WITHIN),
+            Self::ServiceSmall => forwarded("small requests to a service on another node, 50 connections", "/s"),
+            Self::ServiceConnect => forwarded("the same with a new connection for each request", "/s"),
+            Self::ServiceLarge => forwarded("the same with answers of 10 MB, 4 connections", "MB/s"),
+            Self::ServiceWaitChild => waited("`kill -9` of a service's child: longest wait of a new request"),
+            Self::ServiceWaitNode => waited("the same for its node"),
+            Self::ServiceWaitLeader => waited("the same if that node is the leader"),
             Self::WriteGap => {
                 let what = "leader `kill -9`, eight clients: longest gap of acknowledged writes";
                 row(Subject::Gaps, what, "ms", Within { median: 60.0, most: 200.0 })
@@ -383,10 +409,12 @@ impl Row {
 
 impl Subject {
     /// Every subject, in order.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 20] = [
         Self::Commands,
         Self::Restart,
         Self::Failover,
+        Self::Forwarding,
+        Self::ServiceWaits,
         Self::Gaps,
         Self::AlwaysFailing,
         Self::Idle,
@@ -410,10 +438,12 @@ impl Subject {
             Self::Commands => &[Peer::Floor, Peer::Etcd],
             Self::Restart => &[Peer::Floor, Peer::Runsv],
             Self::Failover | Self::ManyChildren => &[Peer::Otp],
+            Self::Forwarding => &[Peer::Haproxy],
             Self::Gaps => &[Peer::Etcd, Peer::TunedEtcd, Peer::Rabbit],
             Self::Throughput | Self::Failing | Self::Aborting | Self::Leader => &[Peer::Nats, Peer::Rabbit],
             Self::AlwaysFailing
             | Self::Idle
+            | Self::ServiceWaits
             | Self::Dashboard
             | Self::Busy
             | Self::Memory
@@ -440,6 +470,7 @@ impl Peer {
             Self::TunedEtcd => "tuned etcd",
             Self::Nats => "NATS",
             Self::Rabbit => "RabbitMQ",
+            Self::Haproxy => "HAProxy",
             Self::Otp => "OTP",
             Self::Baseline => "baseline",
         }

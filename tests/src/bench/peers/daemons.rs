@@ -35,7 +35,9 @@ impl Daemons {
             Peer::Etcd | Peer::TunedEtcd => ("etcd", "etcd-server", "etcd"),
             Peer::Nats => ("nats-server", "nats-server", "nats"),
             Peer::Rabbit => ("rabbitmq-server", "rabbitmq-server", "rabbit"),
-            Peer::Floor | Peer::Runsv | Peer::Otp | Peer::Baseline => return Err("it has no daemons".into()),
+            Peer::Floor | Peer::Runsv | Peer::Otp | Peer::Haproxy | Peer::Baseline => {
+                return Err("it has no daemons".into());
+            }
         };
         let program = look_for(daemon, packages)?;
         look_for("protoc", "protobuf-compiler libprotobuf-dev")?;
