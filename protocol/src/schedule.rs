@@ -86,6 +86,12 @@ impl ScheduleRow {
 
 /// A due time for people: `2027-01-01T08:00:00.000Z (in 6 d)`.
 pub fn describe_due(due: u64, now: u64) -> String {
-    let distance = if due > now { format!("in {}", human::millis(due - now)) } else { human::ago(due, now) };
+    let distance = if due > now { format!("in {}", rounded(due - now)) } else { human::ago(due, now) };
     format!("{} ({distance})", timestamp::full(due))
+}
+
+/// Rounds to the nearest unit. Otherwise a message that was just delayed by two hours would be due "in 1 h".
+fn rounded(millis: u64) -> String {
+    let unit = [86_400_000, 3_600_000, 60_000].into_iter().find(|unit| millis >= *unit).unwrap_or(0);
+    human::millis(millis.saturating_add(unit / 2))
 }

@@ -106,6 +106,7 @@ async fn scheduled_messages_are_shown_restored_and_cancelled() {
         ("mailbox show-message t/w first", 0, "scheduled for"),
         ("mailbox purge t/w --id first --yes", 4, "pando schedule"),
         ("schedule ls t --limit 1", 0, "-02-29T02:00:00.000Z"),
+        ("schedule ls", 0, "(in 2 h)"),
         ("schedule cancel t/w", 2, "--all"),
         ("schedule cancel t/w --id first", 0, "1 scheduled message of /t/w cancelled"),
         ("schedule cancel t/w --all", 0, "1500 scheduled messages"),
