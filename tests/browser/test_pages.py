@@ -85,7 +85,7 @@ def test_every_page_is_accessible_and_fits_the_screen(grove, page, pytestconfig)
         ("mailbox", "mailbox?path=/shop/orders"),
         ("dead-letter", "mailbox?path=/shop/orders", "order-1041"),
         ("message", "mailbox?path=/shop/orders", "order-1060"),
-        ("scheduled", "mailbox?path=/shop/orders", "order-1061"),
+        ("scheduled", "search?q=order-1061", "order-1061"),
         ("nodes", "nodes"),
         ("node", "node?node=n1"),
         ("events", "events?path=/billing"),

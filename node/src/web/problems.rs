@@ -217,7 +217,7 @@ fn of_mailbox(cluster: &Cluster, row: &MailboxRow) -> Vec<ClusterProblem> {
     let problem = |tone, label, what: &str| {
         ClusterProblem::new(tone, label, format!("{path} {what}"), PageAddress::at("mailbox", path))
     };
-    let stored = row.waiting + row.in_flight + row.dead;
+    let stored = row.scheduled + row.waiting + row.in_flight + row.dead;
     if !row.closed && (stored * 10 >= row.max_messages * 9 || row.bytes * 10 >= row.max_bytes * 9) {
         let (messages, bytes) = (number(row.max_messages), size(row.max_bytes));
         found.push(

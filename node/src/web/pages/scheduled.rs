@@ -30,7 +30,7 @@ pub fn schedules(row: &MailboxRow) -> Markup {
         ("Next", ""),
         ("Last", "wide muted"),
         ("Payload", "text wide"),
-        ("Problem", "text"),
+        ("Problem", "text wide"),
     ];
     card("Schedules", first_of(row.schedules.len() as u64), table(columns, rows, "It has no schedules."))
 }
@@ -49,7 +49,7 @@ pub fn messages(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection
 pub fn moment(at: u64) -> Markup {
     let full = timestamp::full(at);
     let shown = full.split('.').next().unwrap_or_default().replace('T', " ");
-    html! { time datetime=(full) { (shown) " UTC" } }
+    html! { time.moment datetime=(full) { (shown) " UTC" } }
 }
 
 fn first_of(count: u64) -> Markup {

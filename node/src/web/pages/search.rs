@@ -45,6 +45,8 @@ fn messages(id: &str, survey: &StateSurvey) -> impl Iterator<Item = SearchHit> {
             (message::link(path, number, id), badge(PageTone::Bad, "dead letter"))
         } else if mailbox.messages.get(number).is_some() {
             (message::link(path, number, id), badge(PageTone::Quiet, "not done yet"))
+        } else if mailbox.scheduled.messages.contains_key(&number) {
+            (message::link(path, number, id), badge(PageTone::Quiet, "scheduled"))
         } else {
             mailbox.ids.get(id)?;
             (html! { (excerpt(id)) }, badge(PageTone::Good, "done"))
