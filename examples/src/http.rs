@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::run::Run;
 
 /// How long one side waits for the other's bytes.
-pub const PATIENCE: Duration = Duration::from_millis(500);
+pub const PATIENCE: Duration = Duration::from_secs(5);
 /// Most bytes of a request or an answer; what is longer is refused.
 const LIMIT: u64 = 16 << 10;
 

@@ -32,7 +32,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 pub use self::dns::DnsSockets;
 pub use self::routes::derive_routes;
-use self::tunnel::{SPARE_FOR, SpareTunnels};
+use self::tunnel::{HandshakeTurns, SPARE_FOR, SpareTunnels};
 use crate::node::Resources;
 use crate::runner::children::PortBoard;
 use crate::threads::forwarding;
@@ -53,6 +53,7 @@ struct Forwarder {
     children: PortBoard,
     unserved: UnservedAddresses,
     spare: SpareTunnels,
+    handshakes: HandshakeTurns,
     /// The time for the first try to reach a worker.
     dial: Duration,
     /// The most connections of clients, and the most tunnels from other nodes.
@@ -78,6 +79,7 @@ pub fn serve(
         children,
         unserved,
         spare: SpareTunnels::new(limit / 4),
+        handshakes: HandshakeTurns::new(tuning.dial),
         dial: tuning.dial,
         limit,
         client_places: Arc::new(Semaphore::new(limit)),

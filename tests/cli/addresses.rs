@@ -99,7 +99,8 @@ async fn no_new_connection_fails_after_a_kill_of_the_child_its_node_the_leader_o
     for round in 0..3 {
         let victims = [cluster.home("/t/web").await, cluster.leader().await, cluster.service_entry().await];
         cluster.node(&victims[round]).kill();
-        (0..5).for_each(|_| EchoClient::connect(address).echo(100));
+        let waiting: Vec<_> = (0..50).map(|_| TcpStream::connect(address).expect("the port is open")).collect();
+        waiting.into_iter().for_each(|client| EchoClient::greeted(client).unwrap().echo(100));
         cluster.node(&victims[round]).start();
         cluster.all_up().await;
         cluster.caught_up().await;

@@ -93,9 +93,12 @@ impl Forwarder {
                     continue;
                 };
                 let is_gone = |now: &ServiceRoutes| now.service(port).is_none_or(|now| !now.workers.contains(worker));
+                // To give up on a slow node helps only if there is another one.
+                let has_choice = service.workers.iter().any(|(_, other)| other != at);
+                let limit = if has_choice { patience.min(left()) } else { left() };
                 let tried = tokio::select! {
                     biased;
-                    tried = timeout(patience.min(left()).max(self.dial), self.connect(*run, node, service)) => tried,
+                    tried = timeout(limit.max(self.dial), self.connect(*run, node, service)) => tried,
                     () = self.until(|now| now.index > routes.index && is_gone(now)) => break,
                 };
                 match tried {
@@ -106,7 +109,6 @@ impl Forwarder {
                     // The node may only be slow.
                     Err(_) => patience = patience.saturating_mul(2),
                 }
-                self.spare.close_to(&node.name);
                 failed_nodes.push(*at);
             }
             if left().is_zero() {
@@ -130,10 +132,7 @@ impl Forwarder {
             return Ok(self.children.connect(run, &service.to).await.map(WorkerLink::Local));
         }
         loop {
-            let (mut tunnel, is_new) = match self.spare.take(&node.name) {
-                Some(tunnel) => (tunnel, false),
-                None => (Box::pin(tunnel::dial(node, &self.credentials.now())).await?, true),
-            };
+            let (mut tunnel, is_new) = self.tunnel_to(node).await?;
             match tunnel::request(&mut tunnel, run, &service.to).await {
                 Ok(true) => return Ok(Some(WorkerLink::Remote(tunnel, node.clone()))),
                 Ok(false) => {
@@ -144,6 +143,18 @@ impl Forwarder {
                 // The other node has closed this spare tunnel.
                 Err(_) => {}
             }
+        }
+    }
+
+    /// A tunnel, and whether it is new.
+    async fn tunnel_to(&self, node: &RouteNode) -> io::Result<(Tunnel, bool)> {
+        if let Some(tunnel) = self.spare.take(&node.name) {
+            return Ok((tunnel, false));
+        }
+        let _turn = self.handshakes.with(&node.name).acquire_owned().await;
+        match self.spare.take(&node.name) {
+            Some(tunnel) => Ok((tunnel, false)),
+            None => Ok((Box::pin(tunnel::dial(node, &self.credentials.now())).await?, true)),
         }
     }
 

@@ -7,8 +7,9 @@
 //!         ◄══ chunks ══►                  until both directions have ended
 //! ```
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use pando_protocol::client::identity::Identity;
@@ -18,6 +19,7 @@ use pando_protocol::service::RouteNode;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::buffer::BufferedSocket;
@@ -70,6 +72,25 @@ pub async fn answer(tunnel: &mut Tunnel, is_connected: bool) -> io::Result<()> {
     tunnel.flush().await
 }
 
+/// Limits the handshakes with each node. After a failover all waiting clients need a tunnel at once. If they take turns,
+/// the first ones are served early, and the later ones can use their tunnels.
+pub struct HandshakeTurns {
+    nodes: Mutex<BTreeMap<NodeName, Arc<Semaphore>>>,
+    at_once: usize,
+}
+
+impl HandshakeTurns {
+    /// A slow network, which has a long time to `dial`, needs more handshakes under way: 8 in a LAN, and 53 in a WAN.
+    pub fn new(dial: Duration) -> Self {
+        Self { nodes: Mutex::default(), at_once: (dial.as_millis() as usize / 75).max(1) }
+    }
+
+    pub fn with(&self, node: &NodeName) -> Arc<Semaphore> {
+        let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        nodes.entry(node.clone()).or_insert_with(|| Arc::new(Semaphore::new(self.at_once))).clone()
+    }
+}
+
 /// The tunnels that wait for their next connection, the newest last.
 pub struct SpareTunnels {
     tunnels: Mutex<Vec<SpareTunnel>>,
@@ -99,10 +120,6 @@ impl SpareTunnels {
         if tunnels.len() > self.most {
             tunnels.remove(0);
         }
-    }
-
-    pub fn close_to(&self, node: &NodeName) {
-        self.tunnels().retain(|spare| spare.node != *node);
     }
 
     pub fn close_old(&self) {

@@ -54,11 +54,11 @@ pub async fn waits() -> Measured {
             pass(REQUEST_EVERY).await;
             began = Instant::now();
         }
-        let waits: Vec<Duration> = requests.join_all().await.into_iter().flatten().collect();
-        if waits.len() < REQUESTS {
-            measured.faults.push(format!("{}: {} requests failed", row.name(), REQUESTS - waits.len()));
+        let (waits, failed): (Vec<_>, Vec<_>) = requests.join_all().await.into_iter().partition(Result::is_ok);
+        if let Some(Err(error)) = failed.first() {
+            measured.faults.push(format!("{}: {} requests failed: {error}", row.name(), failed.len()));
         }
-        measured.put(row, waits.into_iter().max().unwrap_or_default().as_secs_f64() * 1e3);
+        measured.put(row, waits.into_iter().flatten().max().unwrap_or_default().as_secs_f64() * 1e3);
     }
     measured
 }
