@@ -34,9 +34,7 @@ x-node: &node
     certs:
       condition: service_completed_successfully
   networks:
-    grove:
-      # All nodes share this name, so examples/shop.toml finds its web child on any of them.
-      aliases: [grove]
+    grove: {}
   # A node that cannot write its log, or whose node process died, exits with 70, and the container starts again.
   restart: unless-stopped
   # Longer than the 30 s that children have to stop when their node shuts down.

@@ -9,6 +9,8 @@ use crate::run::Run;
 
 /// How long one side waits for the other's bytes.
 pub const PATIENCE: Duration = Duration::from_secs(5);
+/// How long a client waits for an answer. It is longer than a service address lets a connection wait for a worker.
+const ANSWER_LIMIT: Duration = Duration::from_secs(15);
 /// Most bytes of a request or an answer; what is longer is refused.
 const LIMIT: u64 = 16 << 10;
 
@@ -42,10 +44,10 @@ pub fn answer(stream: &mut TcpStream, body: &str) -> io::Result<()> {
 /// Asks the web child at `address` which run it is.
 ///
 /// # Errors
-/// Nobody listens there, the answer takes longer than [`PATIENCE`] for a part of it, or it is none of [`body`].
+/// Nobody listens there, the answer takes too long, or it is none of [`body`].
 pub fn ask(address: SocketAddr) -> io::Result<Run> {
     let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(ANSWER_LIMIT))?;
     stream.set_write_timeout(Some(PATIENCE))?;
     write!(stream, "GET / HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n")?;
     let mut answer = String::new();

@@ -232,7 +232,7 @@ impl Grove {
     /// is known to answer.
     pub fn watch_web(&self, node: &str, limit: Duration) -> Result<Watch> {
         // Only a change of the run counts: silence of one run is the machine's affair.
-        let load = ["shop-load", "--silence", "10m", "--gaps", "1", "--within", "5m", "grove:18080"];
+        let load = ["shop-load", "--silence", "10m", "--gaps", "1", "--within", "5m", "127.0.0.1:18080"];
         let running = Running::start(self.compose().args(["exec", "-T", node]).args(load))?;
         process::until("web answers", limit, || {
             let seen = running.stdout()?;

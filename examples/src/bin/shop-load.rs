@@ -1,11 +1,11 @@
 //! A load child: asks a web child every 20 ms, wherever it may run, and prints each gap that it sees between answers.
 //!
 //! ```text
-//!   grove:18080 ── looked up every second ──► 172.18.0.3:18080 ── one thread each, every 20 ms ──► Watch ──► a line
+//!   hosts:18080 ── looked up every second ──► 172.18.0.3:18080 ── one thread each, every 20 ms ──► Watch ──► a line
 //!                                             172.18.0.4:18080
 //! ```
 //!
-//! A child that may move is asked at every place where it could be, so the gap is the child's and not that of a search.
+//! The shop gives it one service address. For a child without one, name every place where the child could run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, ToSocketAddrs};
