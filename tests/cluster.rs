@@ -54,8 +54,6 @@ mod sessions;
 mod silent_leader;
 #[path = "cluster/snapshots.rs"]
 mod snapshots;
-#[path = "cluster/stack.rs"]
-mod stack;
 #[path = "cluster/suspects.rs"]
 mod suspects;
 #[path = "cluster/time.rs"]

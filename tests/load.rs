@@ -6,5 +6,7 @@ mod beats;
 mod memory;
 #[path = "load/reads.rs"]
 mod reads;
+#[path = "load/stack.rs"]
+mod stack;
 
 static MACHINE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());

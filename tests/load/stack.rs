@@ -5,12 +5,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::Duration;
 
-use pando_tests::cluster::{Answer, Cluster, Options, get, repository};
+use pando_tests::cluster::{Answer, Cluster, Options, get, repository, said};
 use pando_tests::{namespace, needs};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use crate::members::{PATIENT, done, pando};
+use crate::MACHINE;
 
 const NGINX: &str = "127.0.0.1:21000";
 
@@ -19,6 +19,7 @@ async fn no_request_fails_during_a_deployment_a_broken_one_and_its_revert() {
     if !can_run() {
         return;
     }
+    let _turn = MACHINE.lock().await;
     // The example has fixed ports.
     if !namespace::is_inside() {
         return namespace::run_again(
@@ -28,7 +29,7 @@ async fn no_request_fails_during_a_deployment_a_broken_one_and_its_revert() {
     }
     namespace::raise_loopback();
     let cluster = start_stack().await;
-    assert!(done(&cluster, "ask stack/orders apples").contains("saved"));
+    assert!(cluster.done(&["ask", "stack/orders", "apples"]).contains("saved"));
     assert_eq!(get(NGINX, "/").await.unwrap().body, "version 1, visits: 1, orders: 1\n");
     let (stop, stopped) = oneshot::channel();
     let load = tokio::spawn(send_requests(stopped));
@@ -36,14 +37,14 @@ async fn no_request_fails_during_a_deployment_a_broken_one_and_its_revert() {
     let good = fs::read_to_string(&app).unwrap().replace("VERSION = 1", "VERSION = 2");
 
     fs::write(&app, &good).unwrap();
-    done(&cluster, "apply stack/stack.toml --wait");
+    cluster.done(&["apply", "stack/stack.toml", "--wait"]);
     both_instances_serve_version_2().await;
 
     let untouched = cluster.row("/stack/web/1").await.incarnation;
     fs::write(&app, good + "import missing_module\n").unwrap();
-    let (code, said) = pando(&cluster, "apply stack/stack.toml --wait");
-    assert!(code == 1 && said.contains("halted"), "{said}");
-    done(&cluster, "revert stack --wait");
+    let (code, said) = said(&cluster.cli(&["apply", "stack/stack.toml", "--wait"]));
+    assert!(code == Some(1) && said.contains("halted"), "{said}");
+    cluster.done(&["revert", "stack", "--wait"]);
     both_instances_serve_version_2().await;
     assert_eq!(cluster.row("/stack/web/1").await.incarnation, untouched);
 
@@ -52,7 +53,7 @@ async fn no_request_fails_during_a_deployment_a_broken_one_and_its_revert() {
     let failed: Vec<_> = answers.iter().filter(|answer| !matches!(answer, Ok(Answer { status: 200, .. }))).collect();
     println!("{} of {} requests failed", failed.len(), answers.len());
     assert!(failed.is_empty() && answers.len() > 200, "{failed:?}");
-    done(&cluster, "delete stack --wait");
+    cluster.done(&["delete", "stack", "--wait"]);
 }
 
 fn can_run() -> bool {
@@ -67,14 +68,14 @@ fn can_run() -> bool {
 async fn start_stack() -> Cluster {
     let own_flags = |node: &str| vec!["--label".into(), format!("zone={}", if node == "n1" { "a" } else { node })];
     let cluster =
-        Cluster::with(Options { own_flags, flags: PATIENT.map(str::to_owned).to_vec(), ..Options::default() }).await;
+        Cluster::with(Options { own_flags, flags: vec!["--lease".into(), "10000".into()], ..Options::default() }).await;
     // PostgreSQL and Python use the absolute paths of their folders.
     for folder in ["", "n1", "n2", "n3"] {
         fs::set_permissions(cluster.folder().join(folder), Permissions::from_mode(0o711)).unwrap();
     }
     let copy = Command::new("cp").arg("-r").arg(repository().join("examples/stack")).arg(cluster.folder()).status();
     assert!(copy.unwrap().success());
-    done(&cluster, "apply stack/stack.toml --wait --timeout 3m");
+    cluster.done(&["apply", "stack/stack.toml", "--wait", "--timeout", "3m"]);
     cluster
 }
 
