@@ -2,6 +2,7 @@
 
 use pando_protocol::view::State;
 use pando_tests::cluster::{Cluster, SOON};
+use pando_tests::programs;
 use pando_tests::wait::wait_until;
 
 use super::{Ran, one_node, pando, spec_file};
@@ -58,4 +59,26 @@ async fn node_ls_and_explain_show_what_a_node_cannot_start() {
             "{shown}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_worker_that_hangs_on_its_messages_halts_the_update_and_loses_none() {
+    let cluster = one_node().await;
+    let deploy = |handler: &str| {
+        let command = format!("[{:?}, 'work', '--', 'sh', '-c', {handler:?}]", programs::folder().join("pando"));
+        let keys = "count = 2\nupdate = { healthy_for = '2s', within = '10s' }\nmailbox = { handling_timeout = '4s', prefetch = 1 }";
+        spec_file(&cluster, "t.toml", &format!("name = 't'\n[[children]]\nid = 'w'\ncommand = {command}\n{keys}"));
+        pando(&cluster, "apply t.toml --wait")
+    };
+    let hurry = cluster.folder().join("hurry");
+    deploy(&format!("test -e {} || sleep 1", hurry.display())).with_code(0);
+    let untouched = cluster.row("/t/w/1").await.incarnation;
+    spec_file(&cluster, "lines", &"order\n".repeat(100));
+    pando(&cluster, "send t/w --lines lines").with_code(0);
+    assert!(deploy("sleep 1000").with_code(1).stderr.contains("halted"));
+    assert_eq!(cluster.row("/t/w/1").await.incarnation, untouched);
+    std::fs::write(hurry, "").unwrap();
+    pando(&cluster, "revert t").with_code(0);
+    let counts = async || pando(&cluster, "mailbox ls --output json").json();
+    wait_until("all messages", SOON, counts, |rows| rows[0]["done"] == 100).await;
 }

@@ -177,3 +177,11 @@ fn a_new_limit_moves_a_running_child_and_is_refused_if_no_node_can_enforce_it() 
     world.apply(&limited(Some(1 << 30)));
     assert_eq!(world.node_of("/u/a").as_deref(), Some("n2"));
 }
+
+#[test]
+fn a_stopped_worker_does_not_hide_that_all_others_fail() {
+    let mut world = running(&pool(3, budget(5, 60)));
+    world.stop(WORKERS[2]);
+    WORKERS.iter().for_each(|worker| check(&mut world, worker, FAILED));
+    assert_eq!((endings(&mut world), world.last(WORKERS[0]).charged), ([1, 0, 1], false));
+}

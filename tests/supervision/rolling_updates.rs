@@ -25,6 +25,14 @@ fn updating(keys: &str) -> World {
     world
 }
 
+/// One node that can run liveness checks.
+fn with_new_node() -> World {
+    let mut world = World::new(&["n1"]);
+    let (node, known) = world.sim.cluster.nodes.get_min().cloned().unwrap();
+    world.command(Command::NodeKnows { node, session: known.current.unwrap(), rules: RULES, enforces: None });
+    world
+}
+
 /// The version of each worker, or `-` if it is not ready.
 fn versions(world: &World) -> String {
     let cluster = &world.sim.cluster;
@@ -136,9 +144,7 @@ fn a_version_that_crashes_only_after_it_has_passed_halts_too() {
 
 #[test]
 fn a_wrong_liveness_check_reaches_only_the_first_worker() {
-    let mut world = World::new(&["n1"]);
-    let (node, known) = world.sim.cluster.nodes.get_min().cloned().unwrap();
-    world.command(Command::NodeKnows { node, session: known.current.unwrap(), rules: RULES, enforces: None });
+    let mut world = with_new_node();
     world.apply(&web("a", 3, HALT));
     world.apply(&web("a", 3, "update.within = '20s'\nalive.tcp = 1"));
     for _ in 0..3 {
@@ -258,4 +264,48 @@ fn each_revert_goes_further_back_even_to_a_spec_from_before_the_upgrade() {
     world.change(Change::Scale { pool: path("/t/web"), count: 2 }).unwrap();
     world.apply(&web("c", 1, ""));
     assert_eq!([None, None].map(|to| revert(&mut world, to).unwrap()), ["bb", "a"]);
+}
+
+#[test]
+fn a_trial_waits_for_the_first_liveness_check() {
+    let mut world = with_new_node();
+    world.apply(&web("a", 3, "alive.tcp = 1"));
+    world.apply(&web("b", 3, "update = {}\nalive.tcp = 1"));
+    assert_eq!(after(&mut world, 40_000), "baa");
+    for (worker, wait) in [("/t/web/0", 1), ("/t/web/1", 9_000)] {
+        let incarnation = world.run(worker).unwrap().incarnation;
+        world.say("n1", Observation::Checked { path: path(worker), incarnation, failure: None });
+        assert_eq!(after(&mut world, wait), "bba");
+    }
+    assert_eq!(after(&mut world, 1_000), "bbb");
+}
+
+#[test]
+fn scaling_cannot_remove_the_last_old_worker_of_a_halted_update() {
+    let mut world = updating(HALT);
+    world.crash_times("/t/web/0", 6);
+    let refusal = world.change(Change::Scale { pool: path("/t/web"), count: 1 }).unwrap_err().to_string();
+    assert!(refusal.contains("pando revert t"), "{refusal}");
+    world.change(Change::Scale { pool: path("/t/web"), count: 2 }).unwrap();
+    assert_eq!(after(&mut world, 0), "-a");
+}
+
+#[test]
+fn an_operator_who_stops_a_worker_on_trial_causes_no_revert() {
+    let mut world = updating(REVERT);
+    world.stop("/t/web/0");
+    world.advance(ms(600_000));
+    assert!(settled(&world).stuck.unwrap().contains("an operator has stopped it"));
+    assert_eq!(world.count(EventKind::TreeReverted, "/t"), 0);
+}
+
+#[test]
+fn an_update_repairs_a_dependency_before_the_child_that_waits_for_it() {
+    let spec =
+        |keys: &str| written("name = 't'\nupdate = {}", &[("web", &format!("after = 'db'\n{keys}")), ("db", keys)]);
+    let mut world = World::new(&["n1"]);
+    world.apply(&spec("place.require = ['zone=gone']"));
+    world.apply(&spec("cwd = 'new'"));
+    world.advance(ms(60_000));
+    assert!(settled(&world).whole, "{:?}", settled(&world));
 }

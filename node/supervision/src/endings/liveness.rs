@@ -8,8 +8,10 @@ use pando_protocol::ids::{ChildId, Path};
 use crate::command::EventKind;
 use crate::endings::causes::MAX_WHY;
 use crate::state::cluster::{Cluster, DownReason, FailingCheck, PoolRecovery, ProcessPhase, Run, Stage};
+use crate::state::queries::is_to_run;
 use crate::state::text::clipped;
 use crate::state::transition::Transition;
+use crate::tree::rollouts::note_passed_check;
 
 impl Transition<'_> {
     /// Takes a runner's report about the liveness check of `run`.
@@ -32,6 +34,9 @@ impl Transition<'_> {
         }
         if let ProcessPhase::Assigned(run) = &mut self.process(path).phase {
             run.failing = why.map(|why| Box::new(FailingCheck { why: why.into(), since, is_stopped: false }));
+        }
+        if why.is_none() {
+            note_passed_check(self, path, run);
         }
         self.unsettled.insert(path.clone());
         let Some((pool, index)) = place_in_pool(self.cluster, path) else { return self.stop_if_unhealthy(path) };
@@ -62,12 +67,19 @@ impl Transition<'_> {
         }
     }
 
-    /// Takes a run that has ended out of the queue of its pool.
+    /// Takes a run that has ended out of the queue of its pool. A worker that does not become ready loses its turn,
+    /// unless a common dependency is the likely cause.
     pub(super) fn forget_failing(&mut self, path: &Path, run: &Run) {
         if let Some(failing) = &run.failing
             && let Some((pool, index)) = place_in_pool(self.cluster, path)
         {
             self.change_recovery(&pool, |recovery| _ = recovery.waiting.remove(&(failing.since, index)));
+        } else if !matches!(run.stage, Stage::Ready { .. })
+            && is_checked(self.cluster, path)
+            && let Some((pool, _)) = place_in_pool(self.cluster, path)
+            && (self.cluster.rollouts.is_unproven(path) || !whole_pool_fails(self.cluster, path))
+        {
+            self.change_recovery(&pool, |recovery| _ = recovery.restarting.take_if(|worker| worker == path));
         }
     }
 
@@ -92,9 +104,14 @@ impl Transition<'_> {
 /// Whether this worker has the turn while all others of its pool fail too. Its restarts must not spend the budget then,
 /// because an escalation would stop all workers at once.
 pub(super) fn whole_pool_fails(cluster: &Cluster, worker: &Path) -> bool {
-    let Some(pool) = worker.parent().and_then(|pool| cluster.supervisor(&pool)) else { return false };
+    let Some((pool, at)) = worker.parent().and_then(|at| Some((cluster.supervisor(&at)?, at))) else { return false };
+    let may_serve = |other: Path| {
+        other != *worker && cluster.run(&other).is_none_or(|run| run.failing.is_none()) && is_to_run(cluster, &other)
+    };
     pool.recovery.as_deref().is_some_and(|PoolRecovery { restarting, waiting }| {
-        restarting.as_ref() == Some(worker) && !waiting.is_empty() && waiting.len() + 1 >= pool.children.len()
+        restarting.as_ref() == Some(worker)
+            && !waiting.is_empty()
+            && (waiting.len() + 1 >= pool.children.len() || !pool.children.iter().map(|id| at.child(id)).any(may_serve))
     })
 }
 
@@ -111,7 +128,7 @@ fn will_report(cluster: &Cluster, worker: &Path) -> bool {
     is_checked(cluster, worker)
         && cluster.process(worker).is_some_and(|process| match &process.phase {
             ProcessPhase::Assigned(run) => !cluster.is_unreachable(run),
-            ProcessPhase::Pending(_) => true,
+            ProcessPhase::Pending(pending) => pending.waits_for.is_none(),
             ProcessPhase::Down(reason) => *reason == DownReason::Supervisor,
         })
 }

@@ -20,11 +20,12 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{ChildSpec, Otherwise, UpdatePolicy, Work};
 
 use crate::command::EventKind;
-use crate::state::cluster::{Cluster, DownReason, Member, Run};
+use crate::state::cluster::{Cluster, DownReason, Hold, Member, Run, Stage};
 use crate::state::policies::{has_succeeded, last_class};
 use crate::state::queries::is_to_run;
 use crate::state::rollouts::{Replacement, ReplacementStage, Rollout};
 use crate::state::steps::{CHILD, NEXT_STEP};
+use crate::state::subtree::{entries_within, upwards};
 use crate::state::text::{human, quantity};
 use crate::state::transition::Transition;
 use crate::tree::isolation::start_if_wanted;
@@ -35,6 +36,8 @@ use crate::tree::rollout_plan::RolloutPlan;
 const MAX_RELAPSES: u32 = 3;
 /// How often an update looks at what does not wake it: a dependency that is down, or a worker whose messages fail.
 const RECHECK: Duration = Duration::from_secs(1);
+/// An update follows a chain of dependencies for at most so many links.
+const MAX_CHAIN: usize = 64;
 
 /// Replaces the updates of a tree with those that were planned for its new spec.
 pub(crate) fn begin_rollouts(change: &mut Transition<'_>, root: &Path, plan: RolloutPlan) {
@@ -95,7 +98,8 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
         let policy = running(change.cluster, scope)?.policy;
         let queues = change.cluster.rollouts.queues.get(scope)?;
         let has_room = queues.on_trial.len() < policy.at_once as usize;
-        let next = queues.outdated.get_min().filter(|_| has_room).map(|(.., path)| path.clone());
+        let next =
+            queues.outdated.get_min().filter(|_| has_room).map(|(.., path)| first_needed(change.cluster, scope, path));
         match (queues.on_trial.get_min().cloned(), next) {
             _ if change.is_step_over() => return Some(now + NEXT_STEP),
             (Some((due, path)), _) if due <= now => review(change, &path),
@@ -118,6 +122,46 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
         }
         change.work += CHILD;
     }
+}
+
+/// The process itself, unless it waits for a dependency that this update has yet to replace.
+fn first_needed(cluster: &Cluster, scope: &Path, path: &Path) -> Path {
+    let outdated_dependency = |path: &Path| {
+        let missing = cluster.missing_dependency(path)?;
+        let (found, _) = entries_within(&cluster.rollouts.processes, &missing).find(|(_, one)| {
+            one.scope == *scope && matches!(one.stage, ReplacementStage::Outdated { is_down: true, .. })
+        })?;
+        Some(found.clone())
+    };
+    std::iter::successors(outdated_dependency(path), outdated_dependency).take(MAX_CHAIN).last().unwrap_or(path.clone())
+}
+
+/// A run on trial has passed its liveness check, so it needs only `healthy_for` now. `run` is its state before that.
+pub(crate) fn note_passed_check(change: &mut Transition<'_>, path: &Path, run: &Run) {
+    let Some(mut replacement) = change.cluster.rollouts.processes.get(path).cloned() else { return };
+    if let Some(Rollout { policy, .. }) = running(change.cluster, &replacement.scope)
+        && let (ReplacementStage::OnTrial { deadline, passes }, Stage::Ready { at, .. }) =
+            (&mut replacement.stage, &run.stage)
+    {
+        let since = if run.failing.is_some() { change.now() } else { deadline.saturating_sub(policy.within).max(*at) };
+        *passes = Some((run.incarnation, since + policy.healthy_for));
+        change.cluster.rollouts.set_process(path, replacement);
+        change.to_pace.insert(path.clone());
+    }
+}
+
+/// Refuses to shrink a pool whose update has halted, if only workers of the new version would be left.
+pub(crate) fn ensure_old_version_stays(cluster: &Cluster, pool: &Path, count: u32) -> Result<(), Rejection> {
+    let proven = entries_within(&cluster.rollouts.processes, pool)
+        .filter(|(path, one)| running(cluster, &one.scope).is_none() && !cluster.rollouts.is_unproven(path));
+    if proven.filter_map(|(path, _)| path.index()).min().is_none_or(|first| first < count) {
+        return Ok(());
+    }
+    let why = format!(
+        "would keep no worker of the old version, and its update has halted: run `pando revert {}` first",
+        pool.tree()
+    );
+    Err(Rejection::WrongState { path: pool.clone(), why })
 }
 
 fn running<'c>(cluster: &'c Cluster, scope: &Path) -> Option<&'c Rollout> {
@@ -160,7 +204,16 @@ fn review(change: &mut Transition<'_>, path: &Path) {
         let last = change.cluster.member(path).and_then(|member| member.last_cause()?.innermost());
         let last = last.filter(|cause| cause.class != CauseClass::Stopped);
         let evidence = last.map(|cause| format!(" (last run: {})", cause.message)).unwrap_or_default();
-        fail(change, &scope, rollout, format!("{path} {what}{evidence}"));
+        let excuse = match change.cluster.missing_dependency(path) {
+            Some(missing) => format!(", while its dependency {missing} was not ready"),
+            None if upwards(path)
+                .any(|at| change.cluster.member(&at).is_some_and(|member| member.hold == Hold::Stopped)) =>
+            {
+                ", because an operator has stopped it".into()
+            }
+            None => String::new(),
+        };
+        fail(change, &scope, rollout, format!("{path} {what}{excuse}{evidence}"), excuse.is_empty());
     }
 }
 
@@ -181,13 +234,18 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
             let has_ended = cluster.run(path).is_none_or(|run| run.since == now);
             let has_crashed =
                 !matches!(member.and_then(last_class), None | Some(CauseClass::Stopped | CauseClass::NodeLost));
-            replacement.relapses += u32::from(is_unhealthy || (has_ended && has_crashed));
+            let is_excused = cluster.missing_dependency(path).is_some();
+            replacement.relapses += u32::from(!is_excused && (is_unhealthy || (has_ended && has_crashed)));
             replacement.stage = ReplacementStage::OnTrial { deadline: now + policy.within, passes: None };
         }
         ReplacementStage::OnTrial { deadline, passes } => {
             let known = passes.filter(|(run, _)| Some(*run) == healthy);
-            *passes = known.or(healthy.map(|run| (run, now + policy.healthy_for)));
-            if let Some((_, at)) = passes.as_mut().filter(|(_, at)| *at <= now && fails_its_messages(cluster, path)) {
+            let check_ends = (now + time_to_fail_check(cluster, path)).min(*deadline);
+            *passes = known.or(healthy.map(|run| (run, check_ends.max(now + policy.healthy_for))));
+            let may_wait = now + RECHECK <= *deadline;
+            if let Some((_, at)) =
+                passes.as_mut().filter(|(_, at)| *at <= now && is_doubtful_worker(cluster, path, may_wait))
+            {
                 *at = now + RECHECK;
             }
             let has_finished = !gave_up && member.and_then(Member::down_reason) == Some(DownReason::Finished);
@@ -217,21 +275,28 @@ fn has_given_up(member: &Member) -> bool {
     }
 }
 
-fn fails_its_messages(cluster: &Cluster, worker: &Path) -> bool {
-    cluster
-        .mailbox_of(worker)
-        .and_then(|at| cluster.mailbox(&at))
-        .is_some_and(|mailbox| mailbox.failing.contains(worker))
+/// How long a run that hangs from the start can look healthy.
+fn time_to_fail_check(cluster: &Cluster, path: &Path) -> Duration {
+    let check = cluster.process(path).and_then(|process| process.spec.alive.as_ref());
+    check.map_or(Duration::ZERO, |check| (check.every + check.timeout) * check.failures + RECHECK)
 }
 
-/// Halts an update, and reverts its tree if the policy says so.
-fn fail(change: &mut Transition<'_>, scope: &Path, rollout: Rollout, why: String) {
+/// Whether a worker fails or crashes on its messages. With `may_wait`, this is also true while it handles its first one.
+fn is_doubtful_worker(cluster: &Cluster, path: &Path, may_wait: bool) -> bool {
+    cluster.mailbox_of(path).and_then(|at| cluster.mailbox(&at)?.workers.get(path)).is_some_and(|worker| {
+        let is_on_first = worker.run.as_ref().is_some_and(|run| !run.succeeded && !run.held.is_empty());
+        worker.is_sick() || !worker.streak.is_empty() || (may_wait && is_on_first)
+    })
+}
+
+/// Halts an update. Reverts its tree if the policy says so and the new version is to blame.
+fn fail(change: &mut Transition<'_>, scope: &Path, rollout: Rollout, why: String, is_to_blame: bool) {
     let halted = |why| Some(Rollout { halted: Some(why), wake: None, ..rollout });
     change.cluster.rollouts.set_scope(scope, halted(why.clone()));
     change.event(EventKind::UpdateHalted, Some(scope), None, format!("the update of {scope} has halted: {why}"));
     let tree = scope.tree();
     let is_new = !rollout.is_revert && change.cluster.current_spec(&tree).is_some_and(|kept| !kept.is_complete);
-    if rollout.policy.otherwise == Otherwise::Halt || !is_new {
+    if rollout.policy.otherwise == Otherwise::Halt || !is_new || !is_to_blame {
         return;
     }
     change.room_changed = true;

@@ -26,7 +26,7 @@ use crate::state::text::quantity;
 use crate::state::transition::Transition;
 use crate::tree::diff::{affects_placement, changes_kind, compare, needs_restart, own_keys};
 use crate::tree::isolation::retry_failed;
-use crate::tree::rollouts::begin_rollouts;
+use crate::tree::rollouts::{begin_rollouts, ensure_old_version_stays};
 use crate::versions::{RULES_4, RULES_5};
 
 pub use crate::state::nearest::nearest;
@@ -155,6 +155,7 @@ impl Transition<'_> {
         if let Some(found) = pool_of(&mut spec.root, &root, pool) {
             found.count = count;
         }
+        ensure_old_version_stays(self.cluster, pool, count)?;
         self.apply_spec(spec, Leftover::Refuse, SpecOrigin::Scale)
     }
 
