@@ -36,10 +36,12 @@ use self::remote::RemoteReports;
 use self::survey::SurveyCache;
 use self::tails::LogTails;
 use crate::api::{Caller, NodeApi};
+use crate::transport::Credentials;
 
 /// The web page of one node. It does no work while no page is open.
 pub struct Dashboard {
     api: Arc<NodeApi>,
+    credentials: Credentials,
     surveys: SurveyCache,
     tails: LogTails,
     remote: RemoteReports,
@@ -47,9 +49,10 @@ pub struct Dashboard {
 
 impl Dashboard {
     /// The page for this API.
-    pub fn new(api: Arc<NodeApi>) -> Arc<Self> {
+    pub fn new(api: Arc<NodeApi>, credentials: Credentials) -> Arc<Self> {
         Arc::new(Self {
             api,
+            credentials,
             surveys: SurveyCache::default(),
             tails: LogTails::default(),
             remote: RemoteReports::default(),
@@ -69,7 +72,7 @@ impl Dashboard {
         let freshness = if is_action { Freshness::Linearizable } else { Freshness::Stale };
         let inspection = self.api.inspect(caller, freshness).await?;
         let is_poll = request.version.is_some();
-        let survey = self.surveys.current(&inspection, is_poll);
+        let survey = self.surveys.current(&inspection, &self.credentials, is_poll);
         let (tail, remote) = tokio::join!(
             async { Some(self.tails.follow(&self.api, caller, pages::followed_log(&address, &survey.cluster)?).await) },
             async { self.remote.newest(&self.api, caller, pages::remote_query(&address, &survey.cluster)?).await },

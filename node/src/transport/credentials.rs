@@ -202,7 +202,7 @@ impl Renewal {
 /// Three small files are read each time: often enough that whoever renews sees it happen, at no cost worth a thought.
 const BETWEEN_LOOKS: Duration = Duration::from_secs(2);
 /// From so long before the end on it is warned of, once a day.
-const WARNED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
+pub const WARNED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 #[cfg(test)]

@@ -156,6 +156,11 @@ pub async fn submit(
     if effect.affected > shown {
         return Ok(Submitted::Again("Nothing was changed, because this now affects more than you were shown.".into()));
     }
+    if let PageAction::Scale(pool) = &action
+        && confirmation::pool_size(pool, &visit.survey)? != form.required::<usize>("size")?
+    {
+        return Ok(Submitted::Again("Nothing was changed, because the pool has another size now.".into()));
+    }
     let changes: Vec<Change> = match action {
         PageAction::Redrive(_) | PageAction::PurgeDead(_) => {
             letters::batches(&effect.letters).map(|batch| action.change(0, batch)).collect()

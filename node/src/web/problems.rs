@@ -1,6 +1,7 @@
 //! Finds what is wrong in a cluster, why, and what helps.
 
 use std::collections::BTreeMap;
+use std::time::SystemTime;
 
 use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::Path;
@@ -13,6 +14,7 @@ use super::action::PageAction;
 use super::address::PageAddress;
 use super::survey::StateSurvey;
 use super::widgets::{PageTone, counted, excerpt, number, size, word};
+use crate::transport::credentials::WARNED_BEFORE;
 
 /// Only so many problems are explained. The others are counted.
 const EXPLAINED: usize = 20;
@@ -55,6 +57,7 @@ pub fn find(survey: &StateSurvey) -> ProblemList {
     let mut all: Vec<_> = survey.leader.is_none().then(no_leader).into_iter().collect();
     all.extend(survey.nodes().iter().filter_map(|row| of_node(&survey.cluster, row)));
     all.extend(survey.rows().iter().filter_map(|row| of_update(&survey.cluster, row)));
+    all.extend(of_certificate(survey));
     let members = troubled_members(survey);
     all.extend(members.iter().take(EXPLAINED).filter_map(|trouble| of_member(survey, trouble)));
     all.extend(survey.mailboxes().iter().flat_map(|row| of_mailbox(&survey.cluster, row)));
@@ -70,6 +73,19 @@ fn no_leader() -> ClusterProblem {
     ClusterProblem::new(PageTone::Bad, "no leader", "No leader answers".into(), PageAddress::of("nodes"))
         .fact("Why", "An election is under way, or this node cannot reach a majority of the voters.")
         .fact("To do", "If this lasts, start the missing voters or repair the network between them.")
+}
+
+fn of_certificate(survey: &StateSurvey) -> Option<ClusterProblem> {
+    let left = survey.certificate_ends.duration_since(SystemTime::now()).unwrap_or_default();
+    (left < WARNED_BEFORE).then(|| {
+        let title = format!(
+            "The certificate of this node has {} left",
+            counted(left.as_secs() / 86_400, "full day", "full days")
+        );
+        ClusterProblem::new(PageTone::Warning, "expires", title, PageAddress::of("nodes"))
+            .fact("Why", "A node with an expired certificate cannot connect. Other nodes may be due on the same day.")
+            .fact("To do", "Run `pando certs renew`. Nodes load a new certificate without a restart.")
+    })
 }
 
 fn of_node(cluster: &Cluster, row: &NodeRow) -> Option<ClusterProblem> {
@@ -150,6 +166,11 @@ fn troubled_members(survey: &StateSurvey) -> Vec<MemberTrouble<'_>> {
     found
 }
 
+/// Whether a member, or one below it, needs attention.
+pub fn has_problem(cluster: &Cluster, row: &TreeRow) -> bool {
+    judge(cluster, row).map_or(PageTone::of_verdict(row.verdict), |(tone, _)| tone) < PageTone::Quiet
+}
+
 fn judge(cluster: &Cluster, row: &TreeRow) -> Option<(PageTone, &'static str)> {
     if row.kind == Kind::Supervisor && row.state == State::Running {
         return None;
@@ -184,6 +205,8 @@ fn of_member(survey: &StateSurvey, trouble: &MemberTrouble<'_>) -> Option<Cluste
         problem.address = PageAddress::at("tree", &pool);
     }
     problem.action = match row.verdict {
+        Verdict::Failed if others > 0 => path.parent().map(PageAction::Start),
+        Verdict::Looping if others > 0 => path.parent().map(PageAction::Restart),
         Verdict::Failed | Verdict::Looping => Some(PageAction::Restart(path.clone())),
         Verdict::Stopped => Some(PageAction::Start(path.clone())),
         _ => None,
@@ -198,7 +221,11 @@ fn of_member(survey: &StateSurvey, trouble: &MemberTrouble<'_>) -> Option<Cluste
         explanation.last.as_ref().and_then(CauseChain::innermost).filter(|cause| cause.class != CauseClass::Stopped)
     {
         let whose = if cause.path == *path { String::new() } else { format!("{}: ", cause.path) };
-        let is_the_reason = !matches!(row.verdict, Verdict::Short | Verdict::Unreachable | Verdict::Quarantined);
+        let mailbox = survey.cluster.mailbox_of(path).and_then(|at| survey.cluster.mailbox(&at));
+        let fails_while_running = mailbox.is_some_and(|mailbox| mailbox.failing.contains(path))
+            || survey.cluster.run(path).is_some_and(|run| run.failing.is_some());
+        let is_the_reason = !fails_while_running
+            && !matches!(row.verdict, Verdict::Short | Verdict::Unreachable | Verdict::Quarantined);
         problem = problem.fact(if is_the_reason { "Why" } else { "Last run" }, whose + &cause.message);
         problem.stderr.clone_from(&cause.stderr);
     }
@@ -246,7 +273,7 @@ fn of_mailbox(cluster: &Cluster, row: &MailboxRow) -> Vec<ClusterProblem> {
                 "dead letters",
                 &format!("has {}", counted(row.dead, "dead letter", "dead letters")),
             )
-            .fact("Newest", excerpt(&newest.why))
+            .fact("Example", excerpt(&newest.why))
             .helped_by(action(path.clone())),
         );
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use pando_protocol::human;
 use pando_protocol::ids::{NodeName, Path};
@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::problems::{self, ProblemList};
 use crate::api::Inspection;
 use crate::threads::Pool;
+use crate::transport::Credentials;
 
 /// Verdicts and rates change with time alone. An idle leader writes an entry a little more often than this.
 const LIFETIME: Duration = Duration::from_secs(11);
@@ -33,6 +34,8 @@ pub struct StateSurvey {
     pub leader: Option<NodeName>,
     /// When it was taken, in milliseconds since the Unix epoch.
     pub wall: u64,
+    /// When the certificate of this node expires.
+    pub certificate_ends: SystemTime,
     applied: u64,
     taken: Instant,
     rows: OnceLock<Vec<TreeRow>>,
@@ -94,7 +97,7 @@ pub struct SurveyCache(Mutex<(Weak<StateSurvey>, JoinSet<()>)>);
 
 impl SurveyCache {
     /// A survey of the current state. With `may_lag` it may be a moment old.
-    pub fn current(&self, inspection: &Inspection<'_>, may_lag: bool) -> Arc<StateSurvey> {
+    pub fn current(&self, inspection: &Inspection<'_>, credentials: &Credentials, may_lag: bool) -> Arc<StateSurvey> {
         let (applied, leader) = (inspection.applied(), inspection.view.leader.clone());
         let mut newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(survey) = newest.0.upgrade().filter(|survey| survey.leader == leader) {
@@ -110,6 +113,7 @@ impl SurveyCache {
             cluster: inspection.cluster(),
             leader,
             wall: human::now(),
+            certificate_ends: credentials.now().valid_until(),
             applied,
             taken: Instant::now(),
             rows: OnceLock::new(),

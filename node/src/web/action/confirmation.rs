@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{MAX_MEMBERS, Restart};
-use pando_protocol::view::{Kind, TreeRow, Verdict};
+use pando_protocol::view::{Kind, State, TreeRow, Verdict};
 use pando_supervision::cluster::Member;
 use pando_supervision::report::reach;
 use pando_supervision::tree::{revert, specs};
@@ -69,6 +69,9 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             (hidden(address, &letters::FILTERS))
             input type="hidden" name="affected" value=(affected);
             input type="hidden" name="until" value=(until.as_nanos());
+            @if let PageAction::Scale(pool) = &action {
+                input type="hidden" name="size" value=(pool_size(pool, &visit.survey)?);
+            }
             @if let Some(spec) = spec { input type="hidden" name="spec" value=(spec); }
             div.buttons { button.primary.harsh[is_harsh] { (label) } (cancel) }
         }
@@ -102,7 +105,11 @@ pub fn effect(action: &PageAction, visit: &PageVisit, until: Duration) -> Result
                 Verdict::Quarantined => format!("Be careful: {path} {}.", explanation.now),
                 _ => "Children that were stopped separately stay stopped.".into(),
             };
-            on_children("starts", children(path, survey)?, detail)
+            let mut children = children(path, survey)?;
+            if explanation.row.state == State::Running {
+                children.retain(|child| survey.cluster.member(child).is_some_and(Member::has_failed_alone));
+            }
+            on_children("starts", children, detail)
         }
         PageAction::Stop(path) => {
             let detail = format!("Each child gets its grace period. {path} then stays down until somebody starts it.");
@@ -207,7 +214,7 @@ fn drain(node: &NodeName, survey: &StateSurvey) -> Result<ActionEffect, Rejectio
     Ok(on_children("interrupts", children, detail))
 }
 
-fn pool_size(pool: &Path, survey: &StateSurvey) -> Result<usize, Rejection> {
+pub fn pool_size(pool: &Path, survey: &StateSurvey) -> Result<usize, Rejection> {
     survey.explain(pool)?;
     let supervisor = survey.cluster.supervisor(pool).filter(|supervisor| supervisor.is_pool);
     let why = "is not a pool: only a child with the key count can be scaled".into();

@@ -8,6 +8,7 @@ use pando_protocol::view::{Kind, State, TreeRow};
 
 use super::{PageContent, PageVisit};
 use crate::web::address::PageAddress;
+use crate::web::problems::has_problem;
 use crate::web::widgets::{
     PAGE_ROWS, PageTone, bar, card, choice, counted, excerpt, filter, node_link, number, paged, sentence, since, table,
     verdict_badge, word,
@@ -27,9 +28,7 @@ pub fn members(mut rows: Vec<&TreeRow>, top: Option<usize>, if_empty: &str, visi
     let address = &visit.address;
     let (text, only_problems) = (address.text("text").to_lowercase(), address.text("show") == "problems");
     let is_filtered = !text.is_empty() || only_problems;
-    rows.retain(|row| {
-        row.path.as_str().contains(&text) && (!only_problems || PageTone::of_verdict(row.verdict) < PageTone::Quiet)
-    });
+    rows.retain(|row| row.path.as_str().contains(&text) && (!only_problems || has_problem(&visit.survey.cluster, row)));
     let top = top.filter(|_| !is_filtered);
     let folds = top.is_some() && rows.len() > PAGE_ROWS;
     let folded_children = |row: &TreeRow| {
