@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use openraft::{AsyncRuntime, Instant};
 use pando_protocol::added;
@@ -12,7 +13,8 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::{Answer, Change, MemberChange, Reply};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::Label;
+use pando_protocol::spec::{Label, TreeSpec};
+use pando_supervision::tree::revert::spec_to_restore;
 
 use super::write::no_leader;
 use super::{Api, versions};
@@ -42,9 +44,27 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
         }))
     }
 
-    /// Refuses a spec unless a majority of the voters has each of its files.
+    /// Refuses a new or restored spec whose files are not available.
     pub(super) async fn admit_files(&self, control: &Control<R>, change: &Change) -> Result<(), Rejection> {
-        let Operation::Apply(spec, _) = change.operation() else { return Ok(()) };
+        if let Operation::Apply(spec, _) = change.operation() {
+            return self.admit_sent_files(control, spec).await;
+        }
+        let Change::Revert { tree, to, .. } = change else { return Ok(()) };
+        // The rules refuse a revert to a spec that does not exist.
+        let Ok(kept) = spec_to_restore(&control.cluster(), tree, *to) else { return Ok(()) };
+        self.admit_sent_files(control, &kept.spec).await?;
+        // A revert is urgent. It does not wait for a download that is still going on after its first second.
+        let mut downloads = Vec::new();
+        for (child, process) in kept.spec.children_with_files() {
+            for file in process.files.iter().filter(|file| file.url.is_some()) {
+                downloads.push(self.download_ahead(control, child.clone(), &process.place.require, file.clone()));
+            }
+        }
+        try_join_all(downloads).await.map(drop)
+    }
+
+    /// Refuses a spec unless a majority of the voters has each of its files.
+    async fn admit_sent_files(&self, control: &Control<R>, spec: &TreeSpec) -> Result<(), Rejection> {
         let (files, begun) = (spec.sent_files(), R::Instant::now());
         if files.is_empty() {
             return Ok(());

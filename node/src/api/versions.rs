@@ -33,10 +33,13 @@ pub(super) async fn admit<R: AsyncRuntime>(control: &Control<R>, change: &Change
     }
 }
 
-/// Whether [`admit`] has nothing to check.
+/// Whether a change needs no check of versions or files.
 pub(super) fn is_plain<R: AsyncRuntime>(control: &Control<R>, change: &Change) -> bool {
     let current = control.published.borrow().cluster.head.rules;
     let is_spec = matches!(change.operation(), Operation::Apply(..));
+    if matches!(change, Change::Revert { .. }) {
+        return false;
+    }
     (current >= RULES && !is_spec)
         || (codec::newest_demand(change).is_none() && added::of_change(change).is_none_or(|kind| kind.since <= current))
 }
