@@ -332,8 +332,8 @@ impl Connection {
     ///
     /// # Errors
     /// The cluster cannot be reached, or that build could not run the node.
-    pub async fn upgrade(&self, node: NodeName, restart: bool) -> Result<Build, Failure> {
-        match self.client.call(Call::Upgrade { node, restart }, CALL_LIMIT).await? {
+    pub async fn upgrade(&self, node: NodeName, restart: bool, force: bool) -> Result<Build, Failure> {
+        match self.client.call(Call::Upgrade { node, restart, force }, CALL_LIMIT).await? {
             Reply::Installed(build) => Ok(build),
             other => Err(unexpected(&other)),
         }

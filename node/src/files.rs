@@ -29,6 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::download::Downloads;
 pub use self::folder::FileFolder;
+pub(crate) use self::folder::SparingWriter;
 use self::install::ChildFolder;
 use crate::directory::Directory;
 use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
@@ -94,6 +95,15 @@ impl NodeFiles {
     /// Lets the node `own` fetch the files that it lacks from the voters.
     pub fn connected(self, own: NodeName, peers: Peers, directory: Directory) -> Self {
         Self { others: Some((own, peers, directory)), ..self }
+    }
+
+    /// A file without a name on the disk of the data folder.
+    ///
+    /// # Errors
+    /// The disk refuses it.
+    pub async fn scratch_file(&self) -> std::io::Result<std::fs::File> {
+        let data = self.data.clone();
+        Pool::Read.blocking(move || tempfile::tempfile_in(data)).await
     }
 
     /// Answers another node, or this node's own api.

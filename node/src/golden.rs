@@ -140,9 +140,10 @@ fn words_between_nodes(golden: &mut Golden) {
         PeerCall::Files(PeerFileCall::Put("content".into())),
         PeerCall::Files(PeerFileCall::Get(checksum)),
         PeerCall::Files(PeerFileCall::Download(file)),
-        PeerCall::Upgrade { restart: true },
         PeerCall::Ports,
         PeerCall::Unserved,
+        PeerCall::Upgrade { restart: true, force: false },
+        PeerCall::IsLeaving,
     ];
     golden.values("PeerCall", &calls);
     let limits = ResourceLimits { memory: Some(1), millicores: Some(2), processes: Some(3), open_files: Some(4) };
@@ -154,6 +155,7 @@ fn words_between_nodes(golden: &mut Golden) {
         PeerAnswer::Signalled { incarnation: Incarnation(300), pid: 4_242 },
         PeerAnswer::NotSignalled("it does not run here".into()),
         PeerAnswer::Lost,
+        PeerAnswer::IsLeaving(true),
         PeerAnswer::Live(vec![(Incarnation(4), live)]),
         PeerAnswer::Capacity(Capacity { planned: 300, now: 200, limit: "128 MiB".into() }),
         PeerAnswer::Files(PeerFileAnswer::Has([checksum].into())),

@@ -58,11 +58,15 @@ pub enum PeerCall {
     Upgrade {
         /// Whether to restart with it.
         restart: bool,
+        /// Whether to restart even without a majority.
+        force: bool,
     },
     /// Say which ports your runs have.
     Ports,
     /// Say on which service addresses you cannot listen.
     Unserved,
+    /// Say whether you are about to stop or restart.
+    IsLeaving,
 }
 
 /// The answer to a [`PeerCall`] with one answer.
@@ -93,6 +97,8 @@ pub enum PeerAnswer {
     Ports(Vec<(Incarnation, PortNumbers)>),
     /// The service addresses on which the node cannot listen.
     Unserved(Vec<UnservedAddress>),
+    /// The answer to [`PeerCall::IsLeaving`].
+    IsLeaving(bool),
 }
 
 /// One item of a stream between nodes.

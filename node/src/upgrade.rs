@@ -5,7 +5,7 @@
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use pando_protocol::session::Build;
@@ -20,20 +20,51 @@ pub const CHECK_LIMIT: Duration = Duration::from_secs(5);
 // Like a signal, the request concerns the whole process.
 static REQUEST: Notify = Notify::const_new();
 static IS_WANTED: AtomicBool = AtomicBool::new(false);
+static DEPARTURES: AtomicUsize = AtomicUsize::new(0);
 
-/// Returns the build of the installed program. With `restart`, the node then begins to switch to it.
+/// Returns the build of the installed program.
 ///
 /// # Errors
 /// Why that program could not run this node. The node keeps running.
-pub async fn prepare(restart: bool) -> Result<Build, String> {
-    let installed = check_installed().await.map_err(|why| {
+pub async fn check() -> Result<Build, String> {
+    check_installed().await.map_err(|why| {
         let program = std::env::args_os().next().unwrap_or_default();
         format!("keeps running, because its installed program {} {why}", program.display())
-    })?;
-    if restart {
+    })
+}
+
+/// While this exists, the node tells other voters not to count on it.
+#[derive(Debug)]
+pub struct Departure(());
+
+impl Departure {
+    /// Announces that the node may stop soon.
+    pub fn announce() -> Self {
+        DEPARTURES.fetch_add(1, Ordering::SeqCst);
+        Self(())
+    }
+
+    /// Keeps the announcement until the process ends.
+    pub fn confirm(self) {
+        std::mem::forget(self);
+    }
+
+    /// Begins to switch to the installed program.
+    pub fn upgrade(self) {
+        self.confirm();
         REQUEST.notify_one();
     }
-    Ok(installed)
+}
+
+impl Drop for Departure {
+    fn drop(&mut self) {
+        DEPARTURES.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+/// Whether the node is stopping, or is about to.
+pub fn is_leaving() -> bool {
+    DEPARTURES.load(Ordering::SeqCst) > 0
 }
 
 /// Waits for a request to switch programs. The caller must then shut the node down.

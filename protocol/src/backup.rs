@@ -1,5 +1,10 @@
 //! What a backup consists of, and the steps that restore it. See `docs/backups.md`.
 
+#[cfg(feature = "client")]
+pub mod file;
+#[cfg(feature = "client")]
+pub mod restore;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +25,7 @@ pub enum BackupRecord {
 
 /// Where a backup comes from, and what it contains.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub struct BackupSummary {
     /// The name of the cluster.
     pub cluster: String,

@@ -145,6 +145,8 @@ pub enum Call {
         node: NodeName,
         /// Whether the node then restarts with that program.
         restart: bool,
+        /// Whether a voter restarts even if the others are no majority without it.
+        force: bool,
     },
 }
 

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use crate::human;
-use crate::ids::Path;
+use crate::ids::{NodeName, Path};
 use crate::message::ViewAge;
 use crate::spec::SpecMistake;
+use crate::view::{MemberRole, MemberRow};
 
 /// Why there is no reply to a message that the mailbox does not know.
 pub const REPLY_FORGOTTEN: &str = "the mailbox no longer knows the message, or it was sent without asking for a reply, or \
@@ -42,4 +43,18 @@ pub fn attempts(count: u32, last: Option<&str>) -> String {
         Some(last) => format!("{} ended; the last one: {last}", human::count(count.into(), "attempt")),
         None => "no attempt has ended yet".into(),
     }
+}
+
+/// Why a node must not restart now, as the rest of a sentence that begins with its name. A single voter can only be
+/// upgraded with a pause, so it is never refused.
+pub fn no_majority_without(node: &NodeName, members: &[MemberRow]) -> Option<String> {
+    let voters: Vec<_> = members.iter().filter(|member| member.role == MemberRole::Voter).collect();
+    let left = voters.iter().filter(|voter| voter.name != *node && voter.answers != Some(false)).count();
+    (voters.len() > 1 && left <= voters.len() / 2).then(|| {
+        format!(
+            "was not restarted: only {left} of {} voters would be left, and all children stop without a majority; \
+             wait until the other voters are back (see `pando cluster members`), or accept the outage with --force",
+            voters.len()
+        )
+    })
 }

@@ -6,7 +6,8 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Stdio;
 
-use pando_tests::cluster::{Cluster, Options, SOON, sleepers};
+use pando_protocol::message::Call;
+use pando_tests::cluster::{Cluster, Options, SOON, name, sleepers};
 use pando_tests::programs;
 use pando_tests::wait::wait_until;
 
@@ -63,4 +64,16 @@ async fn the_operator_is_asked_to_restart_a_node_that_is_too_old_to_restart_itse
     cluster.node("n1").start();
     assert_eq!(lines.next().unwrap(), "n1 is up and has caught up");
     assert!(upgrade.wait().unwrap().success());
+}
+
+#[tokio::test]
+async fn two_of_three_voters_do_not_restart_at_once() {
+    let cluster = Cluster::start().await;
+    // The children take long to stop, so a node that has begun its upgrade is not back soon.
+    let slow = "count = 3\nshutdown = '50s'\nstop_signal = 'SIGCONT'\ncommand = ['sleep', '1000']";
+    cluster.apply_once_rules_are_raised(&format!("name = 't'\n[[children]]\nid = 'p'\n{slow}")).await;
+    cluster.whole("/t").await;
+    let upgrade = |node| cluster.client().call(Call::Upgrade { node: name(node), restart: true, force: false }, SOON);
+    let answers = format!("{:?}", tokio::join!(upgrade("n2"), upgrade("n3")));
+    assert!(answers.contains("only 1 of 3 voters would be left"), "{answers}");
 }

@@ -157,6 +157,9 @@ async fn a_url_is_downloaded_once_and_a_wrong_one_stops_nothing() {
     done(&cluster, "start /t/a");
     let history = wait_until("a failed start", SOON, async || done(&cluster, "history /t/a/0"), |h| h.contains("404"));
     assert!(!history.await.contains("secret"));
+
+    cluster.apply(&use_url("/run", "downloaded")).await;
+    refused(&cluster, "revert t", "answered with 404");
 }
 
 #[tokio::test]
@@ -169,4 +172,18 @@ async fn the_example_workers_run_as_typed() {
     for worker in ["python", "shell"] {
         assert!(done(&cluster, &format!("ask workers/{worker} order")).contains("handled order"));
     }
+}
+
+#[tokio::test]
+async fn a_lost_file_of_an_earlier_spec_blocks_a_revert_but_no_backup() {
+    let mut cluster = one_voter(0).await;
+    let stored = cluster.node("n1").data().join("files/stored");
+    let lose = |version| fs::remove_file(stored.join(Checksum::of(script(version).as_bytes()).to_string())).unwrap();
+    apply(&cluster, "one", "");
+    apply(&cluster, "two", "");
+    lose("one");
+    refused(&cluster, "revert t", "no majority of the voters has");
+    assert!(done(&cluster, "cluster snapshot save backup").contains("lacks a file of an earlier spec"));
+    lose("two");
+    refused(&cluster, "cluster snapshot save backup", "apply its spec again");
 }

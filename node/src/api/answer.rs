@@ -149,7 +149,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
             Call::Transfer { to } => self.transfer(to).await,
             Call::Files(call) => Box::pin(self.file_call(call)).await,
             Call::Members(change) => self.change_members(change).await,
-            Call::Upgrade { node, restart } => self.upgrade(node, restart).await,
+            Call::Upgrade { node, restart, force } => self.upgrade(node, restart, force).await,
             Call::Events { .. } | Call::Logs { .. } | Call::Backup => {
                 Err(Rejection::BadRequest("this request returns a stream, but a single answer was expected".into()))
             }

@@ -36,23 +36,29 @@ impl NodeApi {
         let encoding = Pool::Read.blocking(move || {
             reports::ensure_memory(&state, ROWS_A_MEMBER, &memory)
                 .map_err(|Busy(why)| Rejection::Busy { node: own, why })?;
-            encode(state, name, &sender).map_err(StreamStop::Refused)
+            Ok::<_, StreamStop>((state.files_in_use(), encode(state, name, &sender)?))
         });
         let sending = async {
             while let Some(record) = records.recv().await {
-                send(record, sink).await?;
+                send(Item::Backup(record), sink).await?;
             }
             Ok(())
         };
-        let (files, ()) = tokio::try_join!(encoding, sending)?;
+        let ((in_use, files), ()) = tokio::try_join!(encoding, sending)?;
         for file in files {
-            let content = self.files.fetch(file).await.map_err(|why| Rejection::WrongNodeState {
-                node: self.own.clone(),
-                why: format!("cannot get a file that belongs in the backup: {why}"),
-            })?;
-            send(BackupRecord::File(content), sink).await?;
+            let item = match self.files.fetch(file).await {
+                Ok(content) => Item::Backup(BackupRecord::File(content)),
+                Err(why) if !in_use.contains(&file) => {
+                    Item::Note(format!("the backup lacks a file of an earlier spec: {why}"))
+                }
+                Err(why) => {
+                    let why = format!("cannot get a file that belongs in the backup: {why}");
+                    return Err(Rejection::WrongNodeState { node: self.own.clone(), why }.into());
+                }
+            };
+            send(item, sink).await?;
         }
-        send(BackupRecord::End, sink).await
+        send(Item::Backup(BackupRecord::End), sink).await
     }
 
     /// A state with every change that was confirmed before this call.
@@ -65,8 +71,8 @@ impl NodeApi {
     }
 }
 
-async fn send(record: BackupRecord, sink: &ItemSink) -> Result<(), StreamStop> {
-    timeout(RECORD_LIMIT, sink.send(vec![Item::Backup(record)])).await.unwrap_or(Err(StreamStop::Broken))
+async fn send(item: Item, sink: &ItemSink) -> Result<(), StreamStop> {
+    timeout(RECORD_LIMIT, sink.send(vec![item])).await.unwrap_or(Err(StreamStop::Broken))
 }
 
 /// Passes the summary and the state on, until they end or the receiver is gone. Returns the files that they need.

@@ -89,7 +89,8 @@ impl NodeApi {
         let answer = match call {
             PeerCall::Lead(call) => self.lead_for_another(call).await,
             PeerCall::Files(call) => PeerAnswer::Files(self.files.answer(call).await),
-            PeerCall::Upgrade { restart } => PeerAnswer::Led(self.upgrade_here(restart).await),
+            PeerCall::Upgrade { restart, force } => PeerAnswer::Led(self.upgrade_here(restart, force).await),
+            PeerCall::IsLeaving => PeerAnswer::IsLeaving(crate::upgrade::is_leaving()),
             PeerCall::Capacity => {
                 let weight = self.control.as_ref().map_or(0, |control| weight(&control.published.borrow().cluster));
                 PeerAnswer::Capacity(Capacity::of(self.memory.reading(), weight))

@@ -139,7 +139,7 @@ pub(super) fn copy_checked(expected: Checksum, mut from: impl Read, to: &mut imp
 }
 
 /// Writes to a file, but refuses to fill the disk.
-pub(super) struct SparingWriter<'f>(pub &'f File);
+pub(crate) struct SparingWriter<'f>(pub &'f File);
 
 impl Write for SparingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

@@ -3,6 +3,7 @@
 #![allow(unused_qualifications, reason = "utoipa generates qualified names")]
 
 mod asking;
+mod backups;
 mod children;
 mod cluster;
 mod dead_letters;
@@ -62,6 +63,7 @@ pub(super) fn router(api: Arc<NodeApi>) -> Router {
 
 fn described() -> ApiRoutes {
     let subjects = [
+        backups::routes,
         children::routes,
         cluster::routes,
         dead_letters::routes,

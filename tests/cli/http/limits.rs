@@ -63,6 +63,15 @@ async fn the_rate_limit_spares_health_checks() {
     assert_eq!((refused.header("retry-after"), curl.call("GET /healthz").status), (Some("1"), 200));
 }
 
+#[tokio::test]
+async fn idle_connections_fill_a_port_only_until_they_are_closed() {
+    let Some((_cluster, curl)) = start(one_voter()).await else { return };
+    let idle: Vec<_> = (0..512).map(|_| TcpStream::connect(curl.base.trim_start_matches("http://")).unwrap()).collect();
+    assert_eq!(curl.call("GET /healthz").status, 200);
+    let is_closed = |mut one: &TcpStream| one.set_nonblocking(true).and_then(|()| one.read(&mut [0])).is_ok();
+    assert!(idle.iter().any(is_closed), "the request did not wait for a free connection");
+}
+
 /// Sends only the head of a request.
 fn begin(curl: &Curl, line: &str, length: usize) -> TcpStream {
     let mut stream = TcpStream::connect(curl.base.trim_start_matches("http://")).unwrap();

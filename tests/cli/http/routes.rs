@@ -18,6 +18,7 @@ async fn every_documented_route_works() {
     tokens(&cluster, &curl);
     specs(&cluster, &curl);
     files(&curl);
+    backups(&cluster, &curl);
     on_demand(&curl);
     members(&mut cluster, &curl);
     let uncalled = document::operations().map(|(name, _)| name).filter(|name| !curl.succeeded.borrow().contains(name));
@@ -199,6 +200,26 @@ fn files(curl: &Curl) {
     );
 }
 
+fn backups(cluster: &Cluster, curl: &Curl) {
+    let file = cluster.folder().join("backup");
+    assert!(curl.call("GET /v1/backup").text.starts_with("pando backup"));
+    curl.with(&["-o", file.to_str().unwrap()]).call("GET /v1/backup");
+    let answer = std::fs::read(&file).unwrap();
+    let backup = &answer[answer.windows(4).position(|bytes| bytes == b"\r\n\r\n").unwrap() + 4..];
+    std::fs::write(&file, backup).unwrap();
+    assert!(curl.send("POST /v1/restore", backup).problem("conflict").contains("must be empty"));
+    for tree in ["f", "u"] {
+        cluster.done(&["delete", tree, "--wait"]);
+    }
+    assert!(curl.send("POST /v1/restore", &backup[..backup.len() - 1]).problem("bad-request").contains("damaged"));
+    let token = curl.ok("POST /v1/tokens/viewer?role=viewer")["token"].clone();
+    let viewer = curl.with(&["--oauth2-bearer", token.as_str().unwrap()]);
+    viewer.call("GET /v1/backup").problem("forbidden");
+    viewer.send("POST /v1/restore", backup).problem("forbidden");
+    assert_eq!(curl.send("POST /v1/restore", backup).ok(), printed(cluster, "cluster snapshot inspect backup"));
+    assert_eq!(curl.ok("GET /v1/wait/f")["ready"], 1);
+}
+
 fn on_demand(curl: &Curl) {
     let template = json!({ "id": "s", "command": ["sleep", "infinity"], "max_children": 2, "parameters": ["user="] });
     curl.send("PUT /v1/specs/d", json!({ "name": "d", "children": [template] }).to_string()).ok();
@@ -229,6 +250,7 @@ fn members(cluster: &mut Cluster, curl: &Curl) {
     assert_eq!(eventually(curl, "POST /v1/members/n2/promote")["members"][1]["role"], "voter");
     assert_eq!(eventually(curl, "POST /v1/cluster/transfer?to=n2")["leader"], "n2");
     assert_eq!(eventually(curl, "DELETE /v1/members/n2")["members"].as_array().unwrap().len(), 1);
+    assert_eq!(curl.ok("POST /v1/nodes/n2/upgrade?dry_run=true")["rules"], pando_supervision::RULES);
     for (verb, state) in [("drain", "drained"), ("undrain", "up")] {
         curl.ok(&format!("POST /v1/nodes/n2/{verb}"));
         until(curl, "nodes", "/1/state", state);

@@ -36,7 +36,7 @@ pub fn calls() -> Vec<Call> {
         Call::Logs { path: path(), tail: 100, follow: false, options: None },
         Call::Logs { path: path(), tail: 100, follow: true, options: Some(log_options()) },
         Call::Backup,
-        Call::Upgrade { node: node(), restart: true },
+        Call::Upgrade { node: node(), restart: true, force: false },
         Call::Transfer { to: None },
         Call::Transfer { to: Some(node()) },
         Call::Members(MemberChange::Add { name: node(), address: "n4:7400".into() }),

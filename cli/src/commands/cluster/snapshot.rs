@@ -4,14 +4,15 @@ mod file;
 mod restore;
 mod save;
 
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use pando_protocol::backup::{BackupRecord, BackupSummary};
+use pando_protocol::backup::BackupSummary;
+use pando_protocol::backup::restore::VerifiedBackup;
 use pando_protocol::safe_text::one_line;
-use serde::Serialize;
 
-use self::file::{BackupReader, damaged};
 use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
@@ -58,76 +59,57 @@ impl SnapshotCommand {
         match self.verb {
             SnapshotVerb::Save { file } => {
                 with(target, async |connection| save::save(connection, &file).await).await?;
-                output::emit(&format!("saved {}: {}\n", file.display(), VerifiedBackup::read(&file)?.contents()))
+                output::emit(&format!("saved {}: {}\n", file.display(), contents(&verified(&file)?.summary)))
             }
-            SnapshotVerb::Inspect { file, output: Format::Table } => {
-                output::emit(&VerifiedBackup::read(&file)?.render())
-            }
-            SnapshotVerb::Inspect { file, output: Format::Json } => output::emit_json(&VerifiedBackup::read(&file)?),
+            SnapshotVerb::Inspect { file, output: Format::Table } => output::emit(&render(&verified(&file)?.summary)),
+            SnapshotVerb::Inspect { file, output: Format::Json } => output::emit_json(&verified(&file)?.summary),
             SnapshotVerb::Restore { file } => {
-                let backup = VerifiedBackup::read(&file)?;
-                with(target, async |connection| restore::restore(connection, &file, &backup).await).await?;
-                output::emit(&format!("restored {}\n`pando tree` shows how the children start\n", backup.contents()))
+                let mut backup = verified(&file)?;
+                with(target, async |connection| restore::restore(connection, &file, &mut backup).await).await?;
+                output::emit(&format!(
+                    "restored {}\n`pando tree` shows how the children start\n",
+                    contents(&backup.summary)
+                ))
             }
         }
     }
 }
 
-/// A backup that has been read to its end and is intact.
-#[derive(Debug, Serialize)]
-struct VerifiedBackup {
-    #[serde(flatten)]
-    summary: BackupSummary,
-    #[serde(skip)]
-    pieces: u64,
-    #[serde(skip)]
-    fingerprint: u64,
+fn verified(path: &Path) -> Result<VerifiedBackup, Failure> {
+    let read = || match path.metadata()?.is_file() {
+        true => VerifiedBackup::read(File::open(path)?),
+        false => Err(io::Error::other("it is not a regular file: name the file of a backup")),
+    };
+    read().map_err(|error| unusable(path, error))
 }
 
-impl VerifiedBackup {
-    fn read(path: &Path) -> Result<Self, Failure> {
-        let verify = || {
-            let mut reader = BackupReader::open(path)?;
-            let Some(BackupRecord::Summary(summary)) = reader.next_record()? else {
-                return Err(damaged("its summary is missing"));
-            };
-            let mut pieces = 0;
-            while let Some(record) = reader.next_record()? {
-                pieces += u64::from(matches!(record, BackupRecord::State(_)));
-            }
-            Ok(Self { summary, pieces, fingerprint: reader.fingerprint() })
-        };
-        verify().map_err(|error| unusable(path, error))
-    }
-
-    fn render(&self) -> String {
-        let BackupSummary { cluster, saved_at, build, rules, state_bytes, .. } = &self.summary;
-        format!(
-            "cluster   {}\nsaved     {} ({})\nbuild     {}, version {rules} of the rules\ncontents  {}\n\
+fn render(summary: &BackupSummary) -> String {
+    let BackupSummary { cluster, saved_at, build, rules, state_bytes, .. } = summary;
+    format!(
+        "cluster   {}\nsaved     {} ({})\nbuild     {}, version {rules} of the rules\ncontents  {}\n\
              state     {} MiB\nchecksum  correct\n",
-            one_line(cluster),
-            timestamp::full(*saved_at),
-            human::ago(*saved_at, human::now()),
-            one_line(build),
-            self.contents(),
-            state_bytes.div_ceil(1 << 20),
-        )
-    }
-
-    fn contents(&self) -> String {
-        let BackupSummary { trees, children, mailboxes, messages, dead_letters, files, .. } = self.summary;
-        let counts = [
-            (trees, "tree", "trees"),
-            (children, "child", "children"),
-            (mailboxes, "mailbox", "mailboxes"),
-            (messages, "message", "messages"),
-            (dead_letters, "dead letter", "dead letters"),
-            (files, "file", "files"),
-        ];
-        counts.map(|(count, one, many)| format!("{count} {}", if count == 1 { one } else { many })).join(", ")
-    }
+        one_line(cluster),
+        timestamp::full(*saved_at),
+        human::ago(*saved_at, human::now()),
+        one_line(build),
+        contents(summary),
+        state_bytes.div_ceil(1 << 20),
+    )
 }
 
-fn unusable(path: &Path, error: anyhow::Error) -> Failure {
+fn contents(summary: &BackupSummary) -> String {
+    let BackupSummary { trees, children, mailboxes, messages, dead_letters, files, .. } = *summary;
+    let counts = [
+        (trees, "tree", "trees"),
+        (children, "child", "children"),
+        (mailboxes, "mailbox", "mailboxes"),
+        (messages, "message", "messages"),
+        (dead_letters, "dead letter", "dead letters"),
+        (files, "file", "files"),
+    ];
+    counts.map(|(count, one, many)| format!("{count} {}", if count == 1 { one } else { many })).join(", ")
+}
+
+fn unusable(path: &Path, error: io::Error) -> Failure {
     Failure::usage(error).context(format!("cannot use {}", path.display()))
 }

@@ -8,8 +8,9 @@ use pando_protocol::added;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::Freshness::Linearizable;
 use pando_protocol::rejection::Rejection;
+use pando_protocol::sentences::no_majority_without;
 use pando_protocol::session::Build;
-use pando_protocol::view::{ClusterRow, MemberRole, MemberRow, NodeState};
+use pando_protocol::view::{ClusterRow, NodeState};
 use tokio::time::Instant;
 
 use crate::connection::{Connection, Read, unconfirmed, with};
@@ -57,24 +58,17 @@ impl UpgradeCommand {
         {
             return emit(&format!("{node} already runs {}, the build that is installed on its machine\n", build.name));
         }
-        if !self.force {
-            let mut members = confirmed(connection.members(Linearizable).await?)?;
-            // A voter that shuts down still answers, but not for long.
-            for row in
-                confirmed(connection.nodes(Linearizable).await?)?.iter().filter(|row| row.state == NodeState::Leaving)
-            {
-                members
-                    .iter_mut()
-                    .filter(|member| member.name == row.name)
-                    .for_each(|member| member.answers = Some(false));
-            }
-            ensure_majority_without(node, &members)?;
+        // The node checks this again, but an old one cannot, and leadership should not move in vain.
+        if !self.force
+            && let Some(why) = no_majority_without(node, &confirmed(connection.members(Linearizable).await?)?)
+        {
+            return Err(Rejection::WrongNodeState { node: node.clone(), why }.into());
         }
         let trees = whole_trees(connection).await?;
         if cluster.leader.as_ref() == Some(node) && cluster.voters.len() > 1 {
             emit(&format!("{} leads now\n", connection.transfer(None).await?))?;
         }
-        restart(connection, node, installed.as_ref()).await?;
+        restart(connection, node, installed.as_ref(), self.force).await?;
 
         let mut goal = None;
         let look = async || look_at_return(connection, node, session, installed.as_ref(), &mut goal).await;
@@ -97,24 +91,10 @@ async fn installed_build(
     if cluster.builds.is_empty() || build_of(cluster, node).is_some_and(|build| build.rules < added::UPGRADE.since) {
         return Ok(None);
     }
-    match connection.upgrade(node.clone(), false).await {
+    match connection.upgrade(node.clone(), false, false).await {
         Err(failure) if matches!(failure.rejection(), Some(Rejection::BadRequest(_))) => Ok(None),
         installed => installed.map(Some),
     }
-}
-
-/// A single voter can only be upgraded with a pause, so it is never refused.
-fn ensure_majority_without(node: &NodeName, members: &[MemberRow]) -> Result<(), Failure> {
-    let voters: Vec<_> = members.iter().filter(|member| member.role == MemberRole::Voter).collect();
-    let left = voters.iter().filter(|voter| voter.name != *node && voter.answers != Some(false)).count();
-    if voters.len() == 1 || left > voters.len() / 2 {
-        return Ok(());
-    }
-    Err(Failure::refused(anyhow!(
-        "{node} was not restarted: only {left} of {} voters would be left, and all children stop without a majority; \
-         start the missing voters (see `pando cluster members`), or accept the outage with --force",
-        voters.len()
-    )))
 }
 
 /// A tree that is broken before the upgrade must not hold it up.
@@ -132,14 +112,19 @@ async fn whole_trees(connection: &Connection) -> Result<Vec<Path>, Failure> {
     Ok(whole)
 }
 
-async fn restart(connection: &Connection, node: &NodeName, installed: Option<&Build>) -> Result<(), Failure> {
+async fn restart(
+    connection: &Connection,
+    node: &NodeName,
+    installed: Option<&Build>,
+    force: bool,
+) -> Result<(), Failure> {
     let Some(build) = installed else {
         return emit(&format!(
             "{node} cannot be restarted from here, because an old build is running: restart it on its machine now, for \
              example with `systemctl restart pando-node`\n"
         ));
     };
-    match connection.upgrade(node.clone(), true).await {
+    match connection.upgrade(node.clone(), true, force).await {
         // The node may shut down before its answer is out. Its return then shows that it got the request.
         Err(failure) if failure.rejection() != Some(&Rejection::Unknown) => Err(failure),
         _ => emit(&format!("{node} stops its children and restarts with {}\n", build.name)),

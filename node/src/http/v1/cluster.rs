@@ -4,6 +4,7 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::input;
 use pando_protocol::json::{ClusterStatusJson, MemberJson, StatusJson, weakest};
 use pando_protocol::message::{Call, Change, MemberChange, Query, Reply};
+use pando_protocol::session::Build;
 use pando_protocol::view::NodeRow;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -25,6 +26,7 @@ pub fn routes() -> ApiRoutes {
         .routes(routes!(list_nodes))
         .routes(routes!(drain_node))
         .routes(routes!(undrain_node))
+        .routes(routes!(upgrade_node))
         .routes(routes!(remove_node))
         .routes(routes!(list_members))
         .routes(routes!(add_member, remove_member))
@@ -123,6 +125,31 @@ struct RemovalParams {
 async fn remove_node(request: ApiRequest) -> ApiResult {
     let RemovalParams { dead } = request.params()?;
     changed(&request, Change::remove_node(request.name()?, dead)).await
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct UpgradeParams {
+    /// Only check the installed program.
+    #[serde(default)]
+    dry_run: bool,
+    /// Restart a voter even if the other voters are no majority without it.
+    #[serde(default)]
+    force: bool,
+}
+
+/// Begins to restart a node with the program that is installed on its machine, and returns the build of that program.
+#[utoipa::path(
+    post, path = "/v1/nodes/{node}/upgrade", tag = "cluster",
+    params(UpgradeParams),
+    responses((status = 200, body = Build))
+)]
+async fn upgrade_node(request: ApiRequest) -> ApiResult {
+    let (UpgradeParams { dry_run, force }, node) = (request.params()?, request.name()?);
+    match request.api.reply(&request.caller, Call::Upgrade { node, restart: !dry_run, force }).await? {
+        Reply::Installed(build) => outcome(&build),
+        _ => Err(mismatch().into()),
+    }
 }
 
 /// Lists the voters and learners.

@@ -18,6 +18,7 @@ use super::reading::{StaleParams, outcome};
 use super::request::{ApiRequest, parsed};
 use super::{ApiResult, ApiRoutes};
 use crate::api::mismatch;
+use crate::http::problem::malformed;
 
 /// A redrive or purge begins no further batch after this time. Many clients and proxies give up after 30 s.
 const MOVE_LIMIT: Duration = Duration::from_secs(20);
@@ -127,6 +128,9 @@ async fn purge_dead_letters(request: ApiRequest) -> ApiResult {
 /// Moves the dead letters in batches, so that no entry of the log takes long.
 async fn move_all(request: &ApiRequest, rate: Option<u32>, change: impl Fn(Letters) -> Change) -> ApiResult {
     let (MoveParams { dry_run, mut after }, filter) = (request.params()?, filter(request)?.unwrap_or_default());
+    if dry_run && after > 0 {
+        return Err(malformed("a dry run counts all matching dead letters: leave out the parameter after"));
+    }
     if dry_run {
         return outcome(&MovedJson { count: matching(request, 0, 1, false).await?.1, next: None });
     }

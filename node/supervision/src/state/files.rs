@@ -11,7 +11,12 @@ impl Cluster {
     /// The files that the voters must store: those of all kept specs, and those of children that still have an older
     /// spec. This visits every member.
     pub fn sent_files(&self) -> BTreeSet<Checksum> {
-        let mut files: BTreeSet<Checksum> = self.kept_specs().flat_map(|spec| spec.sent_files()).collect();
+        self.kept_specs().flat_map(|spec| spec.sent_files()).chain(self.files_in_use()).collect()
+    }
+
+    /// The sent files that are needed even if no tree is reverted. This visits every member.
+    pub fn files_in_use(&self) -> BTreeSet<Checksum> {
+        let mut files: BTreeSet<Checksum> = self.trees.values().flat_map(|spec| spec.sent_files()).collect();
         let mut previous = None;
         for member in self.members.values() {
             // The workers of a pool share one spec.

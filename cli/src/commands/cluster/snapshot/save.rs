@@ -11,6 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::file::BackupWriter;
 use crate::connection::Connection;
 use crate::exit::{Code, Failure};
+use crate::stderr;
 
 /// Backups run unattended, so a busy voter or an election must not make one fail.
 const ATTEMPTS: u32 = 3;
@@ -49,6 +50,7 @@ async fn save_once(connection: &Connection, path: &Path) -> Result<(), Failure> 
         match items.next().await? {
             Some(Item::Backup(BackupRecord::End)) => return writer.finish().map_err(Failure::failed),
             Some(Item::Backup(record)) => writer.add(&record).map_err(Failure::failed)?,
+            Some(Item::Note(note)) => stderr::say(note),
             _ => return Err(Failure::unreached(anyhow!("the node stopped before the end of the backup: try again"))),
         }
     }
