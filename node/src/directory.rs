@@ -32,7 +32,7 @@ pub(crate) const FILE: &str = "members";
 pub struct KnownMembers {
     /// The newest membership; index 0 and nobody before one is known.
     pub members: Members,
-    /// Whether a leader said so to this process; else it is from the file.
+    /// Whether a voter said so to this process; else it is from the file.
     pub is_told: bool,
 }
 

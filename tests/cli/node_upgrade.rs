@@ -26,7 +26,7 @@ async fn a_node_switches_to_its_installed_program_only_if_that_is_safe() {
         symlink(program, &link).unwrap();
     };
     install(OTHER.as_ref());
-    let mut cluster = Cluster::with(Options { program: Some(link.clone()), agents: 1, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options { program: Some(link.clone()), agents: 1, ..Options::patient() }).await;
     cluster.bring_up(&sleepers("name = 't'", &["a", "b", "c", "d"])).await;
 
     assert!(pando(&cluster, "node upgrade n2").with_code(0).stdout.contains("already runs"));
@@ -68,7 +68,7 @@ async fn the_operator_is_asked_to_restart_a_node_that_is_too_old_to_restart_itse
 
 #[tokio::test]
 async fn two_of_three_voters_do_not_restart_at_once() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::with(Options::patient()).await;
     // The children take long to stop, so a node that has begun its upgrade is not back soon.
     let slow = "count = 3\nshutdown = '50s'\nstop_signal = 'SIGCONT'\ncommand = ['sleep', '1000']";
     cluster.apply_once_rules_are_raised(&format!("name = 't'\n[[children]]\nid = 'p'\n{slow}")).await;

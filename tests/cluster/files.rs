@@ -11,7 +11,7 @@ use pando_tests::cluster::{Cluster, Options, SOON, repository};
 use pando_tests::needs;
 use pando_tests::wait::wait_until;
 
-use crate::members::{PATIENT, done, join, one_voter, pando, refused};
+use crate::members::{done, join, one_voter, pando, refused};
 
 fn write_spec(cluster: &Cluster, keys: &str) {
     let spec = format!("name = 't'\n[[children]]\nid = 'a'\ncommand = ['./run']\n{keys}");
@@ -35,8 +35,7 @@ async fn prints(cluster: &Cluster, line: &str) {
 #[tokio::test]
 async fn files_reach_an_agent_and_a_voter_that_was_down_and_need_a_majority() {
     let own_flags = |node: &str| vec!["--label".into(), format!("name={node}")];
-    let flags = PATIENT.map(str::to_owned).to_vec();
-    let mut cluster = Cluster::with(Options { agents: 1, flags, own_flags, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options { agents: 1, own_flags, ..Options::patient() }).await;
     const ON_AGENT: &str = "place.require = ['name=n4']";
     apply(&cluster, "one", ON_AGENT);
     prints(&cluster, "one on n4").await;

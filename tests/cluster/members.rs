@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use pando_protocol::message::{Call, Change, Found, Freshness, Query, Reply};
 use pando_protocol::session::NodeRole;
 use pando_protocol::view::{MemberRole, MemberRow, State};
-use pando_tests::cluster::{Cluster, Options, SOON, path, send, sleeper};
+use pando_tests::cluster::{Cluster, Options, PATIENT, SOON, path, send, sleeper};
 use pando_tests::wait::{wait_until, wait_until_blocking};
 use rustix::process::Signal;
 
@@ -66,13 +67,9 @@ pub(crate) fn join(cluster: &mut Cluster, node: &str, seed: &str) {
     cluster.add_agent(node, &seed, &[&["--join"], &PATIENT[..]].concat());
 }
 
-/// A lease in which a machine that is busy with ten nodes elects a leader several times: what is tested is who votes.
-pub(crate) const PATIENT: [&str; 2] = ["--lease", "10000"];
-
-/// One voter with such a lease, and agents.
+/// One patient voter, and agents.
 pub(crate) async fn one_voter(agents: usize) -> Cluster {
-    let flags = PATIENT.map(str::to_owned).to_vec();
-    Cluster::with(Options { voters: 1, agents, flags, ..Options::default() }).await
+    Cluster::with(Options { voters: 1, agents, ..Options::patient() }).await
 }
 
 fn add(cluster: &Cluster, node: &str) -> String {
@@ -88,6 +85,8 @@ fn write_on(cluster: &Cluster, node: &str, stop: &Arc<AtomicBool>) -> tokio::tas
             let reply = client.change(Change::Restart(path("/t/b")), SOON).await;
             assert!(matches!(reply, Ok(Reply::Changed(_))), "{reply:?}");
             confirmed += 1;
+            // The events of all these writes must still be there at the end.
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
         confirmed
     })
@@ -340,4 +339,13 @@ async fn an_agent_finds_its_cluster_again_when_all_the_voters_it_was_configured_
     // And passes on what it is asked.
     let through = cluster.client_of("n2");
     assert!(matches!(through.call(members_call(), SOON).await, Ok(Reply::Found { view, .. }) if view.confirmed));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_knows_only_a_follower_finds_the_leader() {
+    let mut cluster = Cluster::with(Options::patient()).await;
+    let follower = cluster.others(&cluster.leader().await).remove(0);
+    join(&mut cluster, "n4", &follower);
+    cluster.all_up().await;
+    assert_eq!(cluster.node_rows().await.len(), 4);
 }

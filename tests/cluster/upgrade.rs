@@ -27,7 +27,7 @@ const WRITABLE: Duration = Duration::from_secs(5);
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_are_replaced_one_by_one_by_another_build_as_the_manual_says() {
     let older = PathBuf::from(env!("CARGO_BIN_EXE_older-node"));
-    let mut cluster = Cluster::with(Options { program: Some(older), ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options { program: Some(older), ..Options::patient() }).await;
     // The one that spans nodes first, while all of them are empty.
     for tree in [ACROSS, TOGETHER] {
         cluster.bring_up(&sleepers(tree, &["a", "b", "c"])).await;

@@ -67,8 +67,7 @@ fn can_run() -> bool {
 
 async fn start_stack() -> Cluster {
     let own_flags = |node: &str| vec!["--label".into(), format!("zone={}", if node == "n1" { "a" } else { node })];
-    let cluster =
-        Cluster::with(Options { own_flags, flags: vec!["--lease".into(), "10000".into()], ..Options::default() }).await;
+    let cluster = Cluster::with(Options { own_flags, ..Options::patient() }).await;
     // PostgreSQL and Python use the absolute paths of their folders.
     for folder in ["", "n1", "n2", "n3"] {
         fs::set_permissions(cluster.folder().join(folder), Permissions::from_mode(0o711)).unwrap();

@@ -40,6 +40,9 @@ pub const SOON: Duration = Duration::from_secs(60);
 /// The lease of the profile `lan`, which is that of a cluster here unless its flags say otherwise.
 pub const LEASE: Duration = Duration::from_secs(2);
 
+/// Flags for tests that assume that no lease ends and no election happens by itself, even on a busy machine.
+pub const PATIENT: [&str; 4] = ["--lease=10000", "--heartbeat=200", "--election-min=800", "--election-max=1600"];
+
 /// How a cluster is made.
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -86,6 +89,13 @@ impl Default for Options {
             program: None,
             disk: |_| None,
         }
+    }
+}
+
+impl Options {
+    /// Three voters with the flags [`PATIENT`].
+    pub fn patient() -> Self {
+        Self { flags: PATIENT.map(str::to_owned).to_vec(), ..Self::default() }
     }
 }
 

@@ -274,6 +274,7 @@ impl<R: AsyncRuntime> SessionStream<R> {
                 return Some(LeaderWord::Refused { nonce: request.nonce, why });
             }
             RunnerWord::Ask(request) if led.is_some() => self.asked(request).await,
+            RunnerWord::Ask(_) => return self.name_other_voters(),
             // Known also where another node leads, so that the first state of a new leadership is told at once.
             RunnerWord::Holds { session, .. } => self.session = Some(session),
             RunnerWord::Observe { session, number, observation } => {
@@ -289,7 +290,7 @@ impl<R: AsyncRuntime> SessionStream<R> {
                 self.control.builds.note(&self.node, build);
             }
             // Beats go over a stream of their own.
-            RunnerWord::Ask(_) | RunnerWord::Beat { .. } => {}
+            RunnerWord::Beat { .. } => {}
         }
         None
     }
@@ -490,6 +491,15 @@ impl<R: AsyncRuntime> SessionStream<R> {
             return None;
         }
         members_of(&stored).map(LeaderWord::Members)
+    }
+
+    /// Lets a runner that knows only this follower find the leader. The list is committed, and any newer one replaces it.
+    fn name_other_voters(&self) -> Option<LeaderWord> {
+        let has_leader = self.control.leadership.borrow().leader.is_some();
+        let all = members_of(&self.control.published.borrow().membership)?;
+        // A list without this node would end the runner's only stream.
+        let is_listed = all.members.iter().any(|member| member.name == self.control.own);
+        (has_leader && is_listed && self.control.votes()).then_some(LeaderWord::Members(all))
     }
 }
 
