@@ -166,7 +166,7 @@ fn serve_api(
     if let Some((control, upkeep)) = control.zip(upkeep) {
         tasks.spawn(api.clone().keep_fresh(control, upkeep, stop.clone()));
     }
-    let dashboard = Dashboard::new(api.clone(), credentials.clone());
+    let dashboard = Dashboard::new(api.clone(), resources.credentials.clone());
     let doors = Doors {
         api: api.clone(),
         dashboard: dashboard.clone(),
