@@ -138,10 +138,14 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
                 }
                 Step::HandOver => {
                     let moved = questions::transfer(&self.raft, now.leader, None, PATIENCE).await;
-                    moved.map_err(|why| {
-                        NotChanged::Refused(format!("it leads, and leadership cannot be moved away from it: {why}"))
-                    })?;
-                    return Err(NotChanged::NotLeader);
+                    // The election may take longer, or another voter may win it. The next leader then removes this node.
+                    let still_leads = self.raft.metrics().borrow_watched().current_leader == Some(now.leader);
+                    return Err(match moved {
+                        Err(why) if still_leads => {
+                            NotChanged::Refused(format!("it leads, and leadership cannot be moved away from it: {why}"))
+                        }
+                        Ok(_) | Err(_) => NotChanged::NotLeader,
+                    });
                 }
                 Step::Reach => {
                     let reached = self.reach(change, &now).await;

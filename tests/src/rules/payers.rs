@@ -165,13 +165,12 @@ impl Payers {
         let charged = match &exit.how {
             _ if run.stopping.is_some() => return false,
             _ if run.is_stopped_as_unhealthy() => {
-                let fails = |id| {
-                    path.parent()
-                        .and_then(|pool| step.before.run(&pool.child(id)))
-                        .is_some_and(|run| run.failing.is_some())
-                };
-                let all_fail = group
-                    .is_some_and(|pool| pool.is_pool && pool.children.len() > 1 && pool.children.iter().all(fails));
+                let workers = group.filter(|pool| pool.is_pool).into_iter().flat_map(|pool| pool.children.iter());
+                let (failing, others): (Vec<_>, Vec<_>) = workers
+                    .filter_map(|id| Some(path.parent()?.child(id)))
+                    .partition(|worker| step.before.run(worker).is_some_and(|run| run.failing.is_some()));
+                let is_out = |worker| step.before.member(worker).is_none_or(|one| one.is_held() || one.removed);
+                let all_fail = failing.len() > 1 && others.iter().all(is_out);
                 return member.restart != Restart::Temporary && !all_fail && self.paid(path);
             }
             ExitHow::ReaperLost if member.restart == Restart::Temporary => return false,
