@@ -22,12 +22,12 @@ const FIRST_PAUSE: Duration = Duration::from_millis(2);
 /// The pause doubles up to this. New routes end it early.
 const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 /// A service at its limit of connections warns this often.
-const WARN_EVERY: Duration = Duration::from_secs(60);
+pub(super) const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// A connection that a worker has accepted.
 enum WorkerLink {
     Local(ChildConnection),
-    Remote(Tunnel, RouteNode),
+    Remote(Tunnel, RouteNode, Incarnation),
 }
 
 /// Serves an address until the task is aborted. Open connections outlive it.
@@ -64,10 +64,14 @@ impl Forwarder {
         match self.find_worker(port, turn).await {
             None => pump::reset(&client),
             Some(WorkerLink::Local(mut child)) => pump::directly(&mut client, &mut child.socket).await,
-            Some(WorkerLink::Remote(mut tunnel, node)) => {
-                // A machine that vanishes closes nothing.
-                let is_lost =
-                    |routes: &ServiceRoutes| routes.node(&node.name).is_some_and(|now| now.losses > node.losses);
+            Some(WorkerLink::Remote(mut tunnel, node, run)) => {
+                // A machine that vanishes closes nothing. A kept run stays in the routes, and may still be reachable.
+                let is_lost = |routes: &ServiceRoutes| {
+                    routes.node(&node.name).is_some_and(|now| now.losses > node.losses)
+                        && routes
+                            .service(port)
+                            .is_none_or(|service| service.workers.iter().all(|(other, _)| *other != run))
+                };
                 tokio::select! {
                     biased;
                     is_reusable = pump::through(&mut tunnel, &mut client) => if is_reusable {
@@ -134,7 +138,7 @@ impl Forwarder {
         loop {
             let (mut tunnel, is_new) = self.tunnel_to(node).await?;
             match tunnel::request(&mut tunnel, run, &service.to).await {
-                Ok(true) => return Ok(Some(WorkerLink::Remote(tunnel, node.clone()))),
+                Ok(true) => return Ok(Some(WorkerLink::Remote(tunnel, node.clone(), run))),
                 Ok(false) => {
                     self.spare.put(&node.name, tunnel);
                     return Ok(None);

@@ -4,15 +4,20 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::buffer::LentBuffer;
 use super::tunnel::Tunnel;
 
 const LENGTH_BYTES: usize = 2;
+/// The time that the other direction has left. Without a limit, it could wait for a peer that is itself blocked in a write.
+const AFTER_FAILED_WRITE: Duration = Duration::from_secs(10);
 
 /// How one direction ended. A failed read is an error, and ends the other direction too. A failed write is `Ok(false)`,
 /// because a server may answer and close without reading the whole request, and that answer must still arrive.
@@ -20,24 +25,41 @@ type Delivered = io::Result<bool>;
 
 /// Joins a client and a child on the same node.
 pub async fn directly(client: &mut TcpStream, child: &mut TcpStream) {
+    reset(client);
+    reset(child);
     let ((from_client, to_client), (from_child, to_child)) = (client.split(), child.split());
-    if tokio::try_join!(copy(from_client, to_child), copy(from_child, to_client)).is_err() {
-        reset(client);
-        reset(child);
+    if both(copy(from_client, to_child), copy(from_child, to_client)).await.is_ok() {
+        close_normally(client);
+        close_normally(child);
     }
 }
 
 /// Joins a socket and a tunnel. Returns whether the tunnel can carry another connection.
 pub async fn through(tunnel: &mut Tunnel, socket: &mut TcpStream) -> bool {
+    reset(socket);
     let ((from_tunnel, to_tunnel), (from_socket, to_socket)) = (tokio::io::split(tunnel), socket.split());
-    let ended = tokio::try_join!(pack(from_socket, to_tunnel), unpack(from_tunnel, to_socket));
-    if ended.is_err() {
-        reset(socket);
-    }
-    matches!(ended, Ok((true, true)))
+    both(pack(from_socket, to_tunnel), unpack(from_tunnel, to_socket))
+        .await
+        .inspect(|_| close_normally(socket))
+        .unwrap_or(false)
 }
 
-/// Makes the socket close with an error, so that its peer cannot take a part of the data for all of it.
+/// Runs both directions, and returns whether both have delivered everything.
+async fn both(one: impl Future<Output = Delivered>, other: impl Future<Output = Delivered>) -> Delivered {
+    let (one, other) = (pin!(one), pin!(other));
+    let (first, rest) = match select(one, other).await {
+        Either::Left((first, rest)) => (first?, Either::Left(rest)),
+        Either::Right((first, rest)) => (first?, Either::Right(rest)),
+    };
+    if first { rest.await } else { timeout(AFTER_FAILED_WRITE, rest).await?.map(|_| false) }
+}
+
+fn close_normally(socket: &TcpStream) {
+    _ = rustix::net::sockopt::set_socket_linger(socket, None);
+}
+
+/// Makes the socket close with an error, so that its peer cannot take a part of the data for all of it. This is set
+/// from the start of a connection, so it also holds if the node is killed.
 pub fn reset(socket: &TcpStream) {
     _ = rustix::net::sockopt::set_socket_linger(socket, Some(Duration::ZERO));
 }
@@ -89,4 +111,19 @@ pub async fn read_chunk(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Optio
     let mut buffer = LentBuffer::take();
     buffer.filled.end = from.read_exact(&mut buffer.bytes[..length]).await?;
     Ok(Some(buffer))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_failed_write_limits_the_time_of_the_other_direction() {
+        let slow = async || {
+            tokio::time::sleep(AFTER_FAILED_WRITE * 2).await;
+            Ok(true)
+        };
+        assert!(both(slow(), async { Ok(true) }).await.unwrap());
+        assert_eq!(both(slow(), async { Ok(false) }).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+    }
 }

@@ -7,8 +7,9 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
+use super::entry::WARN_EVERY;
 use super::tunnel::{self, SPARE_FOR};
 use super::{Forwarder, pump};
 use crate::threads::forwarding;
@@ -18,7 +19,7 @@ const SETUP_LIMIT: Duration = Duration::from_secs(5);
 
 /// Serves each tunnel in a task of its own. Beyond the limit a tunnel is closed, and its node tries another worker.
 pub async fn serve(forwarder: &Arc<Forwarder>, mut tunnels: mpsc::Receiver<std::net::TcpStream>) {
-    let mut tasks = JoinSet::new();
+    let (mut tasks, mut next_warning) = (JoinSet::new(), Instant::now());
     loop {
         tokio::select! {
             biased;
@@ -26,6 +27,12 @@ pub async fn serve(forwarder: &Arc<Forwarder>, mut tunnels: mpsc::Receiver<std::
             Some(socket) = tunnels.recv() => {
                 if tasks.len() < forwarder.limit && !forwarder.routes.borrow().services.is_empty() {
                     tasks.spawn_on(carry(forwarder.clone(), socket), &forwarding());
+                } else if tasks.len() >= forwarder.limit && Instant::now() >= next_warning {
+                    next_warning = Instant::now() + WARN_EVERY;
+                    tracing::warn!(
+                        limit = forwarder.limit,
+                        "too many connections from other nodes: give this node more memory or more open files"
+                    );
                 }
             }
             else => return,
