@@ -161,3 +161,14 @@ fn a_task_lives_while_it_is_renewed_and_is_left_out_of_backups() {
     assert_eq!(world.count(EventKind::TreeDeleted, "/job"), 1);
     world.change(renewal()).unwrap_err();
 }
+
+#[test]
+fn a_broken_update_costs_only_the_first_temporary_child() {
+    const KEYS: &str = "restart = 'temporary'\nupdate = {}";
+    let mut world = running(KEYS);
+    world.apply(&sessions(&format!("{KEYS}\nenv.V = 'broken'")));
+    world.crash("/t/s/a", 1);
+    world.advance(ms(60_000));
+    assert_eq!((names(&world).as_str(), world.count(EventKind::UpdateHalted, "/t/s")), ("bc", 1));
+    assert!(world.history("/t/s/b").is_empty());
+}

@@ -26,6 +26,8 @@ impl TaskEnding {
         let Cause { class, code, signal, message, .. } = last.filter(|_| state == State::Finished)?;
         let remark = format!("the task ended: {message}");
         Some(match (class, code, signal) {
+            // It may have finished, or only have handled its stop signal.
+            (CauseClass::Stopped, Some(0), _) => Self::cut_short(format!("{remark}; check whether it had finished")),
             (CauseClass::NodeLost | CauseClass::Stopped, ..) => Self::NodeGone(message.clone()),
             (CauseClass::StartFailed, ..) => {
                 Self::Final { code: NOT_STARTED, remark: Some(format!("the task {message}")) }

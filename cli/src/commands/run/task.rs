@@ -106,6 +106,9 @@ impl<'c> Task<'c> {
                 {
                     output.print_rest(node).await?;
                 }
+                if output.has_gap && matches!(ending, TaskEnding::Final { code: 0, .. }) {
+                    return Ok(TaskEnding::cut_short("the task succeeded, but its output is incomplete".into()));
+                }
                 return Ok(ending);
             }
             if let (State::Waiting, Some(why), false) = (row.state, &row.waiting, has_waited) {

@@ -26,11 +26,13 @@ pub struct TaskOutput<'c> {
     path: Path,
     /// How far the log on each node has been printed.
     positions: BTreeMap<NodeName, LogPositions>,
+    /// Whether lines of the task were not printed.
+    pub has_gap: bool,
 }
 
 impl<'c> TaskOutput<'c> {
     pub fn new(connection: &'c Connection, path: Path) -> Self {
-        Self { connection, path, positions: BTreeMap::new() }
+        Self { connection, path, positions: BTreeMap::new(), has_gap: false }
     }
 
     /// Prints the new lines of a running task, and returns whether there were any.
@@ -49,6 +51,7 @@ impl<'c> TaskOutput<'c> {
                 stderr::say(format_args!(
                     "pando: the last lines may be missing: try `pando logs {path}` when {node} answers again"
                 ));
+                self.has_gap = true;
                 break;
             }
             sleep(ASK_AGAIN).await;
@@ -76,6 +79,7 @@ impl<'c> TaskOutput<'c> {
             match item {
                 Ok(Some(Item::Log(line))) => {
                     // A note before a line is about a gap. Later rounds repeat or make up for any other.
+                    self.has_gap |= !notes.is_empty();
                     warn(&mut notes);
                     positions.extend(line.position.map(|position| (self.path.clone(), position)));
                     lines.push(line);

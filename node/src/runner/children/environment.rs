@@ -103,7 +103,7 @@ impl BaseEnvironment {
         }
         let sets_port = spec.env.contains_key("PORT") || spec.env_files.contains_key("PORT");
         let numbers = [
-            ("PANDO_INDEX", run.path.index().map(u128::from)),
+            ("PANDO_INDEX", run.path.index().filter(|_| spec.parameters().is_none()).map(u128::from)),
             ("PORT", port(None).filter(|_| !sets_port).map(u128::from)),
             // `WATCHDOG_PID` stays unset, so that any process of the run may answer.
             ("WATCHDOG_USEC", spec.watchdog().map(|every| every.as_micros())),

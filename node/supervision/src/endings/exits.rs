@@ -23,6 +23,7 @@ use crate::state::transition::Transition;
 use crate::tree::dependencies::excuse;
 use crate::tree::escalation::Escalation;
 use crate::tree::isolation::hold_down;
+use crate::tree::rollouts::halt_for_failed_child;
 use crate::tree::strategies::{group_decision, is_paid_for};
 use crate::versions::{RULES_4, RULES_5};
 
@@ -100,6 +101,7 @@ impl Transition<'_> {
             CauseClass::Escalated | CauseClass::AutoShutdown => {} // Of supervisors only.
         }
         if spec.parameters().is_some() && self.cluster.process(path).is_some_and(Process::has_finished) {
+            halt_for_failed_child(self, path);
             self.forget(path);
         }
     }
@@ -159,9 +161,11 @@ impl Transition<'_> {
             false => "stays down",
         };
         self.note(path, cause, false, why.into(), decision.into());
+        let is_lost = cause.outermost().is_some_and(|cause| cause.class == CauseClass::NodeLost);
+        let may_have_run = !unbegun || (is_lost && !run.is_gated());
         let member = self.member(path);
         // A temporary child of a template does not run a second time with its supervisor.
-        if member.removed || (is_temporary && !unbegun && member.is_spawned() && !member.is_held()) {
+        if member.removed || (is_temporary && may_have_run && member.is_spawned() && !member.is_held()) {
             return self.forget(path);
         }
         self.delay_group(path, owed(self.cluster, run).max(brake)); // Before its group can go on.

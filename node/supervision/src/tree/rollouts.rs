@@ -76,6 +76,17 @@ pub(crate) fn leave_rollout(change: &mut Transition<'_>, path: &Path) {
     }
 }
 
+/// Halts the update of a spawned child that has failed in its new version and is about to be forgotten.
+pub(crate) fn halt_for_failed_child(change: &mut Transition<'_>, path: &Path) {
+    if let Some(Replacement { scope, stage, .. }) = change.cluster.rollouts.processes.get(path).cloned()
+        && !matches!(stage, ReplacementStage::Outdated { .. })
+        && change.cluster.member(path).is_some_and(has_given_up)
+        && let Some(rollout) = running(change.cluster, &scope).cloned()
+    {
+        fail(change, &scope, rollout, format!("{path} has failed and is gone"), false);
+    }
+}
+
 /// Takes the next steps of the updates that these members belong to.
 pub(crate) fn advance_rollouts(change: &mut Transition<'_>, changed: &BTreeSet<Path>) {
     let mut scopes = BTreeSet::new();
@@ -289,14 +300,14 @@ fn is_doubtful_worker(cluster: &Cluster, path: &Path, may_wait: bool) -> bool {
     })
 }
 
-/// Halts an update. Reverts its tree if the policy says so and the new version is to blame.
-fn fail(change: &mut Transition<'_>, scope: &Path, rollout: Rollout, why: String, is_to_blame: bool) {
+/// Halts an update. Reverts its tree if the policy says so and `may_revert` is set.
+fn fail(change: &mut Transition<'_>, scope: &Path, rollout: Rollout, why: String, may_revert: bool) {
     let halted = |why| Some(Rollout { halted: Some(why), wake: None, ..rollout });
     change.cluster.rollouts.set_scope(scope, halted(why.clone()));
     change.event(EventKind::UpdateHalted, Some(scope), None, format!("the update of {scope} has halted: {why}"));
     let tree = scope.tree();
     let is_new = !rollout.is_revert && change.cluster.current_spec(&tree).is_some_and(|kept| !kept.is_complete);
-    if rollout.policy.otherwise == Otherwise::Halt || !is_new || !is_to_blame {
+    if rollout.policy.otherwise == Otherwise::Halt || !is_new || !may_revert {
         return;
     }
     change.room_changed = true;
