@@ -64,7 +64,10 @@ impl RemoteReport {
         (self.asked, self.task) = (Instant::now(), JoinSet::new());
         self.task.spawn(async move {
             let found = timeout(REUSED_FOR / 2, api.query(&caller, query, freshness)).await.ok().and_then(Result::ok);
-            answer.send_replace(found.map(|(found, _)| (rand::random(), Arc::new(found))));
+            let before = answer.borrow().clone();
+            answer.send_replace(found.map(|(found, _)| {
+                before.filter(|(_, known)| **known == found).unwrap_or_else(|| (rand::random(), Arc::new(found)))
+            }));
         });
     }
 }

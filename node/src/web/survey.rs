@@ -8,7 +8,7 @@ use pando_protocol::human;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::MailboxRow;
 use pando_protocol::rejection::Rejection;
-use pando_protocol::view::{Explanation, NodeRow, TreeRow};
+use pando_protocol::view::{Explanation, NodeRow, TreeRow, Verdict};
 use pando_supervision::tree::specs;
 use pando_supervision::{Cluster, mail, report};
 use tokio::task::JoinSet;
@@ -21,6 +21,8 @@ use crate::transport::Credentials;
 
 /// Verdicts and rates change with time alone. An idle leader writes an entry a little more often than this.
 const LIFETIME: Duration = Duration::from_secs(11);
+/// While nothing happens, an open page is rendered again only this often.
+const RENDERED_EVERY: Duration = Duration::from_secs(60);
 /// If the state changes all the time, open pages share a survey for at least this long.
 const SHARED_FOR: Duration = Duration::from_millis(200);
 /// A survey of a large cluster is shared for this much longer for each member.
@@ -28,7 +30,7 @@ const SHARED_PER_MEMBER: Duration = Duration::from_micros(10);
 
 /// The state at one moment. Its reports grow with the data, so call them only in the queue of long reads.
 pub struct StateSurvey {
-    /// Tells it from the other surveys of all nodes.
+    /// The version of its pages. A survey that shows nothing new takes over the id of the one before.
     pub id: u64,
     pub cluster: Cluster,
     pub leader: Option<NodeName>,
@@ -38,6 +40,7 @@ pub struct StateSurvey {
     pub certificate_ends: SystemTime,
     applied: u64,
     taken: Instant,
+    id_since: Instant,
     rows: OnceLock<Vec<TreeRow>>,
     nodes: OnceLock<Vec<NodeRow>>,
     mailboxes: OnceLock<Vec<MailboxRow>>,
@@ -89,6 +92,21 @@ impl StateSurvey {
         known.insert(path.clone(), explanation.clone());
         Ok(explanation)
     }
+
+    /// Whether its pages also fit a later state. Restarts and rates fade with time, so pages that have them do not.
+    fn still_shows(&self, later: &Cluster) -> bool {
+        let is_calm = |row: &TreeRow| !matches!(row.verdict, Verdict::Churning | Verdict::Looping);
+        let is_idle = |row: &MailboxRow| row.enqueued_per_minute + row.done_per_minute + row.in_flight == 0;
+        let Cluster { head, members, nodes, mail, rollouts, timetable, .. } = &self.cluster;
+        self.id_since.elapsed() < RENDERED_EVERY
+            && (head.next_event, &head.standing) == (later.head.next_event, &later.head.standing)
+            && members.ptr_eq(&later.members)
+            && nodes.ptr_eq(&later.nodes)
+            && mail.ptr_eq(&later.mail)
+            && (rollouts, timetable) == (&later.rollouts, &later.timetable)
+            && self.rows.get().is_none_or(|rows| rows.iter().all(is_calm))
+            && self.mailboxes.get().is_none_or(|rows| rows.iter().all(is_idle))
+    }
 }
 
 /// Holds the newest survey, and the task that frees it at the end of its lifetime.
@@ -100,7 +118,8 @@ impl SurveyCache {
     pub fn current(&self, inspection: &Inspection<'_>, credentials: &Credentials, may_lag: bool) -> Arc<StateSurvey> {
         let (applied, leader) = (inspection.applied(), inspection.view.leader.clone());
         let mut newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(survey) = newest.0.upgrade().filter(|survey| survey.leader == leader) {
+        let previous = newest.0.upgrade().filter(|survey| survey.leader == leader);
+        if let Some(survey) = previous.clone() {
             let shared_for = SHARED_FOR + SHARED_PER_MEMBER.mul_f64(survey.cluster.members.len() as f64);
             let age = survey.taken.elapsed();
             let is_unchanged = survey.applied == applied;
@@ -108,9 +127,13 @@ impl SurveyCache {
                 return survey;
             }
         }
+        let cluster = inspection.cluster();
+        let same = previous.filter(|survey| survey.still_shows(&cluster));
+        let (id, id_since) = same.map_or_else(|| (rand::random(), Instant::now()), |same| (same.id, same.id_since));
         let survey = Arc::new(StateSurvey {
-            id: rand::random(),
-            cluster: inspection.cluster(),
+            id,
+            id_since,
+            cluster,
             leader,
             wall: human::now(),
             certificate_ends: credentials.now().valid_until(),

@@ -16,7 +16,9 @@ use crate::overload::waiting;
 const OPEN_PAGES: u32 = 100;
 /// The script of a page asks this often.
 const POLL: Duration = Duration::from_secs(1);
-const POLLS: u32 = 30;
+/// An unchanged page is rendered once a minute. The first load of each page stands for that.
+const POLLS: u32 = 55;
+const IDLE: Duration = Duration::from_secs(12);
 
 pub async fn run() -> Measured {
     let mut cluster = super::cluster().await;
@@ -34,10 +36,18 @@ pub async fn run() -> Measured {
         measured.put(Row::PageSize, response.body.len() as f64 / 1e3);
     }
     let node = cluster.node("n1").pid();
-    let (before, began) = (scheduled(node), Instant::now());
-    (1..=OPEN_PAGES).map(|number| keep_open(number, client.clone())).collect::<JoinSet<()>>().join_all().await;
-    measured.put(Row::PagesCpu, scheduled(node).saturating_sub(before).div_duration_f64(began.elapsed()) * 100.0);
+    let idle = share_of_a_core(node, tokio::time::sleep(IDLE)).await;
+    let pages: JoinSet<()> = (1..=OPEN_PAGES).map(|number| keep_open(number, client.clone())).collect();
+    let total = share_of_a_core(node, pages.join_all()).await;
+    measured.put(Row::PagesCpu, total - idle);
+    measured.notes.push(format!("the node used {idle:.1} % of a core without open pages, and {total:.1} % with them"));
     measured
+}
+
+async fn share_of_a_core(node: u32, meanwhile: impl Future) -> f64 {
+    let (before, began) = (scheduled(node), Instant::now());
+    meanwhile.await;
+    scheduled(node).saturating_sub(before).div_duration_f64(began.elapsed()) * 100.0
 }
 
 /// Each number stands for another part of the tree.

@@ -293,7 +293,7 @@ impl Row {
             Self::PageTime => row(Subject::Dashboard, "web page of a tree with 10,000 members", "ms", AtMost(100.0)),
             Self::PageSize => row(Subject::Dashboard, "the same: its size", "KB", EachAtMost(300.0)),
             Self::PagesCpu => {
-                row(Subject::Dashboard, "the same, 100 open pages: their node, of a core", "%", AtMost(5.0))
+                row(Subject::Dashboard, "the same, 100 open pages: share of a core above idle", "%", AtMost(5.0))
             }
             Self::BusyLosses => {
                 row(Subject::Busy, "both cores busy for 10 minutes: losses of nodes", "", EachAtMost(0.0))
