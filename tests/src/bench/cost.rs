@@ -31,11 +31,8 @@ impl Cpu {
     }
 }
 
-/// CPU time of a process so far, with that of its threads that have ended. /proc counts in hundredths of a second.
 fn cpu_micros(pid: u32) -> u64 {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
-    fields.filter_map(|field| field.parse::<u64>().ok()).sum::<u64>() * 10_000
+    scheduled(pid).as_micros() as u64
 }
 
 /// The proportional set size of a process, in bytes.
@@ -46,14 +43,15 @@ pub fn pss_bytes(pid: u32) -> u64 {
     kilobytes.unwrap_or_default() * 1024
 }
 
-/// CPU time of the living threads of a process so far, by the scheduler's own count.
+/// CPU time of a process so far, with that of its threads that have ended. It is zero if the process is gone.
+#[expect(unsafe_code, reason = "rustix cannot read the clock of another process")]
 pub fn scheduled(pid: u32) -> Duration {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let nanos = threads.filter_map(|thread| {
-        let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
-        text.split_whitespace().next()?.parse::<u64>().ok()
-    });
-    Duration::from_nanos(nanos.sum())
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: Each call writes only to the local variable that it is given.
+    let is_read = unsafe {
+        libc::clock_getcpuclockid(pid.cast_signed(), &mut clock) == 0 && libc::clock_gettime(clock, &mut time) == 0
+    };
+    if is_read { Duration::new(time.tv_sec as u64, time.tv_nsec as u32) } else { Duration::ZERO }
 }
 
 /// The CPU time that every process of Pando took, also that of reapers which end meanwhile: it has to be looked at often.
