@@ -2,6 +2,9 @@
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /build
+# The container test sets these to compile without optimization, which is several times faster.
+ARG CARGO_PROFILE_RELEASE_OPT_LEVEL
+ARG CARGO_PROFILE_RELEASE_CODEGEN_UNITS
 
 # The dependencies in a layer of their own: built from the manifests alone, with empty sources, and so only built again
 # when a manifest or the lock file changes.
@@ -12,7 +15,8 @@ COPY node/Cargo.toml node/
 COPY cli/Cargo.toml cli/
 COPY examples/Cargo.toml examples/
 COPY tests/Cargo.toml tests/
-RUN for package in protocol node/supervision node cli examples tests; do \
+COPY tests/simulation/Cargo.toml tests/simulation/
+RUN for package in protocol node/supervision node cli examples tests tests/simulation; do \
       mkdir $package/src && echo '//! Empty.' >$package/src/lib.rs || exit 1; \
       printf '//! Empty.\nfn main() {}\n' >$package/src/main.rs || exit 1; \
     done \

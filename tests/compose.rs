@@ -28,12 +28,15 @@ use grove::{Gap, Grove, NODES, Row};
 const SOON: Duration = Duration::from_secs(120);
 /// How often each kind of failover is measured.
 const MEASUREMENTS: usize = 5;
+/// Optimizing the programs would take longer than all other tests together.
+const UNOPTIMIZED: [&str; 2] =
+    ["--build-arg=CARGO_PROFILE_RELEASE_OPT_LEVEL=0", "--build-arg=CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16"];
 
 #[test]
 #[ignore = "needs a Docker engine and builds the image; `.ci/run` always runs it"]
 fn a_grove_in_containers_survives_its_node_processes_its_containers_and_its_leader() -> Result<()> {
     let _alone = alone();
-    let mut grove = shop_in_containers()?;
+    let mut grove = shop_in_containers(&UNOPTIMIZED)?;
     a_killed_node_process_is_failed_over_by_its_guards_word(&grove).context("killing a node process")?;
     a_killed_container_is_failed_over_by_the_end_of_its_lease(&grove).context("killing web's container")?;
     a_killed_leader_is_replaced_and_restarts_nothing_elsewhere(&grove).context("killing the leader's container")?;
@@ -51,7 +54,7 @@ fn a_grove_in_containers_survives_its_node_processes_its_containers_and_its_lead
 #[ignore = "needs a Docker engine and a quiet machine; prints a table"]
 fn failover_in_containers_is_measured() -> Result<()> {
     let _alone = alone();
-    let mut grove = shop_in_containers()?;
+    let mut grove = shop_in_containers(&[])?;
     let process = measure(&grove, a_killed_node_process_is_failed_over_by_its_guards_word)?;
     let container = measure(&grove, a_killed_container_is_failed_over_by_the_end_of_its_lease)?;
     println!("\nfailover of /shop/web to another container, while its node does not lead");
@@ -71,8 +74,8 @@ fn alone() -> MutexGuard<'static, ()> {
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn shop_in_containers() -> Result<Grove> {
-    let grove = Grove::start()?;
+fn shop_in_containers(build_arguments: &[&str]) -> Result<Grove> {
+    let grove = Grove::start(build_arguments)?;
     grove.until("n1 knows a confirmed leader", SOON, |grove| grove.pando("n1", &["cluster", "status"]).map(drop))?;
     grove.until("every container is healthy", SOON, Grove::all_are_healthy)?;
     grove.pando("n1", &["apply", "examples/shop.toml", "--wait"])?;

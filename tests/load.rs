@@ -2,6 +2,8 @@
 
 #[path = "load/beats.rs"]
 mod beats;
+#[path = "load/limits.rs"]
+mod limits;
 #[path = "load/memory.rs"]
 mod memory;
 #[path = "load/reads.rs"]

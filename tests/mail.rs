@@ -25,7 +25,7 @@ fn run(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
     let result = catch_unwind(AssertUnwindSafe(|| drive::run(seed, ACTIONS)));
     let result = result.unwrap_or_else(|_| Err("the rules panicked (see above)".into()));
     result.map(|books| books.reached).map_err(|broken| {
-        format!("{broken}\n\nrepeat with: PANDO_SEED={seed} PANDO_SEQUENCES=1 cargo test -p pando-tests --test mail")
+        format!("{broken}\n\nrepeat with: PANDO_SEED={seed} PANDO_SEQUENCES=1 cargo test --workspace --test mail")
     })
 }
 

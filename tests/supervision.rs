@@ -40,6 +40,8 @@ mod liveness;
 mod long_lives;
 #[path = "supervision/mail_blame.rs"]
 mod mail_blame;
+#[path = "supervision/mail_bounds.rs"]
+mod mail_bounds;
 #[path = "supervision/mail_cases.rs"]
 mod mail_cases;
 #[path = "supervision/mail_failures.rs"]

@@ -31,8 +31,10 @@ use samples::Elements;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Random and mutated frames of each type.
+/// Random and mutated frames of each type, with `PANDO_LONG=1`.
 const FRAMES: usize = 100_000;
+/// The same without it.
+const FEW_FRAMES: usize = 10_000;
 /// Of eight frames, so many are mutated; the rest is random from its first byte on.
 const MUTATED_OF_EIGHT: usize = 7;
 
@@ -108,7 +110,7 @@ fn vectors_of_the_smallest_elements_take_no_more_memory_than_their_class_allows(
     swell::<Batch, ENTRY_LIMIT>("observations", &one.observations(), &two.observations());
 }
 
-/// Decodes [`FRAMES`] random and mutated frames. What decodes must be encoded to bytes that decode to the same.
+/// Decodes random and mutated frames. What decodes must be encoded to bytes that decode to the same.
 fn survive<T, const LIMIT: usize>(name: &str, samples: &[T], also: impl Fn(&T))
 where
     T: Serialize + DeserializeOwned + PartialEq + Debug,
@@ -120,7 +122,8 @@ where
     let seed = frames::seed();
     let mut frames = Frames::new(seed, name);
     let (mut decoded, mut peak) = (0usize, 0usize);
-    for number in 0..FRAMES {
+    let count = if pando_tests::rules::is_long_run() { FRAMES } else { FEW_FRAMES };
+    for number in 0..count {
         let body = if number % 8 < MUTATED_OF_EIGHT { frames.mutated(&bodies) } else { frames.random() };
         let (result, used) = peak_while(|| decode::<T, LIMIT>(&body));
         peak = peak.max(used);
@@ -132,7 +135,7 @@ where
             assert_eq!(decode::<T, LIMIT>(&again).unwrap(), value, "frame {number} of {name}: PANDO_SEED={seed}");
         }
     }
-    println!("{name}: {FRAMES} frames, {decoded} decoded, at most {peak} bytes for one; PANDO_SEED={seed}");
+    println!("{name}: {count} frames, {decoded} decoded, at most {peak} bytes for one; PANDO_SEED={seed}");
     assert!(decoded > 0, "no mutation of {name} decoded: the mutations are too coarse to tell anything");
 }
 
@@ -155,7 +158,10 @@ where
     assert_eq!(swollen(&one, &two, two.len()), two, "{name}: two elements are swollen from one");
     let mut worst = (0, 0);
     // Some are accepted, others refused half-way; none may take more on the way.
-    for part in [1, 8, 64] {
+    // Only full frames come near the bound, but they take long without optimization. So a short run fills only a few.
+    let is_full = pando_tests::rules::is_long_run() || ["arguments", "members", "rows of a tree"].contains(&name);
+    let parts: &[usize] = if is_full { &[1, 8, 64] } else { &[64] };
+    for part in parts {
         let body = swollen(&one, &two, LIMIT / part);
         for length in [body.len(), body.len() - 1] {
             let (_, used) = peak_while(|| decode::<T, LIMIT>(&body[..length]).is_ok());

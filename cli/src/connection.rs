@@ -26,7 +26,7 @@ pub use self::mail::SendMode;
 use crate::context::{self, Environment, Target};
 use crate::exit::{Code, Failure};
 use crate::human;
-use crate::output::Format;
+use crate::output::OutputFormat;
 use crate::stderr;
 use crate::terminal::ProgressLine;
 
@@ -46,7 +46,7 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 pub struct Reading {
     /// How data is shown
     #[arg(long, value_enum, default_value_t)]
-    pub output: Format,
+    pub output: OutputFormat,
     /// Show what the contacted node knows without asking the leader; the data may be out of date
     #[arg(long)]
     pub stale: bool,

@@ -17,7 +17,7 @@ use crate::exit::Failure;
 
 /// How data is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-pub enum Format {
+pub enum OutputFormat {
     /// For people.
     #[default]
     Table,
@@ -131,7 +131,8 @@ impl Style {
         painted
     }
 
-    fn append(self, text: &str, colour: bool, line: &mut String) {
+    /// Adds `text` to `line`, in this style if `colour` is set. The caller has made the text safe.
+    pub fn append(self, text: &str, colour: bool, line: &mut String) {
         let code = match self {
             Self::Plain => return line.push_str(text),
             _ if !colour || text.is_empty() => return line.push_str(text),

@@ -101,7 +101,7 @@ pub struct Arguments {
 struct TimeArguments {
     /// The kind of network between the nodes; sets the defaults of all times below
     #[arg(long, env = "PANDO_NODE_NETWORK", value_enum, ignore_case = true, default_value = "lan")]
-    network: Network,
+    network: NetworkProfile,
     /// Time between two Raft heartbeats, in milliseconds
     #[arg(long, env = "PANDO_NODE_HEARTBEAT", value_name = "MS", value_parser = values::milliseconds)]
     heartbeat: Option<u64>,
@@ -121,7 +121,7 @@ struct TimeArguments {
 
 /// The kind of network between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Network {
+pub enum NetworkProfile {
     /// One site: round trips of a few milliseconds.
     Lan,
     /// Several sites: round trips of up to a few hundred milliseconds.
@@ -145,17 +145,17 @@ pub struct Times {
 
 impl Times {
     /// Those of a profile.
-    pub fn of(network: Network) -> Self {
+    pub fn of(network: NetworkProfile) -> Self {
         let ms = Duration::from_millis;
         match network {
-            Network::Lan => Self {
+            NetworkProfile::Lan => Self {
                 heartbeat: ms(50),
                 election_min: ms(150),
                 election_max: ms(300),
                 beat: ms(200),
                 lease: ms(2_000),
             },
-            Network::Wan => Self {
+            NetworkProfile::Wan => Self {
                 heartbeat: ms(500),
                 election_min: ms(1_500),
                 election_max: ms(3_000),
@@ -204,7 +204,7 @@ pub struct Config {
     /// Whether it ends with its standard input.
     pub exit_with_stdin: bool,
     /// The kind of network.
-    pub network: Network,
+    pub network: NetworkProfile,
     /// Its times.
     pub times: Times,
     /// The version of the rules up to which it goes: that of this build.
@@ -415,7 +415,7 @@ mod tests {
     #[test]
     fn a_profile_sets_the_times_and_each_can_be_set_alone() {
         let config = parse(&[THREE[0], THREE[1], "--lease", "4000"]).unwrap();
-        assert_eq!(config.times, Times { lease: Duration::from_secs(4), ..Times::of(Network::Lan) });
+        assert_eq!(config.times, Times { lease: Duration::from_secs(4), ..Times::of(NetworkProfile::Lan) });
         assert_eq!(config.voters.len(), 3);
     }
 

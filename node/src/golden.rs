@@ -30,9 +30,9 @@ use crate::peer::{PeerAnswer, PeerCall, PeerItem};
 use crate::raft::sealed::Sealed;
 use crate::raft::types::{self, NodeTypes};
 use crate::raft::wire::{
-    Answer, AppendAnswer, AppendHeader, Ballot, Chunk, Entry, Envelope, Introduction, Leader, LogId, Member,
-    Membership, Payload, Progress, Request, SnapshotHeader, Transfer, TransferAnswer, Vote, VoteAnswer, entry_frame,
-    entry_in,
+    Answer, AppendAnswer, AppendHeader, Ballot, Chunk, Entry, Envelope, Introduction, Leader, LogId, Membership,
+    Payload, RaftMember, Request, SnapshotHeader, SnapshotProgress, Transfer, TransferAnswer, Vote, VoteAnswer,
+    entry_frame, entry_in,
 };
 use crate::runner::record::SessionRecord;
 use crate::runner::record::scope::ProcessScope;
@@ -104,10 +104,10 @@ fn raft_messages(golden: &mut Golden) {
     golden.values("RaftEnvelope", &requests.map(|request| Envelope { to: Some(u64::MAX), request }));
     golden.values("RaftChunk", &[Chunk { bytes: Bytes::from_static(b"bytes"), last: true }]);
     let progress = [
-        Progress::Taken,
-        Progress::Installing,
-        Progress::Installed(vote(true)),
-        Progress::Failed("the disk is full".into()),
+        SnapshotProgress::Taken,
+        SnapshotProgress::Installing,
+        SnapshotProgress::Installed(vote(true)),
+        SnapshotProgress::Failed("the disk is full".into()),
     ];
     golden.values("RaftProgress", &progress);
     let introduction = Introduction { name: "n1".parse().unwrap(), raft_id: u64::MAX, initialised: true, rules: 1 };
@@ -319,7 +319,7 @@ fn vote(committed: bool) -> Vote {
 }
 
 fn membership() -> Membership {
-    let member = Member { name: "n1".parse().ok(), address: "n1:7400".into() };
+    let member = RaftMember { name: "n1".parse().ok(), address: "n1:7400".into() };
     Membership { configs: vec![BTreeSet::from([7])], nodes: BTreeMap::from([(7, member)]) }
 }
 

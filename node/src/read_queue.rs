@@ -1,17 +1,16 @@
 //! Long reads wait for each other here, and run one at a time at a low priority.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::threads::Pool;
 
-/// If more callers than this come while one waits, the node is overrun and not merely slow.
+/// If this many other callers come while one waits, the node is overrun and not merely slow.
 const CROWD: usize = 4;
 
 /// Why a node cannot answer now.
@@ -24,9 +23,11 @@ pub struct ReadQueue {
     patience: Duration,
     turn: Arc<Semaphore>,
     state: Arc<Mutex<QueueState>>,
-    /// The callers of [`Self::shared`] so far.
-    callers: Arc<AtomicUsize>,
 }
+
+/// When a question came.
+#[derive(Debug)]
+pub struct Arrival(Instant);
 
 #[derive(Debug, Default)]
 struct QueueState {
@@ -34,13 +35,15 @@ struct QueueState {
     waiting: HashMap<Vec<u8>, watch::Receiver<Option<Result<Bytes, Busy>>>>,
     /// How long the last read took.
     took: Duration,
+    /// When the last [`CROWD`] questions came.
+    arrivals: VecDeque<Instant>,
 }
 
 impl ReadQueue {
     /// A queue that refuses a read if it cannot begin within `patience`. A lone caller gets its answer however
     /// long the read takes. If many others come meanwhile, it is refused after half as much time again.
     pub fn new(patience: Duration) -> Self {
-        Self { patience, turn: Arc::new(Semaphore::new(1)), state: Arc::default(), callers: Arc::default() }
+        Self { patience, turn: Arc::new(Semaphore::new(1)), state: Arc::default() }
     }
 
     /// Runs a read in its turn.
@@ -51,6 +54,16 @@ impl ReadQueue {
         Ok(self.run(self.turn().await?, read).await)
     }
 
+    /// Notes a question for [`Self::shared`]. The time that the caller needs to prepare its read counts as waiting.
+    pub fn arrive(&self) -> Arrival {
+        let (now, arrivals) = (Instant::now(), &mut self.state().arrivals);
+        if arrivals.len() == CROWD {
+            arrivals.pop_front();
+        }
+        arrivals.push_back(now);
+        Arrival(now)
+    }
+
     /// Runs a read once for all callers that wait with the same question. Nobody joins a read that has begun, so an answer is never
     /// older than its question if `read` fetches the state itself.
     ///
@@ -58,13 +71,16 @@ impl ReadQueue {
     /// The turn would not come in time, or `read` refuses.
     pub async fn shared(
         &self,
+        arrival: Arrival,
         question: Vec<u8>,
         read: impl FnOnce() -> Result<Bytes, Busy> + Send + 'static,
     ) -> Result<Bytes, Busy> {
-        let before = self.callers.fetch_add(1, Ordering::Relaxed);
         let mut answer = self.join(question, read)?;
-        let is_late = timeout(self.patience * 3 / 2, answer.wait_for(Option::is_some)).await.is_err();
-        if is_late && self.callers.load(Ordering::Relaxed) - before > CROWD {
+        let limit = self.patience * 3 / 2;
+        // On a slow network the preparation takes all of the time, and the read must still have a chance.
+        let late = (arrival.0 + limit).max(Instant::now() + self.patience / 2);
+        let is_late = timeout_at(late, answer.wait_for(Option::is_some)).await.is_err();
+        if is_late && self.state().arrivals.iter().filter(|at| at.elapsed() < limit).count() == CROWD {
             return Err(too_many());
         }
         let answer = answer.wait_for(Option::is_some).await.ok().and_then(|answer| answer.clone());
@@ -119,6 +135,7 @@ fn too_many() -> Busy {
 mod tests {
     use std::sync::mpsc;
 
+    use futures_util::FutureExt;
     use tokio::sync::oneshot;
 
     use super::*;
@@ -140,17 +157,46 @@ mod tests {
     async fn equal_questions_share_one_read_that_begins_after_them() {
         let queue = ReadQueue::new(Duration::from_secs(60));
         let running = occupy(&queue).await;
-        let ask = |question: u8, answer: &'static str| queue.shared(vec![question], move || Ok(answer.into()));
+        let ask = |question: u8, answer: &'static str| {
+            queue.shared(queue.arrive(), vec![question], move || Ok(answer.into()))
+        };
         let (first, second, other, ()) =
             tokio::join!(biased; ask(1, "new"), ask(1, "not read"), ask(2, "other"), async { drop(running) });
         assert_eq!([first, second, other], ["new", "new", "other"].map(|text| Ok(text.into())));
     }
 
     #[tokio::test]
+    async fn a_slow_read_is_refused_only_if_a_crowd_has_just_come() {
+        const PATIENCE: Duration = Duration::from_secs(60);
+        let queue = ReadQueue::new(PATIENCE);
+        for (crowd_first, expected) in [(true, Ok(Bytes::new())), (false, Err(too_many()))] {
+            let crowd = || (0..CROWD).for_each(|_| _ = queue.arrive());
+            tokio::time::pause();
+            let arrival = queue.arrive();
+            crowd_first.then(crowd);
+            tokio::time::advance(PATIENCE * 2).await;
+            (!crowd_first).then(crowd);
+
+            let (end, ended) = mpsc::channel::<()>();
+            let read = move || Ok(ended.recv().map_or(Bytes::new(), |()| "unexpected".into()));
+            let mut answer = std::pin::pin!(queue.shared(arrival, vec![1], read));
+            assert!(answer.as_mut().now_or_never().is_none());
+            tokio::task::yield_now().await;
+            tokio::time::advance(PATIENCE / 3).await;
+            assert!(answer.as_mut().now_or_never().is_none(), "a read has a chance after a long preparation");
+            tokio::time::advance(PATIENCE / 3).await;
+            let early = answer.as_mut().now_or_never();
+            tokio::time::resume();
+            drop(end);
+            assert_eq!(if let Some(early) = early { early } else { answer.await }, expected);
+        }
+    }
+
+    #[tokio::test]
     async fn a_read_is_refused_if_its_turn_does_not_come_in_time() {
         let queue = ReadQueue::new(Duration::from_millis(10));
         let _running = occupy(&queue).await;
-        assert_eq!(queue.shared(vec![2], || Ok(Bytes::new())).await, Err(too_many()));
+        assert_eq!(queue.shared(queue.arrive(), vec![2], || Ok(Bytes::new())).await, Err(too_many()));
         assert_eq!(queue.alone(|| ()).await, Err(too_many()));
     }
 }

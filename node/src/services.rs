@@ -62,6 +62,13 @@ struct Forwarder {
     clients: TaskTracker,
 }
 
+impl Forwarder {
+    /// One service cannot take all places, so the others stay reachable.
+    fn places_of_one_service(&self) -> Semaphore {
+        Semaphore::new(self.limit * 3 / 4)
+    }
+}
+
 /// Serves the addresses of all services, and the tunnels that other nodes dial, until the node stops.
 pub fn serve(
     resources: &Resources,

@@ -35,9 +35,9 @@ pub async fn check() -> Result<Build, String> {
 
 /// While this exists, the node tells other voters not to count on it.
 #[derive(Debug)]
-pub struct Departure(());
+pub struct UpgradeNotice(());
 
-impl Departure {
+impl UpgradeNotice {
     /// Announces that the node may stop soon.
     pub fn announce() -> Self {
         DEPARTURES.fetch_add(1, Ordering::SeqCst);
@@ -56,7 +56,7 @@ impl Departure {
     }
 }
 
-impl Drop for Departure {
+impl Drop for UpgradeNotice {
     fn drop(&mut self) {
         DEPARTURES.fetch_sub(1, Ordering::SeqCst);
     }

@@ -92,7 +92,7 @@ fn what_voters_say_to_each_other_is_a_value_or_an_error() {
     no_bytes_make_it_panic::<wire::Request>("request");
     no_bytes_make_it_panic::<wire::SnapshotHeader>("snapshot header");
     no_bytes_make_it_panic::<wire::Chunk>("chunk");
-    no_bytes_make_it_panic::<wire::Progress>("progress");
+    no_bytes_make_it_panic::<wire::SnapshotProgress>("progress");
     no_bytes_make_it_panic::<wire::Answer>("answer");
     no_bytes_make_it_panic::<wire::Introduction>("introduction");
     no_bytes_make_it_panic::<FirstWord>("first word");

@@ -167,7 +167,7 @@ async fn a_child_begins_with_a_clean_slate() {
     let mut node = Node::launch().await;
     let script = "env | cut -d= -f1 | sort | tr '\\n' ' '; echo; ls /proc/self/fd | tr '\\n' ' '; echo; \
                   cat /proc/self/oom_score_adj; grep -E 'Sig(Blk|Ign)' /proc/self/status | cut -f2; pwd; \
-                  readlink /proc/self/fd/0; ps -o sid= -p $$ | tr -d ' '; echo $$";
+                  readlink /proc/self/fd/0; ps -o pgid= -p $$ | tr -d ' '; echo $$; ps -o sid= -p $$ | tr -d ' '";
     let exit = node.run_to_end(1, &sh(script)).await;
     assert_eq!(exit.how, ExitHow::Code(0), "{:?}", exit.stderr);
     let lines = node.lines(100);
@@ -184,7 +184,11 @@ async fn a_child_begins_with_a_clean_slate() {
     assert_eq!(ignored, 0, "{}", lines[4]);
     assert_eq!(PathBuf::from(&lines[5]), node.data.path().join("work/shop/web").canonicalize().unwrap());
     assert_eq!(lines[6], "/dev/null");
-    assert_eq!(lines[7], lines[8], "a session of its own");
+    assert_eq!(lines[7], lines[8], "a process group of its own");
+    // The session is 0 if its leader is outside of this PID namespace, and `getsid` of rustix panics then.
+    let own = fs::read_to_string("/proc/self/stat").unwrap();
+    let own_session = own.rsplit_once(')').unwrap().1.split_whitespace().nth(3).unwrap();
+    assert_ne!(lines[9], own_session, "not the session of the node");
     node.leave().await;
 }
 

@@ -15,7 +15,7 @@ mod field;
 
 pub(crate) use self::field::MARK;
 use self::field::fields;
-pub use self::field::{Feature, Field, Kind};
+pub use self::field::{Feature, Field, FieldKind};
 use crate::codec;
 use crate::message::{Call, Change, Query};
 use crate::session::Observation;
@@ -122,6 +122,7 @@ fields! {
     273 RowScheduled: Detail since 5, "the number of scheduled messages";
     274 RowSchedules: Detail since 5, "the cron schedules of a mailbox";
     275 MessageDue: Detail since 5, "the time for which a message is scheduled";
+    276 PlanFailedAt: Detail since 6, "the time at which a schedule could not be planned";
 }
 
 /// The command with which the leader records the version of a node.
@@ -129,6 +130,9 @@ pub const NODE_KNOWS: Feature = Feature { since: 4, name: "recording the version
 
 /// The requests and commands about scheduled messages.
 pub const SCHEDULING: Feature = Feature { since: 5, name: "scheduling messages" };
+
+/// Remembering the times that pass while a schedule cannot be planned.
+pub const OWED_TIMES: Feature = Feature { since: 6, name: "keeping the times of a schedule that cannot be planned" };
 
 /// The requests about tokens.
 pub const TOKENS: Feature = Feature { since: 5, name: "using tokens" };

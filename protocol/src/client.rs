@@ -63,7 +63,7 @@ struct Kept {
 
 /// How one attempt failed.
 #[derive(Debug, Clone)]
-enum Failure {
+enum AttemptFailure {
     /// Nothing was sent.
     Unreachable(Vec<(String, String)>),
     /// It was sent, and the reply is lost; unless the node refused the connection, it may have been done.
@@ -134,7 +134,7 @@ impl Client {
         let mut tried = Vec::new();
         let (mut asked, mut best) = (BTreeSet::new(), None);
         let mut is_unknown = false;
-        while tried.len() <= self.endpoints.len() {
+        while tried.is_empty() || (tried.len() <= self.endpoints.len() && Instant::now() < until) {
             let failure = match self.attempt(&call, until, &asked).await {
                 Ok((index, answer)) if call.may_be_answered_better(&answer) => {
                     asked.insert(index);
@@ -161,19 +161,19 @@ impl Client {
                 Err(failure) => failure,
             };
             match failure {
-                Failure::Late { .. } if call.has_effect() => return Err(Rejection::Unknown.into()),
+                AttemptFailure::Late { .. } if call.has_effect() => return Err(Rejection::Unknown.into()),
                 // The answer so far is the best one to be had.
-                Failure::Unreachable(_) | Failure::Late { .. } if best.is_some() => break,
-                Failure::Unreachable(now) => {
+                AttemptFailure::Unreachable(_) | AttemptFailure::Late { .. } if best.is_some() => break,
+                AttemptFailure::Unreachable(now) => {
                     tried.extend(now);
                     break;
                 }
-                Failure::Protocol { endpoint, why } => return Err(ClientError::Protocol { endpoint, why }),
-                Failure::Late { endpoint } => return Err(ClientError::TimedOut { endpoint, limit }),
-                Failure::Lost { may_be_done, .. } if may_be_done && !may_repeat => {
+                AttemptFailure::Protocol { endpoint, why } => return Err(ClientError::Protocol { endpoint, why }),
+                AttemptFailure::Late { endpoint } => return Err(ClientError::TimedOut { endpoint, limit }),
+                AttemptFailure::Lost { may_be_done, .. } if may_be_done && !may_repeat => {
                     return Err(Rejection::Unknown.into());
                 }
-                Failure::Lost { endpoint, why, may_be_done } => {
+                AttemptFailure::Lost { endpoint, why, may_be_done } => {
                     is_unknown |= may_be_done && call.has_effect();
                     tried.push((endpoint, why));
                 }
@@ -222,13 +222,13 @@ impl Client {
                     numbered.is_known();
                     return Ok(reply);
                 }
-                Err(Failure::Protocol { endpoint, why }) => return Err(ClientError::Protocol { endpoint, why }),
-                Err(Failure::Unreachable(tried)) => ClientError::Unreachable { tried },
-                Err(Failure::Lost { endpoint, why, may_be_done }) => {
+                Err(AttemptFailure::Protocol { endpoint, why }) => return Err(ClientError::Protocol { endpoint, why }),
+                Err(AttemptFailure::Unreachable(tried)) => ClientError::Unreachable { tried },
+                Err(AttemptFailure::Lost { endpoint, why, may_be_done }) => {
                     may_be_applied |= may_be_done;
                     ClientError::Unreachable { tried: vec![(endpoint, why)] }
                 }
-                Err(Failure::Late { endpoint }) => {
+                Err(AttemptFailure::Late { endpoint }) => {
                     may_be_applied = true;
                     ClientError::TimedOut { endpoint, limit }
                 }
@@ -249,12 +249,15 @@ impl Client {
     /// # Errors
     /// [`ClientError`]; refusals come from [`Items::next`].
     pub async fn stream(&self, call: Call) -> Result<Items, ClientError> {
-        let until = Instant::now() + self.dial_limit;
         let mut tried = Vec::new();
         for _ in 0..=self.endpoints.len() {
+            let until = Instant::now() + self.dial_limit;
             let (index, connection) = match self.connection_for(&call, until, &BTreeSet::new()).await {
                 Ok(found) => found,
-                Err(Failure::Unreachable(all)) => return Err(ClientError::Unreachable { tried: all }),
+                Err(AttemptFailure::Unreachable(now)) => {
+                    tried.extend(now);
+                    break;
+                }
                 Err(_) => break,
             };
             let endpoint = self.endpoints[index].clone();
@@ -291,7 +294,12 @@ impl Client {
     }
 
     /// Asks an endpoint that is not among those that were `asked`, and says which one.
-    async fn attempt(&self, call: &Call, until: Instant, asked: &BTreeSet<usize>) -> Result<(usize, Answer), Failure> {
+    async fn attempt(
+        &self,
+        call: &Call,
+        until: Instant,
+        asked: &BTreeSet<usize>,
+    ) -> Result<(usize, Answer), AttemptFailure> {
         let (index, connection) = self.connection_for(call, until, asked).await?;
         if let Some(refusal) = too_old(&connection, call) {
             return Ok((index, Err(refusal)));
@@ -303,12 +311,12 @@ impl Client {
         });
         let failure = match answered.await {
             Ok(Ok(answer)) => return Ok((index, answer)),
-            Ok(Err(FrameError::Codec(error))) => Failure::Protocol { endpoint, why: error.to_string() },
+            Ok(Err(FrameError::Codec(error))) => AttemptFailure::Protocol { endpoint, why: error.to_string() },
             Ok(Err(lost)) => {
                 let may_be_done = !connection.close_reason().is_some_and(|reason| quic::is_refusal(&reason));
-                Failure::Lost { endpoint, why: lost.to_string(), may_be_done }
+                AttemptFailure::Lost { endpoint, why: lost.to_string(), may_be_done }
             }
-            Err(_) => Failure::Late { endpoint },
+            Err(_) => AttemptFailure::Late { endpoint },
         };
         self.look_elsewhere();
         Err(failure)
@@ -328,7 +336,7 @@ impl Client {
         call: &Call,
         until: Instant,
         asked: &BTreeSet<usize>,
-    ) -> Result<(usize, Connection), Failure> {
+    ) -> Result<(usize, Connection), AttemptFailure> {
         let mut found = self.connection(until, asked).await?;
         let mut passed_over = asked.clone();
         while too_old(&found.1, call).is_some() {
@@ -339,7 +347,7 @@ impl Client {
         Ok(found)
     }
 
-    async fn connection(&self, until: Instant, asked: &BTreeSet<usize>) -> Result<(usize, Connection), Failure> {
+    async fn connection(&self, until: Instant, asked: &BTreeSet<usize>) -> Result<(usize, Connection), AttemptFailure> {
         let first = {
             let kept = lock(&self.kept);
             if let Some((index, connection)) = &kept.connection
@@ -364,11 +372,12 @@ impl Client {
         first: usize,
         until: Instant,
         asked: &BTreeSet<usize>,
-    ) -> Result<(usize, Connection), Failure> {
+    ) -> Result<(usize, Connection), AttemptFailure> {
         let all = self.endpoints.len();
         let begun = Instant::now();
         let name = any_node(self.identity.cluster());
-        let socket = self.socket().map_err(|why| Failure::Unreachable(vec![("this machine".to_owned(), why)]))?;
+        let socket =
+            self.socket().map_err(|why| AttemptFailure::Unreachable(vec![("this machine".to_owned(), why)]))?;
         let mut race = JoinSet::new();
         let order = (0..all).map(|turn| (first + turn) % all).filter(|index| !asked.contains(index));
         for (turn, index) in order.enumerate() {
@@ -378,6 +387,8 @@ impl Client {
                 // Even a timer that is due takes a millisecond.
                 if turn > 0 {
                     sleep_until(start.min(until)).await;
+                    // On a busy machine, the answer to an earlier dial may be waiting in the socket.
+                    sleep_until(until.min(Instant::now() + READ_ANSWERS)).await;
                 }
                 let limit = until.saturating_duration_since(Instant::now());
                 (index, quic::dial(&socket, &endpoint, &name, limit).await)
@@ -392,7 +403,7 @@ impl Client {
                 Err(_) => {}
             }
         }
-        Err(Failure::Unreachable(tried))
+        Err(AttemptFailure::Unreachable(tried))
     }
 
     fn socket(&self) -> Result<Endpoint, String> {
@@ -431,6 +442,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// After so long without an answer from one endpoint the next one is dialled beside it: far more than a round trip on a LAN.
 const STAGGER: Duration = Duration::from_millis(150);
+/// The time to handle the packets that have already arrived.
+const READ_ANSWERS: Duration = Duration::from_millis(2);
 /// A node that found no leader has others asked after it for so long.
 const SECOND_OPINIONS: Duration = Duration::from_secs(5);
 /// If a node says within this time that it is busy, the client asks the next one.

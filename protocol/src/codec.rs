@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::appendix::Appendix;
-use crate::added::{Feature, Kind};
+use crate::added::{Feature, FieldKind};
 
 mod appendix;
 mod reader;
@@ -116,12 +116,12 @@ pub fn encode_under<const LIMIT: usize>(
 /// # Errors
 /// [`CodecError::Malformed`] where the value cannot be written.
 pub fn encoded_length(value: &impl Serialize) -> Result<usize, CodecError> {
-    Ok(writer::measure(value).map_err(CodecError::malformed)?.0)
+    writer::length(value).map_err(CodecError::malformed)
 }
 
 /// The newest added field in `value` that must not be left out.
 pub fn newest_demand(value: &impl Serialize) -> Option<Feature> {
-    writer::measure(value).ok()?.1
+    writer::newest_demand(value).ok()?
 }
 
 /// The same body without its added fields, for a reader of version 1.
@@ -130,7 +130,7 @@ pub fn newest_demand(value: &impl Serialize) -> Option<Feature> {
 /// [`CodecError::TooNew`] if one of them is a demand.
 pub fn to_version_1(body: &[u8]) -> Result<Vec<u8>, CodecError> {
     let (value, appendix) = Appendix::split(body)?;
-    match appendix.unread().find(|field| field.kind == Kind::Demand) {
+    match appendix.unread().find(|field| field.kind == FieldKind::Demand) {
         Some(field) => Err(CodecError::TooNew(field.feature)),
         None => Ok([&[VERSION], value].concat()),
     }
@@ -166,16 +166,23 @@ pub fn frame(value: &impl Serialize) -> Result<Vec<u8>, CodecError> {
 /// As [`frame`].
 pub fn frame_behind(value: &impl Serialize, rest: &[u8]) -> Result<Vec<u8>, CodecError> {
     let mut frame = Vec::with_capacity(USUAL + rest.len());
-    frame.extend_from_slice(&[0; LENGTH_BYTES]);
-    writer::write(&mut frame, value, u32::MAX).map_err(CodecError::malformed)?;
-    frame.extend_from_slice(rest);
-    let body = frame.len() - LENGTH_BYTES;
+    append_frame(&mut frame, value, rest)?;
+    Ok(frame)
+}
+
+/// Appends the result of [`frame_behind`] to `frames`. After an error, `frames` ends with a part of a frame.
+pub(crate) fn append_frame(frames: &mut Vec<u8>, value: &impl Serialize, rest: &[u8]) -> Result<(), CodecError> {
+    let start = frames.len();
+    frames.extend_from_slice(&[0; LENGTH_BYTES]);
+    writer::write(frames, value, u32::MAX).map_err(CodecError::malformed)?;
+    frames.extend_from_slice(rest);
+    let body = frames.len() - start - LENGTH_BYTES;
     if body > FRAME_LIMIT {
         return Err(CodecError::TooLarge { limit: FRAME_LIMIT });
     }
     let length = u32::try_from(body).map_err(|_| CodecError::TooLarge { limit: FRAME_LIMIT })?;
-    frame[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
-    Ok(frame)
+    frames[start..][..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+    Ok(())
 }
 
 /// The length of the body that follows these four bytes, checked before anything is read or allocated.

@@ -1,5 +1,6 @@
 //! Names and numbers: what people call things, and what the cluster counts.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::marker::PhantomData;
 use std::str::FromStr;
@@ -36,9 +37,52 @@ fn check_name(text: &str) -> Result<(), BadName> {
     if is_name(text.as_bytes()) { Ok(()) } else { Err(BadName::Name(text.chars().take(80).collect())) }
 }
 
-/// Writes a name as its text, and reads it with one allocation: each command names somebody.
+/// Orders two names or paths exactly as `str` does.
+#[inline]
+pub fn compare_texts(one: &str, other: &str) -> Ordering {
+    // Without optimization, the library's comparison is the faster one.
+    if cfg!(debug_assertions) { one.cmp(other) } else { compare_by_words(one, other) }
+}
+
+/// The rules spend most of their time searching maps by path. For such short texts, a call of `memcmp` costs more than
+/// the comparison itself.
+#[inline(always)]
+fn compare_by_words(one: &str, other: &str) -> Ordering {
+    let (mut one, mut other) = (one.as_bytes(), other.as_bytes());
+    while let (Some((left, one_rest)), Some((right, other_rest))) = (one.split_first_chunk(), other.split_first_chunk())
+    {
+        let (left, right) = (u64::from_be_bytes(*left), u64::from_be_bytes(*right));
+        if left != right {
+            return left.cmp(&right);
+        }
+        (one, other) = (one_rest, other_rest);
+    }
+    while let ([left, one_rest @ ..], [right, other_rest @ ..]) = (one, other) {
+        if *left != *right {
+            return left.cmp(right);
+        }
+        (one, other) = (one_rest, other_rest);
+    }
+    one.len().cmp(&other.len())
+}
+
+/// Orders and writes a name as its text, and reads it with one allocation.
 macro_rules! written_as_text {
     ($type:ident) => {
+        impl Ord for $type {
+            #[inline]
+            fn cmp(&self, other: &Self) -> Ordering {
+                compare_texts(&self.0, &other.0)
+            }
+        }
+
+        impl PartialOrd for $type {
+            #[inline]
+            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+                Some(self.cmp(other))
+            }
+        }
+
         impl Serialize for $type {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 serializer.serialize_str(&self.0)
@@ -68,13 +112,14 @@ impl<T: FromStr<Err = BadName>> Visitor<'_> for Text<T> {
 macro_rules! name {
     ($type:ident, $what:literal) => {
         #[doc = $what]
-        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Debug, Clone, PartialEq, Eq, Hash)]
         #[cfg_attr(feature = "json", derive(utoipa::ToSchema), schema(value_type = String, pattern = "^[a-z0-9-]{1,63}$"))]
         pub struct $type(Arc<str>);
         written_as_text!($type);
 
         impl $type {
             /// The name as text.
+            #[inline]
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -107,7 +152,7 @@ impl ChildId {
 }
 
 /// The place of a supervisor or child in a tree: `/shop/ingest/connection`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema), schema(value_type = String, pattern = "^(/[a-z0-9-]{1,63})+$"))]
 pub struct Path(Arc<str>);
 written_as_text!(Path);
@@ -119,16 +164,19 @@ impl Path {
     }
 
     /// The root supervisor of a tree.
+    #[inline]
     pub fn root(tree: &TreeName) -> Self {
         Self(["/", tree.as_str()].concat().into())
     }
 
     /// The path of `id` below this one. Depth is not checked here: specs and texts are, when they are parsed.
+    #[inline]
     pub fn child(&self, id: &ChildId) -> Self {
         Self([&self.0, "/", id.as_str()].concat().into())
     }
 
     /// The supervisor above; `None` for a root.
+    #[inline]
     pub fn parent(&self) -> Option<Self> {
         self.ancestors().next().map(|parent| Self(parent.into()))
     }
@@ -140,27 +188,32 @@ impl Path {
     }
 
     /// The tree it belongs to.
+    #[inline]
     pub fn tree(&self) -> TreeName {
         let name = self.0[1..].split('/').next().unwrap_or_default();
         TreeName(name.into())
     }
 
     /// The last name in it.
+    #[inline]
     pub fn name(&self) -> &str {
         &self.0[self.ancestors().next().map_or(0, str::len) + 1..]
     }
 
     /// The number of names in it: 1 for a root.
+    #[inline]
     pub fn depth(&self) -> usize {
-        self.0.matches('/').count()
+        self.0.bytes().filter(|byte| *byte == b'/').count()
     }
 
     /// Whether this is `ancestor` or lies below it.
+    #[inline]
     pub fn is_within(&self, ancestor: &Path) -> bool {
         self.0.strip_prefix(&*ancestor.0).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
     /// The path as text.
+    #[inline]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -236,6 +289,17 @@ mod tests {
             ["", "shop", "/", "//", "/a//b", "/A", "/a/", "/ä", &"/a".repeat(17), &format!("/{}", "x".repeat(64))]
         {
             assert!(bad.parse::<Path>().is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn paths_are_ordered_like_their_texts() {
+        let stems = (0..20).map(|length| "/shop/ingest/connection"[..length].to_owned());
+        let texts: Vec<_> = stems
+            .flat_map(|stem| ["", "-", "/z", "a", "a-long-z", "z-long-a"].map(|end| format!("{stem}{end}")))
+            .collect();
+        for (one, other) in texts.iter().flat_map(|one| texts.iter().map(move |other| (one, other))) {
+            assert_eq!(compare_by_words(one, other), one.cmp(other), "{one} and {other}");
         }
     }
 }

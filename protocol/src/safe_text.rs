@@ -14,7 +14,7 @@ pub fn one_line(text: &str) -> Cow<'_, str> {
 
 /// Like [`one_line`], but keeps colours if `colour` is set. No colour lasts beyond the line.
 pub fn line(text: &str, colour: bool) -> Cow<'_, str> {
-    if !text.contains(is_unsafe) {
+    if is_plain(text, b'\t') {
         return text.into();
     }
     let mut rest = text.trim_end_matches(['\r', '\n']);
@@ -38,10 +38,25 @@ pub fn line(text: &str, colour: bool) -> Cow<'_, str> {
 
 /// Applies [`line()`] to each line of the text, and keeps the line breaks.
 pub fn lines(text: &str, colour: bool) -> Cow<'_, str> {
-    if !text.contains(|c| c != '\n' && is_unsafe(c)) {
+    if is_plain(text, b'\n') {
         return text.into();
     }
     text.split('\n').map(|each| line(each, colour)).collect::<Vec<_>>().join("\n").into()
+}
+
+/// Whether the text has no unsafe character other than `allowed`.
+#[inline]
+fn is_plain(text: &str, allowed: u8) -> bool {
+    // Each unsafe character begins with such a pair of bytes. The compiler tests many pairs at once, because nothing branches.
+    let is_suspect = |first: u8, second: u8| {
+        let is_control = ((first < b' ') | (first == 0x7f)) & (first != allowed);
+        is_control | (first == 0xc2) | (first == 0xd8) | ((first == 0xe2) & (second < 0x82))
+    };
+    let bytes = text.as_bytes();
+    let Some(&last) = bytes.last() else { return true };
+    let pairs = bytes.iter().zip(&bytes[1..]);
+    let has_suspect = pairs.fold(is_suspect(last, 0), |found, (&first, &second)| found | is_suspect(first, second));
+    !has_suspect || !text.contains(|c| c != char::from(allowed) && is_unsafe(c))
 }
 
 /// Whether a terminal would obey the character instead of showing it. Tabs are harmless.
@@ -94,6 +109,16 @@ mod tests {
             ("\x1b[31m\x1b[Kred\x1b[m", "red"),
         ] {
             assert_eq!(one_line(text), shown);
+        }
+    }
+
+    #[test]
+    fn the_quick_test_finds_every_unsafe_character() {
+        for c in ('\0'..='\u{ffff}').chain(['\u{10000}', char::MAX]) {
+            for text in [format!("{c}"), format!("a{c}b")] {
+                assert_eq!(is_plain(&text, b'\t'), !is_unsafe(c), "{c:?}");
+                assert_eq!(is_plain(&text, b'\n'), !is_unsafe(c) || c == '\n', "{c:?}");
+            }
         }
     }
 

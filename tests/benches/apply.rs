@@ -22,7 +22,7 @@ use pando_protocol::spec::{
     TreeSpec, Work,
 };
 use pando_supervision::cluster::{Run, Stage};
-use pando_supervision::{Cluster, Command, EndProof, Leadership, Stamp, apply};
+use pando_supervision::{Cluster, Command, EndProof, ReportedLeadership, Stamp, apply};
 use pando_tests::rules::load::Load;
 use pando_tests::rules::names::{change_name, observation_name};
 use pando_tests::rules::sizes::{CONSTANT, LINEAR};
@@ -126,7 +126,11 @@ fn of_members(bed: &Bed) -> Vec<(&'static str, Bed, Command)> {
         ("", bed.clone(), bed.write(Change::Quarantine(one))),
         ("", bed.clone(), bed.write(Change::Scale { pool, count: 2 * WORKERS })),
         ("", bed.clone(), Command::RaiseRules(pando_supervision::RULES + 1)),
-        ("", bed.clone(), Command::Stand(Leadership { leader: "n1".parse().ok(), ..Leadership::default() })),
+        (
+            "",
+            bed.clone(),
+            Command::Stand(ReportedLeadership { leader: "n1".parse().ok(), ..ReportedLeadership::default() }),
+        ),
     ]
 }
 

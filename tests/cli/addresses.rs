@@ -194,6 +194,42 @@ async fn clients_beyond_the_limit_wait_and_leave_the_node_its_descriptors() {
 }
 
 #[tokio::test]
+async fn one_service_cannot_take_all_tunnels_to_a_node() {
+    if !needs::programs(&["python3"]) {
+        return;
+    }
+    // The agent accepts 200 / 8 = 25 tunnels, and one service may have 18 of them.
+    let prefix = |node: &str| match node {
+        "n2" => ["sh", "-c", "ulimit -n 200 && exec \"$@\"", "sh"].map(String::from).into(),
+        _ => Vec::new(),
+    };
+    let own_flags = |node: &str| vec!["--lease=6000".into(), format!("--label=name={node}")];
+    let options = Options { voters: 1, agents: 1, prefix, own_flags, ..Options::default() };
+    let (mut cluster, crowded, other) = (Cluster::with(options).await, free_socket(), free_socket());
+    // Without the agent, the voter gets the ports.
+    cluster.node("n2").terminate();
+    cluster.node("n2").wait_for_end();
+    let far = "place = { require = ['name=n2'] }";
+    cluster.apply_once_rules_are_raised(&spec(crowded, far)).await;
+    cluster.apply(&spec(other, far).replacen("'t'", "'u'", 1)).await;
+    for address in [crowded, other] {
+        _ = wait_until_blocking("the voter to listen", SOON, || TcpStream::connect(address), Result::is_ok);
+    }
+    cluster.node("n2").start();
+    cluster.whole("/t").await;
+
+    let mut served: Vec<_> = (0..18).map(|_| EchoClient::connect(crowded)).collect();
+    let waiting: Vec<_> = (0..20).map(|_| TcpStream::connect(crowded).unwrap()).collect();
+    EchoClient::connect(other).echo(1);
+    waiting[0].set_read_timeout(Some(std::time::Duration::from_millis(200))).unwrap();
+    assert!(waiting[0].peek(&mut [0]).is_err(), "the 19th client waits");
+    assert!(cluster.node("n2").log_tail(10_000).contains("too many connections to one service"));
+    served.clear();
+    let greeted = |client| std::thread::spawn(|| EchoClient::greeted(client).unwrap().echo(1));
+    waiting.into_iter().map(greeted).collect::<Vec<_>>().into_iter().for_each(|client| client.join().unwrap());
+}
+
+#[tokio::test]
 async fn where_and_dns_name_the_automatic_ports() {
     if !needs::programs(&["dig"]) {
         return;

@@ -96,6 +96,10 @@ fn a_cluster_on_this_machine_is_known_to_the_next_command_and_leaves_no_process(
     let mut dev = Dev::start(folder, "dev --nodes 1");
 
     assert_eq!(run(folder, "node ls --output json").with_code(0).json()[0]["name"], "n1");
+    let pid =
+        || run(folder, "node ls --output json").json()[0]["pid"].as_i64().and_then(|pid| Pid::from_raw(pid as i32));
+    let node = wait_until_blocking("the process of the node", SOON, pid, Option::is_some);
+    assert_eq!(rustix::process::getsid(node).ok(), node, "the node has a session of its own");
     let second = run(folder, "dev").with_code(4);
     assert!(second.stderr.contains("a `pando dev` runs in"), "{second:#?}");
     let unknown = run(folder, "dev kill n7").with_code(4);

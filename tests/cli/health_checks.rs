@@ -122,6 +122,23 @@ async fn systemds_client_extends_the_start_and_the_stop_and_feeds_the_watchdog()
 }
 
 #[tokio::test]
+async fn a_template_reloads_each_of_its_children() {
+    let cluster = three_nodes().await;
+    // The first reload makes the child `w` end before its turn.
+    let script = "trap 'touch done; echo reloaded' HUP; echo up
+        until test $PANDO_PATH = /t/a/w -a -e done; do sleep 0.1; done";
+    apply(&cluster, script, "max_children = 4").await;
+    for name in ["v", "x", "w", "y"] {
+        pando(&cluster, &format!("spawn t/a {name} --wait")).with_code(0);
+        shows(&cluster, &format!("logs t/a/{name}"), "up").await;
+    }
+    assert!(pando(&cluster, "reload t/a").with_code(0).stdout.contains("/t/a/w is gone"));
+    for name in ["v", "x", "y"] {
+        shows(&cluster, &format!("logs t/a/{name}"), "reloaded").await;
+    }
+}
+
+#[tokio::test]
 async fn a_pool_reloads_in_turns_and_a_bad_configuration_ends_only_its_first_worker() {
     if !needs::programs(&["systemd-notify"]) {
         return;

@@ -55,6 +55,7 @@ async fn t24_a_transfer_of_leadership_and_a_short_pause_of_the_leader_restart_no
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for three leases of 20 s; `.ci/long` runs it"]
 async fn t24_under_wan_a_delay_of_200_ms_between_peers_restarts_no_child() {
     /// As the case has it: three leases.
     const LONG: Duration = Duration::from_secs(60);

@@ -9,10 +9,11 @@ use pando_protocol::cause::CauseClass;
 use pando_tests::beats::{lives, now, overlap};
 use pando_tests::cluster::{Cluster, LEASE, Options, SOON, sleepers, started_at};
 use pando_tests::needs;
+use pando_tests::rules::is_long_run;
 use pando_tests::wait::{pass, wait_until};
 use rustix::process::Signal;
 
-/// So long n3 stands still, as the case has it.
+/// With `PANDO_LONG=1`, n3 stands still for this long. Otherwise it does so for three leases.
 const PAUSE: Duration = Duration::from_secs(60);
 const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
 
@@ -97,7 +98,8 @@ async fn t26_a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_childr
     cluster.node("n3").signal(Signal::STOP);
     let new = cluster.runs_anew("/t/three", &old).await;
     assert_ne!(new.node, old.node);
-    pass(PAUSE.saturating_sub(paused.elapsed())).await;
+    let pause = if is_long_run() { PAUSE } else { LEASE * 3 };
+    pass(pause.saturating_sub(paused.elapsed())).await;
     cluster.node("n3").signal(Signal::CONT);
     let is_new = |now: &Option<String>| now.is_some() && *now != session;
     wait_until("another session of n3", SOON, async || session_of(&cluster, "n3").await, is_new).await;

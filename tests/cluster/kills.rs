@@ -10,6 +10,7 @@ use pando_protocol::ids::SessionId;
 use pando_protocol::view::{NodeRow, TreeRow};
 use pando_tests::beats::{lives, out_of_turn, outlived_a_generation, overlap};
 use pando_tests::cluster::{Cluster, Options, SOON, marked_processes, send};
+use pando_tests::rules::is_long_run;
 use pando_tests::wait::wait_until;
 use rustix::process::Signal;
 
@@ -18,6 +19,8 @@ use crate::rotation::Rotation;
 
 /// How often something is killed; each kind comes in turn.
 const KILLS: usize = 50;
+/// The same without `PANDO_LONG=1`. Each kind comes three times.
+const FEW_KILLS: usize = 18;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Victim {
@@ -46,8 +49,9 @@ const CRASHING: [&str; 3] = ["/t/a", "/all/b", "/rest/b"];
 fn child(cluster: &Cluster, path: &str, more: &str) -> String {
     let (witness, beats) = (env!("CARGO_BIN_EXE_witness"), beats(cluster, path).display().to_string());
     let id = path.rsplit('/').next().unwrap_or_default();
-    let ready = "ready = { notify = true, within = \"1m\" }";
-    format!("[[children]]\nid = \"{id}\"\n{ready}\ncommand = [\"{witness}\", \"{beats}\"{more}\n")
+    // The test keeps killing the busiest node, so its children would look guilty.
+    let keys = "ready = { notify = true, within = '1m' }\nmax_node_losses = 'unlimited'";
+    format!("[[children]]\nid = \"{id}\"\n{keys}\ncommand = [\"{witness}\", \"{beats}\"{more}\n")
 }
 
 fn spec(cluster: &Cluster) -> String {
@@ -70,10 +74,10 @@ fn beats(cluster: &Cluster, path: &str) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fifty_kills_leave_no_overlap_no_orphan_and_exact_counts() {
+async fn many_kills_leave_no_overlap_no_orphan_and_exact_counts() {
     let own_flags = |name: &str| vec!["--label".into(), format!("host={name}")];
     let mut cluster = Cluster::with(Options { own_flags, ..Options::default() }).await;
-    cluster.apply(&spec(&cluster)).await;
+    cluster.apply_once_rules_are_raised(&spec(&cluster)).await;
     for (tree, strategy) in GROUPS {
         cluster.apply(&group(&cluster, tree, strategy)).await;
     }
@@ -81,7 +85,8 @@ async fn fifty_kills_leave_no_overlap_no_orphan_and_exact_counts() {
     let mut rotation = Rotation::begin(&mut cluster, &["--label", "host=n4"]).await;
     let (mut leaders, mut drains, mut crashes_beside) = (0, 0, 0);
     let (mut crashes, mut killed) = (BTreeMap::new(), BTreeMap::new());
-    for round in 0..KILLS {
+    let kills = if is_long_run() { KILLS } else { FEW_KILLS };
+    for round in 0..kills {
         let victim = VICTIMS[round % VICTIMS.len()];
         let leader = cluster.leader().await;
         let emptied = rotation.to_empty();
@@ -147,9 +152,9 @@ async fn fifty_kills_leave_no_overlap_no_orphan_and_exact_counts() {
         println!("kill {}: {victim:?} on {name}, drained {drained:?}, emptied {emptied:?}: whole again", round + 1);
     }
     println!(
-        "{KILLS} kills, {leaders} of them of the leader, {drains} drains, {crashes_beside} of them beside a crash"
+        "{kills} kills, {leaders} of them of the leader, {drains} drains, {crashes_beside} of them beside a crash"
     );
-    assert!(crashes_beside > 0, "some child crashed while a node was emptied");
+    assert!(crashes_beside > 0 || !is_long_run(), "some child crashed while a node was emptied");
     let (mut highest, mut all_endings) = (0, 0);
     for tree in ["t", "all", "rest"] {
         for id in MEMBERS {

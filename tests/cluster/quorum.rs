@@ -80,8 +80,11 @@ async fn t25_without_a_quorum_the_survivor_stops_its_children_says_so_and_takes_
     assert_eq!(code, Some(3), "{words}");
     assert!(words.contains("no leader"), "the reason: {words}");
 
+    // The kept child of the third node may stay unreachable, because its obituary found no majority.
     cluster.node(&gone[0]).start();
-    cluster.whole("/t").await;
+    for child in CHILDREN.into_iter().chain([kept.path.name()]) {
+        cluster.whole(&format!("/t/{child}")).await;
+    }
     let after = cluster.row(kept.path.as_str()).await;
     assert_eq!((after.incarnation, after.pid), (kept.incarnation, kept.pid), "what was kept is what it was");
     cluster.done(&["status", "--endpoints", cluster.address(&survivor)]);

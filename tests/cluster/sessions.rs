@@ -179,6 +179,7 @@ async fn link(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the whole machine; `.ci/long` runs it"]
 async fn hundreds_of_agents_keep_their_sessions_while_voters_and_other_agents_come_and_go() {
     let flags = PATIENT.map(str::to_owned).to_vec();
     let mut cluster = Cluster::with(Options { voters: 1, flags, ..Options::default() }).await;

@@ -28,9 +28,9 @@ async fn a_child_that_kills_its_nodes_is_quarantined_and_its_siblings_run_on() {
         metrics.contains(r#"pando_child_node_losses{path="/t/killer",verdict="quarantined",nodes="n"#)
     };
     wait_until("the alert", SOON * 4, revive, |is_raised| *is_raised).await;
-    cluster.whole("/t").await;
+    wait_until("the siblings", SOON, async || cluster.row("/t").await.alive, |alive| *alive == 4).await;
     assert_eq!(cluster.row("/t/killer").await.verdict, Verdict::Quarantined);
-    assert_eq!(cluster.row("/t").await.alive, 4);
+    assert_eq!(cluster.row("/t").await.verdict, Verdict::Short);
     let now = cluster.explain("/t/killer").await.now;
     assert_eq!(now.matches("in a trial").count(), 2, "{now}");
 }

@@ -85,13 +85,13 @@ pub struct Grove {
 }
 
 impl Grove {
-    /// Builds the image and starts the containers.
-    pub fn start() -> Result<Self> {
+    /// Builds the image with these further arguments, and starts the containers.
+    pub fn start(build_arguments: &[&str]) -> Result<Self> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("the tests lie in the project's folder")?;
         let file = root.join("docker-compose.yml");
         let project = format!("pando-test-{}", std::process::id());
         let grove = Self { program: compose_program()?, file, project, is_up: true };
-        process::run(grove.compose().arg("build"), BUILD)?;
+        process::run(grove.compose().arg("build").args(build_arguments), BUILD)?;
         grove.up()?;
         Ok(grove)
     }

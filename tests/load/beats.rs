@@ -1,9 +1,12 @@
 //! Load costs no lease and no child.
 
+use std::io::Write;
 use std::time::Duration;
 
-use pando_tests::cluster::{Cluster, Options, sleepers};
+use pando_tests::cluster::{Cluster, Options, SOON, sleepers};
 use pando_tests::overload::Overload;
+use pando_tests::wait::wait_until;
+use rustix::process::Pid;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_waiting_children_readers_and_messages_together_cost_no_child() {
@@ -44,6 +47,43 @@ async fn only_children_and_the_threads_for_beats_and_votes_keep_the_priority_of_
     assert_eq!(urgent, ["chunked_wal_flu", "pando-lease", "pando-node"]);
     let child = cluster.row("/t/a").await.pid.unwrap();
     assert_eq!(name_and_nice(&format!("/proc/{child}")), Some(("sleep".into(), usual)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn children_that_use_the_processor_in_every_slot_cost_no_lease() {
+    let _alone = crate::MACHINE.lock().await;
+    let flags = vec!["--slots=64".into()];
+    let mut cluster = Cluster::with(Options { flags, ..Options::default() }).await;
+    let jobs = "id = 'job'\ncount = 192\nrestart = 'transient'\n\
+                command = ['bash', '-c', 'read < go; while [ $SECONDS -lt $((${end:=$SECONDS} + 6)) ]; do :; done']";
+    let go = cluster.folder().join("go");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &go, 0o600.into()).unwrap();
+    cluster.bring_up(&format!("name = 't'\n[[children]]\n{jobs}\ncwd = {:?}", cluster.folder())).await;
+    let (home, child) = (cluster.home("/t/job/0").await, cluster.row("/t/job/0").await.pid.unwrap());
+    let (node, guard) = (cluster.node(&home).pid(), cluster.node(&home).guard());
+    let session = |pid: u32| rustix::process::getsid(Pid::from_raw(pid.cast_signed())).unwrap().as_raw_pid();
+    assert_eq!([child, guard, node].map(session), [guard, guard, node].map(u32::cast_signed));
+    if !shares_the_processor_between_sessions() {
+        return;
+    }
+
+    let mut pipe = std::fs::File::options().read(true).write(true).open(go).unwrap();
+    pipe.write_all(&[b'\n'; 192]).unwrap();
+    wait_until("the jobs to end", SOON, async || cluster.row("/t").await.configured, |left| *left == 0).await;
+    assert!(cluster.node_rows().await.iter().all(|node| node.losses == 0));
+}
+
+/// Linux does so only with autogroups, and only outside of a cgroup with the CPU controller.
+fn shares_the_processor_between_sessions() -> bool {
+    let read = |file| std::fs::read_to_string(file).unwrap_or_default();
+    let cgroups = read("/proc/self/cgroup");
+    // The root of a container's namespace has the file `cgroup.type`.
+    read("/proc/sys/kernel/sched_autogroup_enabled").trim() == "1"
+        && cgroups
+            .lines()
+            .filter(|line| line.contains("cpu") || line.starts_with("0:"))
+            .all(|line| line.ends_with(":/"))
+        && !["/sys/fs/cgroup/cgroup.type", "/.dockerenv"].iter().any(|file| std::path::Path::new(file).exists())
 }
 
 fn name_and_nice(folder: &str) -> Option<(String, i32)> {

@@ -50,6 +50,7 @@ async fn tree_status_and_mailbox_work_with_100_000_members_and_one_more_is_refus
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes long without optimisation; `.ci/long` runs it"]
 async fn a_long_log_comes_whole_and_in_order_and_an_unreadable_one_is_an_error() {
     let _alone = crate::MACHINE.lock().await;
     let mut cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::default() }).await;

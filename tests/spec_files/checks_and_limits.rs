@@ -62,6 +62,8 @@ fn a_bad_value_is_refused_at_its_line_with_advice() {
     for (keys, advice) in [
         ("alive = {}", "add exec, http, tcp or notify"),
         ("alive = { htp = '/' }", "did you mean \"http\""),
+        ("livenessProbe = 1", "did you mean \"alive\""),
+        ("depends_on = ['db']", "did you mean \"after\""),
         ("alive = { tcp = 1, http = 1 }", "choose one"),
         ("alive = { tcp = 70000 }", "1 to 65535"),
         ("alive = { tcp = 1, every = '0s' }", "at least 10ms"),

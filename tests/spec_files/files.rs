@@ -23,6 +23,7 @@ fn read(files: &str) -> Result<SpecBundle, SpecFileError> {
     }
     fs::File::create(at("large")).unwrap().set_len(MAX_SENT_FILE as u64 + 1).unwrap();
     symlink(".", at("loop/again")).unwrap();
+    symlink("gone", at("dangling")).unwrap();
     fs::write(at("shop.toml"), format!("{CHILD}files = {}\n", files.replace("ABC", ABC))).unwrap();
     spec_file::read_bundle(&at("shop.toml"))
 }
@@ -58,6 +59,7 @@ fn a_wrong_entry_is_refused_at_its_line_with_advice() {
         ("['']", "names no file"),
         ("['large']", "larger than 2 MiB"),
         ("['empty']", "has no files"),
+        ("['dangling']", "is a link to \"gone\", which does not exist"),
         ("['loop']", "cannot read"),
         ("['/dev/null']", "only files and folders"),
         ("['run.sh', 'run.sh']", "two files"),

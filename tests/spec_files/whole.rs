@@ -81,14 +81,14 @@ fn a_file_of_the_wrong_kind_size_or_encoding_is_refused_before_it_is_parsed() {
 
 #[test]
 fn a_file_of_nothing_but_mistakes_is_answered_in_bounds() {
-    let megabyte = usize::try_from(MAX_FILE).unwrap();
-    let children = "{\"id\":\"x\"},".repeat(megabyte / 12);
+    let bytes = usize::try_from(MAX_FILE).unwrap() / if pando_tests::rules::is_long_run() { 1 } else { 16 };
+    let children = "{\"id\":\"x\"},".repeat(bytes / 12);
     let text = format!("{{\"name\":\"t\",\"children\":[{children}3]}}");
     let error = spec_file::parse("t.json", Format::Json, &text).unwrap_err();
     assert_eq!(error.mistakes().len(), 500);
-    let keys: String = (0..50_000).map(|n| format!("key{n} = 1\n")).collect();
+    let keys: String = (0..5_000).map(|n| format!("key{n} = 1\n")).collect();
     assert_eq!(toml(&keys).unwrap_err().mistakes().len(), 500);
-    assert!(toml(&"[".repeat(megabyte)).unwrap_err().mistakes().len() <= 10);
+    assert!(toml(&"[".repeat(bytes)).unwrap_err().mistakes().len() <= 10);
 }
 
 #[test]

@@ -13,8 +13,8 @@ pub mod cluster;
 pub mod collector;
 #[cfg(feature = "fixtures")]
 pub mod disk;
-pub mod invariants;
-pub mod mail;
+#[cfg(feature = "fixtures")]
+pub mod limits;
 #[cfg(feature = "fixtures")]
 pub mod namespace;
 #[cfg(feature = "fixtures")]
@@ -23,8 +23,9 @@ pub mod needs;
 pub mod overload;
 #[cfg(feature = "fixtures")]
 pub mod programs;
-pub mod rules;
 #[cfg(feature = "fixtures")]
 pub mod terminal;
 #[cfg(feature = "fixtures")]
 pub mod wait;
+
+pub use pando_simulation::{invariants, mail, rules};

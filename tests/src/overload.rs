@@ -4,6 +4,8 @@ use std::io::Write;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+
 use crate::cluster::{Cluster, Options, said, sleepers};
 
 /// How much load there is.
@@ -47,8 +49,17 @@ pub struct Timed {
     pub verb: &'static str,
     /// From the start of the process to its end.
     pub took: Duration,
+    /// The part of that time in which the client, or the thread that times it, was ready to run but had no core.
+    pub starved: Duration,
     /// Whether it was answered. `Ok(false)` is a refusal as busy, and an error is anything else.
     pub answered: Result<bool, String>,
+}
+
+impl Timed {
+    /// The time without the waits for a core. It is a lower bound, because the cluster may have worked during these waits.
+    pub fn net(&self) -> Duration {
+        self.took.saturating_sub(self.starved)
+    }
 }
 
 const READS: [&[&str]; 4] =
@@ -121,14 +132,28 @@ impl Overload {
 }
 
 fn timed(cluster: &Cluster, words: &'static [&str]) -> Timed {
+    let mut command = cluster.cli_command(words);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
     let began = Instant::now();
-    let output = cluster.cli_command(words).stdout(Stdio::null()).output().expect("pando runs");
+    let client = command.spawn().expect("pando runs");
+    let own_wait = wait_for_a_core("thread-self");
+    // The ended process stays in /proc until it is reaped.
+    waitid(WaitId::Pid(Pid::from_child(&client)), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).expect("pando ends");
+    let starved = wait_for_a_core("thread-self") - own_wait + wait_for_a_core(&client.id().to_string());
+    let took = began.elapsed();
+    let output = client.wait_with_output().expect("pando has ended");
     let answered = match said(&output) {
         (Some(0), _) => Ok(true),
         (Some(3), text) if text.contains(" is busy: ") => Ok(false),
         (code, text) => Err(format!("pando {} ended with {code:?}: {text}", words.join(" "))),
     };
-    Timed { verb: words[0], took: began.elapsed(), answered }
+    Timed { verb: words[0], took, starved, answered }
+}
+
+/// How long the main thread of a process in /proc has waited for a core. It is zero if the kernel does not count that.
+fn wait_for_a_core(process: &str) -> Duration {
+    let counters = std::fs::read_to_string(format!("/proc/{process}/schedstat")).unwrap_or_default();
+    Duration::from_nanos(counters.split_whitespace().nth(1).and_then(|nanos| nanos.parse().ok()).unwrap_or_default())
 }
 
 /// Sends messages of 100 bytes as fast as the cluster takes them, and begins again if the mailbox is full.

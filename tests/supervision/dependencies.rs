@@ -1,8 +1,9 @@
 //! The key `after`.
 
+use pando_protocol::cause::ExitHow;
 use pando_protocol::message::Change;
 use pando_protocol::view::State;
-use pando_supervision::EndProof;
+use pando_supervision::{Command, EndProof};
 use pando_tests::rules::specs::{ms, written};
 use pando_tests::rules::world::World;
 
@@ -46,6 +47,23 @@ fn if_the_dependency_only_looks_ready_one_child_at_a_time_tries_it_and_pays() {
         world.crash(scout, 1);
     }
     assert_eq!(ready_after(&mut world, 4_000), 20);
+}
+
+#[test]
+fn a_child_that_never_becomes_ready_does_not_hold_up_a_healthy_one() {
+    let mut world = World::new(&["n1"]);
+    world.apply(&written("name = 't'", &[("db", ""), ("web", "after = 'db'"), ("broken", "after = 'db'")]));
+    world.advance(ms(5_000));
+    // The runners do not move, so no run becomes ready.
+    let is_gated_soon = |world: &mut World, child| {
+        world.sim.now += ms(500);
+        world.command(Command::Tick);
+        world.run(child).unwrap().is_gated()
+    };
+    world.exit("/t/broken", ExitHow::Unready(ms(10_000)), None);
+    assert!(!is_gated_soon(&mut world, "/t/broken"));
+    world.crash("/t/web", 1);
+    assert!(!is_gated_soon(&mut world, "/t/web"));
 }
 
 #[test]

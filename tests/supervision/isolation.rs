@@ -54,3 +54,11 @@ fn each_child_counts_only_its_own_crashes_and_one_may_still_escalate() {
     world.settle();
     assert_eq!(world.row("/t").state, State::Failed);
 }
+
+#[test]
+fn explain_does_not_threaten_a_supervisor_whose_children_all_fail_alone() {
+    let world = running();
+    let gives_up = |at| report::explain(&world.sim.cluster, &path(at)).unwrap().gives_up;
+    assert!(gives_up("/t/p").starts_with("never"), "{}", gives_up("/t/p"));
+    assert!(gives_up("/t").ends_with("the tree fails"), "/t/vital may escalate");
+}

@@ -8,7 +8,7 @@ use pando_protocol::spec_file::{self, Format};
 use pando_protocol::view::State;
 use pando_supervision::desired::{Assignment, assignment};
 use pando_supervision::parts::{from_parts, parts};
-use pando_supervision::{EventKind, backup};
+use pando_supervision::{Command, EventKind, Stamp, backup};
 use pando_tests::rules::on_demand::{despawn, spawn};
 use pando_tests::rules::specs::{ms, path, written};
 use pando_tests::rules::world::World;
@@ -46,6 +46,20 @@ fn task(name: &str) -> TreeSpec {
     spec_file::read_task(&name.parse().unwrap(), keys, ABANDON_AFTER, None).unwrap().spec
 }
 
+/// For the recorded logs: children crash, end, move and are updated, and the client of a task disappears.
+pub fn story() -> Vec<(Stamp, Command)> {
+    let mut world = running("");
+    world.crash("/t/s/a", 1);
+    world.crash("/t/s/b", 0);
+    world.change(despawn("/t/s/c")).unwrap();
+    world.change(spawn("/t/s/d", &[("user", "d"), ("plan", "gold")])).unwrap();
+    world.apply(&task("job"));
+    world.apply(&sessions("cwd = 'new'\nupdate = {}"));
+    world.lose("n1");
+    world.advance(ABANDON_AFTER * 2);
+    world.sim.log
+}
+
 #[test]
 fn a_child_restarts_after_a_crash_and_disappears_when_it_ends() {
     let mut world = running("");
@@ -65,6 +79,7 @@ fn a_child_restarts_after_a_crash_and_disappears_when_it_ends() {
 fn wrong_requests_are_refused_and_change_nothing() {
     let mut world = running("");
     let before = world.sim.cluster.members.clone();
+    let with_parameters = |list| written("name = 't'", &[("s", &format!("max_children = 3\nparameters = [{list}]"))]);
     for (change, why) in [
         (spawn("/t/s/d", &[("user", "d")]), "max_children = 3"),
         (spawn("/t/s/a", &[("user", "b")]), "other values"),
@@ -78,6 +93,8 @@ fn wrong_requests_are_refused_and_change_nothing() {
         (Change::Scale { pool: path("/t/s"), count: 1 }, "no pool"),
         (Change::Apply(written("name = 't'", &[("s", "count = 3")])), "from a template"),
         (Change::Apply(task("t")), "another name"),
+        (Change::Apply(with_parameters("'user', 'more'")), "without a value for the parameter more"),
+        (Change::Apply(with_parameters("'user', 'plan'")), "without a value for the parameter plan"),
     ] {
         let refusal = world.change(change).unwrap_err().to_string();
         assert!(refusal.contains(why), "{refusal}");

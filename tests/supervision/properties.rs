@@ -2,6 +2,7 @@
 //!
 //! `PANDO_SEED` sets the first seed, `PANDO_SEQUENCES` how many follow; a failing sequence prints the line that repeats it.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use pando_supervision::EventKind;
@@ -21,9 +22,10 @@ const FEW_SEQUENCES: u64 = 250;
 const LEAST: u64 = 50;
 
 /// Sequences of fresh ranges in which the rules were at fault, and not who checks them.
-const MENDED: [(u64, &str); 8] = [
+const MENDED: [(u64, &str); 9] = [
     (2, "the turn of a group was not updated when its lost member was stopped"),
     (74, "a colocated group with nothing to start waited for a node"),
+    (2_614, "the index kept what a colocated supervisor needed before its node was undrained"),
     (202_612_190_753, "a way back was not kept where the rest of the group was elsewhere"),
     (5_120_303_348, "room that a move left on a drained node was not offered to those who wait there"),
     (5_120_313_900, "a child that fits anywhere took the room of what stays together"),
@@ -51,7 +53,7 @@ fn run(seed: u64, raised_after: usize) -> Result<Coverage, String> {
     let result = result.unwrap_or_else(|_| Err("the rules panicked (see above)".into()));
     result.map(|sim| sim.coverage).map_err(|broken| {
         format!(
-            "{broken}\n\nrepeat with: PANDO_SEED={seed} PANDO_SEQUENCES=1 cargo test -p pando-tests --test supervision random"
+            "{broken}\n\nrepeat with: PANDO_SEED={seed} PANDO_SEQUENCES=1 cargo test --workspace --test supervision random"
         )
     })
 }
@@ -62,19 +64,23 @@ fn random_sequences_break_no_rule_and_heal() {
     let count = number("PANDO_SEQUENCES").unwrap_or(if is_long_run() { SEQUENCES } else { FEW_SEQUENCES });
     println!("seeds {first} to {}, {COMMANDS} commands each", first + count - 1);
     let half = |parity: u64| {
-        let mut coverage = Coverage::default();
+        let (mut coverage, mut failures) = (Coverage::default(), Vec::new());
         for seed in (first..first + count).filter(|seed| seed % 2 == parity) {
-            coverage.add(&run(seed, raised_after(seed))?);
+            match run(seed, raised_after(seed)) {
+                Ok(reached) => coverage.add(&reached),
+                Err(broken) => failures.push(broken),
+            }
         }
-        Ok::<Coverage, String>(coverage)
+        (coverage, failures)
     };
-    let (even, odd) = std::thread::scope(|scope| {
+    let ((mut coverage, of_even), (odd, of_odd)) = std::thread::scope(|scope| {
         let even = scope.spawn(|| half(0));
         let odd = half(1); // Before the other half is waited for.
         (even.join().expect("failures are results"), odd)
     });
-    let mut coverage = even.unwrap_or_else(|broken| panic!("{broken}"));
-    coverage.add(&odd.unwrap_or_else(|broken| panic!("{broken}")));
+    let failures = [of_even, of_odd].concat();
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    coverage.add(&odd);
     println!("{coverage}");
     if count >= SEQUENCES {
         assert_eq!(coverage.short_of(LEAST), Vec::<String>::new(), "not reached often enough");
@@ -84,9 +90,26 @@ fn random_sequences_break_no_rule_and_heal() {
 #[test]
 fn sequences_that_found_a_fault_of_the_rules_pass() {
     for (seed, fault) in MENDED {
-        for raised_after in [0, usize::MAX] {
+        for raised_after in BTreeSet::from([0, raised_after(seed), usize::MAX]) {
             run(seed, raised_after).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
         }
+    }
+}
+
+#[test]
+fn sequences_with_policies_that_found_a_fault_of_the_rules_pass() {
+    for (run, seed, fault) in [
+        (policies::run as fn(_, _) -> _, 394, "a drain stopped the temporary member of a group over and over"),
+        (policies::run, 683, "a pool that replaced an outdated process counted as outdated"),
+        (
+            policies::run,
+            202_612_260_464,
+            "a group with an unstarted temporary member left a drained node over and over",
+        ),
+        (policies::run, 202_612_260_506, "the checks missed a process that passed its trial and moved in one step"),
+        (on_demand::run, 202_612_250_895, "a repeated version of a node changed the state"),
+    ] {
+        run(seed, COMMANDS).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
     }
 }
 

@@ -31,7 +31,7 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 11] = [
+const STORIES: [(&str, Story); 12] = [
     ("trees", trees),
     ("groups", groups),
     ("losses", losses),
@@ -41,6 +41,7 @@ const STORIES: [(&str, Story); 11] = [
     ("schedules", crate::schedules::story),
     ("policies", policies),
     ("liveness", super::liveness::story),
+    ("on_demand", crate::on_demand::story),
     ("tokens", crate::access::story),
     ("restore", super::backups::story),
 ];
@@ -72,7 +73,7 @@ fn a_recorded_log_comes_to_the_state_that_it_came_to_when_its_version_of_the_rul
 }
 
 fn how_to_record() -> String {
-    format!("{SWITCH}=rewrite cargo test -p pando-tests --test supervision recorded")
+    format!("{SWITCH}=rewrite cargo test --workspace --test supervision recorded")
 }
 
 fn files(folder: &Path) -> Vec<PathBuf> {

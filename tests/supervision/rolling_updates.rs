@@ -281,6 +281,17 @@ fn a_trial_waits_for_the_first_liveness_check() {
 }
 
 #[test]
+fn a_version_that_has_passed_no_liveness_check_by_its_deadline_halts_the_update() {
+    for (every, blames_the_spec) in [("20s", true), ("3s", false)] {
+        let (mut world, alive) = (with_new_node(), format!("alive = {{ tcp = 1, every = '{every}' }}"));
+        world.apply(&web("a", 3, &alive));
+        world.apply(&web("b", 3, &format!("update = {{ healthy_for = '1s', within = '5s' }}\n{alive}")));
+        assert_eq!(after(&mut world, 60_000), "baa");
+        assert_eq!(settled(&world).stuck.unwrap().contains("longer than alive.every"), blames_the_spec);
+    }
+}
+
+#[test]
 fn scaling_cannot_remove_the_last_old_worker_of_a_halted_update() {
     let mut world = updating(HALT);
     world.crash_times("/t/web/0", 6);
@@ -288,6 +299,21 @@ fn scaling_cannot_remove_the_last_old_worker_of_a_halted_update() {
     assert!(refusal.contains("pando revert t"), "{refusal}");
     world.change(Change::Scale { pool: path("/t/web"), count: 2 }).unwrap();
     assert_eq!(after(&mut world, 0), "-a");
+}
+
+#[test]
+fn a_smaller_count_cannot_leave_only_the_version_that_has_halted() {
+    for (version, count, keys, is_refused) in
+        [("b", 1, HALT, true), ("b", 2, HALT, false), ("c", 1, HALT, false), ("b", 1, "", false)]
+    {
+        let mut world = updating(HALT);
+        world.crash_times("/t/web/0", 6);
+        let spec = web(version, count, keys);
+        assert_eq!(differences(&world.sim.cluster, &spec).is_err(), is_refused);
+        let refusal = world.change(Change::Apply(spec)).err().map(|refusal| refusal.to_string());
+        assert_eq!(refusal.is_some_and(|text| text.contains("pando revert t")), is_refused);
+        assert_eq!(after(&mut world, 0).ends_with("aa"), is_refused);
+    }
 }
 
 #[test]

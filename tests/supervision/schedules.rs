@@ -11,6 +11,7 @@ use pando_protocol::schedule::{SCHEDULED_FOR, SendTime};
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::timestamp;
 use pando_supervision::mail::{SWEPT_AT_ONCE, report};
+use pando_supervision::state::schedules::NextTime;
 use pando_supervision::{Cluster, Command, Done, EventKind, Outcome, RULES, Stamp, apply, backup};
 use pando_tests::invariants;
 use pando_tests::rules::replay::restore;
@@ -257,4 +258,23 @@ fn a_zone_that_the_leader_does_not_know_is_reported_once() {
     leader.visit("01:00 02:00");
     assert!(leader.row().schedules[0].outlook(0).contains("unknown time zone"));
     assert_eq!(leader.disturbances(), 1);
+}
+
+#[test]
+fn times_that_pass_while_no_leader_can_plan_a_schedule_count_as_missed() {
+    let (mut leader, mut unknown) = (Leader::with(""), spec(HOURLY));
+    unknown.policies.schedules.values_mut().flatten().for_each(|one| one.zone = "Mars/Olympus".into());
+    leader.change(Change::Apply(unknown)).unwrap();
+    leader.visit("00:31 01:30 02:30");
+
+    // The next leader knows the zone.
+    let mut informed = leader.cluster.clone();
+    let (id, schedule) = informed.timetable.schedules.get_min().cloned().unwrap();
+    std::sync::Arc::make_mut(&mut informed.timetable.schedules[&id]).spec.zone = "UTC".into();
+    assert!(matches!(schedule.position.next, NextTime::Failed(_)));
+    assert_eq!(due_command(&informed, time("02:30:59"), || false), None, "it is tried once a minute");
+    leader.wall = time("02:31");
+    leader.command(due_command(&informed, leader.wall, || false).unwrap()).unwrap();
+    leader.visit("02:31");
+    assert_eq!(leader.queue(), "01:00");
 }

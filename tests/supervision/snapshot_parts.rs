@@ -16,8 +16,8 @@ use pando_protocol::spec::{
 use pando_supervision::cluster::{Body, Cluster, HistoryEntry, Member, Node, Session};
 use pando_supervision::endings::causes::MAX_WHY;
 use pando_supervision::mail::{
-    ATTEMPT_STDERR, ATTEMPTS_KEPT, Accusation, Attempt, Content, Delivery, Label, Mailbox, Message, Pace, Payer, State,
-    StoredReply, Strike, Trouble, Worker, WorkerRun,
+    ATTEMPT_STDERR, ATTEMPTS_KEPT, Accusation, Attempt, Content, Delivery, Mailbox, Message, MessageLabel, Pace, Payer,
+    State, StoredReply, Strike, Trouble, Worker, WorkerRun,
 };
 use pando_supervision::parts::{Part, from_parts, parts};
 use pando_supervision::state::cluster::{Group, Hold, Supervisor, SupervisorPhase};
@@ -189,7 +189,7 @@ fn full_mailbox(deliveries: u32) -> Mailbox {
         open: (0..u64::from(MAX_PREFETCH)).map(|message| u64::MAX - message).collect(),
         explained: false,
     };
-    let label = Label {
+    let label = MessageLabel {
         id: Some("i".repeat(MAX_MESSAGE_ID).into()),
         headers: BTreeMap::from([("h".into(), "h".repeat(MAX_HEADERS))]),
         asks: Some(name()),

@@ -80,6 +80,9 @@ fn a_quarantine_shows_its_evidence_and_a_start_forgets_it() {
     assert_eq!((quarantined(&world), world.count(EventKind::MemberQuarantined, A)), (vec![A], 1));
     let now = report::explain(&world.sim.cluster, &path(A)).unwrap().now;
     assert!(now.contains("8 times in a row") && now.matches("after 1 s in a trial").count() == 2, "{now}");
+    let settled = report::settled(&world.sim.cluster, &path("/t")).unwrap();
+    assert_eq!((settled.whole, settled.verdict), (false, pando_protocol::view::Verdict::Short));
+    assert!(settled.stuck.unwrap().contains(&format!("`pando start {A}`")));
     world.restart("/t");
     assert!(world.member(A).conviction().is_some());
     world.start(A);

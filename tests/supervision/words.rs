@@ -8,7 +8,7 @@ use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
 use pando_supervision::cluster::Stage;
-use pando_supervision::{Command, Done, EndProof, Leadership, Stamp};
+use pando_supervision::{Command, Done, EndProof, ReportedLeadership, Stamp};
 use pando_tests::rules::specs::{path, permanent, tree};
 use pando_tests::rules::world::World;
 
@@ -205,7 +205,7 @@ fn events_tell_who_leads_and_who_votes_whenever_that_changed() {
     let mut world = World::new(&[]);
     let standing = |leader: &str, members: &[(&str, bool)]| {
         let members = members.iter().map(|(name, votes)| (name.parse().unwrap(), *votes));
-        Command::Stand(Leadership { leader: leader.parse().ok(), members: members.collect() })
+        Command::Stand(ReportedLeadership { leader: leader.parse().ok(), members: members.collect() })
     };
     let three = [("n1", true), ("n2", true), ("n3", true)];
     let mut told = |leader, members: &[(&str, bool)]| {

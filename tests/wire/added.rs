@@ -97,6 +97,7 @@ fn of_schedules() -> Vec<(String, Vec<u8>)> {
         line(273, |of: MailboxRow| of.scheduled, 300),
         line(274, |of: MailboxRow| of.schedules, vec![row()]),
         line(275, |of: MessageRow| of.due, Some(300)),
+        line(276, |of: pando_supervision::state::schedules::SchedulePosition| of.failed_at, 300),
     ]
 }
 
@@ -197,6 +198,6 @@ fn health_and_limits() -> Vec<(String, Vec<u8>)> {
 /// The row and a value of one field. The closure only makes sure that the value has the type of that field.
 fn line<S, T: Serialize + Debug>(number: u32, _: fn(S) -> T, value: T) -> (String, Vec<u8>) {
     let field = added::field(number).expect("a row in the table");
-    let row = (number, field.kind == added::Kind::Demand, field.feature.since);
+    let row = (number, field.kind == added::FieldKind::Demand, field.feature.since);
     (format!("{}: {value:?}", field.feature.name), codec::encode::<1024>(&(row, value)).unwrap())
 }

@@ -12,7 +12,7 @@ use crate::connection::{Read, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::human;
-use crate::output::{self, Cell, Format, Style, Table};
+use crate::output::{self, Cell, OutputFormat, Style, Table};
 
 /// Shows and changes the cluster's voters and its leader, and makes backups
 #[derive(Debug, Args)]
@@ -60,8 +60,10 @@ impl ClusterCommand {
 async fn status(target: &Target, reading: Reading) -> Result<(), Failure> {
     let read = with(target, async |connection| connection.cluster(reading.freshness()).await).await?;
     match reading.output {
-        Format::Table => output::emit(&render(&read, output::wants_colour()))?,
-        Format::Json => output::emit_json(&ClusterStatusJson { cluster: read.value.into(), view: read.view.clone() })?,
+        OutputFormat::Table => output::emit(&render(&read, output::wants_colour()))?,
+        OutputFormat::Json => {
+            output::emit_json(&ClusterStatusJson { cluster: read.value.into(), view: read.view.clone() })?;
+        }
     }
     reading.judge(&read.view)
 }

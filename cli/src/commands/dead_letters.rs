@@ -13,7 +13,7 @@ use pando_protocol::message::{Freshness, ViewAge};
 use crate::connection::{Connection, Read, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::{self, Format};
+use crate::output::{self, OutputFormat};
 use crate::{human, values};
 
 /// Lists, shows, redrives or purges dead letters: messages that were set aside
@@ -94,11 +94,11 @@ impl DeadLettersCommand {
 }
 
 async fn list(connection: &Connection, which: &DeadLetterFilter, reading: Reading) -> Result<(), Failure> {
-    let is_json = reading.output == Format::Json;
+    let is_json = reading.output == OutputFormat::Json;
     let Read { value: letters, view } = all(connection, which, is_json, reading.freshness()).await?;
     match reading.output {
-        Format::Table => output::emit(&rows::list(&which.path, &letters, human::now(), output::wants_colour()))?,
-        Format::Json => output::emit_json(&letters)?,
+        OutputFormat::Table => output::emit(&rows::list(&which.path, &letters, human::now(), output::wants_colour()))?,
+        OutputFormat::Json => output::emit_json(&letters)?,
     }
     reading.judge(&view)
 }
@@ -106,8 +106,8 @@ async fn list(connection: &Connection, which: &DeadLetterFilter, reading: Readin
 async fn show(target: &Target, path: Path, id: String, reading: Reading) -> Result<(), Failure> {
     let read = with(target, async |connection| connection.dead_letter(path, id, reading.freshness()).await).await?;
     match reading.output {
-        Format::Table => output::emit(&rows::one(&read.value, human::now(), output::wants_colour()))?,
-        Format::Json => output::emit_json(&read.value)?,
+        OutputFormat::Table => output::emit(&rows::one(&read.value, human::now(), output::wants_colour()))?,
+        OutputFormat::Json => output::emit_json(&read.value)?,
     }
     reading.judge(&read.view)
 }

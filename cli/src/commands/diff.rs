@@ -10,7 +10,7 @@ use crate::commands::apply::read_spec;
 use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::Format;
+use crate::output::OutputFormat;
 use crate::{differences, output};
 
 /// Shows what applying a spec file would change
@@ -32,8 +32,10 @@ impl DiffCommand {
         let same = format!("{} already matches the spec: apply would change nothing", Path::root(&spec.name));
         let read = with(target, async |connection| connection.diff(spec, self.reading.freshness()).await).await?;
         match self.reading.output {
-            Format::Table => output::emit(&differences::render(&read.value, &same, output::wants_colour()))?,
-            Format::Json => output::emit_json(&read.value.into_iter().map(DifferenceJson::from).collect::<Vec<_>>())?,
+            OutputFormat::Table => output::emit(&differences::render(&read.value, &same, output::wants_colour()))?,
+            OutputFormat::Json => {
+                output::emit_json(&read.value.into_iter().map(DifferenceJson::from).collect::<Vec<_>>())?;
+            }
         }
         self.reading.judge(&read.view)
     }

@@ -11,7 +11,7 @@ use pando_protocol::view::EventRow;
 use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::{Format, Style};
+use crate::output::{OutputFormat, Style};
 use crate::{following, output, timestamp, values};
 
 /// Shows what happened in the cluster, the oldest first; times are UTC
@@ -25,7 +25,7 @@ pub struct EventsCommand {
     after: u64,
     /// How data is shown; JSON is one object per line
     #[arg(long, value_enum, default_value_t)]
-    output: Format,
+    output: OutputFormat,
 }
 
 impl EventsCommand {
@@ -43,8 +43,8 @@ impl EventsCommand {
                 let Item::Event(row) = item else { return Ok(String::new()) };
                 last.set(row.number);
                 match output {
-                    Format::Table => Ok(line(&row, colour)),
-                    Format::Json => output::json_line(&EventJson::from(row)),
+                    OutputFormat::Table => Ok(line(&row, colour)),
+                    OutputFormat::Json => output::json_line(&EventJson::from(row)),
                 }
             })
             .await

@@ -13,7 +13,7 @@ use crate::commands::tree::{mailbox_depth, state_name, verdict_name};
 use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::{self, Format, Style};
+use crate::output::{self, OutputFormat, Style};
 use crate::{human, values};
 
 /// Explains the state of a tree, supervisor or child, what happens next, and when it gives up
@@ -35,8 +35,8 @@ impl ExplainCommand {
         let Self { path, reading } = self;
         let read = with(target, async |connection| connection.explain(path, reading.freshness()).await).await?;
         match reading.output {
-            Format::Table => output::emit(&render(&read.value, output::wants_colour()))?,
-            Format::Json => output::emit_json(&read.value)?,
+            OutputFormat::Table => output::emit(&render(&read.value, output::wants_colour()))?,
+            OutputFormat::Json => output::emit_json(&read.value)?,
         }
         reading.judge(&read.view)
     }

@@ -7,7 +7,7 @@ use pando_protocol::view::{CauseRow, HistoryRow};
 use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::{self, Format, Table};
+use crate::output::{self, OutputFormat, Table};
 use crate::{human, values};
 
 /// Shows how the runs of a supervisor or child ended, the oldest first; equal endings share one line with a count
@@ -29,8 +29,8 @@ impl HistoryCommand {
         let Self { path, reading } = self;
         let read = with(target, async |connection| connection.history(path.clone(), reading.freshness()).await).await?;
         match reading.output {
-            Format::Table => output::emit(&render(&path, &read.value, human::now(), output::wants_colour()))?,
-            Format::Json => output::emit_json(&read.value)?,
+            OutputFormat::Table => output::emit(&render(&path, &read.value, human::now(), output::wants_colour()))?,
+            OutputFormat::Json => output::emit_json(&read.value)?,
         }
         reading.judge(&read.view)
     }

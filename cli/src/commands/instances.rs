@@ -7,7 +7,7 @@ use pando_protocol::service::InstanceRow;
 use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::{self, Cell, Format, Style, Table};
+use crate::output::{self, Cell, OutputFormat, Style, Table};
 use crate::values;
 
 /// Shows the node, address and ports of each instance of a child, and the address of its service
@@ -30,8 +30,8 @@ impl WhereCommand {
         let read =
             with(target, async |connection| connection.instances(path.clone(), reading.freshness()).await).await?;
         match reading.output {
-            Format::Table => output::emit(&render(&read.value, output::wants_colour()))?,
-            Format::Json => output::emit_json(&read.value)?,
+            OutputFormat::Table => output::emit(&render(&read.value, output::wants_colour()))?,
+            OutputFormat::Json => output::emit_json(&read.value)?,
         }
         reading.judge(&read.view)
     }

@@ -15,7 +15,7 @@ use pando_protocol::safe_text;
 use crate::connection::with;
 use crate::context::Target;
 use crate::exit::{Code, Failure};
-use crate::output::{Format, Style};
+use crate::output::{OutputFormat, Style};
 use crate::stderr;
 use crate::{following, human, output, timestamp, values};
 
@@ -45,7 +45,7 @@ pub struct LogsCommand {
     no_times: bool,
     /// How data is shown; JSON is one object per line
     #[arg(long, value_enum, default_value_t)]
-    output: Format,
+    output: OutputFormat,
 }
 
 impl LogsCommand {
@@ -67,8 +67,8 @@ impl LogsCommand {
             let mut text = String::new();
             for item in new.drain(..) {
                 match (item, output) {
-                    (Item::Log(line), Format::Table) => text += &layout.text(&line),
-                    (Item::Log(line), Format::Json) => text += &output::json_line(&LogJson::new(line, &path))?,
+                    (Item::Log(line), OutputFormat::Table) => layout.append(&line, &mut text),
+                    (Item::Log(line), OutputFormat::Json) => text += &output::json_line(&LogJson::new(line, &path))?,
                     (Item::Note(note), _) => stderr::say(format_args!("pando: {note}")),
                     (Item::Backup(_) | Item::LogStart { .. } | Item::Event(_) | Item::Failed(_), _) => {}
                 }
@@ -107,15 +107,31 @@ pub struct LogLayout {
 impl LogLayout {
     /// A line after its origin, safe for a terminal.
     pub fn text(self, line: &LogLine) -> String {
-        let has_time = self.times.unwrap_or(line.path.is_some());
-        let time = if has_time { timestamp::full(millis(line.at)) + " " } else { String::new() };
-        let path = line.path.as_ref().map(|path| format!("{path} ")).unwrap_or_default();
+        let mut text = String::new();
+        self.append(line, &mut text);
+        text
+    }
+
+    fn append(self, line: &LogLine, text: &mut String) {
+        let mut origin = String::with_capacity(USUAL_ORIGIN);
+        if self.times.unwrap_or(line.path.is_some()) {
+            origin.extend([&timestamp::full(millis(line.at)), " "]);
+        }
+        if let Some(path) = &line.path {
+            origin.extend([path.as_str(), " "]);
+        }
         let (sign, style) = if line.is_stderr { ("!", Style::Yellow) } else { ("|", Style::Dim) };
-        let origin = style.paint(&format!("{time}{path}{} {} {sign}", line.node, line.incarnation), self.colour);
-        let mark = Style::Dim.paint(if line.continues { CONTINUES_MARK } else { "" }, self.colour);
-        format!("{origin} {}{mark}\n", safe_text::line(&line.line, self.child_colour))
+        origin.extend([line.node.as_str(), " ", &line.incarnation.to_string(), " ", sign]);
+        text.reserve(origin.len() + line.line.len() + 2);
+        style.append(&origin, self.colour, text);
+        text.extend([" ", &safe_text::line(&line.line, self.child_colour)]);
+        Style::Dim.append(if line.continues { CONTINUES_MARK } else { "" }, self.colour, text);
+        text.push('\n');
     }
 }
+
+/// Bytes that are enough for most origins of a line.
+const USUAL_ORIGIN: usize = 96;
 
 fn millis(at: Duration) -> u64 {
     u64::try_from(at.as_millis()).unwrap_or(u64::MAX)

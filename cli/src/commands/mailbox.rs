@@ -11,7 +11,7 @@ use pando_protocol::message::{Change, Freshness};
 use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::{self, Format};
+use crate::output::{self, OutputFormat};
 use crate::{human, values};
 
 /// Shows mailboxes: waiting messages, messages that workers hold, and what became of the rest
@@ -128,10 +128,10 @@ async fn look(target: &Target, look: MailboxSelection) -> Result<(), Failure> {
     let read =
         with(target, async |connection| connection.mailboxes(Some(path.clone()), reading.freshness()).await).await?;
     match (read.value.iter().find(|row| row.path == path), reading.output) {
-        (Some(row), Format::Table) => output::emit(&rows::one(row, output::wants_colour()))?,
-        (Some(row), Format::Json) => output::emit_json(row)?,
-        (None, Format::Table) => output::emit(&rows::list(&read.value, output::wants_colour()))?,
-        (None, Format::Json) => output::emit_json(&read.value)?,
+        (Some(row), OutputFormat::Table) => output::emit(&rows::one(row, output::wants_colour()))?,
+        (Some(row), OutputFormat::Json) => output::emit_json(row)?,
+        (None, OutputFormat::Table) => output::emit(&rows::list(&read.value, output::wants_colour()))?,
+        (None, OutputFormat::Json) => output::emit_json(&read.value)?,
     }
     reading.judge(&read.view)
 }
@@ -139,8 +139,8 @@ async fn look(target: &Target, look: MailboxSelection) -> Result<(), Failure> {
 async fn list(target: &Target, path: Option<Path>, reading: Reading) -> Result<(), Failure> {
     let read = with(target, async |connection| connection.mailboxes(path, reading.freshness()).await).await?;
     match reading.output {
-        Format::Table => output::emit(&rows::list(&read.value, output::wants_colour()))?,
-        Format::Json => output::emit_json(&read.value)?,
+        OutputFormat::Table => output::emit(&rows::list(&read.value, output::wants_colour()))?,
+        OutputFormat::Json => output::emit_json(&read.value)?,
     }
     reading.judge(&read.view)
 }
@@ -154,8 +154,8 @@ async fn show(target: &Target, path: Path, reading: Reading) -> Result<(), Failu
         )));
     };
     match reading.output {
-        Format::Table => output::emit(&rows::one(row, output::wants_colour()))?,
-        Format::Json => output::emit_json(row)?,
+        OutputFormat::Table => output::emit(&rows::one(row, output::wants_colour()))?,
+        OutputFormat::Json => output::emit_json(row)?,
     }
     reading.judge(&read.view)
 }

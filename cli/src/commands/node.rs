@@ -8,7 +8,7 @@ use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::human;
-use crate::output::{self, Cell, Format, Style, Table};
+use crate::output::{self, Cell, OutputFormat, Style, Table};
 
 mod drain;
 mod limits;
@@ -57,8 +57,8 @@ impl NodeCommand {
         };
         let read = with(target, async |connection| connection.nodes(reading.freshness()).await).await?;
         match reading.output {
-            Format::Table => output::emit(&render(&read.value, output::wants_colour()))?,
-            Format::Json => output::emit_json(&read.value)?,
+            OutputFormat::Table => output::emit(&render(&read.value, output::wants_colour()))?,
+            OutputFormat::Json => output::emit_json(&read.value)?,
         }
         reading.judge(&read.view)
     }

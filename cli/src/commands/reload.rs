@@ -9,6 +9,7 @@ use pando_protocol::message::Freshness;
 use pando_protocol::view::{Kind, TreeRow};
 use tokio::time::{Instant, sleep};
 
+use super::delete::says_gone;
 use crate::connection::{Connection, with};
 use crate::context::Target;
 use crate::exit::Failure;
@@ -18,13 +19,13 @@ use crate::{human, output, values};
 const REACTION: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(50);
 
-/// Asks a child, or each worker of a pool in turn, to reload its configuration
+/// Asks a child, or each child of a pool or template in turn, to reload its configuration
 ///
 /// The child gets its reload_signal, which is SIGHUP by default. If it then sends RELOADING=1, the command waits for
 /// its READY=1. The command stops at the first child that exits or does not finish.
 #[derive(Debug, Args)]
 pub struct ReloadCommand {
-    /// The child or pool
+    /// The child, pool or template
     #[arg(value_parser = values::path)]
     path: Path,
     /// How long to wait for each child that reports its reload
@@ -40,8 +41,23 @@ impl ReloadCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         with(target, async |connection| {
             let rows = connection.tree(Some(self.path.clone()), Freshness::Linearizable).await?.value;
-            for row in self.running(&rows)? {
-                self.reload(connection, row).await?;
+            let running = self.running(&rows)?;
+            let has_named_children = rows.iter().skip(1).any(|row| row.path.index().is_none());
+            let is_nested = rows.iter().skip(1).any(|row| row.kind == Kind::Supervisor);
+            if is_nested || (has_named_children && !connection.settled(self.path.clone()).await?.value.can_spawn) {
+                return Err(Failure::refused(anyhow!(
+                    "{0} is a supervisor: name a child, a pool or a template; `pando tree {0}` shows them",
+                    self.path
+                )));
+            }
+            for row in running {
+                match self.reload(connection, row).await {
+                    // The children of a template come and go all the time.
+                    Err(failure) if has_named_children && says_gone(&failure) => {
+                        output::emit(&format!("{} is gone and needs no reload\n", row.path))?;
+                    }
+                    reloaded => reloaded?,
+                }
             }
             Ok(())
         })
@@ -50,11 +66,6 @@ impl ReloadCommand {
 
     fn running<'r>(&self, rows: &'r [TreeRow]) -> Result<Vec<&'r TreeRow>, Failure> {
         let path = &self.path;
-        if rows.iter().skip(1).any(|row| row.kind == Kind::Supervisor || row.path.index().is_none()) {
-            return Err(Failure::refused(anyhow!(
-                "{path} is a supervisor: name a child or a pool; `pando tree {path}` shows them"
-            )));
-        }
         let running: Vec<_> = rows.iter().filter(|row| row.pid.is_some()).collect();
         if running.is_empty() {
             return Err(Failure::refused(anyhow!(
@@ -71,10 +82,13 @@ impl ReloadCommand {
         let earlier = live.reloads;
         loop {
             sleep(POLL).await;
-            let row = connection.tree(Some(path.clone()), Freshness::Linearizable).await?.value.pop();
+            let row = match connection.tree(Some(path.clone()), Freshness::Linearizable).await {
+                Err(failure) if says_gone(&failure) => None,
+                read => read?.value.pop(),
+            };
             let Some(row) = row.filter(|row| row.incarnation.is_some_and(|run| run.0 == sent.incarnation)) else {
                 return Err(Failure::failed(anyhow!(
-                    "{path} ended after its reload signal: `pando history {path}` says how"
+                    "{path} ended after its reload signal: `pando history {path}` or `pando events` says how"
                 )));
             };
             live = row.live.unwrap_or(live);

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::{Format, Table};
+use crate::output::{OutputFormat, Table};
 use crate::values::LeftoverFlags;
 use crate::waiting::WaitLimit;
 use crate::{differences, human, output, timestamp, values, waiting};
@@ -33,7 +33,7 @@ pub struct RevertCommand {
     list: bool,
     /// How --list shows the specs
     #[arg(long, value_enum, default_value_t, requires = "list")]
-    output: Format,
+    output: OutputFormat,
     #[command(flatten)]
     leaving: LeftoverFlags,
     /// Wait until the revert has finished and every child that should run is ready
@@ -73,8 +73,8 @@ impl RevertCommand {
     async fn list(&self, connection: &Connection) -> Result<(), Failure> {
         let read = connection.specs(self.tree.clone()).await?;
         match self.output {
-            Format::Table => output::emit(&render(&read.value, output::wants_colour()))?,
-            Format::Json => output::emit_json(&read.value)?,
+            OutputFormat::Table => output::emit(&render(&read.value, output::wants_colour()))?,
+            OutputFormat::Json => output::emit_json(&read.value)?,
         }
         Reading::default().judge(&read.view)
     }

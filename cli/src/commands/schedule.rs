@@ -12,7 +12,7 @@ use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::message_text::preview;
-use crate::output::{self, Format, Table};
+use crate::output::{self, OutputFormat, Table};
 use crate::{human, values};
 
 /// Lists and cancels scheduled messages
@@ -80,7 +80,7 @@ impl ScheduleCommand {
 
 async fn list(connection: &Connection, path: Option<Path>, limit: u32, reading: Reading) -> Result<(), Failure> {
     let mailboxes = connection.mailboxes(path, reading.freshness()).await?;
-    let (mut upcoming, mut view, whole) = (Upcoming::default(), mailboxes.view, reading.output == Format::Json);
+    let (mut upcoming, mut view, whole) = (Upcoming::default(), mailboxes.view, reading.output == OutputFormat::Json);
     for mailbox in mailboxes.value {
         upcoming.schedules.extend(mailbox.schedules);
         let (mut left, mut after) = (mailbox.scheduled.min(limit.into()) as u32, (0, 0));
@@ -98,8 +98,8 @@ async fn list(connection: &Connection, path: Option<Path>, limit: u32, reading: 
     upcoming.messages.sort_by_key(MessageRow::due_position);
     upcoming.messages.truncate(limit as usize);
     match reading.output {
-        Format::Table => output::emit(&upcoming.render(human::now(), output::wants_colour()))?,
-        Format::Json => output::emit_json(&upcoming)?,
+        OutputFormat::Table => output::emit(&upcoming.render(human::now(), output::wants_colour()))?,
+        OutputFormat::Json => output::emit_json(&upcoming)?,
     }
     reading.judge(&view)
 }

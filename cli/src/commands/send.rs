@@ -23,7 +23,7 @@ use self::what::Labels;
 use crate::connection::{CALL_LIMIT, SendMode, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::{self, Format};
+use crate::output::{self, OutputFormat};
 use crate::{human, values};
 
 /// Sends messages to a worker or pool, and returns once a majority of the voters has them on disk
@@ -63,7 +63,7 @@ pub struct SendCommand {
     labels: Labels,
     /// How the outcome is shown
     #[arg(long, value_enum, default_value_t)]
-    output: Format,
+    output: OutputFormat,
 }
 
 impl SendCommand {
@@ -82,9 +82,9 @@ impl SendCommand {
         let taken = with(target, async |connection| bulk::send(connection, &path, lines, in_order, mode).await).await?;
         let (accepted, known, due) = (taken.accepted, taken.known, taken.due);
         match output {
-            Format::Table if accepted == 0 => output::emit(&taken.describe(&path)),
-            Format::Table => output::emit(&(taken.describe(&path) + &timing(mode, due))),
-            Format::Json => {
+            OutputFormat::Table if accepted == 0 => output::emit(&taken.describe(&path)),
+            OutputFormat::Table => output::emit(&(taken.describe(&path) + &timing(mode, due))),
+            OutputFormat::Json => {
                 output::emit_json(&SentJson { path, id: None, accepted, known, known_as: taken.duplicates, due })
             }
         }
@@ -96,19 +96,21 @@ async fn send_one(
     path: &Path,
     message: NewMessage,
     mode: SendMode,
-    format: Format,
+    format: OutputFormat,
 ) -> Result<(), Failure> {
     let given = message.id.clone();
     let sent = with(target, async |connection| connection.send_one(path, message, mode, CALL_LIMIT).await).await?;
     let Sent { first, accepted, duplicates, .. } = sent;
     let id = given.map_or_else(|| format!("#{first}"), |id| id.to_string());
     match format {
-        Format::Table if accepted == 0 => output::emit(&format!(
+        OutputFormat::Table if accepted == 0 => output::emit(&format!(
             "message {id} of {path} is known already: nothing was sent{}\n",
             state_of(duplicates)
         )),
-        Format::Table => output::emit(&format!("message {id} is in the mailbox of {path}\n{}", timing(mode, sent.due))),
-        Format::Json => output::emit_json(&SentJson::new(path.clone(), Some(id), &sent)),
+        OutputFormat::Table => {
+            output::emit(&format!("message {id} is in the mailbox of {path}\n{}", timing(mode, sent.due)))
+        }
+        OutputFormat::Json => output::emit_json(&SentJson::new(path.clone(), Some(id), &sent)),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::commands::tree::{state_name, verdict_name};
 use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::{self, Cell, Format, Style, Table};
+use crate::output::{self, Cell, OutputFormat, Style, Table};
 use crate::{commands, human};
 
 /// Shows the cluster at a glance: the leader, the nodes, the trees with their verdicts
@@ -36,8 +36,8 @@ impl StatusCommand {
         })
         .await?;
         match self.reading.output {
-            Format::Table => output::emit(&render(&glance, output::wants_colour()))?,
-            Format::Json => output::emit_json(&glance)?,
+            OutputFormat::Table => output::emit(&render(&glance, output::wants_colour()))?,
+            OutputFormat::Json => output::emit_json(&glance)?,
         }
         self.reading.judge(&glance.view)
     }

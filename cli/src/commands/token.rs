@@ -10,7 +10,7 @@ use pando_protocol::token::{self, DEFAULT_TOKEN_DAYS, MAX_TOKEN_DAYS, TokenChang
 use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::{self, Cell, Format, Style, Table};
+use crate::output::{self, Cell, OutputFormat, Style, Table};
 use crate::{human, stderr, timestamp, values};
 
 /// Creates, lists and revokes tokens for the HTTP API and the web page
@@ -49,7 +49,7 @@ struct TokenCreation {
     days: u32,
     /// How the secret is shown
     #[arg(long, value_enum, default_value_t)]
-    output: Format,
+    output: OutputFormat,
 }
 
 impl TokenCommand {
@@ -63,8 +63,8 @@ impl TokenCommand {
             TokenVerb::Ls(reading) => {
                 let read = with(target, async |connection| connection.tokens(reading.freshness()).await).await?;
                 match reading.output {
-                    Format::Table => output::emit(&render(&read.value))?,
-                    Format::Json => output::emit_json(&read.value)?,
+                    OutputFormat::Table => output::emit(&render(&read.value))?,
+                    OutputFormat::Json => output::emit_json(&read.value)?,
                 }
                 reading.judge(&read.view)
             }
@@ -82,7 +82,7 @@ async fn create(creation: TokenCreation, target: &Target) -> Result<(), Failure>
     let token = token::new_secret().map_err(Failure::failed)?;
     let change = TokenChange::Create { name: name.clone(), role, path, days, hash: TokenHash::of(&token) };
     with(target, async |connection| connection.change(Change::Token(change)).await).await?;
-    if output == Format::Json {
+    if output == OutputFormat::Json {
         return output::emit_json(&NewTokenJson { name, token });
     }
     let days = human::count(days.into(), "day");

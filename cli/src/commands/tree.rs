@@ -9,12 +9,12 @@ use pando_protocol::ids::Path;
 use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::Format;
+use crate::output::OutputFormat;
 use crate::{output, values};
 
 #[cfg(test)]
 pub use rows::tests;
-pub use rows::{HEADINGS, cells, mailbox_depth, render, state_name, stems, verdict_name};
+pub use rows::{HEADINGS, cells, mailbox_depth, state_name, stems, verdict_name};
 
 /// Shows the trees, with the state, node, uptime and health of each child
 #[derive(Debug, Args)]
@@ -48,8 +48,8 @@ impl TreeCommand {
                 false => connection.tree(path, reading.freshness()).await?,
             };
             match reading.output {
-                Format::Table => output::emit(&render(&read.value, output::wants_colour()))?,
-                Format::Json => output::emit_json(&read.value)?,
+                OutputFormat::Table => rows::emit(&read.value)?,
+                OutputFormat::Json => output::emit_json(&read.value)?,
             }
             reading.judge(&read.view)
         })

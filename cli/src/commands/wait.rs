@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::Format;
+use crate::output::OutputFormat;
 use crate::waiting::WaitLimit;
 use crate::{human, output, values, waiting};
 
@@ -27,7 +27,7 @@ pub struct WaitCommand {
     timeout: Option<Duration>,
     /// How the outcome is shown
     #[arg(long, value_enum, default_value_t)]
-    output: Format,
+    output: OutputFormat,
 }
 
 impl WaitCommand {
@@ -42,8 +42,8 @@ impl WaitCommand {
             with(target, async |connection| waiting::until_whole(connection, &path, begun, WaitLimit(timeout)).await)
                 .await?;
         match output {
-            Format::Table => output::emit(&waiting::whole(&path, &settled)),
-            Format::Json => output::emit_json(&settled),
+            OutputFormat::Table => output::emit(&waiting::whole(&path, &settled)),
+            OutputFormat::Json => output::emit_json(&settled),
         }
     }
 }

@@ -36,6 +36,8 @@ const FAR_BEHIND: u64 = 1_000;
 #[derive(Debug)]
 pub struct LongReads {
     pub(super) queue: ReadQueue,
+    /// The sums for `status`. They are quick, and an operator needs them most if the other queue is full.
+    sums: ReadQueue,
     transfers: Arc<Semaphore>,
     pub(super) live: RecentLiveRuns,
 }
@@ -44,6 +46,7 @@ impl Default for LongReads {
     fn default() -> Self {
         Self {
             queue: ReadQueue::new(PATIENCE),
+            sums: ReadQueue::new(PATIENCE),
             transfers: Arc::new(Semaphore::new(TRANSFERS)),
             live: RecentLiveRuns::default(),
         }
@@ -89,6 +92,8 @@ impl NodeApi {
         query: Query,
         freshness: Freshness,
     ) -> Result<Bytes, Rejection> {
+        let queue = if query == Query::Roots { &self.reads.sums } else { &self.reads.queue };
+        let arrival = queue.arrive();
         let view = self.catch_up(control, freshness).await?;
         let question = codec::encode::<ANSWER_LIMIT>(&(&query, &view))
             .map_err(|error| Rejection::BadRequest(error.to_string()))?;
@@ -103,7 +108,7 @@ impl NodeApi {
             found.iter_mut().for_each(|found| live.add_to(found));
             Ok(encoded(&found.map(|found| Reply::Found { found, view })))
         };
-        self.reads.queue.shared(question, read).await.map_err(|busy| self.busy(busy))
+        queue.shared(arrival, question, read).await.map_err(|busy| self.busy(busy))
     }
 
     /// Waits until this voter has applied all that the leader had when it was asked. Says how fresh the state here is then.

@@ -13,7 +13,7 @@ use pando_protocol::{added, sentences};
 
 use super::{Api, mismatch};
 use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
-use crate::upgrade::{self, CHECK_LIMIT, Departure};
+use crate::upgrade::{self, CHECK_LIMIT, UpgradeNotice};
 
 /// The time for the way to the node and back.
 const TRAVEL: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
         let installed = upgrade::check().await.map_err(refusal)?;
         if restart {
             // Each voter announces first and asks then. So if two are upgraded at once, at least one sees the other.
-            let departure = Departure::announce();
+            let departure = UpgradeNotice::announce();
             if !force
                 && self.holds_state()
                 && let Some(why) = sentences::no_majority_without(&self.own, &self.staying_voters().await?)

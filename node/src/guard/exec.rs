@@ -250,8 +250,9 @@ fn die_with(parent: Pid) -> io::Result<()> {
 /// Makes this process die with its parent, and takes away what it should not inherit.
 fn isolate(surroundings: &Surroundings<'_>) -> io::Result<()> {
     die_with(surroundings.parent)?;
-    // A session of its own: a group to signal, and no terminal whose Ctrl-C would reach it.
-    rustix::process::setsid()?;
+    // A group to signal. It stays in the guard's session, which has no terminal, because Linux may share the processor
+    // equally between sessions. Children with sessions of their own could then starve the node.
+    rustix::process::setpgid(None, None)?;
     // Best effort: containers may forbid these.
     let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     if let Some(niceness) = surroundings.niceness {

@@ -58,6 +58,9 @@ pub(crate) const PROCESS_NAME: &std::ffi::CStr = c"pando-guard";
 /// called before any thread, runtime or logger exists. Exits with 0, or with 70 where the node's death could not be
 /// reported.
 pub fn main(report: &mut SendObituary<'_>) -> ! {
+    // Signals from the node's terminal must not reach the guard or the children. They also get a share of the processor
+    // apart from the node's. This fails only for a guard that was started by hand.
+    _ = rustix::process::setsid();
     let guarded = take_socket().and_then(driver::Driver::new).map_err(|error| {
         format!("{error}; this command is internal: the node starts its guard with a socket as standard input")
     });

@@ -134,7 +134,7 @@ async fn metrics(State(node_state): State<Arc<HttpState>>) -> Response {
                     .inspect_err(|Busy(why)| tracing::warn!(why, "the metrics of the cluster are left out"));
                 Ok(telemetry::metrics(fits.ok().map(|()| (&control, &view)), &here).into())
             };
-            match node_state.scrapes.shared(Vec::new(), scrape).await {
+            match node_state.scrapes.shared(node_state.scrapes.arrive(), Vec::new(), scrape).await {
                 Ok(text) => text,
                 Err(busy) => return not_ready(&node_state.busy(busy)),
             }

@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{Config, Network};
+use crate::config::{Config, NetworkProfile};
 use crate::directory::Directory;
 use crate::disk::remedy;
 use crate::files::NodeFiles;
@@ -66,8 +66,8 @@ impl Resources {
         let folder = DataFolder::open(&config.data, &cluster, &config.name, || rand::rng().next_u64())
             .context("cannot use the data folder")?;
         let tuning = match config.network {
-            Network::Lan => Tuning::lan(),
-            Network::Wan => Tuning::wan(),
+            NetworkProfile::Lan => Tuning::lan(),
+            NetworkProfile::Wan => Tuning::wan(),
         };
         let bound = quic::bind(&identity, config.listen, &tuning)
             .with_context(|| format!("cannot listen on {}, UDP", config.listen))?;

@@ -37,7 +37,7 @@ impl StopRequests {
                     () = closed(&mut stdin) => "standard input was closed",
                     () = upgrade::requested(), if last.is_none() => UPGRADE,
                 };
-                upgrade::Departure::announce().confirm();
+                upgrade::UpgradeNotice::announce().confirm();
                 // A signal during an upgrade lets the orderly shutdown finish, and the node then exits.
                 if why != UPGRADE && upgrade::cancel() {
                     last = Some(Instant::now());

@@ -225,7 +225,7 @@ mod tests {
 
     use openraft_rt_sim::SimRuntime;
 
-    use super::super::group::{Group, LIMIT, Timing};
+    use super::super::group::{LIMIT, TestGroup, Timing};
     use super::super::memory;
     use super::super::wire::{Answer, Request};
     use super::*;
@@ -341,7 +341,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn one_three_and_five_voters_begin_as_one_cluster() {
         for voters in [1, 3, 5] {
-            let group = Group::start(voters, Timing::lan()).await;
+            let group = TestGroup::start(voters, Timing::lan()).await;
             let leader = group.leader().await;
             group.write(leader).await;
             let all = || Some(group.memberships()).filter(|known| known.len() == voters);
@@ -353,7 +353,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_cluster_does_not_begin_without_one_of_its_voters() {
-        let mut group = Group::prepare(3, Timing::lan()).await;
+        let mut group = TestGroup::prepare(3, Timing::lan()).await;
         group.begin(0).await;
         group.begin(1).await;
         let early = tokio::time::timeout(Duration::from_millis(700), group.leader()).await;

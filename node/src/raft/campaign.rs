@@ -190,7 +190,7 @@ mod tests {
     use openraft::raft::AppendEntriesRequest;
     use openraft_rt_sim::SimRuntime;
 
-    use super::super::group::{Group, LIMIT, Timing};
+    use super::super::group::{LIMIT, TestGroup, Timing};
     use super::super::memory;
     use super::super::types::{Entry, LogId, Payload};
     use super::*;
@@ -205,7 +205,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_leader_whose_process_died_is_replaced_long_before_the_time_outs() {
         // Time-outs so long that no election can come of them within the test's limit.
-        let mut group = Group::start(3, Timing { heartbeat: 2_000, election: (30_000, 31_000) }).await;
+        let mut group = TestGroup::start(3, Timing { heartbeat: 2_000, election: (30_000, 31_000) }).await;
         let first = group.leader().await;
         let others = group.others(first);
         group.wait_until_held(first).await;
@@ -220,7 +220,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_candidate_that_lacks_the_last_entry_does_not_hold_up_the_one_that_has_it() {
-        let mut group = Group::start(3, Timing { heartbeat: 2_000, election: (30_000, 31_000) }).await;
+        let mut group = TestGroup::start(3, Timing { heartbeat: 2_000, election: (30_000, 31_000) }).await;
         let first = group.leader().await;
         group.write(first).await;
         group.wait_until_held(first).await;

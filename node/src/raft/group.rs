@@ -55,7 +55,7 @@ impl Timing {
 }
 
 /// Voters `n0`, `n1`, … that were configured together.
-pub(crate) struct Group {
+pub(crate) struct TestGroup {
     cluster: Cluster,
     configured: Configured,
     timing: Timing,
@@ -86,7 +86,7 @@ struct Running {
     tasks: TaskTracker,
 }
 
-impl Group {
+impl TestGroup {
     pub(crate) async fn start(voters: usize, timing: Timing) -> Self {
         let mut group = Self::prepare(voters, timing).await;
         for index in 0..voters {

@@ -30,7 +30,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use self::judging::{Assembly, Replacement, Step, judge, replacement};
+use self::judging::{Assembly, Step, VoterReplacement, judge, replacement};
 use super::bootstrap::Configured;
 use super::neighbours::{Neighbours, introduce, meet};
 use super::questions;
@@ -318,14 +318,14 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
         Ok(())
     }
 
-    async fn replace(&self, name: &NodeName, step: &Replacement, entry: Option<LogId>) -> Result<(), NotChanged> {
+    async fn replace(&self, name: &NodeName, step: &VoterReplacement, entry: Option<LogId>) -> Result<(), NotChanged> {
         match step.clone() {
-            Replacement::Drop(id) => self.write(ChangeMembers::RemoveNodes([id].into()), true, entry).await,
-            Replacement::Learn { id, address } => {
+            VoterReplacement::Drop(id) => self.write(ChangeMembers::RemoveNodes([id].into()), true, entry).await,
+            VoterReplacement::Learn { id, address } => {
                 let voter = Voter { name: Some(name.clone()), address };
                 self.write(ChangeMembers::AddNodes([(id, voter)].into()), true, entry).await
             }
-            Replacement::Vote { new, instead_of } => self.vote(new, Some(instead_of), entry).await,
+            VoterReplacement::Vote { new, instead_of } => self.vote(new, Some(instead_of), entry).await,
         }
     }
 

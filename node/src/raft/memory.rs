@@ -18,7 +18,7 @@ use openraft::{AnyError, AsyncRuntime, Config, EntryPayload, OptionalSend, Raft,
 use pando_supervision::Command;
 
 use super::network::SnapshotSource;
-use super::service::{SnapshotSink, SnapshotStore};
+use super::service::{SnapshotInbox, SnapshotSink};
 use super::types::{
     CommittedLeaderId, Entry, LeaderId, LogId, Membership, Outcomes, RaftId, Types, Vote, Voter as VoterNode,
 };
@@ -127,7 +127,7 @@ impl SnapshotSource for MemorySnapshot {
 pub(crate) struct Store;
 pub(crate) struct Sink(Vec<u8>);
 
-impl SnapshotStore for Store {
+impl SnapshotInbox for Store {
     type Snapshot = MemorySnapshot;
     type Sink = Sink;
     async fn begin(&self, _: &SnapshotMeta) -> io::Result<Sink> {

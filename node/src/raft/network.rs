@@ -33,12 +33,12 @@ use pando_protocol::client::frames::{FrameReader, FrameWriter};
 use pando_protocol::codec;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 
 use self::electors::Electors;
 use super::types::{CommittedLeaderId, LogId, NodeTypes, RaftId, Vote, Voter};
-use super::wire::{self, Answer, AppendAnswer, Chunk, Envelope, Progress, Request, SnapshotHeader};
+use super::wire::{self, Answer, AppendAnswer, Chunk, Envelope, Request, SnapshotHeader, SnapshotProgress};
 use crate::threads::Pool;
 use crate::transport::peers::{Lane, Peers};
 
@@ -196,7 +196,8 @@ impl<S> Link<S> {
     {
         let (writer, reader) = self.open(Channel::RaftAppend, self.deadlines.append).await?;
         let sent = Arc::new(AppendCounts::default());
-        let sending = Task(tokio::spawn(send_appends(self.to, requests, writer, sent.clone(), self.deadlines)));
+        let sending =
+            AbortOnDropHandle::new(tokio::spawn(send_appends(self.to, requests, writer, sent.clone(), self.deadlines)));
         let deadline = self.deadlines.append;
         let answers = AppendAnswers { reader, sent, received: 0, withheld: None, deadline, _sending: sending };
         Ok(Box::pin(stream::unfold(Some(answers), |answers| async { answers?.next().await })))
@@ -286,7 +287,7 @@ struct AppendAnswers {
     /// What an answer named that was not passed on. Once one names another entry, the follower is known to follow after Raft asked for this.
     withheld: Option<Option<LogId>>,
     deadline: Duration,
-    _sending: Task,
+    _sending: AbortOnDropHandle<()>,
 }
 
 impl AppendAnswers {
@@ -324,15 +325,6 @@ impl AppendAnswers {
                 Err(_) => {}
             }
         }
-    }
-}
-
-/// A task that ends with its owner.
-struct Task(JoinHandle<()>);
-
-impl Drop for Task {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }
 
@@ -468,11 +460,11 @@ async fn send_chunks<S: SnapshotSource>(envelope: Envelope, snapshot: S, mut wri
 async fn receive_progress(mut reader: FrameReader, limit: Duration) -> io::Result<Vote> {
     loop {
         let until = Instant::now() + limit;
-        let word = timeout_at(until, reader.expect::<Progress>()).await.map_err(|_| stalled(limit))??;
+        let word = timeout_at(until, reader.expect::<SnapshotProgress>()).await.map_err(|_| stalled(limit))??;
         match word {
-            Progress::Taken | Progress::Installing => {}
-            Progress::Installed(vote) => return Ok(vote.into()),
-            Progress::Failed(why) => return Err(io::Error::other(why)),
+            SnapshotProgress::Taken | SnapshotProgress::Installing => {}
+            SnapshotProgress::Installed(vote) => return Ok(vote.into()),
+            SnapshotProgress::Failed(why) => return Err(io::Error::other(why)),
         }
     }
 }

@@ -123,7 +123,7 @@ fn least(
 
 #[cfg(test)]
 mod tests {
-    use super::super::group::{Group, LIMIT, Timing};
+    use super::super::group::{LIMIT, TestGroup, Timing};
     use super::*;
 
     #[test]
@@ -147,7 +147,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_rules_are_raised_once_the_last_voter_knows_newer_ones_and_not_before() {
-        let mut group = Group::prepare(3, Timing::lan()).await;
+        let mut group = TestGroup::prepare(3, Timing::lan()).await;
         for (voter, known) in [(0, 3), (1, 2), (2, 1)] {
             group.set_known(voter, known);
             group.begin(voter).await;

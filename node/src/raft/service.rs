@@ -29,15 +29,15 @@ use tokio::time::{interval, timeout};
 
 use super::types::{LogId, Membership, NodeTypes, RaftId, Vote};
 use super::wire::{
-    self, Answer, AppendAnswer, AppendHeader, Chunk, Envelope, Introduction, Progress, Request, SnapshotHeader,
-    SnapshotMeta,
+    self, Answer, AppendAnswer, AppendHeader, Chunk, Envelope, Introduction, Request, SnapshotHeader, SnapshotMeta,
+    SnapshotProgress,
 };
 use crate::directory::Directory;
 use crate::threads::Pool;
 use crate::transport::server::IncomingStream;
 
 /// Takes snapshots from the network.
-pub trait SnapshotStore: Clone + Send + Sync + 'static {
+pub trait SnapshotInbox: Clone + Send + Sync + 'static {
     /// The state machine's snapshot.
     type Snapshot: OptionalSend + 'static;
     /// One that is being received.
@@ -97,7 +97,7 @@ impl<SM: RaftStateMachine<NodeTypes>, St: Clone> Clone for Service<SM, St> {
 impl<SM, St> Service<SM, St>
 where
     SM: RaftStateMachine<NodeTypes>,
-    St: SnapshotStore<Snapshot = SM::SnapshotData>,
+    St: SnapshotInbox<Snapshot = SM::SnapshotData>,
 {
     /// Serves `raft` under the name `own`; the directory names those who may speak beside the members, `evidence` takes what
     /// shows that a cluster exists, and `rules` is the newest version of the rules that this node knows.
@@ -289,12 +289,12 @@ where
         writer: &mut FrameWriter,
     ) -> io::Result<()> {
         let word = match self.take_snapshot(to, header, peer, reader, writer).await {
-            Ok(vote) => Progress::Installed(vote.into()),
+            Ok(vote) => SnapshotProgress::Installed(vote.into()),
             Err(error) => {
                 // Told here too: it may be this node's disk that has no room for it, and only this node's operator can help.
                 let why = format!("{:#}", anyhow::Error::new(error));
                 tracing::warn!(%peer, why, "the leader's snapshot cannot be installed; the leader will send it again");
-                Progress::Failed(why)
+                SnapshotProgress::Failed(why)
             }
         };
         in_time(writer.send(&word)).await??;
@@ -320,7 +320,7 @@ where
                 break;
             }
             sink.push(bytes).await?;
-            in_time(writer.send(&Progress::Taken)).await??;
+            in_time(writer.send(&SnapshotProgress::Taken)).await??;
         }
         let install = async {
             let snapshot = sink.finish().await?;
@@ -333,7 +333,7 @@ where
             tokio::select! {
                 biased;
                 installed = &mut install => return Ok(installed?.vote),
-                _ = signs.tick() => in_time(writer.send(&Progress::Installing)).await??,
+                _ = signs.tick() => in_time(writer.send(&SnapshotProgress::Installing)).await??,
             }
         }
     }

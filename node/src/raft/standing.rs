@@ -2,7 +2,7 @@
 
 use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
-use pando_supervision::{Command, Leadership};
+use pando_supervision::{Command, ReportedLeadership};
 use tokio_util::sync::CancellationToken;
 
 use super::Raft;
@@ -18,7 +18,7 @@ pub async fn tell<R: AsyncRuntime>(raft: Raft<R>, control: Control<R>, directory
         if let Some(members) = members_of(&stored).filter(|_| leads) {
             // The runner cannot ask for the members if the only voter has changed its address.
             directory.learn(members.clone());
-            let mut now = Leadership { leader: Some(control.own.clone()), ..Leadership::default() };
+            let mut now = ReportedLeadership { leader: Some(control.own.clone()), ..ReportedLeadership::default() };
             for member in members.members {
                 // Two have one name while a lost voter is replaced.
                 *now.members.entry(member.name).or_default() |= member.votes;

@@ -5,9 +5,9 @@ use std::io;
 use bytes::Bytes;
 
 use super::network::SnapshotSource;
-use super::service::{SnapshotSink, SnapshotStore};
+use super::service::{SnapshotInbox, SnapshotSink};
 use super::wire::SnapshotMeta;
-use crate::storage::snapshot::{Snapshot, SnapshotReceiver, SnapshotStore as Snapshots};
+use crate::storage::snapshot::{Snapshot, SnapshotReceiver, SnapshotStore};
 use crate::threads::stand_aside;
 
 impl SnapshotSource for Snapshot {
@@ -16,7 +16,7 @@ impl SnapshotSource for Snapshot {
     }
 }
 
-impl SnapshotStore for Snapshots {
+impl SnapshotInbox for SnapshotStore {
     type Snapshot = Snapshot;
     type Sink = SnapshotReceiver;
 

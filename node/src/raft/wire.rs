@@ -89,12 +89,12 @@ pub struct Membership {
     /// Groups of voters, of each of which a majority is needed: two while a change is under way.
     pub configs: Vec<BTreeSet<RaftId>>,
     /// Everybody, learners included.
-    pub nodes: BTreeMap<RaftId, Member>,
+    pub nodes: BTreeMap<RaftId, RaftMember>,
 }
 
 /// One of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct RaftMember {
     /// Its name.
     pub name: Option<NodeName>,
     /// `host:port`.
@@ -205,7 +205,7 @@ pub struct Chunk {
 
 /// What the receiver of a snapshot says while it goes on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Progress {
+pub enum SnapshotProgress {
     /// A chunk was taken.
     Taken,
     /// All is here and being checked and installed.

@@ -8,7 +8,6 @@ use std::time::Duration;
 use pando_protocol::ids::Incarnation;
 use pando_protocol::service::{RouteNode, ServiceRoute, ServiceRoutes};
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::listener::ServiceListener;
@@ -33,8 +32,7 @@ enum WorkerLink {
 /// Serves an address until the task is aborted. Open connections outlive it.
 pub async fn serve(forwarder: Arc<Forwarder>, address: SocketAddr) {
     let mut listener = ServiceListener::acquire(&forwarder, address).await;
-    // The clients of one service cannot take all places.
-    let own_places = Arc::new(Semaphore::new(forwarder.limit * 3 / 4));
+    let own_places = Arc::new(forwarder.places_of_one_service());
     let mut next_warning = Instant::now();
     // Each node begins with another worker.
     let mut turn = usize::from(rand::random::<u16>());

@@ -1,11 +1,14 @@
 //! Connects the tunnels of other nodes to the children of this node.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use pando_protocol::ids::Incarnation;
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -20,13 +23,15 @@ const SETUP_LIMIT: Duration = Duration::from_secs(5);
 /// Serves each tunnel in a task of its own. Beyond the limit a tunnel is closed, and its node tries another worker.
 pub async fn serve(forwarder: &Arc<Forwarder>, mut tunnels: mpsc::Receiver<std::net::TcpStream>) {
     let (mut tasks, mut next_warning) = (JoinSet::new(), Instant::now());
+    let places = Arc::<ServicePlaces>::default();
     loop {
+        places.tunnels.store(tasks.len(), Ordering::Relaxed);
         tokio::select! {
             biased;
             Some(ended) = tasks.join_next() => tracing::debug!(?ended, "a tunnel ended"),
             Some(socket) = tunnels.recv() => {
                 if tasks.len() < forwarder.limit && !forwarder.routes.borrow().services.is_empty() {
-                    tasks.spawn_on(carry(forwarder.clone(), socket), &forwarding());
+                    tasks.spawn_on(carry(forwarder.clone(), places.clone(), socket), &forwarding());
                 } else if tasks.len() >= forwarder.limit && Instant::now() >= next_warning {
                     next_warning = Instant::now() + WARN_EVERY;
                     tracing::warn!(
@@ -40,7 +45,7 @@ pub async fn serve(forwarder: &Arc<Forwarder>, mut tunnels: mpsc::Receiver<std::
     }
 }
 
-async fn carry(forwarder: Arc<Forwarder>, socket: std::net::TcpStream) -> io::Result<()> {
+async fn carry(forwarder: Arc<Forwarder>, places: Arc<ServicePlaces>, socket: std::net::TcpStream) -> io::Result<()> {
     let identity = forwarder.credentials.now();
     let handshake = Box::pin(tunnel::accept(TcpStream::from_std(socket)?, &identity));
     let (mut tunnel, peer) = timeout(SETUP_LIMIT, handshake).await??;
@@ -50,6 +55,14 @@ async fn carry(forwarder: Arc<Forwarder>, socket: std::net::TcpStream) -> io::Re
         if forwarder.routes.borrow().node(&peer).is_none() {
             return Err(io::Error::other(format!("{peer} is not a node of the cluster")));
         }
+        let Some(_place) = places.take(&forwarder, run) else {
+            tunnel::answer(&mut tunnel, false).await?;
+            // The waiting clients try again and again, so their tunnels would fill the places of other services.
+            if places.tunnels.load(Ordering::Relaxed) > forwarder.limit * 7 / 8 {
+                return Ok(());
+            }
+            continue;
+        };
         let child = timeout(SETUP_LIMIT, forwarder.children.connect(run, &port)).await?;
         tunnel::answer(&mut tunnel, child.is_some()).await?;
         if let Some(mut child) = child
@@ -57,5 +70,43 @@ async fn carry(forwarder: Arc<Forwarder>, socket: std::net::TcpStream) -> io::Re
         {
             return Ok(());
         }
+    }
+}
+
+/// Keeps one service from filling all tunnels.
+#[derive(Default)]
+struct ServicePlaces {
+    /// By the port of the service.
+    services: Mutex<BTreeMap<Option<u16>, Share>>,
+    /// All open tunnels, including the unused ones.
+    tunnels: AtomicUsize,
+}
+
+struct Share {
+    /// The connections that the service may still take.
+    places: Arc<Semaphore>,
+    next_warning: Instant,
+}
+
+impl ServicePlaces {
+    /// The runs that are missing in this node's routes count as one service.
+    fn take(&self, forwarder: &Forwarder, run: Incarnation) -> Option<OwnedSemaphorePermit> {
+        let routes = forwarder.routes.borrow().clone();
+        let service = routes.services.iter().find(|service| service.workers.iter().any(|(worker, _)| *worker == run));
+        let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        let Share { places, next_warning } =
+            services.entry(service.map(|service| service.address.port())).or_insert_with(|| Share {
+                places: Arc::new(forwarder.places_of_one_service()),
+                next_warning: Instant::now(),
+            });
+        let place = places.clone().try_acquire_owned().ok();
+        if place.is_none() && Instant::now() >= *next_warning {
+            *next_warning = Instant::now() + WARN_EVERY;
+            tracing::warn!(
+                service = service.map(|service| service.path.as_str()),
+                "too many connections to one service from other nodes: give this node more memory or more open files"
+            );
+        }
+        place
     }
 }

@@ -182,11 +182,11 @@ struct SessionStream<R: AsyncRuntime> {
     /// The leadership that is asked for a session, and since when.
     first_asked: Option<(u64, R::Instant)>,
     /// Proposals in the order of their words, so that their outcomes are read in order.
-    under_way: VecDeque<(Asked, ProposalReply)>,
+    under_way: VecDeque<(ProposedWord, ProposalReply)>,
     /// What was said of messages and has no room yet: no word is taken before, since they go in order.
     held: Option<WaitingForRoom>,
     /// The observations that need not be proposed again, where none of them failed.
-    submitted: Option<Submitted>,
+    submitted: Option<SubmittedObservations>,
     /// Counts the series of observations, so that a failure ends the one that it belongs to and no later one.
     series: u64,
 }
@@ -194,7 +194,7 @@ struct SessionStream<R: AsyncRuntime> {
 /// Observations that were submitted one after the other. A runner says what is not confirmed again and again: each time would be
 /// one more proposal for a leader that is slow already.
 #[derive(Debug, Clone, Copy)]
-struct Submitted {
+struct SubmittedObservations {
     session: SessionId,
     /// The leadership in which they were.
     round: u64,
@@ -212,11 +212,11 @@ struct PendingGrant {
 
 struct WaitingForRoom {
     room: Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>,
-    asked: Asked,
+    asked: ProposedWord,
     command: Command,
 }
 
-enum Asked {
+enum ProposedWord {
     Session {
         nonce: u64,
     },
@@ -329,7 +329,7 @@ impl<R: AsyncRuntime> SessionStream<R> {
     /// session after the other that its runner gave up long ago, with children assigned to each. So a request waits for a
     /// proof, the newest takes the place of the one before, and one grant is under way at a time.
     async fn asked(&mut self, request: SessionRequest) {
-        if self.under_way.iter().any(|(asked, _)| matches!(asked, Asked::Session { .. })) {
+        if self.under_way.iter().any(|(asked, _)| matches!(asked, ProposedWord::Session { .. })) {
             return; // The runner asks again with each beat.
         }
         let round = self.control.leadership.borrow().round;
@@ -356,7 +356,7 @@ impl<R: AsyncRuntime> SessionStream<R> {
             Rival::Lives(why) => return Some(LeaderWord::Refused { nonce, why }),
         }
         let reply = self.control.submit_in(round, Command::GrantSession(request)).await;
-        self.under_way.push_back((Asked::Session { nonce }, reply));
+        self.under_way.push_back((ProposedWord::Session { nonce }, reply));
         None
     }
 
@@ -368,7 +368,7 @@ impl<R: AsyncRuntime> SessionStream<R> {
             Some(known) if number == known.last + 1 => known.last = number,
             _ => {
                 self.series += 1;
-                self.submitted = Some(Submitted { session, round, first: number, last: number });
+                self.submitted = Some(SubmittedObservations { session, round, first: number, last: number });
             }
         }
         true
@@ -385,7 +385,7 @@ impl<R: AsyncRuntime> SessionStream<R> {
         let instead = Some(Box::new(in_place_of(&observation)));
         let weight = |settlements: &Vec<Settlement>| settlements.iter().map(Settlement::weight).sum::<usize>();
         let bytes = if let Observation::Settled(settlements) = &observation { Some(weight(settlements)) } else { None };
-        let asked = Asked::Observation { session, number, series: self.series, instead };
+        let asked = ProposedWord::Observation { session, number, series: self.series, instead };
         let command = Command::Observe { node: self.node.clone(), session, number, observation };
         match bytes {
             Some(bytes) => {
@@ -402,54 +402,59 @@ impl<R: AsyncRuntime> SessionStream<R> {
         }
     }
 
-    async fn submit(&mut self, asked: Asked, command: Command, room: Option<OwnedSemaphorePermit>) {
+    async fn submit(&mut self, asked: ProposedWord, command: Command, room: Option<OwnedSemaphorePermit>) {
         let reply = self.control.submit(command, room).await;
         self.under_way.push_back((asked, reply));
     }
 
     /// What the runner is told about the outcome of its word, in order; nothing where that is not known.
-    async fn outcome(&mut self, (asked, outcome): (Asked, Result<Outcome, NotProposed>)) -> [Option<LeaderWord>; 2] {
+    async fn outcome(
+        &mut self,
+        (asked, outcome): (ProposedWord, Result<Outcome, NotProposed>),
+    ) -> [Option<LeaderWord>; 2] {
         let outcome = match (&asked, outcome) {
             (_, Ok(outcome)) => outcome,
-            (Asked::Observation { series, .. }, Err(_)) => {
+            (ProposedWord::Observation { series, .. }, Err(_)) => {
                 self.failed(*series);
                 return [None, None];
             }
-            (Asked::Session { .. }, Err(_)) => return [None, None],
+            (ProposedWord::Session { .. }, Err(_)) => return [None, None],
         };
         match (asked, outcome) {
-            (Asked::Session { nonce }, Ok(Done::Granted(session))) => {
+            (ProposedWord::Session { nonce }, Ok(Done::Granted(session))) => {
                 self.keeper.granted((self.node.clone(), session)).await;
                 (self.session, self.sent, self.first_asked) = (Some(session), None, None);
                 [Some(LeaderWord::Granted { nonce, session }), self.tell()]
             }
-            (Asked::Session { nonce }, Err(why)) => [Some(LeaderWord::Refused { nonce, why: why.to_string() }), None],
+            (ProposedWord::Session { nonce }, Err(why)) => {
+                [Some(LeaderWord::Refused { nonce, why: why.to_string() }), None]
+            }
             // What follows from it is told before: a runner that knows it applied also knows what it led to.
-            (Asked::Observation { session, .. }, Ok(Done::Observed(through))) => {
+            (ProposedWord::Observation { session, .. }, Ok(Done::Observed(through))) => {
                 [self.tell(), Some(LeaderWord::Applied { session, through })]
             }
-            (Asked::Observation { session, .. }, Err(Rejection::SessionOver(_))) => {
+            (ProposedWord::Observation { session, .. }, Err(Rejection::SessionOver(_))) => {
                 [Some(LeaderWord::Over { session }), None]
             }
             // It is said again, in order.
-            (Asked::Observation { series, .. }, Err(Rejection::OutOfOrder { .. })) => {
+            (ProposedWord::Observation { series, .. }, Err(Rejection::OutOfOrder { .. })) => {
                 self.failed(series);
                 [None, None]
             }
             // One that our own rules choke on would block all that follow: something harmless takes its number.
-            (Asked::Observation { session, number, series: _, instead: Some(instead) }, Err(why)) => {
+            (ProposedWord::Observation { session, number, series: _, instead: Some(instead) }, Err(why)) => {
                 tracing::error!(node = %self.node, %session, number, %why, ?instead, "an observation is left out");
                 let command = Command::Observe { node: self.node.clone(), session, number, observation: *instead };
-                let asked = Asked::Observation { session, number, series: self.series, instead: None };
+                let asked = ProposedWord::Observation { session, number, series: self.series, instead: None };
                 self.submit(asked, command, None).await;
                 [None, None]
             }
-            (Asked::Observation { session, number, series, instead: None }, Err(why)) => {
+            (ProposedWord::Observation { session, number, series, instead: None }, Err(why)) => {
                 tracing::error!(node = %self.node, %session, number, %why, "an observation was refused");
                 self.failed(series);
                 [None, None]
             }
-            (Asked::Session { .. } | Asked::Observation { .. }, Ok(_)) => [None, None],
+            (ProposedWord::Session { .. } | ProposedWord::Observation { .. }, Ok(_)) => [None, None],
         }
     }
 
@@ -525,7 +530,9 @@ fn in_place_of(observation: &Observation) -> Observation {
 }
 
 /// The outcome of the oldest proposal; never, while there is none.
-async fn next_outcome(under_way: &mut VecDeque<(Asked, ProposalReply)>) -> (Asked, Result<Outcome, NotProposed>) {
+async fn next_outcome(
+    under_way: &mut VecDeque<(ProposedWord, ProposalReply)>,
+) -> (ProposedWord, Result<Outcome, NotProposed>) {
     let Some((_, reply)) = under_way.front_mut() else { return std::future::pending().await };
     let outcome = reply.await.unwrap_or(Err(NotProposed::Unknown));
     match under_way.pop_front() {

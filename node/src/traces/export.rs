@@ -14,7 +14,7 @@ use opentelemetry_sdk::trace::{
 };
 use pando_protocol::ids::NodeName;
 
-use super::{Mark, Sink, Span, SpanKind, Value};
+use super::{Mark, Span, SpanKind, SpanSink, Value};
 
 /// Spans that may wait for the collector; the next ones are dropped.
 const WAITING: usize = 16_384;
@@ -68,7 +68,7 @@ impl Exporter {
     }
 }
 
-impl Sink for Exporter {
+impl SpanSink for Exporter {
     fn take(&self, span: Span) {
         self.processor.on_end(span_data(span, self.scope.clone()));
     }

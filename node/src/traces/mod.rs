@@ -36,12 +36,12 @@ pub struct Traces(Option<Arc<On>>);
 
 #[derive(Debug)]
 struct On {
-    sink: Box<dyn Sink>,
+    sink: Box<dyn SpanSink>,
     share: f64,
 }
 
 /// Takes spans, and never waits.
-pub trait Sink: std::fmt::Debug + Send + Sync {
+pub trait SpanSink: std::fmt::Debug + Send + Sync {
     /// Takes one that has ended.
     fn take(&self, span: Span);
 
@@ -75,7 +75,7 @@ impl Traces {
     }
 
     /// Gives them to a sink.
-    pub fn into_sink(sink: Box<dyn Sink>, share: f64) -> Self {
+    pub fn into_sink(sink: Box<dyn SpanSink>, share: f64) -> Self {
         Self(Some(Arc::new(On { sink, share })))
     }
 
@@ -106,12 +106,12 @@ impl Traces {
 }
 
 #[cfg(feature = "traces")]
-fn exporter(collector: &Collector, cluster: &str, node: &NodeName) -> Result<Box<dyn Sink>, String> {
-    export::Exporter::to(&collector.url, cluster, node).map(|exporter| Box::new(exporter) as Box<dyn Sink>)
+fn exporter(collector: &Collector, cluster: &str, node: &NodeName) -> Result<Box<dyn SpanSink>, String> {
+    export::Exporter::to(&collector.url, cluster, node).map(|exporter| Box::new(exporter) as Box<dyn SpanSink>)
 }
 
 #[cfg(not(feature = "traces"))]
-fn exporter(_: &Collector, _: &str, _: &NodeName) -> Result<Box<dyn Sink>, String> {
+fn exporter(_: &Collector, _: &str, _: &NodeName) -> Result<Box<dyn SpanSink>, String> {
     Err("this build of pando-node has no traces: leave --otlp out, or build it with --features traces".into())
 }
 

@@ -29,7 +29,7 @@ const NOT_WANTED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-0
 #[derive(Debug, Clone, Default)]
 struct Kept(Arc<Mutex<Vec<Span>>>);
 
-impl Sink for Kept {
+impl SpanSink for Kept {
     fn take(&self, span: Span) {
         self.0.lock().unwrap().push(span);
     }

@@ -86,7 +86,9 @@ impl Transition<'_> {
         self.mail().settle_mail();
         self.apply_rulings(); // None of these charges a budget: only results of workers do.
         self.update_index();
-        debug_assert!(self.counted.is_true(self.cluster), "something changed that was counted, and was not noted");
+        if cfg!(feature = "probes") {
+            assert!(self.counted.is_true(self.cluster), "something changed that was counted, and was not noted");
+        }
     }
 
     fn command(&mut self, command: Command) -> Outcome {

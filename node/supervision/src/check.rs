@@ -1,4 +1,4 @@
-//! The questions that the invariants in `tests/src/invariants.rs` ask the rules. A node never calls them.
+//! The questions that the invariants in `tests/simulation/src/invariants.rs` ask the rules. A node never calls them.
 
 use pando_protocol::ids::Path;
 

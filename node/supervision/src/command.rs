@@ -64,7 +64,7 @@ pub enum Command {
     /// Every voter knows the rules of this version: use them from here on.
     RaiseRules(u32),
     /// Who leads and who votes has changed.
-    Stand(Leadership),
+    Stand(ReportedLeadership),
     /// The program behind this session knows this version of the rules, so it can run children that need it.
     NodeKnows {
         /// The node.
@@ -282,7 +282,7 @@ event_kinds! {
 
 /// Who leads and who takes part in Raft.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Leadership {
+pub struct ReportedLeadership {
     /// The leader; `None` before any was told of.
     pub leader: Option<NodeName>,
     /// Everybody who gets the log, and whether it votes.

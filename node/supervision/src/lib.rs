@@ -48,11 +48,11 @@ mod versions;
 
 pub use apply::{apply, next_deadline};
 pub use cluster::Cluster;
-pub use command::{Applied, Batch, Command, Done, EndProof, Event, EventKind, Leadership, Outcome, Stamp};
+pub use command::{Applied, Batch, Command, Done, EndProof, Event, EventKind, Outcome, ReportedLeadership, Stamp};
 pub use endings::exits::MAX_UNPAID;
 pub use nodes::desired;
 
 pub use state::cluster;
 
 /// The version of the rules that this build knows. To be raised with the first change of them after a release.
-pub const RULES: u32 = versions::RULES_5;
+pub const RULES: u32 = versions::RULES_6;

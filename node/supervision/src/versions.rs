@@ -15,6 +15,8 @@ pub const RULES_3: u32 = 3;
 pub const RULES_4: u32 = 4;
 /// The version that brought backups, tokens, health checks, limits, rolling updates, dependencies and files.
 pub const RULES_5: u32 = 5;
+/// The version that corrected trials of new versions, scouts, schedules that cannot be planned, and changes of parameters.
+pub const RULES_6: u32 = 6;
 
 impl Cluster {
     /// Whether the cluster follows the rules of this version, or newer ones.

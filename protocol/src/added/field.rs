@@ -26,7 +26,7 @@ impl Feature {
 
 /// What happens to a field if the reader is too old for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum FieldKind {
     /// The field only informs, so it is left out.
     Detail,
     /// The field asks for something, so the whole request is refused.
@@ -39,7 +39,7 @@ pub struct Field {
     /// The number that stands for the field in bytes.
     pub number: u32,
     /// Whether the field may be left out.
-    pub kind: Kind,
+    pub kind: FieldKind,
     /// The version and the name.
     pub feature: Feature,
 }
@@ -80,7 +80,7 @@ macro_rules! fields {
         #[deny(unreachable_patterns, reason = "two rows must not share a number")]
         pub fn field(number: u32) -> Option<Field> {
             let (kind, since, name) = match number {
-                $($number => (Kind::$kind, $since, $name),)*
+                $($number => (FieldKind::$kind, $since, $name),)*
                 _ => return None,
             };
             Some(Field { number, kind, feature: Feature { since, name } })

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PublicKeyData,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData,
 };
 use rustls::pki_types::{CertificateDer, ServerName};
 use webpki::EndEntityCert;
@@ -229,7 +229,7 @@ impl Authority {
     }
 
     fn make(&self, holder: &PeerName, folder: &Path) -> Result<(), CertsError> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let certificate = certificate_params(holder, self.validity)?.signed_by(&key, &self.issuer)?;
         create_folder(folder)?;
         write_aside(&folder.join(KEY_FILE), &key.serialize_pem(), 0o600)?;
@@ -238,7 +238,7 @@ impl Authority {
     }
 
     fn create(folder: &Path, cluster: &str) -> Result<Self, CertsError> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let params = authority_params(cluster)?;
         let certificate = params.self_signed(&key)?;
         create_folder(folder)?;
@@ -344,6 +344,11 @@ fn fits(key: &KeyPair, certificate: &CertificateDer<'_>) -> bool {
 fn check_label(label: &str) -> Result<(), CertsError> {
     let fits_dns = ServerName::try_from(authority_name(label)).is_ok();
     if fits_dns && label.parse::<NodeName>().is_ok() { Ok(()) } else { Err(CertsError::BadName(label.to_owned())) }
+}
+
+/// The library's default curve is P-384, which makes each handshake several times slower.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
 fn create_folder(folder: &Path) -> Result<(), CertsError> {

@@ -235,7 +235,7 @@ impl FrameWriter {
     pub async fn send_all(&mut self, values: &[impl Serialize]) -> Result<(), FrameError> {
         let mut frames = Vec::new();
         for value in values {
-            frames.extend_from_slice(&codec::frame(value)?);
+            codec::append_frame(&mut frames, value, &[])?;
         }
         self.send_frames(&frames).await
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use super::frames::{self, FrameError, FrameReader};
-use super::{Client, ClientError, Failure, lock};
+use super::{AttemptFailure, Client, ClientError, lock};
 use crate::message::Channel;
 use crate::page::{PageReceipt, PageRequest, PageResponse};
 use crate::rejection::Rejection;
@@ -44,7 +44,7 @@ impl Client {
         while asked.len() < self.endpoints.len() {
             let (index, connection) = match self.connection(Instant::now() + self.dial_limit, &asked).await {
                 Ok(found) => found,
-                Err(Failure::Unreachable(others)) => {
+                Err(AttemptFailure::Unreachable(others)) => {
                     tried.extend(others);
                     break;
                 }

@@ -32,6 +32,24 @@ fn read() -> Call {
     Call::Read { query: Query::Nodes, freshness: Freshness::Stale }
 }
 
+#[test]
+fn a_handshake_takes_one_round_trip_and_the_fast_key_exchange() {
+    let folder = TempDir::new().unwrap();
+    let (node, admin) = (identity(folder.path(), "n1", Role::Node), identity(folder.path(), "me", Role::Admin));
+    let name = any_node("grove").try_into().unwrap();
+    let mut client = rustls::ClientConnection::new(tls::client(&admin), name).unwrap();
+    let mut server = rustls::ServerConnection::new(tls::server(&node)).unwrap();
+    let mut hello = Vec::new();
+    client.write_tls(&mut hello).unwrap();
+    server.read_tls(&mut hello.as_slice()).unwrap();
+    server.process_new_packets().unwrap();
+    assert_eq!(server.handshake_kind(), Some(rustls::HandshakeKind::Full));
+    assert_eq!(
+        server.negotiated_key_exchange_group().map(rustls::crypto::SupportedKxGroup::name),
+        Some(rustls::NamedGroup::X25519)
+    );
+}
+
 /// What a node does with one request: answers, or (`None`) drops the connection.
 type Rule = dyn Fn(Call) -> Option<Vec<Vec<u8>>> + Send + Sync;
 

@@ -10,7 +10,8 @@ use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
-use rustls::{AlertDescription, ClientConfig, RootCertStore, ServerConfig};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{AlertDescription, ClientConfig, NamedGroup, RootCertStore, ServerConfig};
 
 use super::identity::Identity;
 use crate::message::{SPOKEN, versions_to_answer};
@@ -71,18 +72,28 @@ pub fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 
+/// The cryptography within a cluster. If both sides offer P-384, the library chooses it. That takes many times as long as
+/// X25519, and each command of the command line pays for a handshake.
+fn cluster_provider() -> CryptoProvider {
+    let mut provider = provider();
+    provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
+    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
+    provider
+}
+
 pub(super) fn configurations(
     authority: &CertificateDer<'static>,
     certificate: &CertificateDer<'static>,
     key: &PrivateKeyDer<'static>,
 ) -> Result<Configurations, rustls::Error> {
-    let provider = Arc::new(provider());
+    let provider = Arc::new(cluster_provider());
     let mut roots = RootCertStore::empty();
     roots.add(authority.clone())?;
     let roots = Arc::new(roots);
-    let chain = vec![certificate.clone()];
-    let client = client_config(provider.clone(), roots.clone(), chain.clone(), key.clone_key())?;
-    let server = server_config(provider, roots, chain, key.clone_key())?;
+    let own = CertifiedKey::from_der(vec![certificate.clone()], key.clone_key(), &provider)?;
+    let own = Arc::new(SingleCertAndKey::from(own));
+    let client = client_config(provider.clone(), roots.clone(), own.clone())?;
+    let server = server_config(provider, roots, own)?;
     let mut quic_server = server.clone();
     quic_server.alpn_protocols = versions_to_answer();
     let unfit = |_| rustls::Error::General("no cipher suite for QUIC".into());
@@ -97,13 +108,12 @@ pub(super) fn configurations(
 fn client_config(
     provider: Arc<CryptoProvider>,
     roots: Arc<RootCertStore>,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
+    own: Arc<SingleCertAndKey>,
 ) -> Result<ClientConfig, rustls::Error> {
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(roots)
-        .with_client_auth_cert(chain, key)?;
+        .with_client_cert_resolver(own);
     config.alpn_protocols = SPOKEN.map(Vec::from).into();
     // Each connection shows and checks certificates anew; early data could be replayed.
     config.resumption = Resumption::disabled();
@@ -113,8 +123,7 @@ fn client_config(
 fn server_config(
     provider: Arc<CryptoProvider>,
     roots: Arc<RootCertStore>,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
+    own: Arc<SingleCertAndKey>,
 ) -> Result<ServerConfig, rustls::Error> {
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone())
         .build()
@@ -122,7 +131,7 @@ fn server_config(
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, key)?;
+        .with_cert_resolver(own);
     config.alpn_protocols = SPOKEN.map(Vec::from).into();
     config.send_tls13_tickets = 0;
     Ok(config)

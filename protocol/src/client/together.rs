@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Client, Failure, lock};
+use super::{AttemptFailure, Client, lock};
 use crate::mail::{MAX_BATCH, MAX_BATCH_BYTES, NewMessage};
 use crate::message::{Answer, Call, Change, Reply, Write};
 use crate::rejection::Rejection;
@@ -49,14 +49,14 @@ struct Queue {
 #[derive(Debug)]
 struct WaitingWrite {
     write: Write,
-    reply: oneshot::Sender<Word>,
+    reply: oneshot::Sender<BatchNotice>,
 }
 
 /// What is told to whoever waits.
 #[derive(Debug)]
-enum Word {
+enum BatchNotice {
     /// Another one's request carried the write, and this became of it.
-    Answered(Result<Answer, Failure>),
+    Answered(Result<Answer, AttemptFailure>),
     /// The next request is its own, with what waits.
     Turn(SendPermit),
 }
@@ -77,7 +77,7 @@ impl Default for WriteBatcher {
 
 impl WriteBatcher {
     /// A turn where one is free, or else a place among those who wait.
-    fn turn_or_wait(&self, write: &Write) -> Result<SendPermit, oneshot::Receiver<Word>> {
+    fn turn_or_wait(&self, write: &Write) -> Result<SendPermit, oneshot::Receiver<BatchNotice>> {
         let mut queue = lock(&self.0.queue);
         if queue.begin_turn() {
             return Ok(SendPermit { outbox: self.clone(), gathers: true });
@@ -101,7 +101,7 @@ impl WriteBatcher {
         };
         if let Some(next) = next {
             // Where its caller gives up just now, the turn is dropped again, and goes on to the next.
-            _ = next.reply.send(Word::Turn(SendPermit { outbox: self.clone(), gathers: true }));
+            _ = next.reply.send(BatchNotice::Turn(SendPermit { outbox: self.clone(), gathers: true }));
         }
     }
 }
@@ -143,18 +143,18 @@ impl Drop for SendPermit {
 
 impl Client {
     /// Asks for a write once, with others that wait where it brings messages.
-    pub(super) async fn attempt_write(&self, call: &Call, until: Instant) -> Result<Answer, Failure> {
+    pub(super) async fn attempt_write(&self, call: &Call, until: Instant) -> Result<Answer, AttemptFailure> {
         let Some(write) = self.may_go_with_others(call) else { return self.alone(call, until).await };
         let told = match self.outbox.turn_or_wait(write) {
             Ok(turn) => return self.carry(turn, call, write, until).await,
             Err(told) => told,
         };
         match timeout_at(until, told).await {
-            Ok(Ok(Word::Answered(answer))) => answer,
-            Ok(Ok(Word::Turn(turn))) => self.carry(turn, call, write, until).await,
+            Ok(Ok(BatchNotice::Answered(answer))) => answer,
+            Ok(Ok(BatchNotice::Turn(turn))) => self.carry(turn, call, write, until).await,
             // Whoever carried it was given up on the way.
             Ok(Err(_)) => Err(self.given_up()),
-            Err(_) => Err(Failure::Late { endpoint: self.next_endpoint().to_owned() }),
+            Err(_) => Err(AttemptFailure::Late { endpoint: self.next_endpoint().to_owned() }),
         }
     }
 
@@ -164,12 +164,18 @@ impl Client {
         (is_mail && !self.outbox.0.singly.load(Ordering::Relaxed)).then_some(write)
     }
 
-    async fn alone(&self, call: &Call, until: Instant) -> Result<Answer, Failure> {
+    async fn alone(&self, call: &Call, until: Instant) -> Result<Answer, AttemptFailure> {
         self.attempt(call, until, &BTreeSet::new()).await.map(|(_, answer)| answer)
     }
 
     /// Takes along what waits, as much as a request may have, and tells each its own answer.
-    async fn carry(&self, mut turn: SendPermit, call: &Call, own: &Write, until: Instant) -> Result<Answer, Failure> {
+    async fn carry(
+        &self,
+        mut turn: SendPermit,
+        call: &Call,
+        own: &Write,
+        until: Instant,
+    ) -> Result<Answer, AttemptFailure> {
         // An answer to many wakes them all: those who are about to send the next message come along.
         yield_now().await;
         let others = turn.take_along(own);
@@ -187,29 +193,29 @@ impl Client {
                 let first = answers.next().unwrap_or_else(|| Err(self.given_up()));
                 for (reply, answer) in replies.into_iter().zip(answers) {
                     // Whoever sent it may not care any more.
-                    _ = reply.send(Word::Answered(answer));
+                    _ = reply.send(BatchNotice::Answered(answer));
                 }
                 return first;
             }
             Ok(Err(Rejection::BadRequest(why))) => {
                 self.outbox.0.singly.store(true, Ordering::Relaxed);
-                Err(Failure::Lost { endpoint: self.next_endpoint().to_owned(), why, may_be_done: false })
+                Err(AttemptFailure::Lost { endpoint: self.next_endpoint().to_owned(), why, may_be_done: false })
             }
             Ok(Ok(other)) => {
                 let why = format!("writes were answered with something else: {other:?}");
-                Err(Failure::Protocol { endpoint: self.next_endpoint().to_owned(), why })
+                Err(AttemptFailure::Protocol { endpoint: self.next_endpoint().to_owned(), why })
             }
             refused_or_lost => refused_or_lost,
         };
         for reply in replies {
-            _ = reply.send(Word::Answered(failure.clone()));
+            _ = reply.send(BatchNotice::Answered(failure.clone()));
         }
         failure
     }
 
-    fn given_up(&self) -> Failure {
+    fn given_up(&self) -> AttemptFailure {
         let why = "the request was part of a batch whose sender gave up".to_owned();
-        Failure::Lost { endpoint: self.next_endpoint().to_owned(), why, may_be_done: true }
+        AttemptFailure::Lost { endpoint: self.next_endpoint().to_owned(), why, may_be_done: true }
     }
 }
 
@@ -261,11 +267,11 @@ mod tests {
         let (gave_up, mut third, mut fourth) = (wait(), wait(), wait());
         drop(gave_up);
         drop(second);
-        let Ok(Word::Turn(turn)) = third.try_recv() else { panic!("it waited longest") };
+        let Ok(BatchNotice::Turn(turn)) = third.try_recv() else { panic!("it waited longest") };
         drop(first);
         assert!(fourth.try_recv().is_err(), "it goes along with the third");
         drop(turn);
-        assert!(matches!(fourth.try_recv(), Ok(Word::Turn(_))), "the third gave up before it took it along");
+        assert!(matches!(fourth.try_recv(), Ok(BatchNotice::Turn(_))), "the third gave up before it took it along");
         let queue = lock(&outbox.0.queue);
         assert_eq!((queue.free, queue.gathers, queue.waiting.len()), (TURNS, false, 0));
     }

@@ -13,7 +13,7 @@ use bincode::{BorrowDecode, Encode};
 use serde::de::Error;
 
 use super::{CodecError, EXTENDED_VERSION, LENGTH_BYTES, VERSION, config};
-use crate::added::{self, Field, Kind};
+use crate::added::{self, Field, FieldKind};
 
 /// The appendix of a value that is being written.
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl NewAppendix {
     pub(super) fn into_bytes(self) -> Result<Vec<u8>, EncodeError> {
         let mut bytes = Vec::new();
         for Column { field, cells, .. } in self.0.into_iter().filter(|column| !column.cells.is_empty()) {
-            put((field.number, field.kind == Kind::Demand, cells), &mut bytes)?;
+            put((field.number, field.kind == FieldKind::Demand, cells), &mut bytes)?;
         }
         if !bytes.is_empty() {
             let length = u32::try_from(bytes.len()).map_err(|_| EncodeError::Other("the added fields exceed 4 GiB"))?;

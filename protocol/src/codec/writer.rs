@@ -7,7 +7,7 @@ use serde::ser::{self, Serialize, Serializer};
 
 use super::appendix::NewAppendix;
 use super::{EXTENDED_VERSION, VERSION, config};
-use crate::added::{self, Feature, Field, Kind, MARK};
+use crate::added::{self, Feature, Field, FieldKind, MARK};
 
 /// Appends the body of `value` to `bytes`, without the details that are newer than `rules`. Returns its newest demand.
 pub(super) fn write<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T, rules: u32) -> Written<Option<Feature>> {
@@ -23,11 +23,17 @@ pub(super) fn write<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T, rules
     Ok(demand)
 }
 
-/// The length of the body of `value`, and its newest demand.
-pub(super) fn measure(value: &impl Serialize) -> Written<(usize, Option<Feature>)> {
+/// The length of the body of `value`.
+pub(super) fn length(value: &impl Serialize) -> Written<usize> {
     let mut sink = BodyWriter::new(SizeWriter::default(), u32::MAX);
     value.serialize(&mut sink)?;
-    Ok((1 + sink.out.bytes_written + sink.appendix.into_bytes()?.len(), sink.demand))
+    Ok(1 + sink.out.bytes_written + sink.appendix.into_bytes()?.len())
+}
+
+pub(super) fn newest_demand(value: &impl Serialize) -> Written<Option<Feature>> {
+    let mut sink = BodyWriter { counts_defaults: false, ..BodyWriter::new(SizeWriter::default(), u32::MAX) };
+    value.serialize(&mut sink)?;
+    Ok(sink.demand)
 }
 
 type Written<T = ()> = Result<T, EncodeError>;
@@ -45,13 +51,15 @@ impl Writer for Appending<'_> {
 struct BodyWriter<W> {
     out: W,
     appendix: NewAppendix,
+    /// Whether the appendix counts fields with their default value. If not, it cannot be written.
+    counts_defaults: bool,
     rules: u32,
     demand: Option<Feature>,
 }
 
 impl<W: Writer> BodyWriter<W> {
     fn new(out: W, rules: u32) -> Self {
-        Self { out, appendix: NewAppendix::default(), rules, demand: None }
+        Self { out, appendix: NewAppendix::default(), counts_defaults: true, rules, demand: None }
     }
 
     fn put(&mut self, value: impl Encode) -> Written {
@@ -64,12 +72,12 @@ impl<W: Writer> BodyWriter<W> {
     }
 
     fn divert<T: Serialize + ?Sized>(&mut self, field: Field, value: &T) -> Written {
-        if field.kind == Kind::Detail && field.feature.since > self.rules {
+        if field.kind == FieldKind::Detail && field.feature.since > self.rules {
             return Ok(());
         }
         let mut body = Vec::new();
         let within = write(&mut body, value, self.rules)?;
-        self.demand = self.demand.max(within).max((field.kind == Kind::Demand).then_some(field.feature));
+        self.demand = self.demand.max(within).max((field.kind == FieldKind::Demand).then_some(field.feature));
         self.appendix.push(field, Some(&body))
     }
 }
@@ -122,7 +130,11 @@ impl<W: Writer> Serializer for &mut BodyWriter<W> {
 
     #[inline]
     fn serialize_unit_variant(self, name: &str, index: u32, _: &str) -> Written {
-        if name == MARK { self.appendix.push(row(index)?, None) } else { self.put(index) }
+        match name {
+            MARK if self.counts_defaults => self.appendix.push(row(index)?, None),
+            MARK => Ok(()),
+            _ => self.put(index),
+        }
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Written {

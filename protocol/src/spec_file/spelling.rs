@@ -11,6 +11,22 @@ pub(crate) fn nearest<'w>(word: &str, known: impl Iterator<Item = &'w str>) -> O
         .map(|(_, candidate)| candidate.to_owned())
 }
 
+/// Our key for one that systemd, Compose, Nomad or Kubernetes has, if it is among the `known` ones.
+pub(super) fn our_word_for<'w>(word: &str, mut known: impl Iterator<Item = &'w str>) -> Option<String> {
+    let ours = match word.to_lowercase().replace(['_', '-'], "").as_str() {
+        "liveness" | "livenessprobe" | "healthcheck" | "health" | "watchdogsec" => "alive",
+        "readiness" | "readinessprobe" | "startupprobe" => "ready",
+        "dependson" | "requires" | "wants" => "after",
+        "memlimit" | "memorymax" => "memory",
+        "pidslimit" | "tasksmax" => "processes",
+        "limitnofile" | "nofile" => "open_files",
+        "rollingupdate" | "updateconfig" => "update",
+        "replicas" => "count",
+        _ => return None,
+    };
+    known.find(|key| *key == ours).map(str::to_owned)
+}
+
 /// Whether at most one letter is wrong, missing, added or swapped. Case does not count.
 pub(super) fn is_one_slip_from(word: &str, known: &str) -> bool {
     word.len() <= known.len() + 4 && strsim::damerau_levenshtein(&word.to_lowercase(), &known.to_lowercase()) <= 1

@@ -95,8 +95,12 @@ pub enum Row {
     OverloadElections,
     /// The same: the slowest `pando` command, answered or refused as busy.
     OverloadAnswer,
+    /// The same without the time in which the client waited for a core.
+    OverloadNet,
     /// `pando explain`, from the start of the process to its end.
     CliCall,
+    /// The refusal of a command that exceeds a size limit.
+    Refusal,
     /// Ctrl-C of `pando dev` with one child.
     DevStop,
     /// Listing 100,000 dead letters, compared with 10,000.
@@ -352,9 +356,17 @@ impl Row {
                 let what = "the same: the slowest `pando` command, answered or refused as busy";
                 row(Subject::Overload, what, "ms", EachAtMost(1_000.0))
             }
+            Self::OverloadNet => {
+                let what = "the same without the time in which the client waited for a core";
+                row(Subject::Overload, what, "ms", EachAtMost(1_000.0))
+            }
             Self::CliCall => {
                 let what = "`pando explain`, from the start of the process to its end";
                 row(Subject::Terminal, what, "ms", AtMost(15.0))
+            }
+            Self::Refusal => {
+                let what = "the refusal of a command that exceeds a size limit by one";
+                row(Subject::Terminal, what, "ms", EachAtMost(1_000.0))
             }
             Self::DevStop => {
                 let what = "Ctrl-C of `pando dev` with one child";

@@ -1,4 +1,4 @@
-//! What a person waits for at a terminal: one command, and Ctrl-C of `pando dev`.
+//! What a person waits for at a terminal: one command, a refusal, and Ctrl-C of `pando dev`.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -10,7 +10,7 @@ use super::growth::timed;
 use super::measured::Measured;
 use super::rows::Row;
 use crate::cluster::{send, sleepers};
-use crate::programs;
+use crate::{limits, programs};
 
 const CALLS: usize = 50;
 const STOPS: usize = 7;
@@ -24,6 +24,9 @@ pub async fn run() -> Measured {
         measured.put(Row::CliCall, timed(&cluster, &["explain", "/t/a"]).as_secs_f64() * 1e3);
     }
     drop(cluster);
+    for took in limits::try_all(&super::cluster().await).await {
+        measured.put(Row::Refusal, took.as_secs_f64() * 1e3);
+    }
 
     let folder = tempfile::tempdir().expect("a folder");
     std::fs::write(folder.path().join("t.toml"), tree).expect("a file");

@@ -126,7 +126,9 @@ impl NodeProcess {
         assert!(!self.is_running(), "{} runs already", self.name);
         fs::create_dir_all(&self.home).expect("the folder of a node");
         let log = fs::OpenOptions::new().create(true).append(true).open(self.log()).expect("the log of a node");
-        let child = Command::new(&command[0])
+        let mut starting = Command::new(&command[0]);
+        start_in_own_session(&mut starting);
+        let child = starting
             .args(&command[1..])
             .env("PANDO_LOG", std::env::var("PANDO_LOG").unwrap_or_else(|_| self.logs.into()))
             .stdin(Stdio::null())
@@ -298,6 +300,18 @@ pub fn state_of(pid: u32) -> Option<char> {
 pub fn started_at(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit(')').next()?.split_whitespace().nth(19)?.parse().ok()
+}
+
+/// Service managers and `pando dev` do the same, and the node then has its own share of the processor. Ctrl-C does not reach
+/// such a node, so it ends with the thread that has started it.
+#[allow(unsafe_code)]
+fn start_in_own_session(command: &mut Command) {
+    let detach = || {
+        rustix::process::setsid()?;
+        Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?)
+    };
+    // SAFETY: the closure makes two system calls, and neither allocates nor takes a lock.
+    unsafe { std::os::unix::process::CommandExt::pre_exec(command, detach) };
 }
 
 fn command_line(pid: u32) -> String {

@@ -9,7 +9,7 @@ use pando_protocol::message::Change;
 use pando_protocol::schedule::{ScheduleRow, SendTime};
 use pando_protocol::spec::{Missed, ScheduleSpec};
 use pando_supervision::Command;
-use pando_supervision::mail::{Chore, Content, Label, Mailbox, Sweep};
+use pando_supervision::mail::{Chore, Content, Mailbox, MessageLabel, Sweep};
 use pando_supervision::parts::Part;
 use pando_supervision::state::schedules::{NextTime, Schedule, ScheduleId, SchedulePosition, ScheduleStep, StepReason};
 
@@ -40,7 +40,12 @@ pub fn parts(mailbox: Path) -> [Part; 4] {
     };
     [
         Part::Mailbox(mailbox.clone(), Box::new(Mailbox { sweeps, ..Mailbox::default() })),
-        Part::Scheduled(mailbox, 7, 300, Content::new("hello".into(), Label::default(), Duration::from_secs(1), 2)),
+        Part::Scheduled(
+            mailbox,
+            7,
+            300,
+            Content::new("hello".into(), MessageLabel::default(), Duration::from_secs(1), 2),
+        ),
         Part::Schedule(id(0), schedule(Missed::Once, None)),
         Part::Schedule(id(1), schedule(Missed::Skip, Some((300, 7)))),
     ]
@@ -69,5 +74,5 @@ fn id(twin: u32) -> ScheduleId {
 }
 
 fn position(next: NextTime) -> SchedulePosition {
-    SchedulePosition { handled: 300, next }
+    SchedulePosition { handled: 300, next, failed_at: 0 }
 }

@@ -16,7 +16,7 @@ use pando_supervision::parts::{Part, from_parts};
 use pando_supervision::state::deferred::{Cooldown, Departure, DepartureKind};
 use pando_supervision::state::intensity::{Crash, Rate, Window};
 use pando_supervision::state::restore::RestoreProgress;
-use pando_supervision::{Event, EventKind, Leadership};
+use pando_supervision::{Event, EventKind, ReportedLeadership};
 
 #[path = "state/mail.rs"]
 mod mail;
@@ -114,9 +114,9 @@ fn head() -> Head {
     }
 }
 
-pub fn standing() -> Leadership {
+pub fn standing() -> ReportedLeadership {
     let members = [("n1", true), ("n4", false)].map(|(name, votes)| (name.parse().unwrap(), votes));
-    Leadership { leader: Some(super::node()), members: members.into() }
+    ReportedLeadership { leader: Some(super::node()), members: members.into() }
 }
 
 /// Every value of what all members have, over as many members as there are.

@@ -10,7 +10,7 @@ use pando_protocol::view::{MemberRole, MemberRow, NodeState};
 use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::{self, Cell, Format, Style, Table};
+use crate::output::{self, Cell, OutputFormat, Style, Table};
 
 /// Voters, which hold the log and count for majorities, and learners, which only hold it
 #[derive(Debug, Args)]
@@ -76,8 +76,8 @@ async fn is_up(connection: &Connection, name: &NodeName) -> bool {
 async fn show(target: &Target, reading: Reading) -> Result<(), Failure> {
     let read = with(target, async |connection| connection.members(reading.freshness()).await).await?;
     match reading.output {
-        Format::Table => output::emit(&render(&read.value, output::wants_colour()))?,
-        Format::Json => output::emit_json(&read.value.into_iter().map(MemberJson::from).collect::<Vec<_>>())?,
+        OutputFormat::Table => output::emit(&render(&read.value, output::wants_colour()))?,
+        OutputFormat::Json => output::emit_json(&read.value.into_iter().map(MemberJson::from).collect::<Vec<_>>())?,
     }
     reading.judge(&read.view)
 }

@@ -16,7 +16,7 @@ use pando_protocol::safe_text::one_line;
 use crate::connection::with;
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::output::{self, Format};
+use crate::output::{self, OutputFormat};
 use crate::{human, timestamp};
 
 /// Saves, inspects and restores backups
@@ -39,7 +39,7 @@ enum SnapshotVerb {
         file: PathBuf,
         /// How data is shown
         #[arg(long, value_enum, default_value_t)]
-        output: Format,
+        output: OutputFormat,
     },
     /// Restores a backup into a running cluster that is empty, and starts its trees
     ///
@@ -61,8 +61,10 @@ impl SnapshotCommand {
                 with(target, async |connection| save::save(connection, &file).await).await?;
                 output::emit(&format!("saved {}: {}\n", file.display(), contents(&verified(&file)?.summary)))
             }
-            SnapshotVerb::Inspect { file, output: Format::Table } => output::emit(&render(&verified(&file)?.summary)),
-            SnapshotVerb::Inspect { file, output: Format::Json } => output::emit_json(&verified(&file)?.summary),
+            SnapshotVerb::Inspect { file, output: OutputFormat::Table } => {
+                output::emit(&render(&verified(&file)?.summary))
+            }
+            SnapshotVerb::Inspect { file, output: OutputFormat::Json } => output::emit_json(&verified(&file)?.summary),
             SnapshotVerb::Restore { file } => {
                 let mut backup = verified(&file)?;
                 with(target, async |connection| restore::restore(connection, &file, &mut backup).await).await?;

@@ -51,8 +51,8 @@ impl DevNodeProcess {
         let log_start = log.metadata().with_context(|| format!("cannot read {}", log_file.display()))?.len();
         let mut command = Command::new(program);
         command.args(arguments(folder, layout, node));
-        // A group of its own: Ctrl-C in the terminal reaches only us, and we stop the nodes in order.
-        command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).process_group(0);
+        command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
+        start_in_own_session(&mut command);
         let mut child = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
         let pid = child.id().ok_or_else(|| anyhow!("{} exited right after it was started", node.name))?;
         let handle = open_handle(pid)?;
@@ -75,6 +75,14 @@ impl DevNodeProcess {
     pub fn signal(&self, signal: rustix::process::Signal) {
         let _ = pidfd_send_signal(&self.handle, signal);
     }
+}
+
+/// Ctrl-C in the terminal then reaches only `pando dev`, which stops the nodes in order. Linux may also share the processor
+/// equally between sessions, so the other programs of the terminal cannot starve a node.
+#[allow(unsafe_code)]
+fn start_in_own_session(command: &mut Command) {
+    // SAFETY: the closure makes one system call, and neither allocates nor takes a lock.
+    unsafe { command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
 }
 
 fn arguments(folder: &Path, layout: &DevLayout, node: &NodePlan) -> Vec<String> {

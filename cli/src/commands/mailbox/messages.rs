@@ -7,12 +7,12 @@ use pando_protocol::schedule::describe_due;
 
 use crate::connection::{Connection, Reading};
 use crate::exit::Failure;
-use crate::output::{self, Format, Style, Table};
+use crate::output::{self, OutputFormat, Style, Table};
 use crate::{human, message_text};
 
 /// Lists the messages of a mailbox, the oldest first.
 pub async fn list(connection: &Connection, path: &Path, limit: Option<u32>, reading: Reading) -> Result<(), Failure> {
-    let (whole, mut left) = (reading.output == Format::Json, limit.unwrap_or(u32::MAX));
+    let (whole, mut left) = (reading.output == OutputFormat::Json, limit.unwrap_or(u32::MAX));
     // Senders may be faster than this command, so it lists no more messages than the mailbox has now.
     let mailboxes = connection.mailboxes(Some(path.clone()), reading.freshness()).await?;
     if let Some(row) = mailboxes.value.iter().find(|row| row.path == *path) {
@@ -29,9 +29,9 @@ pub async fn list(connection: &Connection, path: &Path, limit: Option<u32>, read
         }
     }
     match reading.output {
-        Format::Table if rows.is_empty() => output::emit(&format!("no messages in {path}\n"))?,
-        Format::Table => output::emit(&table(&rows, human::now()).render(output::wants_colour()))?,
-        Format::Json => output::emit_json(&rows)?,
+        OutputFormat::Table if rows.is_empty() => output::emit(&format!("no messages in {path}\n"))?,
+        OutputFormat::Table => output::emit(&table(&rows, human::now()).render(output::wants_colour()))?,
+        OutputFormat::Json => output::emit_json(&rows)?,
     }
     reading.judge(&view)
 }
@@ -40,8 +40,8 @@ pub async fn list(connection: &Connection, path: &Path, limit: Option<u32>, read
 pub async fn show(connection: &Connection, path: Path, id: String, reading: Reading) -> Result<(), Failure> {
     let read = connection.message(path, id, reading.freshness()).await?;
     match reading.output {
-        Format::Table => output::emit(&one(&read.value, human::now(), output::wants_colour()))?,
-        Format::Json => output::emit_json(&read.value)?,
+        OutputFormat::Table => output::emit(&one(&read.value, human::now(), output::wants_colour()))?,
+        OutputFormat::Json => output::emit_json(&read.value)?,
     }
     reading.judge(&read.view)
 }

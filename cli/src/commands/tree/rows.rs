@@ -3,8 +3,9 @@
 use pando_protocol::ids::Path;
 use pando_protocol::view::{Kind, MailboxDepth, State, TreeRow, Verdict};
 
+use crate::exit::Failure;
 use crate::human;
-use crate::output::{Cell, Style, Table};
+use crate::output::{self, Cell, Style, Table};
 
 /// The columns of a tree.
 pub const HEADINGS: [&str; 12] = [
@@ -27,11 +28,23 @@ pub fn render(rows: &[TreeRow], colour: bool) -> String {
     if rows.is_empty() {
         return "no trees yet: `pando apply FILE` starts one\n".into();
     }
+    table(rows).render(colour)
+}
+
+/// Prints what [`render`] returns.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn emit(rows: &[TreeRow]) -> Result<(), Failure> {
+    if rows.is_empty() { output::emit(&render(rows, false)) } else { table(rows).emit() }
+}
+
+fn table(rows: &[TreeRow]) -> Table {
     let mut table = Table::new(HEADINGS);
     for (row, stem) in rows.iter().zip(stems(rows.iter().map(|row| &row.path))) {
         table.row(cells(row, &stem));
     }
-    table.render(colour)
+    table
 }
 
 /// A row as cells under [`HEADINGS`]; `stem` is drawn before its name.
@@ -48,7 +61,7 @@ pub fn cells(row: &TreeRow, stem: &str) -> [Cell; 12] {
         Kind::Process => verdict_name(row.verdict).into(),
     };
     [
-        format!("{stem}{name}").into(),
+        [stem, name].concat().into(),
         state_name(row.state).into(),
         row.node.as_ref().map(ToString::to_string).unwrap_or_default().into(),
         row.incarnation.map(|incarnation| incarnation.to_string()).unwrap_or_default().into(),

@@ -14,7 +14,7 @@ use super::rows::render;
 use crate::connection::{Connection, Reading, unconfirmed};
 use crate::exit::{Code, Failure};
 use crate::human;
-use crate::output::{self, Format, Style};
+use crate::output::{self, OutputFormat, Style};
 use crate::stderr;
 use crate::terminal::{self, Picture};
 use crate::timestamp;
@@ -115,7 +115,7 @@ async fn listen(connection: &Connection, path: Option<Path>, happened: watch::Se
 /// What was shown last.
 struct Screen {
     picture: Picture,
-    format: Format,
+    format: OutputFormat,
     rows: Vec<TreeRow>,
     latest: VecDeque<EventRow>,
     remark: Option<String>,
@@ -123,7 +123,7 @@ struct Screen {
 }
 
 impl Screen {
-    fn new(format: Format) -> Self {
+    fn new(format: OutputFormat) -> Self {
         let (rows, latest) = (Vec::new(), VecDeque::new());
         Self { picture: Picture::default(), format, rows, latest, remark: None, is_empty: true }
     }
@@ -139,7 +139,7 @@ impl Screen {
     }
 
     fn is_drawn(&self) -> bool {
-        terminal::size().is_some() && self.format == Format::Table
+        terminal::size().is_some() && self.format == OutputFormat::Table
     }
 
     /// On a terminal every look is drawn. Elsewhere a drawing is data: one for each change that is more than time passing.
@@ -155,8 +155,8 @@ impl Screen {
         }
         match self.format {
             _ if !is_news => Ok(()),
-            Format::Table => output::emit(&(render(&self.rows, false) + "\n")),
-            Format::Json => output::emit_json_line(&self.rows),
+            OutputFormat::Table => output::emit(&(render(&self.rows, false) + "\n")),
+            OutputFormat::Json => output::emit_json_line(&self.rows),
         }
     }
 

@@ -101,15 +101,15 @@ pub fn judge(change: &MemberChange, now: &Assembly) -> Step {
 
 /// What is to be done about the member `name` on its own account, which says now that it is `actual`: it is replaced where it
 /// lost its data. `is_over`: nothing runs any more under a session from before.
-pub fn replacement(name: &NodeName, actual: &Introduction, is_over: bool, now: &Assembly) -> Vec<Replacement> {
+pub fn replacement(name: &NodeName, actual: &Introduction, is_over: bool, now: &Assembly) -> Vec<VoterReplacement> {
     let of_name = || now.members.iter().filter(|member| member.name == *name);
     let voter = of_name().find(|member| member.role == MemberRole::Voter);
     let learners = of_name().filter(|member| member.role == MemberRole::Learner);
     if voter.is_some_and(|voter| voter.raft_id == actual.raft_id) {
-        return learners.map(|learner| Replacement::Drop(learner.raft_id)).collect();
+        return learners.map(|learner| VoterReplacement::Drop(learner.raft_id)).collect();
     }
     let mut todo: Vec<_> =
-        learners.filter(|l| l.raft_id != actual.raft_id).map(|l| Replacement::Drop(l.raft_id)).collect();
+        learners.filter(|l| l.raft_id != actual.raft_id).map(|l| VoterReplacement::Drop(l.raft_id)).collect();
     let known = of_name().find(|member| member.raft_id == actual.raft_id);
     let address = of_name().next().map(|member| member.address.clone()).unwrap_or_default();
     match (known, voter) {
@@ -117,9 +117,9 @@ pub fn replacement(name: &NodeName, actual: &Introduction, is_over: bool, now: &
         (None, _) if actual.initialised => return Vec::new(),
         (None, Some(_)) if !is_over => return Vec::new(),
         (None, _) if now.ensure_known(actual.rules).is_err() => {}
-        (None, _) => todo.push(Replacement::Learn { id: actual.raft_id, address }),
+        (None, _) => todo.push(VoterReplacement::Learn { id: actual.raft_id, address }),
         (Some(new), Some(old)) if is_over && may_vote(now, new, Some(old.raft_id)).is_ok() => {
-            todo.push(Replacement::Vote { new: new.raft_id, instead_of: old.raft_id });
+            todo.push(VoterReplacement::Vote { new: new.raft_id, instead_of: old.raft_id });
         }
         (Some(_), _) => {}
     }
@@ -128,7 +128,7 @@ pub fn replacement(name: &NodeName, actual: &Introduction, is_over: bool, now: &
 
 /// A step of the leader's own replacement of a member that lost its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Replacement {
+pub enum VoterReplacement {
     /// A learner's id that is lost goes.
     Drop(RaftId),
     /// The new id becomes a learner.
@@ -337,23 +337,23 @@ mod tests {
         let empty = actual(30, false);
         assert_eq!(replacement(&n3, &empty, false, &now), [], "something may still run under its session");
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [], "foreign data");
-        let learn = Replacement::Learn { id: 30, address: "n3:1".into() };
+        let learn = VoterReplacement::Learn { id: 30, address: "n3:1".into() };
         assert_eq!(replacement(&n3, &empty, true, &now), [learn]);
         // Its first entries make it initialised; it is known by its id then.
         now.members.push(MemberRow { lag: Some(CAUGHT_UP + 1), ..member("n3", 30, MemberRole::Learner) });
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [], "it has not caught up");
         now.members[3].lag = Some(3);
-        let vote = Replacement::Vote { new: 30, instead_of: 3 };
+        let vote = VoterReplacement::Vote { new: 30, instead_of: 3 };
         assert_eq!(replacement(&n3, &actual(30, true), true, &now), [vote]);
         // Lost again on the way.
         assert_eq!(
             replacement(&n3, &actual(31, false), true, &now),
-            [Replacement::Drop(30), Replacement::Learn { id: 31, address: "n3:1".into() }]
+            [VoterReplacement::Drop(30), VoterReplacement::Learn { id: 31, address: "n3:1".into() }]
         );
         // What is left over afterwards goes.
         now.members[2].role = MemberRole::Learner;
         now.members[3].role = MemberRole::Voter;
-        assert_eq!(replacement(&n3, &actual(30, true), true, &now), [Replacement::Drop(3)]);
+        assert_eq!(replacement(&n3, &actual(30, true), true, &now), [VoterReplacement::Drop(3)]);
     }
 
     #[test]
@@ -375,10 +375,10 @@ mod tests {
         let actual = |rules| Introduction { name: n3.clone(), raft_id: 30, initialised: false, rules };
         now.members[2] = silent("n3", 3, MemberRole::Voter);
         assert_eq!(replacement(&n3, &actual(RULES - 1), true, &now), []);
-        let learn = Replacement::Learn { id: 30, address: "n3:1".into() };
+        let learn = VoterReplacement::Learn { id: 30, address: "n3:1".into() };
         assert_eq!(replacement(&n3, &actual(RULES), true, &now), [learn]);
         now.members.push(member("n3", 30, MemberRole::Learner));
-        let vote = Replacement::Vote { new: 30, instead_of: 3 };
+        let vote = VoterReplacement::Vote { new: 30, instead_of: 3 };
         for (known, expected) in [(RULES - 1, vec![]), (RULES, vec![vote])] {
             now.known.insert(30, known);
             assert_eq!(replacement(&n3, &actual(known), true, &now), expected);

@@ -2,11 +2,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::group::{Group, LIMIT, SESSION_IS_OVER, Timing};
+use super::super::group::{LIMIT, SESSION_IS_OVER, TestGroup, Timing};
 use super::*;
 
 /// Voters by name, as the last committed membership of `index` has them.
-fn voters(group: &Group, index: usize) -> Vec<(NodeName, RaftId)> {
+fn voters(group: &TestGroup, index: usize) -> Vec<(NodeName, RaftId)> {
     let metrics = group.raft(index).server_metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.committed_membership_config.membership();
@@ -16,11 +16,11 @@ fn voters(group: &Group, index: usize) -> Vec<(NodeName, RaftId)> {
     voters
 }
 
-fn names(group: &Group, index: usize) -> Vec<String> {
+fn names(group: &TestGroup, index: usize) -> Vec<String> {
     voters(group, index).into_iter().map(|(name, _)| name.to_string()).collect()
 }
 
-async fn add_voter(group: &mut Group) -> usize {
+async fn add_voter(group: &mut TestGroup) -> usize {
     let index = group.join().await;
     assert_eq!(group.change(group.addition(index)).await, Ok(true));
     assert_eq!(group.change(MemberChange::Promote(group.name(index))).await, Ok(true));
@@ -29,7 +29,7 @@ async fn add_voter(group: &mut Group) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_voter_becomes_three_and_five_and_one_again_and_keeps_every_write() {
-    let mut group = Group::start(1, Timing::lan()).await;
+    let mut group = TestGroup::start(1, Timing::lan()).await;
     let mut written = vec![group.write(group.leader().await).await];
     for index in 1..5 {
         assert_eq!(add_voter(&mut group).await, index);
@@ -56,7 +56,7 @@ async fn one_voter_becomes_three_and_five_and_one_again_and_keeps_every_write() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_not_there_or_holds_other_data_is_not_added() {
-    let mut group = Group::start(1, Timing::lan()).await;
+    let mut group = TestGroup::start(1, Timing::lan()).await;
     group.leader().await;
     let gone = group.join().await;
     group.kill(gone).await;
@@ -73,7 +73,7 @@ async fn a_node_that_is_not_there_or_holds_other_data_is_not_added() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_addition_that_was_lost_with_its_leader_is_asked_for_again() {
-    let mut group = Group::start(3, Timing::lan()).await;
+    let mut group = TestGroup::start(3, Timing::lan()).await;
     let leader = group.leader().await;
     let followers = group.others(leader);
     group.write(leader).await;
@@ -105,7 +105,7 @@ async fn an_addition_that_was_lost_with_its_leader_is_asked_for_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_voter_is_replaced_under_its_name_and_never_counts_under_its_old_id() {
-    let mut group = Group::start(3, Timing::lan()).await;
+    let mut group = TestGroup::start(3, Timing::lan()).await;
     let leader = group.leader().await;
     let lost = group.others(leader)[0];
     let old = group.raft_id(lost);
@@ -132,7 +132,7 @@ async fn a_wiped_voter_is_replaced_under_its_name_and_never_counts_under_its_old
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_that_was_left_half_done_is_finished() {
-    let group = Group::start(3, Timing::lan()).await;
+    let group = TestGroup::start(3, Timing::lan()).await;
     let leader = group.leader().await;
     group.write(leader).await;
     let now = group.raft(leader).server_metrics().borrow_watched().membership_config.membership().clone();
@@ -154,7 +154,7 @@ async fn a_change_that_was_left_half_done_is_finished() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_founder_that_comes_back_empty_begins_no_second_cluster() {
-    let mut group = Group::start(1, Timing::lan()).await;
+    let mut group = TestGroup::start(1, Timing::lan()).await;
     group.leader().await;
     add_voter(&mut group).await;
     add_voter(&mut group).await;

@@ -2,7 +2,7 @@ use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;
 use pando_supervision::{Batch, Stamp};
 
-use super::super::group::{Group, LIMIT, Timing};
+use super::super::group::{LIMIT, TestGroup, Timing};
 use super::super::memory::MemorySnapshot;
 use super::super::sealed::Sealed;
 use super::super::types::{Entry, LeaderId, LogId};
@@ -11,7 +11,7 @@ use crate::transport::fixture::{Cluster, Node};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_voters_elect_replicate_and_survive_the_stop_of_their_leader() {
-    let mut group = Group::start(3, Timing::lan()).await;
+    let mut group = TestGroup::start(3, Timing::lan()).await;
     let first = group.leader().await;
     for _ in 0..20 {
         group.write(first).await;
@@ -30,7 +30,7 @@ async fn three_voters_elect_replicate_and_survive_the_stop_of_their_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_missed_a_purged_log_gets_a_snapshot_in_chunks() {
-    let mut group = Group::start(3, Timing::lan()).await;
+    let mut group = TestGroup::start(3, Timing::lan()).await;
     let leader = group.leader().await;
     let behind = group.others(leader)[0];
     group.write(leader).await;
@@ -53,7 +53,7 @@ async fn a_voter_that_missed_a_purged_log_gets_a_snapshot_in_chunks() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_voter_makes_no_majority_in_place_of_its_former_self() {
-    let mut group = Group::start(3, Timing::lan()).await;
+    let mut group = TestGroup::start(3, Timing::lan()).await;
     let leader = group.leader().await;
     let [wiped, other] = group.others(leader)[..] else { panic!("not three voters") };
     group.write(leader).await;
@@ -335,7 +335,7 @@ fn deadlines_follow_the_longest_election_and_heartbeats_that_come_often_tell_wha
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_append_for_another_id_or_from_another_leader_is_refused_with_the_reason() {
-    let group = Group::start(3, Timing::lan()).await;
+    let group = TestGroup::start(3, Timing::lan()).await;
     let leader = group.leader().await;
     let [claimant, follower] = group.others(leader)[..] else { panic!("not three voters") };
     let (own, address, wrong) = (group.raft_id(follower), group.voter(follower), group.raft_id(follower) + 1);
@@ -357,7 +357,7 @@ async fn an_append_for_another_id_or_from_another_leader_is_refused_with_the_rea
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_whose_disks_hang_confirm_their_leader_and_commit_nothing() {
-    let group = Group::start(3, Timing::lan()).await;
+    let group = TestGroup::start(3, Timing::lan()).await;
     let leader = group.leader().await;
     let first = group.write(leader).await;
     let followers = group.others(leader);

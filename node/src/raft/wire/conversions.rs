@@ -12,8 +12,8 @@ use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use super::super::sealed::Sealed;
 use super::super::types::{self, RaftId, Types, Voter};
 use super::{
-    AppendAnswer, AppendHeader, Ballot, Entry, Leader, LogId, Member, Membership, Payload, Senseless, SnapshotHeader,
-    SnapshotMeta, Transfer, TransferAnswer, Vote, VoteAnswer,
+    AppendAnswer, AppendHeader, Ballot, Entry, Leader, LogId, Membership, Payload, RaftMember, Senseless,
+    SnapshotHeader, SnapshotMeta, Transfer, TransferAnswer, Vote, VoteAnswer,
 };
 
 impl From<types::LeaderId> for Leader {
@@ -92,7 +92,7 @@ pub fn entry_in(body: &[u8]) -> Result<types::Entry, Senseless> {
 impl From<&types::Membership> for Membership {
     fn from(membership: &types::Membership) -> Self {
         let nodes = membership.nodes().map(|(id, Voter { name, address })| {
-            let member = Member { name: name.clone(), address: address.clone() };
+            let member = RaftMember { name: name.clone(), address: address.clone() };
             (*id, member)
         });
         Self { configs: membership.get_joint_config().clone(), nodes: nodes.collect() }
@@ -105,7 +105,7 @@ impl TryFrom<Membership> for types::Membership {
             return Ok(Self::default());
         }
         let nodes: BTreeMap<RaftId, Voter> =
-            nodes.into_iter().map(|(id, Member { name, address })| (id, Voter { name, address })).collect();
+            nodes.into_iter().map(|(id, RaftMember { name, address })| (id, Voter { name, address })).collect();
         Self::new(configs, nodes).map_err(|error| Senseless(error.to_string()))
     }
 }

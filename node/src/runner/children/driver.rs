@@ -273,8 +273,6 @@ fn spawn_guard(
         .arg("guard")
         .stdin(Stdio::from(socket))
         .stdout(sentinel)
-        // A group of its own: what a terminal sends to the node's is not for it.
-        .process_group(0)
         .spawn()
         .map_err(|source| ChildrenError::Guard { program: options.program.clone(), source })
 }

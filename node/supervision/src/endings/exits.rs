@@ -11,7 +11,7 @@ use crate::command::EventKind;
 use crate::endings::causes::{RunEnd, action_for, cause_of, is_service_stop};
 use crate::endings::liveness::whole_pool_fails;
 use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone, has_place};
-use crate::placement::drained::keeps_way_back;
+use crate::placement::drained::{keeps_way_back, temporary_ways_back};
 use crate::state::cluster::{Cluster, DownReason, Process, ProcessPhase, Refusal, Run, Stage, StopReason};
 use crate::state::gates::GateStage;
 use crate::state::groups::{is_group, is_taken_down, is_taken_down_with};
@@ -25,7 +25,7 @@ use crate::tree::escalation::Escalation;
 use crate::tree::isolation::hold_down;
 use crate::tree::rollouts::halt_for_failed_child;
 use crate::tree::strategies::{group_decision, is_paid_for};
-use crate::versions::{RULES_4, RULES_5};
+use crate::versions::{RULES_4, RULES_5, RULES_6};
 
 /// Endings in a row that may go unpaid; the next is charged whatever it is, so that nothing restarts for ever for free.
 pub const MAX_UNPAID: u32 = 3;
@@ -238,6 +238,10 @@ impl Transition<'_> {
                     && keeps_way_back(self.cluster, path)
                 {
                     self.release_place(path);
+                }
+                // The temporary members that wait for it would take it back with them.
+                if self.cluster.follows(RULES_6) && is_temporary(self.cluster, path) {
+                    temporary_ways_back(self.cluster, path).iter().for_each(|member| self.release_place(member));
                 }
             }
             Some(StopReason::Update) if self.cluster.follows(RULES_4) && has_place(self.view(), path) => {

@@ -8,6 +8,7 @@ use pando_protocol::ids::Path;
 use super::Mailbox;
 use crate::command::{Event, EventKind};
 use crate::state::cluster::Cluster;
+use crate::state::subtree::ByText;
 use crate::state::transition::{MailEffects, Transition};
 use crate::versions::RULES_4;
 
@@ -36,8 +37,10 @@ impl Mail<'_> {
 
     /// The mailbox that knows this worker, whatever the worker's spec says by now.
     pub(super) fn mailbox_with(&self, worker: &Path) -> Option<Path> {
-        let knows = |at: &Path| self.cluster.mailbox(at).is_some_and(|mailbox| mailbox.workers.contains_key(worker));
-        [Some(worker.clone()), worker.parent()].into_iter().flatten().find(knows)
+        let mut mailboxes = std::iter::once(worker.as_str())
+            .chain(worker.ancestors().take(1))
+            .filter_map(|at| self.cluster.mail.get_key_value(&ByText(at)));
+        mailboxes.find(|(_, mailbox)| mailbox.workers.contains_key(worker)).map(|(at, _)| at.clone())
     }
 
     pub(super) fn mail_changed(&mut self, path: &Path) {

@@ -10,7 +10,7 @@ use pando_protocol::timestamp;
 
 use super::context::Mail;
 use super::sending::room_for;
-use super::{Content, Label};
+use super::{Content, MessageLabel};
 use crate::command::EventKind;
 use crate::state::schedules::{NextTime, Schedule, ScheduleId, SchedulePosition, ScheduleStep, StepReason};
 
@@ -28,7 +28,7 @@ impl Mail<'_> {
             let schedule = match old.remove(&id) {
                 Some(known) => Schedule { spec: spec.clone(), ..Arc::unwrap_or_clone(known) },
                 None => {
-                    let position = SchedulePosition { handled, next: NextTime::Unplanned };
+                    let position = SchedulePosition { handled, next: NextTime::Unplanned, failed_at: 0 };
                     Schedule { spec: spec.clone(), position, last: None, lacks_room: false }
                 }
             };
@@ -70,7 +70,7 @@ impl Mail<'_> {
     fn fire(&mut self, id: &ScheduleId, schedule: &mut Schedule, time: u64, is_memory_short: bool) {
         let Some(mailbox) = self.cluster.mailbox(&id.mailbox) else { return };
         let headers = [(SCHEDULED_FOR.into(), timestamp::full(time))].into();
-        let (label, now) = (Label { headers, ..Label::default() }, self.now());
+        let (label, now) = (MessageLabel { headers, ..MessageLabel::default() }, self.now());
         let content = Content::new(schedule.spec.payload.as_ref().into(), label, now, self.wall);
         let is_full = is_memory_short || room_for(self.cluster, mailbox, &id.mailbox, 1, content.weight()).is_err();
         let is_held = |(_, number)| mailbox.messages.contains_key(number) || mailbox.dead.contains_key(&number);

@@ -74,7 +74,7 @@ impl Mailbox {
     }
 
     /// A message is gone. The sender's id for it is either free at once or remembered for a while.
-    pub(super) fn end_id(&mut self, now: Duration, number: u64, id: Option<&Arc<str>>, is_free: bool) {
+    pub fn end_id(&mut self, now: Duration, number: u64, id: Option<&Arc<str>>, is_free: bool) {
         let Some(id) = id else { return };
         if is_free {
             self.ids.remove(id);
@@ -85,7 +85,7 @@ impl Mailbox {
     }
 
     /// Forgets the oldest ids as long as they weigh more than that, but for the newest [`IDS_KEPT`].
-    pub(super) fn keep_ids_within(&mut self, bytes: u64, now: Duration) {
+    pub fn keep_ids_within(&mut self, bytes: u64, now: Duration) {
         while self.id_bytes > bytes && self.ended_ids.len() > IDS_KEPT {
             let is_early = self.ended_ids.get_min().is_some_and(|((at, _), _)| now.saturating_sub(*at) < IDS_KNOWN_FOR);
             self.ledger.ids_forgotten += u64::from(is_early);
@@ -126,28 +126,4 @@ pub(super) fn not_found(at: &Path, mailbox: &Mailbox, id: &str, consequence: &st
 /// What an id takes of [`IDS_BYTES`](super::IDS_BYTES).
 pub fn id_weight(id: &str) -> u64 {
     id.len() as u64 + ID_OVERHEAD
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ids_for_which_there_is_no_room_are_forgotten_early_and_counted_but_for_the_newest() {
-        let (mut mailbox, long_ago, now) = (Mailbox::default(), Duration::ZERO, IDS_KNOWN_FOR);
-        for number in 0..IDS_KEPT as u64 + 10 {
-            let id: Arc<str> = number.to_string().into();
-            mailbox.ids.insert(id.clone(), number);
-            mailbox.end_id(if number < 4 { long_ago } else { now }, number, Some(&id), false);
-        }
-        let all = mailbox.id_bytes;
-        mailbox.keep_ids_within(all, now);
-        assert_eq!((mailbox.ids.len(), mailbox.ledger.ids_forgotten), (IDS_KEPT + 10, 0), "there is room");
-        mailbox.keep_ids_within(all - 1, now);
-        assert_eq!((mailbox.ids.len(), mailbox.ledger.ids_forgotten), (IDS_KEPT + 9, 0), "its time was over");
-        mailbox.keep_ids_within(0, now);
-        assert_eq!((mailbox.ids.len(), mailbox.ledger.ids_forgotten), (IDS_KEPT, 6));
-        assert_eq!((mailbox.ids.get("9"), mailbox.ids.get("10")), (None, Some(&10)));
-        assert_eq!(mailbox.id_bytes, mailbox.ended_ids.values().map(|id| id_weight(id)).sum::<u64>());
-    }
 }

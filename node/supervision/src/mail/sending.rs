@@ -9,7 +9,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::SendTime;
 
 use super::context::Mail;
-use super::{Content, Label, Mailbox, State};
+use super::{Content, Mailbox, MessageLabel, State};
 use crate::state::cluster::Cluster;
 use crate::state::nearest::nearest;
 
@@ -47,7 +47,7 @@ impl Mail<'_> {
             if let Some(id) = &id {
                 mailbox.ids.insert(id.clone(), number);
             }
-            let content = Content::new(payload, Label { id, headers, asks: asks.clone() }, at, wall);
+            let content = Content::new(payload, MessageLabel { id, headers, asks: asks.clone() }, at, wall);
             match due {
                 Some(due) => mailbox.schedule(number, due, content),
                 None => mailbox.enqueue(number, content),

@@ -41,9 +41,11 @@ impl Transition<'_> {
 
     /// Gives a drained node work again.
     pub fn undrain(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
-        if known_node(self.cluster, name)?.drained {
+        let known = known_node(self.cluster, name)?;
+        if known.drained {
+            self.unindexed.extend(runs_on(known));
             self.node(name).drained = false;
-            self.unindexed.extend(runs_on(known_node(self.cluster, name)?));
+            self.reindex_drained();
             self.event(EventKind::NodeUndrained, None, Some(name), format!("{name} takes work again"));
             self.room_changed = true;
         }

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::command::{Done, EventKind, Leadership};
+use crate::command::{Done, EventKind, ReportedLeadership};
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
     /// Takes note of who leads and who votes, with an event for each change.
-    pub fn note_leadership(&mut self, now: Leadership) -> Done {
+    pub fn note_leadership(&mut self, now: ReportedLeadership) -> Done {
         let before = std::mem::replace(&mut self.cluster.head.standing, Arc::new(now.clone()));
         if before.leader != now.leader
             && let Some(leader) = &now.leader

@@ -13,17 +13,17 @@ use crate::placement::choice::{choose, has_place};
 use crate::placement::drained::keeps_way_back;
 use crate::placement::gathering::{ColocatedSet, taken_along};
 use crate::placement::waiting::cooldown;
-use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, StopReason, Supervisor};
+use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, Stage, StopReason, Supervisor};
 use crate::state::groups::{
     colocated_by, group_of, is_apart, is_group, is_taken_down_with, moves_as_one, restarting_with,
 };
 use crate::state::index::{Ticket, open_nodes};
 use crate::state::queries::{
-    free, goes_on, has_its_last_run, is_held_or_removed, is_temporary, is_to_run, returns, runs_on,
+    free, goes_on, has_its_last_run, is_drained, is_held_or_removed, is_temporary, is_to_run, returns, runs_on,
 };
 use crate::state::steps::{CHILD, NEXT_STEP, is_large};
 use crate::state::transition::Transition;
-use crate::versions::RULES_3;
+use crate::versions::{RULES_3, RULES_6};
 
 impl Transition<'_> {
     /// Moves runs off drained nodes, and tries only those for which another node has room.
@@ -95,12 +95,17 @@ impl Transition<'_> {
             return;
         }
         let MovePlan { leaving, needing } = moving_with(self.cluster, path);
-        let needing: Vec<Path> = needing.into_iter().filter(|path| !has_place(self.view(), path)).collect();
+        let mut unstarted = unstarted_temporaries(self.cluster, &leaving);
+        unstarted.retain(|path| !has_place(self.view(), path));
+        let needing = needing.into_iter().filter(|path| !has_place(self.view(), path));
+        let needing: Vec<Path> = needing.chain(unstarted.iter().cloned()).collect();
         let ways_back = needing.iter().any(|path| keeps_way_back(self.cluster, path));
         if self.find_places(needing).is_err() {
             without_room.extend(whole);
             return;
         }
+        // They may have started after all. If they have not, their group finds the room again.
+        unstarted.iter().for_each(|path| drop(self.take_place(path)));
         self.work += leaving.len() * CHILD;
         self.room_changed |= ways_back; // Who stays on the drained node may be waited for by one that fits there now.
         for path in &leaving {
@@ -241,6 +246,29 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
         }
     }
     MovePlan { leaving, needing: needing.into_iter().collect() }
+}
+
+/// The temporary members that the groups of these runs take down before they have started. Such a member starts with the next
+/// generation. Without room for it, the group would go back to the drained node and be stopped again, over and over.
+fn unstarted_temporaries(cluster: &Cluster, leaving: &BTreeSet<Path>) -> Vec<Path> {
+    let mut first_taken: BTreeMap<Path, usize> = BTreeMap::new();
+    for path in leaving.iter().filter(|path| cluster.follows(RULES_6) && !is_temporary(cluster, path)) {
+        let Some(parent) = path.parent() else { continue };
+        let Some(group) = cluster.supervisor(&parent).filter(|above| above.strategy.is_group()) else { continue };
+        let Some(position) = group.children.position(path.name()) else { continue };
+        let first = *group.strategy.restarts_with(position).start();
+        first_taken.entry(parent).and_modify(|known| *known = first.min(*known)).or_insert(first);
+    }
+    let mut found = Vec::new();
+    for (parent, first) in first_taken {
+        let Some(group) = cluster.supervisor(&parent) else { continue };
+        let members = group.children.range(first..=usize::MAX).map(|id| parent.child(id));
+        found.extend(members.filter(|member| {
+            let is_unstarted = |run: &Run| run.stage == Stage::Assigned && is_drained(cluster, &run.node);
+            cluster.run(member).is_some_and(is_unstarted) && is_temporary(cluster, member) && goes_on(cluster, member)
+        }));
+    }
+    found
 }
 
 /// Whether a member of a `rest_for_one` group and the members after it need more slots than the whole cluster has free.

@@ -13,8 +13,10 @@ use crate::command::{Done, EventKind, Outcome};
 use crate::endings::causes::RunEnd;
 use crate::nodes::loss::is_ending;
 use crate::state::cluster::{Cluster, Node, ProcessPhase, Run, Session, Stage, StopReason};
+use crate::state::queries::{is_drained, is_temporary};
 use crate::state::text::human;
 use crate::state::transition::Transition;
+use crate::versions::RULES_6;
 
 /// Nodes that a cluster can know.
 pub const MAX_NODES: usize = 10_000;
@@ -94,8 +96,9 @@ impl Transition<'_> {
     ) -> Outcome {
         let node = self.cluster.nodes.get_mut(name).filter(|node| node.current == Some(session));
         let node = Arc::make_mut(node.ok_or(Rejection::SessionOver(session))?);
+        let is_new = (node.rules, &node.enforces) != (rules, &enforces);
         (node.rules, node.enforces) = (rules, enforces);
-        self.room_changed = true;
+        self.room_changed |= is_new || !self.cluster.follows(RULES_6);
         Ok(Done::Rules(rules))
     }
 
@@ -172,6 +175,9 @@ impl Transition<'_> {
         if let ProcessPhase::Assigned(run) = &mut self.process(path).phase {
             run.stage = Stage::Started { pid, at };
         }
+        // Its group needs no room for it any more to leave the node.
+        self.room_changed |=
+            self.cluster.follows(RULES_6) && is_drained(self.cluster, node) && is_temporary(self.cluster, path);
         let after = human(at.saturating_sub(run.since));
         let text = format!("{path} started on {node} as incarnation {incarnation}, {after} after it was assigned");
         self.event(EventKind::ChildStarted, Some(path), Some(node), text);

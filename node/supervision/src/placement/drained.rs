@@ -11,8 +11,9 @@ use crate::placement::choice::{can_return, can_return_alone, is_reserved, reserv
 use crate::placement::colocation::colocation;
 use crate::state::cluster::{Cluster, Group};
 use crate::state::colocated::CachedView;
-use crate::state::groups::{collect, colocated_by};
-use crate::state::queries::is_startable;
+use crate::state::groups::{collect, colocated_by, group_of};
+use crate::state::queries::{is_startable, is_temporary};
+use crate::state::subtree::within;
 
 /// Whether the room that is kept for a child is on a drained node, and nothing but the drain is in the way: it goes there
 /// where no other node can take it.
@@ -29,6 +30,14 @@ pub(crate) fn keeps_way_back(cluster: &Cluster, path: &Path) -> bool {
 pub(crate) fn ways_back(cluster: &Cluster) -> impl Iterator<Item = &Path> {
     let drained = cluster.nodes.values().filter(|node| node.drained);
     drained.flat_map(|node| node.sessions.values()).flat_map(|session| &session.kept)
+}
+
+/// The temporary members of a child's group for which a drained node keeps room.
+pub(crate) fn temporary_ways_back(cluster: &Cluster, path: &Path) -> Vec<Path> {
+    let Some(group) = group_of(cluster, path) else { return Vec::new() };
+    let sessions = cluster.nodes.values().filter(|node| node.drained).flat_map(|node| node.sessions.values());
+    let members = sessions.flat_map(|session| within(&session.kept, &group));
+    members.filter(|member| is_temporary(cluster, member)).cloned().collect()
 }
 
 /// The drained node to which a child goes back.

@@ -298,6 +298,12 @@ fn gives_up(cluster: &Cluster, path: &Path, member: &Member) -> String {
     if member.is_down() || WaitReasons::default().stops_before(cluster, path).is_some() {
         return String::new(); // It has, or nothing of it can crash at anybody's charge.
     }
+    if let Body::Supervisor(own) = &member.body
+        && own.children.iter().next().is_some()
+        && own.children.iter().all(|id| cluster.is_isolated(&path.child(id)))
+    {
+        return "never by its budget: each of its children fails alone, and the others keep running".into();
+    }
     let Some(parent) = path.parent() else {
         return match &member.body {
             Body::Supervisor(root) => {

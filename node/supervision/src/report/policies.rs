@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::message::Settled;
 use pando_protocol::rejection::Rejection;
-use pando_protocol::view::{SpecRow, State, TreeRow};
+use pando_protocol::view::{SpecRow, State, TreeRow, Verdict};
 
 use crate::state::cluster::Cluster;
 use crate::state::rollouts::{ReplacementStage, Rollout};
@@ -119,5 +119,11 @@ pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], sett
                 "{at} has failed and stays down: {cause}; `pando start {at}` or a corrected spec starts it again"
             ))
         });
+        let convicted = || {
+            let row = rows.iter().find(|row| row.configured > 0 && row.verdict == Verdict::Quarantined)?;
+            let at = &row.path;
+            Some(format!("{at} is quarantined, because it takes its nodes down: fix it, and run `pando start {at}`"))
+        };
+        settled.stuck = settled.stuck.take().or_else(convicted);
     }
 }

@@ -37,7 +37,7 @@ pub fn tree(cluster: &Cluster, from: Option<&Path>) -> Vec<TreeRow> {
 
 /// The first row of each tree.
 pub fn roots(cluster: &Cluster) -> Vec<TreeRow> {
-    root_paths(cluster).filter_map(|root| rows(cluster, root).into_iter().next()).collect()
+    root_paths(cluster).filter_map(|root| subtree(cluster, root, Detail::Sums).into_iter().next()).collect()
 }
 
 fn root_paths(cluster: &Cluster) -> impl Iterator<Item = &Path> {
@@ -46,20 +46,34 @@ fn root_paths(cluster: &Cluster) -> impl Iterator<Item = &Path> {
 
 /// The rows of one subtree. The sums of supervisors are made on the way up, so that a tree is walked once.
 pub(crate) fn rows(cluster: &Cluster, root: &Path) -> Vec<TreeRow> {
+    subtree(cluster, root, Detail::Rows)
+}
+
+/// What a report needs of the members below its first row.
+#[derive(Clone, Copy, PartialEq)]
+enum Detail {
+    Rows,
+    /// Their rows may be left out.
+    Sums,
+}
+
+fn subtree(cluster: &Cluster, root: &Path, detail: Detail) -> Vec<TreeRow> {
     let mut rows = Vec::new();
     if let Some(member) = cluster.member(root) {
         let mut missing = WaitReasons::default();
         rows.push(row(cluster, root, member, &mut missing));
-        add_below(cluster, member, &mut rows, &mut missing);
+        add_below(cluster, member, detail, &mut rows, &mut missing);
     }
     rows
 }
 
 /// Adds the rows below the member whose row is the last one, and puts their sums into that row.
-fn add_below(cluster: &Cluster, member: &Member, rows: &mut Vec<TreeRow>, missing: &mut WaitReasons) {
+fn add_below(cluster: &Cluster, member: &Member, detail: Detail, rows: &mut Vec<TreeRow>, missing: &mut WaitReasons) {
     let Body::Supervisor(supervisor) = &member.body else { return };
     let (own, mut sums) = (rows.len() - 1, SubtreeTotals::default());
-    rows.reserve(supervisor.children.len());
+    if detail == Detail::Rows {
+        rows.reserve(supervisor.children.len());
+    }
     // Thousands of siblings may wait for the same thing. They copy the row of the first one.
     let mut model: Option<(PlacementWait<'_>, usize)> = None;
     let workers = workers(cluster, &rows[own].path, supervisor.children.len());
@@ -74,6 +88,10 @@ fn add_below(cluster: &Cluster, member: &Member, rows: &mut Vec<TreeRow>, missin
         let Some(child) = known.map(|(_, child)| child).or_else(|| cluster.member(&path)) else { continue };
         let at = rows.len();
         let next = match (PlacementWait::of(cluster, child), &model) {
+            (Some(wait), Some((same, first))) if detail == Detail::Sums && wait == *same => {
+                sums.add(&rows[*first], child.rate.per_minute(cluster.head.now));
+                continue;
+            }
             (Some(wait), Some((same, first))) if wait == *same => TreeRow {
                 restarts: child.charged_restarts(),
                 restart_rate: child.rate.per_minute(cluster.head.now),
@@ -87,8 +105,8 @@ fn add_below(cluster: &Cluster, member: &Member, rows: &mut Vec<TreeRow>, missin
             }
         };
         rows.push(next);
-        add_below(cluster, child, rows, missing);
-        sums.add(&rows[at]);
+        add_below(cluster, child, detail, rows, missing);
+        sums.add(&rows[at], rows[at].restart_rate);
     }
     let row = &mut rows[own];
     (row.alive, row.configured) = (sums.alive, sums.configured);
@@ -144,10 +162,10 @@ struct SubtreeTotals {
 }
 
 impl SubtreeTotals {
-    fn add(&mut self, row: &TreeRow) {
+    fn add(&mut self, row: &TreeRow, restart_rate: u32) {
         self.alive += row.alive;
         self.configured += row.configured;
-        self.rate += row.restart_rate;
+        self.rate += restart_rate;
         // What is down on purpose says nothing about its supervisor. A failed child only makes it short.
         if !matches!(row.verdict, Verdict::Stopped | Verdict::Quarantined | Verdict::Failed) {
             self.worst = self.worst.into_iter().chain([row.verdict]).min_by_key(|verdict| rank(*verdict));
@@ -207,7 +225,7 @@ fn row(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReason
         restarts: member.charged_restarts(),
         restart_rate: member.rate.per_minute(now),
         alive: u32::from(kind == Kind::Process && state == State::Running),
-        configured: u32::from(kind == Kind::Process && is_meant_to_run(cluster, path)),
+        configured: u32::from(kind == Kind::Process && is_missed(cluster, path, member)),
         waiting: waiting(cluster, path, member, missing)
             .or_else(|| update_progress(cluster, path))
             .or_else(|| update_stage(cluster, path)),
@@ -221,6 +239,14 @@ fn row(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReason
             .is_some_and(|mailbox| mailbox.failing.contains(path));
     row.verdict = if is_failing { Verdict::Looping } else { own_verdict(member, &row) };
     row
+}
+
+/// Whether its tree is short without this member. Nobody has asked for a quarantine that Pando has imposed itself.
+fn is_missed(cluster: &Cluster, path: &Path, member: &Member) -> bool {
+    match member.conviction().and(path.parent()) {
+        Some(parent) => !member.removed && is_meant_to_run(cluster, &parent),
+        None => is_meant_to_run(cluster, path),
+    }
 }
 
 fn mailbox_depth(mailbox: &Mailbox) -> MailboxDepth {
@@ -328,7 +354,7 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
     };
     let is_missing = |row: &&TreeRow| match row.state {
         State::Running | State::Finished => false,
-        State::Stopped => is_meant_to_run(cluster, &row.path),
+        State::Stopped => cluster.member(&row.path).is_some_and(|member| is_missed(cluster, &row.path, member)),
         State::Waiting
         | State::BackingOff
         | State::Starting

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use imbl::ordmap::Entry;
 use pando_protocol::codec;
 use pando_protocol::codec::SECTION_LIMIT;
 use pando_protocol::ids::ClientId;
@@ -30,7 +31,7 @@ pub const CLIENTS_KEPT: usize = 10_000;
 pub const CLIENT_FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 
 /// The reply to a request that was applied before; `None` if the request is new.
-pub(crate) fn earlier_reply(cluster: &Cluster, client: ClientId, sequence: u64) -> Option<Outcome> {
+pub fn earlier_reply(cluster: &Cluster, client: ClientId, sequence: u64) -> Option<Outcome> {
     let too_late = Err(Rejection::TooLateToTell);
     // A client begins at 1, so an unknown client with a higher number has been forgotten.
     let Some(record) = cluster.clients.get(&client) else { return (sequence > 1).then_some(too_late) };
@@ -38,7 +39,8 @@ pub(crate) fn earlier_reply(cluster: &Cluster, client: ClientId, sequence: u64) 
     reply.or((sequence < record.forgotten_below).then_some(too_late))
 }
 
-pub(crate) fn remember(cluster: &mut Cluster, client: ClientId, sequence: u64, lowest: u64, outcome: &Outcome) {
+/// Keeps a reply, and forgets those below the sequence `lowest` and those beyond the limits.
+pub fn remember(cluster: &mut Cluster, client: ClientId, sequence: u64, lowest: u64, outcome: &Outcome) {
     // To the second: a client that makes thousands of changes moves once in the sets that go by this.
     let heard = Duration::from_secs(cluster.head.now.as_secs());
     let is_full = cluster.clients.len() >= CLIENTS_KEPT;
@@ -85,7 +87,9 @@ fn forget_replies_beyond(cluster: &mut Cluster, bytes: u64) {
 /// was heard in this second already stays where it is.
 fn change_client(cluster: &mut Cluster, client: ClientId, change: impl FnOnce(&mut ClientRecord)) {
     let Cluster { head, clients, client_ages, answered, .. } = &mut *cluster;
-    let record = Arc::make_mut(clients.entry(client).or_default());
+    let entry = clients.entry(client);
+    let is_new = matches!(entry, Entry::Vacant(_));
+    let record = Arc::make_mut(entry.or_default());
     let before = (record.heard, !record.replies.is_empty());
     let weight = record.weight();
     change(record);
@@ -93,8 +97,10 @@ fn change_client(cluster: &mut Cluster, client: ClientId, change: impl FnOnce(&m
     head.reply_bytes = head.reply_bytes + record.weight() - weight;
     // One that is new has no replies before, and one after.
     if before != after {
-        client_ages.remove(&(before.0, client));
-        answered.remove(&(before.0, client));
+        if !is_new {
+            client_ages.remove(&(before.0, client));
+            answered.remove(&(before.0, client));
+        }
         client_ages.insert((after.0, client));
         if after.1 {
             answered.insert((after.0, client));
@@ -138,28 +144,4 @@ impl ClientRecord {
 /// What a reply takes in a snapshot, where all that one client was answered stands in one part.
 pub fn weight(outcome: &Outcome) -> u64 {
     codec::encoded_length(outcome).map_or(SECTION_LIMIT, |bytes| bytes.min(SECTION_LIMIT)) as u64
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn replies_to_all_clients_are_bounded_and_who_was_heard_of_longest_ago_is_told_that_it_is_too_late() {
-        let mut cluster = Cluster::default();
-
-        let long = || Err(Rejection::BadRequest("x".repeat(usize::try_from(REPLY_BYTES_KEPT).unwrap())));
-        let clients = u128::from(ALL_REPLY_BYTES_KEPT / REPLY_BYTES_KEPT) + 2;
-        for client in 0..clients {
-            cluster.head.now += Duration::from_secs(1);
-            remember(&mut cluster, ClientId(client), 1, 1, &long());
-        }
-        let ask_again = |client| earlier_reply(&cluster, ClientId(client), 1).unwrap();
-        assert_eq!(ask_again(0), Err(Rejection::TooLateToTell));
-        assert_eq!(ask_again(clients - 1), long());
-        assert_eq!((cluster.clients.len() as u128, cluster.client_ages.len() as u128), (clients, clients));
-        assert!(cluster.head.reply_bytes <= ALL_REPLY_BYTES_KEPT);
-        assert_eq!(cluster.head.reply_bytes, cluster.clients.values().map(|record| record.weight()).sum::<u64>());
-        assert_eq!(crate::parts::from_parts(crate::parts::parts(&cluster)), Ok(cluster));
-    }
 }

@@ -15,7 +15,7 @@ use pando_protocol::spec::{Enforcement, Label, TreeSpec};
 use pando_protocol::token::{TokenHash, TokenRow};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Event, Leadership};
+use crate::command::{Event, ReportedLeadership};
 use crate::probes::look;
 use crate::state::deferred::{Cooldown, Departure};
 use crate::state::gates::StartGates;
@@ -128,7 +128,7 @@ pub struct Head {
     #[serde(default, with = "added::WatchedLosses")]
     pub loss_watch: Arc<LossWatch>,
     /// Who leads and who votes, as it was told last.
-    pub standing: Arc<Leadership>,
+    pub standing: Arc<ReportedLeadership>,
 }
 
 impl Default for Head {

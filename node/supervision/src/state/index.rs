@@ -132,8 +132,8 @@ impl Index {
             self.leaving.set(path, self.leaving_entry(cluster, path));
 
             self.waiting.set(path, self.waiting_entry(cluster, path));
-            let turn = Ticket { yields: false, order: 0, path: path.clone() };
-            self.apart.set(path, cluster.apart.contains(path).then(|| (turn, RoomNeed::to_gather(cluster, path))));
+            let turn = || Ticket { yields: false, order: 0, path: path.clone() };
+            self.apart.set(path, cluster.apart.contains(path).then(|| (turn(), RoomNeed::to_gather(cluster, path))));
         }
     }
 
@@ -152,6 +152,7 @@ impl Index {
     }
 
     fn leaving_entry(&self, cluster: &Cluster, path: &Path) -> Option<(Ticket, Vec<RoomNeed>)> {
+        self.to_leave.get_min()?;
         // A need may ask for too little, so a part of a large group stands for all of it.
         let leavers = self.leavers(cluster, path, if cluster.follows(RULES_4) { LARGE } else { usize::MAX });
         let turn = Ticket { path: path.clone(), ..*leavers.first()? };
@@ -228,7 +229,7 @@ impl Transition<'_> {
         self.unindexed.extend(sessions.flat_map(|session| within(&session.assigned, group)).cloned());
     }
 
-    /// Notes that the version of the rules changed, on which the needs of runs on drained nodes depend.
+    /// Notes that the runs which have to leave a drained node may no longer have to, or may need other room.
     pub fn reindex_drained(&mut self) {
         self.unindexed.extend(self.cluster.index.to_leave.keys().cloned());
     }

@@ -20,7 +20,7 @@ use crate::state::schedules::ScheduledMail;
 mod content;
 mod pace;
 
-pub use content::{Content, Label};
+pub use content::{Content, MessageLabel};
 pub use pace::{MOST_AHEAD, Pace};
 
 /// The version of the rules that brought mailboxes and pools.

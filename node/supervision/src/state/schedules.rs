@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
+use pando_protocol::added;
 use pando_protocol::ids::Path;
 use pando_protocol::spec::ScheduleSpec;
 use serde::{Deserialize, Serialize};
@@ -71,6 +72,9 @@ pub struct SchedulePosition {
     pub handled: u64,
     /// The first time after that.
     pub next: NextTime,
+    /// When the leader last failed to compute `next`, or 0. The times since `handled` are still owed.
+    #[serde(default, with = "added::PlanFailedAt")]
+    pub failed_at: u64,
 }
 
 /// The next time of a schedule.
@@ -88,12 +92,17 @@ pub enum NextTime {
 pub const RETRY_MILLIS: u64 = 60_000;
 
 impl SchedulePosition {
+    /// The latest reading of a leader's clock that this position depends on.
+    pub fn latest(&self) -> u64 {
+        self.handled.max(self.failed_at)
+    }
+
     /// When the leader has to look at the schedule.
     fn due(&self) -> u64 {
         match self.next {
             NextTime::Unplanned => 0,
             NextTime::At(at) => at,
-            NextTime::Failed(_) => self.handled.saturating_add(RETRY_MILLIS),
+            NextTime::Failed(_) => self.latest().saturating_add(RETRY_MILLIS),
         }
     }
 }
@@ -105,7 +114,7 @@ pub struct Timetable {
     pub schedules: OrdMap<ScheduleId, Arc<Schedule>>,
     /// The schedules by when the leader has to look at them.
     pub by_due: OrdSet<(u64, ScheduleId)>,
-    /// The schedules by the time up to which they are handled. This finds those that a wrong clock has moved ahead.
+    /// The schedules by [`SchedulePosition::latest`]. This finds those that a wrong clock has moved ahead.
     pub by_handled: OrdSet<(u64, ScheduleId)>,
     /// The mailboxes by their first scheduled message.
     pub mailboxes: OrdSet<(u64, Path)>,
@@ -127,14 +136,14 @@ impl Timetable {
     pub(crate) fn insert(&mut self, id: ScheduleId, schedule: Arc<Schedule>) {
         self.remove(&id);
         self.by_due.insert((schedule.position.due(), id.clone()));
-        self.by_handled.insert((schedule.position.handled, id.clone()));
+        self.by_handled.insert((schedule.position.latest(), id.clone()));
         self.schedules.insert(id, schedule);
     }
 
     pub(crate) fn remove(&mut self, id: &ScheduleId) {
         let Some(old) = self.schedules.remove(id) else { return };
         self.by_due.remove(&(old.position.due(), id.clone()));
-        self.by_handled.remove(&(old.position.handled, id.clone()));
+        self.by_handled.remove(&(old.position.latest(), id.clone()));
     }
 
     /// Updates the entry of a mailbox. It has none during a sweep, so that no message escapes a cancellation or gets

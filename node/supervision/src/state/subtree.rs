@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use equivalent::{Comparable, Equivalent};
 use imbl::{OrdMap, OrdSet};
-use pando_protocol::ids::{ChildId, Path, TreeName};
+use pando_protocol::ids::{ChildId, Path, TreeName, compare_texts};
 
 /// The name that sorts before all others. A range cannot begin at `/a` itself, because `/a-b` sorts between `/a` and `/a/b`.
 static LEAST_NAME: LazyLock<ChildId> = LazyLock::new(|| "-".parse().unwrap_or_else(|_| unreachable!("a legal name")));
@@ -47,7 +47,7 @@ macro_rules! found_by_text {
         }
         impl Comparable<$key> for ByText<'_> {
             fn compare(&self, key: &$key) -> Ordering {
-                self.0.cmp(key.as_str())
+                compare_texts(self.0, key.as_str())
             }
         }
     )*};

@@ -12,13 +12,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::Path;
 
 use crate::state::cluster::{Cluster, ProcessPhase, Run, Stage};
 use crate::state::gates::{GateStage, StartGate};
+use crate::state::policies::last_class;
 use crate::state::steps::{CHILD, NEXT_STEP};
 use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
+use crate::versions::RULES_6;
 
 /// A scout must run for so long. A child without a probe is ready at once, even if it then fails to connect.
 const SCOUT_RUNS: Duration = Duration::from_secs(1);
@@ -105,11 +108,16 @@ impl Gatekeeper<'_, '_> {
         }
         let mut batch = self.change.cluster.gates.lines.get(at).map_or(0, |line| line.len() / LONG_LINE);
         loop {
-            match scout_succeeds_at(self.change.cluster, gate) {
-                Some(then) if then > now => return Some(then),
-                ended => (gate.scout, gate.is_proven) = (None, gate.is_proven || ended.is_some()),
-            }
-            let (not_before, child) = self.change.cluster.gates.first_in_line(at)?;
+            let (not_before, child) = match scout_succeeds_at(self.change.cluster, gate) {
+                Some(then) if then > now => match better_scout(self.change.cluster, at, gate) {
+                    Some((not_before, child)) if not_before <= now => (not_before, child),
+                    later => return Some(later.map_or(then, |(not_before, _)| then.min(not_before))),
+                },
+                ended => {
+                    (gate.scout, gate.is_proven) = (None, gate.is_proven || ended.is_some());
+                    self.change.cluster.gates.first_in_line(at)?
+                }
+            };
             let turn = not_before.max(gate.opens);
             if turn > now || self.change.is_step_over() {
                 return Some(turn.max(now + NEXT_STEP));
@@ -138,6 +146,16 @@ impl Gatekeeper<'_, '_> {
         let (node, session) = (run.node.clone(), run.session);
         self.change.touch(&node, session);
     }
+}
+
+/// A scout that hung in its last run may be broken itself. It does not hold up a child that did not hang.
+fn better_scout(cluster: &Cluster, at: &Path, gate: &StartGate) -> Option<(Duration, Path)> {
+    let has_hung = |child: &Path| cluster.member(child).and_then(last_class) == Some(CauseClass::Unhealthy);
+    let (scout, ..) = gate.scout.as_ref().filter(|_| cluster.follows(RULES_6))?;
+    if !has_hung(scout) || cluster.healthy_run(scout).is_some() {
+        return None;
+    }
+    cluster.gates.lines.get(at)?.iter().take(LONG_LINE).find(|(_, child)| !has_hung(child)).cloned()
 }
 
 /// When the others may follow the scout. It is `None` if there is no scout, or if its run has ended.

@@ -12,10 +12,10 @@ use crate::placement::fit::has_labels;
 use crate::state::cluster::{Body, Cluster, DownReason, Member, Node, Process, ProcessPhase, Stage, Supervisor};
 use crate::state::sharing::Compared;
 use crate::state::subtree::{upwards, within};
-use crate::tree::rollout_plan::{RolloutPlan, plan_rollouts};
+use crate::tree::rollout_plan::{RolloutPlan, ensure_old_versions_stay, plan_rollouts};
 use crate::tree::specs::SpecOrigin;
 use crate::tree::tasks::refuse_to_change_task;
-use crate::versions::RULES_4;
+use crate::versions::{RULES_4, RULES_6};
 
 /// The key that turns a process into a pool.
 const CONVERSION: &str = "count";
@@ -37,6 +37,10 @@ pub(crate) fn compare(
         return Err(Rejection::BadSpec { tree: spec.name.clone(), mistakes: vec![cycle] });
     }
     refuse_to_change_task(cluster, spec)?;
+    if origin == SpecOrigin::Apply && cluster.follows(RULES_6) {
+        refuse_missing_values(cluster, spec)?;
+        ensure_old_versions_stay(cluster, spec)?;
+    }
     cluster.index.ports.refuse_conflicts(spec)?;
     let mut found = Vec::new();
     compare_supervisor(cluster, &root, &spec.root, None, &mut found)?;
@@ -48,6 +52,32 @@ pub(crate) fn compare(
         compare_policies(current, spec, &mut found);
     }
     Ok((found, plan))
+}
+
+/// Refuses a template whose new parameter has no default, because the children that exist would restart without a value.
+fn refuse_missing_values(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejection> {
+    for (path, child) in spec.children() {
+        let Some(parameters) = child.template().and_then(|template| template.process.parameters()) else { continue };
+        let Some(old) = cluster.child_spec(&path).and_then(|old| old.template()?.process.parameters()) else {
+            continue;
+        };
+        let Some(template) = cluster.supervisor(&path) else { continue };
+        let is_newly_needed = |name: &&String| parameters[*name].is_none() && old.get(*name) != Some(&None);
+        for name in parameters.keys().filter(is_newly_needed) {
+            let lacks_it = |child: &Path| {
+                cluster.member(child).is_some_and(|member| !member.removed)
+                    && cluster.spawned.of.get(child).is_none_or(|values| !values.contains_key(name))
+            };
+            if let Some(lacking) = template.children.iter().map(|id| path.child(id)).find(lacks_it) {
+                let why = format!(
+                    "would leave {lacking} without a value for the parameter {name}: give it a default, such as \
+                     \"{name}=\", or despawn the children first"
+                );
+                return Err(Rejection::WrongState { path, why });
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Adds the changes of `update`, `after` and `when_spent`. None of them restarts a process.
@@ -78,6 +108,9 @@ fn postpone_additions(cluster: &Cluster, root: &Path, found: &mut [Difference]) 
     let converts = |one: &Difference| one.keys == [CONVERSION];
     let removed = found.iter().filter(|one| one.what == DifferenceKind::Removed || converts(one));
     let now = removed.flat_map(|one| cluster.walk(&one.path)).find(|path| cluster.run(path).is_some());
+    if now.is_none() && cluster.index.removed.is_empty() {
+        return;
+    }
     let added: BTreeSet<_> =
         found.iter().filter(|one| one.what == DifferenceKind::Added).map(|one| &one.path).collect();
     let runs = |path: &Path| {
@@ -108,6 +141,7 @@ fn compare_supervisor(
             };
             let mut keys = own_keys(member, child);
             supervisor_keys(known, spec, &mut keys);
+            let leaving = compare_children(known, spec, &mut keys);
             if let Some(template) = child.and_then(ChildSpec::template) {
                 push_if(&mut keys, known.max_children != Some(template.count), "max_children");
                 push_if(&mut keys, cluster.wanted_spec(path) != Some(&template.process), "template");
@@ -123,8 +157,7 @@ fn compare_supervisor(
                     at_once: None,
                 });
             }
-            let named = names(spec);
-            for gone in known.children.iter().filter(|id| !named.contains(id)).map(|id| path.child(id)) {
+            for gone in leaving.into_iter().map(|id| path.child(id)) {
                 if cluster.member(&gone).is_some_and(|member| !member.removed || member.is_converting()) {
                     found.push(Difference::new(gone, DifferenceKind::Removed));
                 }
@@ -150,7 +183,7 @@ fn compare_supervisor(
                 compare_conversion(cluster, &below, child, spec, found)?;
             }
             Work::Supervisor(spec) => compare_supervisor(cluster, &below, spec, Some(child), found)?,
-            Work::Process(spec) => compare_process(cluster, &below, child, spec, &mut compared, found)?,
+            Work::Process(spec) => compare_process(cluster, &below, known, child, spec, &mut compared, found)?,
             Work::Pool(_) => {
                 let pool = cluster.expanded(&below, child).unwrap_or_else(|| unreachable!("a pool"));
                 compare_supervisor(cluster, &below, &pool, Some(child), found)?;
@@ -188,12 +221,13 @@ pub(crate) fn changes_kind(known: &Member, child: &ChildSpec) -> bool {
 fn compare_process(
     cluster: &Cluster,
     path: &Path,
+    known: Option<&Member>,
     child: &ChildSpec,
     spec: &Arc<ProcessSpec>,
     compared: &mut Compared,
     found: &mut Vec<Difference>,
 ) -> Result<(), Rejection> {
-    let Some(member) = cluster.member(path) else {
+    let Some(member) = known else {
         found.push(Difference::new(path.clone(), DifferenceKind::Added));
         return Ok(());
     };
@@ -240,10 +274,6 @@ fn refuse_to_strand(cluster: &Cluster, path: &Path, spec: &ProcessSpec) -> Resul
     Err(Rejection::WrongState { path: path.clone(), why })
 }
 
-fn names(spec: &SupervisorSpec) -> BTreeSet<&ChildId> {
-    spec.children.iter().map(|child| &child.id).collect()
-}
-
 pub(crate) fn own_keys(member: &Member, child: Option<&ChildSpec>) -> Vec<String> {
     let mut keys = Vec::new();
     if let Some(ChildSpec { id: _, restart, backoff, significant, work: _ }) = child {
@@ -255,16 +285,23 @@ pub(crate) fn own_keys(member: &Member, child: Option<&ChildSpec>) -> Vec<String
 }
 
 fn supervisor_keys(known: &Supervisor, spec: &SupervisorSpec, keys: &mut Vec<String>) {
-    let SupervisorSpec { strategy, intensity, auto_shutdown, colocate, children } = spec;
+    let SupervisorSpec { strategy, intensity, auto_shutdown, colocate, children: _ } = spec;
     push_if(keys, known.strategy != *strategy, "strategy");
     push_if(keys, known.intensity != *intensity, "intensity");
     push_if(keys, known.auto_shutdown != *auto_shutdown, "auto_shutdown");
     push_if(keys, known.colocate != *colocate, "colocate");
-    // Their order only: what is added and removed has lines of its own.
-    let named = names(spec);
-    let staying = known.children.iter().filter(|id| named.contains(id));
-    let known_too = children.iter().map(|child| &child.id).filter(|id| known.children.contains(id));
-    push_if(keys, !staying.eq(known_too), "children");
+}
+
+/// Notes a changed order of the children, and returns those that the spec leaves out.
+fn compare_children<'k>(known: &'k Supervisor, spec: &SupervisorSpec, keys: &mut Vec<String>) -> Vec<&'k ChildId> {
+    let wanted = || spec.children.iter().map(|child| &child.id);
+    if known.children.iter().eq(wanted()) {
+        return Vec::new();
+    }
+    let named: BTreeSet<_> = wanted().collect();
+    let (staying, leaving): (Vec<_>, _) = known.children.iter().partition(|id| named.contains(id));
+    push_if(keys, !wanted().filter(|id| known.children.contains(id)).eq(staying), "children");
+    leaving
 }
 
 fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>) {

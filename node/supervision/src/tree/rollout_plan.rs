@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::message::{Difference, DifferenceKind};
+use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{ChildSpec, OnDisconnect, ProcessSpec, SupervisorSpec, TreeSpec, UpdatePolicy, Work};
 
 use crate::state::cluster::{Cluster, DownReason, Member};
@@ -14,6 +15,7 @@ use crate::state::rollouts::{Replacement, ReplacementStage, Rollout};
 use crate::state::subtree::{entries_within, upwards};
 use crate::tree::diff::{affects_placement, own_keys};
 use crate::tree::specs::SpecOrigin;
+use crate::versions::RULES_6;
 
 /// After so many crashes in a row, an old version is not worth keeping until its turn.
 const CRASH_LOOP: u32 = 3;
@@ -68,6 +70,38 @@ pub(crate) fn plan_rollouts(
     plan
 }
 
+/// Refuses to shrink a pool whose update has halted, if only workers of the new version would be left.
+pub(crate) fn ensure_old_version_stays(cluster: &Cluster, pool: &Path, count: u32) -> Result<(), Rejection> {
+    let runs = |scope: &Path| cluster.rollouts.scopes.get(scope).is_some_and(|rollout| rollout.halted.is_none());
+    let proven = entries_within(&cluster.rollouts.processes, pool)
+        .filter(|(path, one)| !runs(&one.scope) && !cluster.rollouts.is_unproven(path));
+    if proven.filter_map(|(path, _)| path.index()).min().is_none_or(|first| first < count) {
+        return Ok(());
+    }
+    let why = format!(
+        "would keep no worker of the old version, and its update has halted: run `pando revert {}` first",
+        pool.tree()
+    );
+    Err(Rejection::WrongState { path: pool.clone(), why })
+}
+
+/// Checks the same for each pool of a spec that tries the halted version again. A spec without `update` asks for no care.
+pub(crate) fn ensure_old_versions_stay(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejection> {
+    if spec.policies.update.is_empty() {
+        return Ok(());
+    }
+    for (path, child) in spec.children() {
+        if let Work::Pool(pool) = &child.work
+            && child.template().is_none()
+            && nearest_policy(&spec.policies.update, &path).is_some()
+            && cluster.wanted_spec(&path) == Some(&pool.process)
+        {
+            ensure_old_version_stays(cluster, &path, pool.count)?;
+        }
+    }
+    Ok(())
+}
+
 /// The update policies that apply. A new tree has none, because it has nothing to replace.
 fn paces(cluster: &Cluster, spec: &TreeSpec, origin: SpecOrigin) -> BTreeMap<Path, UpdatePolicy> {
     let Some(current) = cluster.trees.get(&spec.name) else { return BTreeMap::new() };
@@ -119,9 +153,13 @@ impl RolloutPlanner<'_> {
         let covered = || entries_within(&cluster.rollouts.processes, at).map(|(path, _)| path);
         let is_rolling = !is_same || covered().next().is_some();
         // A pool that only grows during an update gets workers of the version that is known to work.
-        let proven = covered()
-            .find(|path| is_same && !cluster.rollouts.is_unproven(path))
-            .and_then(|path| cluster.process(path));
+        // One that replaces a single process, or the other way round, is created later and always gets the new spec.
+        let stays_pool = matches!(child.work, Work::Pool(_))
+            && cluster.supervisor(at).is_some()
+            && cluster.member(at).is_some_and(|member| !member.removed);
+        let grows = is_same && (stays_pool || !cluster.follows(RULES_6));
+        let proven =
+            covered().find(|path| grows && !cluster.rollouts.is_unproven(path)).and_then(|path| cluster.process(path));
         let on_trial = ReplacementStage::OnTrial { deadline: cluster.head.now + policy.within, passes: None };
         for path in paths {
             let former = cluster.rollouts.stage(&path);

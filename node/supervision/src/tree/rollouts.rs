@@ -31,6 +31,7 @@ use crate::state::transition::Transition;
 use crate::tree::isolation::start_if_wanted;
 use crate::tree::revert::revert;
 use crate::tree::rollout_plan::RolloutPlan;
+use crate::versions::RULES_6;
 
 /// An update fails if one process crashes so often after it had passed. Otherwise its trials could repeat forever.
 const MAX_RELAPSES: u32 = 3;
@@ -161,20 +162,6 @@ pub(crate) fn note_passed_check(change: &mut Transition<'_>, path: &Path, run: &
     }
 }
 
-/// Refuses to shrink a pool whose update has halted, if only workers of the new version would be left.
-pub(crate) fn ensure_old_version_stays(cluster: &Cluster, pool: &Path, count: u32) -> Result<(), Rejection> {
-    let proven = entries_within(&cluster.rollouts.processes, pool)
-        .filter(|(path, one)| running(cluster, &one.scope).is_none() && !cluster.rollouts.is_unproven(path));
-    if proven.filter_map(|(path, _)| path.index()).min().is_none_or(|first| first < count) {
-        return Ok(());
-    }
-    let why = format!(
-        "would keep no worker of the old version, and its update has halted: run `pando revert {}` first",
-        pool.tree()
-    );
-    Err(Rejection::WrongState { path: pool.clone(), why })
-}
-
 fn running<'c>(cluster: &'c Cluster, scope: &Path) -> Option<&'c Rollout> {
     cluster.rollouts.scopes.get(scope).filter(|rollout| rollout.halted.is_none())
 }
@@ -251,7 +238,9 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
         }
         ReplacementStage::OnTrial { deadline, passes } => {
             let known = passes.filter(|(run, _)| Some(*run) == healthy);
-            let check_ends = (now + time_to_fail_check(cluster, path)).min(*deadline);
+            // A check that passes shortens this time. Version 5 took the deadline for such a check.
+            let latest = if cluster.follows(RULES_6) { Duration::MAX } else { *deadline };
+            let check_ends = (now + time_to_fail_check(cluster, path)).min(latest);
             *passes = known.or(healthy.map(|run| (run, check_ends.max(now + policy.healthy_for))));
             let may_wait = now + RECHECK <= *deadline;
             if let Some((_, at)) =
@@ -263,11 +252,11 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
             if has_finished || passes.is_some_and(|(_, at)| at <= now) {
                 replacement.stage = ReplacementStage::Passed;
             } else if *deadline <= now {
-                return Some(format!(
-                    "was not healthy for {} within {}",
-                    human(policy.healthy_for),
-                    human(policy.within)
-                ));
+                let check = cluster.process(path).and_then(|process| process.spec.alive.as_ref());
+                let is_too_rare = cluster.follows(RULES_6) && check.is_some_and(|check| check.every >= policy.within);
+                let advice = if is_too_rare { ", which must be longer than alive.every" } else { "" };
+                let (healthy_for, within) = (human(policy.healthy_for), human(policy.within));
+                return Some(format!("was not healthy for {healthy_for} within {within}{advice}"));
             }
         }
     }

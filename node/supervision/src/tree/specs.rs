@@ -26,7 +26,8 @@ use crate::state::text::quantity;
 use crate::state::transition::Transition;
 use crate::tree::diff::{affects_placement, changes_kind, compare, needs_restart, own_keys};
 use crate::tree::isolation::retry_failed;
-use crate::tree::rollouts::{begin_rollouts, ensure_old_version_stays};
+use crate::tree::rollout_plan::ensure_old_version_stays;
+use crate::tree::rollouts::begin_rollouts;
 use crate::versions::{RULES_4, RULES_5};
 
 pub use crate::state::nearest::nearest;
@@ -211,25 +212,23 @@ impl Transition<'_> {
         if let Some(template) = child.and_then(ChildSpec::template) {
             self.supervisor(path).max_children = Some(template.count);
         }
-        let converts = |child: &&ChildSpec| {
-            self.cluster.member(&path.child(&child.id)).is_some_and(|known| changes_kind(known, child))
-        };
-        let (converting, others): (Vec<_>, Vec<_>) = spec.children.iter().partition(converts);
-        others.into_iter().for_each(|child| self.put_child(&path.child(&child.id), child));
+        let children: Vec<_> = spec.children.iter().map(|child| (path.child(&child.id), child)).collect();
+        let (converting, others): (Vec<_>, Vec<_>) = children
+            .iter()
+            .partition(|(below, child)| self.cluster.member(below).is_some_and(|known| changes_kind(known, child)));
+        others.into_iter().for_each(|(below, child)| self.put_child(below, child));
         // Stopping walks the list of children, so all of them must exist by now.
         for id in self.put_children(path, spec).iter().rev() {
             self.remove(&path.child(id), None);
         }
-        for child in converting {
-            self.cancel_removal(&path.child(&child.id));
-            self.remove(&path.child(&child.id), Some(Handover::Converting));
+        for (below, _) in converting {
+            self.cancel_removal(below);
+            self.remove(below, Some(Handover::Converting));
         }
-        for child in &spec.children {
-            let below = path.child(&child.id);
-            if self.cluster.supervisor(path).is_some_and(Supervisor::is_up)
-                && is_down_for(self.member(&below), DownReason::Supervisor)
-            {
-                self.start_in_turn(&below);
+        for (below, _) in &children {
+            let waits = self.cluster.member(below).is_some_and(|member| is_down_for(member, DownReason::Supervisor));
+            if waits && self.cluster.supervisor(path).is_some_and(Supervisor::is_up) {
+                self.start_in_turn(below);
             }
         }
         self.unsettled.insert(path.clone());
@@ -290,15 +289,18 @@ impl Transition<'_> {
 
     fn put_process(&mut self, path: &Path, child: &ChildSpec, spec: &Arc<ProcessSpec>) {
         let spec = &self.kept_back.get(path).unwrap_or(spec).clone();
-        if self.cluster.member(path).is_none() {
+        let Some(member) = self.cluster.member(path) else {
             return self.add(path, Some(child), Body::Process(new_process(spec)));
+        };
+        let mut keys = own_keys(member, Some(child));
+        let returns = member.removed && self.cancel_removal(path);
+        self.reindex(path); // Its supervisors may have changed even if it has not.
+        if !keys.is_empty() {
+            self.update_own(path, child);
         }
-        let returns = self.cancel_removal(path);
-        let mut keys = own_keys(self.member(path), Some(child));
         let Some(known) = self.cluster.process(path) else { return };
         keys.extend(self.compared.keys(&known.spec, spec));
         let restarts = !keys.is_empty() && needs_restart(self.cluster, known, spec, &keys);
-        self.update_own(path, child);
         if !restarts && !keys.is_empty() {
             self.process(path).spec = spec.clone();
             self.cluster.update_spread(path);
@@ -486,9 +488,12 @@ impl Transition<'_> {
 
     /// Forgives what a member did: its own account, its delays, and its crashes in its supervisor's window.
     pub fn forgive(&mut self, path: &Path) {
-        self.member(path).clear_suspicion();
-        self.forget_failures(path);
-        if let Some(parent) = path.parent() {
+        let member = self.member(path);
+        member.clear_suspicion();
+        member.forget_failures();
+        if self.cluster.above(path).next().is_some_and(|(_, parent)| !parent.window.crashes.is_empty())
+            && let Some(parent) = path.parent()
+        {
             self.supervisor(&parent).window.forgive(path);
         }
     }

@@ -17,7 +17,7 @@ use pando_protocol::ids::Path;
 
 use crate::command::EventKind;
 use crate::placement::brake::brakes_of_a_start;
-use crate::state::cluster::{Body, DownReason, Group, ProcessPhase, SupervisorPhase};
+use crate::state::cluster::{Body, DownReason, Group, Member, ProcessPhase, SupervisorPhase};
 use crate::state::groups::is_group;
 use crate::state::intensity::Window;
 use crate::state::transition::Transition;
@@ -62,7 +62,7 @@ impl Transition<'_> {
         self.unsettled.insert(path.clone());
         self.room_changed = true; // What ended below it counts otherwise from here on for what has to move together.
         for id in children.iter() {
-            self.forget_failures(&path.child(id));
+            self.member(&path.child(id)).forget_failures();
         }
         if is_group(self.cluster, path) {
             return self.begin_group(path);
@@ -72,14 +72,13 @@ impl Transition<'_> {
             self.start_after(&path.child(id), brake);
         }
     }
+}
 
-    /// Gives a member an empty account and base backoff.
-    pub fn forget_failures(&mut self, path: &Path) {
-        let member = self.member(path);
-        member.delays = 0;
-        member.at_cap = 0;
-        member.unpaid = 0;
-        if let Body::Process(process) = &mut member.body {
+impl Member {
+    /// Empties its own budget and resets its backoff.
+    pub(crate) fn forget_failures(&mut self) {
+        (self.delays, self.at_cap, self.unpaid) = (0, 0, 0);
+        if let Body::Process(process) = &mut self.body {
             process.window = Window::default();
             process.refused_by.clear();
         }

@@ -51,6 +51,29 @@ fn a_damaged_ca_is_to_be_restored_and_never_to_be_made_again_by_itself() {
 }
 
 #[test]
+fn keys_use_the_curve_with_fast_handshakes() {
+    let folder = tempfile::tempdir().unwrap();
+    let own = folder.path().join("n1");
+    Authority::create_or_load(folder.path(), "grove").unwrap().issue(&n1(), Role::Node, &own).unwrap();
+    for file in [folder.path().join(CA_KEY_FILE), own.join(KEY_FILE)] {
+        let key = KeyPair::from_pem(&fs::read_to_string(file).unwrap()).unwrap();
+        assert_eq!(key.algorithm(), &PKCS_ECDSA_P256_SHA256);
+    }
+}
+
+#[test]
+fn an_authority_with_another_curve_still_issues_certificates() {
+    let folder = tempfile::tempdir().unwrap();
+    let own = folder.path().join("n1");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+    let certificate = authority_params("grove").unwrap().self_signed(&key).unwrap();
+    fs::write(folder.path().join(CA_KEY_FILE), key.serialize_pem()).unwrap();
+    fs::write(folder.path().join(CA_FILE), certificate.pem()).unwrap();
+    Authority::create_or_load(folder.path(), "grove").unwrap().issue(&n1(), Role::Node, &own).unwrap();
+    Identity::load(&own).unwrap();
+}
+
+#[test]
 fn an_expired_certificate_is_named_and_renewed() {
     let folder = tempfile::tempdir().unwrap();
     let own = folder.path().join("n1");

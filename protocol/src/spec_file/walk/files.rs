@@ -53,7 +53,8 @@ impl SpecReader<'_> {
             Ok(files) => Some(files),
             Err(what) => {
                 let path = self.sources.folder.as_ref().zip(entry.from).map(|(folder, from)| folder.join(from));
-                let nearest = path.filter(|path| !path.exists()).and_then(|path| similar_name(&path));
+                let nearest =
+                    path.filter(|path| !path.exists() && !path.is_symlink()).and_then(|path| similar_name(&path));
                 self.findings.push(RawMistake { nearest, ..RawMistake::new(element.span.clone(), what) });
                 None
             }
@@ -74,6 +75,9 @@ impl SpecReader<'_> {
             return Ok(vec![ChildFile { to, checksum, mode: mode.unwrap_or(DEFAULT_MODE), url }]);
         };
         if matches!(path.try_exists(), Ok(false)) {
+            if let Ok(target) = path.read_link() {
+                return Err(format!("{path:?} is a link to {target:?}, which does not exist: correct the link"));
+            }
             let pattern = from.contains('*').then_some("patterns are not expanded, but you can name a whole folder");
             let why = misleading_path(from).or(pattern).unwrap_or("relative paths begin in the folder of the spec");
             return Err(format!("there is no file {path:?} ({why})"));

@@ -8,8 +8,8 @@ use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind, Leftover, Readiness};
 use pando_supervision::mail::{
-    Accusation, Attempt, Chore, Content, DeadLetter, Delivery, Label, Ledger, Mailbox, Message, Pace, Payer, State,
-    StoredReply, Strike, Sweep, Trouble, Worker, WorkerRun,
+    Accusation, Attempt, Chore, Content, DeadLetter, Delivery, Ledger, Mailbox, Message, MessageLabel, Pace, Payer,
+    State, StoredReply, Strike, Sweep, Trouble, Worker, WorkerRun,
 };
 use pando_supervision::parts::{Part, from_parts};
 use pando_supervision::state::intensity::Rate;
@@ -136,7 +136,7 @@ fn message(state: State) -> Message {
 }
 
 fn content(id: Option<Arc<str>>) -> Content {
-    let label = Label { id, headers: mail::headers(), asks: Some(node()) };
+    let label = MessageLabel { id, headers: mail::headers(), asks: Some(node()) };
     Content::new(vec![0, 0xff].into(), label, Duration::from_secs(1), 1_700_000_000_000)
 }
 

@@ -49,6 +49,9 @@ impl RoomNeed {
         if any_has_place(cluster, starting) {
             return Self::default();
         }
+        if let [only] = starting {
+            return Piece::of(cluster, [only], None).into();
+        }
         let mut together: BTreeMap<Path, Vec<&Path>> = BTreeMap::new();
         for path in starting {
             together.entry(colocated_by(cluster, path).unwrap_or_else(|| path.clone())).or_default().push(path);

@@ -18,12 +18,12 @@ pub struct Content {
     /// The same by the wall clock, in milliseconds since the Unix epoch.
     pub wall: u64,
     /// `None` where it is the default one.
-    label: Option<Arc<Label>>,
+    label: Option<Arc<MessageLabel>>,
 }
 
 /// What a sender may say beside the payload.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Label {
+pub struct MessageLabel {
     /// The producer's id, where it gave one.
     pub id: Option<Arc<str>>,
     /// The headers.
@@ -43,17 +43,17 @@ struct StoredContent {
     asks: Option<NodeName>,
 }
 
-static NO_LABEL: Label = Label { id: None, headers: Headers::new(), asks: None };
+static NO_LABEL: MessageLabel = MessageLabel { id: None, headers: Headers::new(), asks: None };
 
 impl Content {
     /// What was taken in at `at`, by the wall clock `wall`.
-    pub fn new(payload: Payload, label: Label, at: Duration, wall: u64) -> Self {
+    pub fn new(payload: Payload, label: MessageLabel, at: Duration, wall: u64) -> Self {
         let label = (label != NO_LABEL).then(|| Arc::new(label));
         Self { payload, at, wall, label }
     }
 
     /// What its sender said beside the payload.
-    pub fn label(&self) -> &Label {
+    pub fn label(&self) -> &MessageLabel {
         self.label.as_deref().unwrap_or(&NO_LABEL)
     }
 
@@ -69,7 +69,7 @@ impl Content {
 
     /// What it counts against bounds of bytes.
     pub fn weight(&self) -> u64 {
-        let Label { id, headers, asks: _ } = self.label();
+        let MessageLabel { id, headers, asks: _ } = self.label();
         let headers: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
         let id = id.as_ref().map_or(0, |id| id.len());
         (headers + id + self.payload.len()) as u64 + MESSAGE_OVERHEAD
@@ -78,13 +78,13 @@ impl Content {
 
 impl From<StoredContent> for Content {
     fn from(StoredContent { id, headers, payload, at, wall, asks }: StoredContent) -> Self {
-        Self::new(payload, Label { id, headers, asks }, at, wall)
+        Self::new(payload, MessageLabel { id, headers, asks }, at, wall)
     }
 }
 
 impl From<Content> for StoredContent {
     fn from(content: Content) -> Self {
-        let Label { id, headers, asks } = content.label().clone();
+        let MessageLabel { id, headers, asks } = content.label().clone();
         Self { id, headers, payload: content.payload, at: content.at, wall: content.wall, asks }
     }
 }

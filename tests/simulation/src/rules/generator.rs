@@ -12,7 +12,7 @@ use pando_supervision::RULES;
 use pando_supervision::cluster::Supervisor;
 use pando_supervision::cluster::Tail;
 use pando_supervision::desired::{Local, desired};
-use pando_supervision::{Cluster, Command, EndProof, Leadership, next_deadline};
+use pando_supervision::{Cluster, Command, EndProof, ReportedLeadership, next_deadline};
 
 use super::dice::Dice;
 use super::healing::heal;
@@ -398,12 +398,12 @@ impl Generator {
     }
 
     /// Who leads and who votes, another way each second.
-    fn standing(&self) -> Leadership {
+    fn standing(&self) -> ReportedLeadership {
         let second = usize::try_from(self.sim.cluster.head.now.as_secs()).unwrap_or(0);
         let names: Vec<_> = self.sim.runners.keys().take(3).cloned().collect();
         let leader = names.get(second % names.len().max(1)).cloned();
         let members = names.into_iter().zip(0..).skip(second % 2).map(|(name, at)| (name, at != second % 3)).collect();
-        Leadership { leader, members }
+        ReportedLeadership { leader, members }
     }
 
     /// A machine without a session asks for one; one with a session is started anew or goes.

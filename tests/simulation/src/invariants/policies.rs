@@ -1,7 +1,7 @@
 //! What must hold of rolling updates, dependencies and isolated children.
 
 use pando_protocol::ids::Path;
-use pando_supervision::cluster::{Cluster, Run};
+use pando_supervision::cluster::{Cluster, Run, Stage, StopReason};
 use pando_supervision::state::gates::GateStage;
 use pando_supervision::state::rollouts::ReplacementStage;
 use pando_supervision::state::spec_history::SPECS_KEPT;
@@ -59,6 +59,14 @@ pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Res
             let had_passed = !is_outdated(before, other)
                 && before.healthy_run(other).is_some()
                 && after.healthy_run(other).is_none();
+            // With `healthy_for = 0`, it can pass in the same step.
+            let has_just_passed = rollout.policy.healthy_for.is_zero()
+                && !is_outdated(before, other)
+                && before.run(other).is_some_and(|run| run.stopping.is_none())
+                && after.run(other).is_some_and(|run| {
+                    matches!(run.stage, Stage::Ready { .. }) && run.stopping == Some(StopReason::Move)
+                });
+            let had_passed = had_passed || has_just_passed;
             one.scope == new.scope && matches!(one.stage, ReplacementStage::OnTrial { .. }) && !had_passed
         });
         if is_outdated(before, path) && !is_outdated(after, path) && on_trial.count() > rollout.policy.at_once as usize
@@ -98,4 +106,9 @@ pub(super) fn a_run_starts_only_while_its_dependencies_are_ready(
         }
     }
     Ok(())
+}
+
+/// Whether a rolling update has given a process its new spec in this step. That follows all else that the step does.
+pub(super) fn has_its_turn(before: &Cluster, after: &Cluster, path: &Path) -> bool {
+    is_outdated(before, path) && after.rollouts.stage(path).is_some() && !is_outdated(after, path)
 }

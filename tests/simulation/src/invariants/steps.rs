@@ -17,6 +17,7 @@ use pando_supervision::cluster::{
 };
 use pando_supervision::state::clients::REPLY_BYTES_KEPT;
 
+use super::policies::has_its_turn;
 use super::{Broken, drains, mail, policies, processes};
 
 /// Checks what must hold between a state and the one after it.
@@ -234,7 +235,14 @@ fn only_what_came_to_its_own_end_ends_its_supervisor(before: &Cluster, after: &C
         let has_come_to_its_end = |child: &Path| {
             let is_over =
                 |cluster: &Cluster| cluster.member(child).is_some_and(|child| child.significant && has_finished(child));
-            is_over(after) && !is_over(before) && came_to_its_own_end(before, after, child) != Some(false)
+            // If its end fails an update, the revert gives it another try in the same step.
+            let is_reverted = before.rollouts.is_unproven(child)
+                && before.run(child).is_some()
+                && before.run(child) != after.run(child)
+                && before.trees.get(&child.tree()) != after.trees.get(&child.tree());
+            (is_over(after) || is_reverted)
+                && !is_over(before)
+                && came_to_its_own_end(before, after, child) != Some(false)
         };
         if !children.map(|id| path.child(id)).any(|child| has_come_to_its_end(&child)) {
             return Err(format!("{path} ends with its significant children, and none came to its own end"));
@@ -274,9 +282,12 @@ fn members_of_a_group_start_in_turn(before: &Cluster, after: &Cluster) -> Result
             continue;
         }
         let mut earlier = above.children.iter().map(|id| parent.child(id)).take_while(|child| child != path);
-        if let Some(unsettled) =
-            earlier.find(|child| !is_settled(after, child) && !is_settled(&drains::as_it_was(before, after), child))
-        {
+        // A rolling update replaces its next process after the group has moved on.
+        if let Some(unsettled) = earlier.find(|child| {
+            !is_settled(after, child)
+                && !is_settled(&drains::as_it_was(before, after), child)
+                && !after.walk(child).iter().any(|path| has_its_turn(before, after, path))
+        }) {
             return Err(format!("{path} starts before {unsettled} is ready"));
         }
     }
@@ -470,6 +481,10 @@ fn what_ends_on_a_drained_node_can_go_back(before: &Cluster, after: &Cluster) ->
 /// is taken down for it, that is so of all that start again with it and do not go on where they are; and of what stays together with
 /// it and waits.
 fn a_move_has_its_place_before_it_begins(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
+    // A process that gets another spec after its move has begun may no longer fit into its place.
+    if after.rollouts.processes.keys().any(|path| has_its_turn(before, after, path)) {
+        return Ok(());
+    }
     for (path, member, process) in processes(after) {
         let ProcessPhase::Assigned(run) = &process.phase else { continue };
         let Some(old) = before.run(path).filter(|old| old.incarnation == run.incarnation) else { continue };

@@ -70,6 +70,9 @@ fn temporary_members_that_are_taken_down_are_gone(step: Step<'_>) -> Result<(), 
         let is_free = |member: &Member| !member.is_held() && !member.removed && member.restart == Restart::Temporary;
         let was_free = step.before.member(path).is_some_and(is_free);
         let Body::Process(process) = &member.body else { continue };
+        if step.before.process(path).is_some_and(|before| before.spec != process.spec) {
+            continue; // An update or a revert has given it another spec, and so another run.
+        }
         if was_taken_down && was_free && is_free(member) && process.phase == ProcessPhase::Down(DownReason::Supervisor)
         {
             let is_group_up =

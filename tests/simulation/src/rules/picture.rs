@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use pando_supervision::cluster::{Body, Cluster, Member, ProcessPhase, Run, SupervisorPhase};
+use pando_supervision::state::gates::GateStage;
 
 /// Each node with its slots and labels, then each member with its phase; indented by depth.
 pub fn picture(cluster: &Cluster) -> String {
@@ -21,7 +22,8 @@ pub fn picture(cluster: &Cluster) -> String {
         );
     }
     for (path, member) in &cluster.members {
-        _ = writeln!(text, "{}{} {}", "  ".repeat(path.depth()), path.name(), of_member(member));
+        let update = cluster.rollouts.stage(path).map(|stage| format!(", {stage:?}")).unwrap_or_default();
+        _ = writeln!(text, "{}{} {}{update}", "  ".repeat(path.depth()), path.name(), of_member(member));
     }
     text
 }
@@ -53,8 +55,9 @@ fn of_member(member: &Member) -> String {
 
 fn of_run(run: &Run) -> String {
     let stopping = run.stopping.map(|why| format!(", stopping: {why:?}")).unwrap_or_default();
+    let gate = if run.gate == GateStage::Ungated { String::new() } else { format!(", gate: {:?}", run.gate) };
     format!(
-        "{:?} on {} under {} since {:?} after {:?}{stopping}",
+        "{:?} on {} under {} since {:?} after {:?}{gate}{stopping}",
         run.stage, run.node, run.session, run.since, run.delay
     )
 }

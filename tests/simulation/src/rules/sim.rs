@@ -86,8 +86,11 @@ impl Sim {
 
     fn checked(&mut self, stamp: Stamp, command: Command) -> Result<Applied, String> {
         let before = self.cluster.clone();
-        let checked = self.check(&before, stamp, command);
-        checked.map_err(|broken| format!("{broken}\n\n{}\n{}", picture(&before), picture(&self.cluster)))
+        let earlier_events = self.events.len();
+        self.check(&before, stamp, command).map_err(|broken| {
+            let events: String = self.events[earlier_events..].iter().map(|event| event.text.clone() + "\n").collect();
+            format!("{broken}\n\n{}\n{}\nevents:\n{events}", picture(&before), picture(&self.cluster))
+        })
     }
 
     fn check(&mut self, before: &Cluster, stamp: Stamp, command: Command) -> Result<Applied, String> {
@@ -98,8 +101,15 @@ impl Sim {
         }
         let held = |broken: Result<(), Vec<String>>| broken.map_err(|broken| broken.join("; "));
         held(invariants::check(&self.cluster))?;
-        held(invariants::check_step(before, &self.cluster))?;
         let step = Step { before, command: &command, after: &self.cluster };
+        // A failed update applies the previous spec on top of what the command did. The state in between cannot be seen,
+        // so no check can compare with it. Reverts that an operator asks for go through the same code, and are checked.
+        let has = |kind| applied.events.iter().any(|event| event.kind == kind);
+        if has(EventKind::UpdateHalted) && has(EventKind::TreeReverted) {
+            self.handovers = Default::default();
+            return self.twice_changes_nothing(stamp, &command, &applied).map(|()| applied);
+        }
+        held(invariants::check_step(before, &self.cluster))?;
         self.has_policies |= self.cluster.trees.values().any(|tree| tree.policies != Default::default());
         if !self.has_policies {
             self.ledger.check(step, &applied)?;

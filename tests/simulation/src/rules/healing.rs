@@ -13,6 +13,8 @@ use super::trees::{LABELS, LONGEST_DELAY};
 
 /// After healing, within this and the largest configured delay, everything that should run is ready.
 const WITHIN: Duration = Duration::from_secs(10);
+/// No suspect waits longer for its trial.
+const LONGEST_TRIAL_PAUSE: Duration = Duration::from_secs(300);
 
 /// Every machine comes back with every label; runners and children behave from here on. All have room for all, or `roomy_one` alone: then
 /// what stays together may have to move there as one.
@@ -20,6 +22,10 @@ const WITHIN: Duration = Duration::from_secs(10);
 /// # Errors
 /// What does not hold, or what is not whole in time.
 pub fn heal(sim: &mut Sim, roomy_one: Option<usize>) -> Result<(), String> {
+    let first_rows = report::tree(&sim.cluster, None).into_iter().filter(|row| row.path.depth() == 1);
+    if !first_rows.eq(report::roots(&sim.cluster)) {
+        return Err("`status` and `tree` show different sums".into());
+    }
     let nodes: Vec<NodeName> = sim.runners.keys().cloned().collect();
     for (nth, node) in nodes.iter().enumerate() {
         sim.end_ghosts(node)?;
@@ -39,6 +45,12 @@ pub fn heal(sim: &mut Sim, roomy_one: Option<usize>) -> Result<(), String> {
         sim.step(Command::Write(undrain))?;
     }
     sim.advance_to(sim.now + WITHIN + LONGEST_DELAY)?;
+    // A child that is suspected of taking nodes down pauses for longer than any configured delay.
+    if !sim.cluster.head.loss_watch.suspects.is_empty()
+        && let Some(&(last, _)) = sim.cluster.timers.get_max()
+    {
+        sim.advance_to(last.min(sim.now + LONGEST_TRIAL_PAUSE) + WITHIN + LONGEST_DELAY)?;
+    }
     let mut stopped = BTreeSet::new();
     while let Some(path) = whom_to_stop(sim) {
         if !stopped.insert(path.clone()) {

@@ -54,6 +54,9 @@ fn the_best_node_is_chosen(step: Step<'_>) -> Result<(), String> {
     if step.after.suspicion(path).is_some() {
         return Ok(()); // A trial has its own order of nodes.
     }
+    if run.stopping == Some(StopReason::Update) {
+        return Ok(()); // It was placed with the spec that it had before its turn in a rolling update.
+    }
     let fitting = step.after.nodes.iter().filter(|(name, node)| fits(step.after, path, run, name, node));
     let best = fitting.min_by_key(|(name, node)| rank(step.after, path, run, name, node));
     match best {
@@ -109,7 +112,14 @@ fn those_placed_in_one_go_are_spread(step: Step<'_>) -> Result<(), String> {
             let [before, after] = [step.before, step.after].map(|cluster| cluster.run(path).map(|run| run.incarnation));
             after == before && step.after.process(path).is_some_and(|process| process.place.is_none())
         };
-        let is_new = |path: &Path| whereabouts(step.after, path) != whereabouts(step.before, path) && !runs_on(path);
+        // A member of a group gives up another place for the node on which it has just ended.
+        let returns = |path: &Path| {
+            let last_node = step.before.run(path).map(|run| &run.node);
+            step.after.run(path).is_none() && last_node == whereabouts(step.after, path)
+        };
+        let is_new = |path: &Path| {
+            whereabouts(step.after, path) != whereabouts(step.before, path) && !runs_on(path) && !returns(path)
+        };
         let is_there = |path: &Path| whereabouts(step.after, path).is_some();
         let new: Vec<&Path> = siblings.iter().copied().filter(|path| is_there(path) && is_new(path)).collect();
         let Some(first) = new.first().and_then(|path| step.after.process(path)) else { continue };
@@ -376,7 +386,7 @@ fn only_what_differs_is_updated(step: Step<'_>, applied: &Applied) -> Result<(),
             difference.path == *path
                 && matches!(difference.what, DifferenceKind::Restarted | DifferenceKind::Added | DifferenceKind::Moved)
         });
-        let has_its_turn = step.after.rollouts.stage(path).is_some()
+        let has_its_turn = step.before.rollouts.stage(path).or(step.after.rollouts.stage(path)).is_some()
             && step.before.process(path).map(|old| &old.spec) != step.after.wanted_spec(path);
         if old.stopping.is_none() && new.stopping == Some(StopReason::Update) && !restarts && !has_its_turn {
             return Err(format!("only changed children restart: {path} is stopped for an update"));

@@ -1,0 +1,161 @@
+//! Checks the keys of one process: its command, its environment and its readiness.
+
+use std::time::Duration;
+
+use super::{Check, Written};
+use crate::files::MAX_TREE_FILES;
+use crate::ids::Path;
+use crate::spec::{
+    Attempts, Command, Label, MAX_COMMAND_BYTES, MIN_BACKOFF, OnDisconnect, ProcessSpec, Ready, Shutdown,
+};
+
+impl Check {
+    pub(super) fn process(&mut self, at: &Path, spec: &ProcessSpec) {
+        if let Some(mailbox) = &spec.mailbox {
+            self.mailbox(at, mailbox, spec);
+        }
+        self.command(at, "command", &spec.command);
+        self.environment(at, spec);
+        if spec.cwd.as_deref().is_some_and(leaves_its_folder) {
+            let what =
+                "leaves the child's own folder by ..: a relative path stays below it; write the whole path, from /";
+            self.refuse(at, "cwd", what);
+        }
+        if spec.cwd.as_ref().is_some_and(|cwd| cwd.is_empty() || cwd.contains('\0')) {
+            let what =
+                "not a folder name: it is empty or contains NUL; leave the key out for a folder of the child's own";
+            self.refuse(at, "cwd", what);
+        }
+        if let Some(what) = spec.mistake_in_files() {
+            self.refuse(at, "files", what);
+        }
+        self.files += spec.files.len();
+        if self.files > MAX_TREE_FILES && self.files - spec.files.len() <= MAX_TREE_FILES {
+            self.refuse(
+                at,
+                "files",
+                format!("a tree may have at most {MAX_TREE_FILES} files: pack them into an archive"),
+            );
+        }
+        if let Some(Attempts::Limited(most)) = spec.max_node_losses {
+            self.count(at, "max_node_losses", most, crate::spec::NODE_LOSSES);
+        }
+        if spec.slots == 0 {
+            self.refuse(at, "slots", "a child takes at least 1 slot");
+        }
+        match spec.shutdown {
+            Shutdown::Grace(Duration::ZERO) => {
+                self.refuse(at, "shutdown", "zero: say \"brutal_kill\" to stop without grace");
+            }
+            Shutdown::Grace(grace) => self.time(at, "shutdown", grace),
+            Shutdown::BrutalKill | Shutdown::Infinity => {}
+        }
+        self.ready(at, &spec.ready);
+        self.health(at, spec);
+        self.confinement(at, spec);
+        if spec.place.spread.as_ref().is_some_and(|key| !Label::is_key(key)) {
+            self.refuse(at, "place.spread", "not the key of a label: of the label zone=a, the key is zone");
+        }
+        if let (Some(_), Some(group)) = (&spec.place.spread, &self.colocated_by) {
+            let what = format!(
+                "{group} keeps everything below it on one node, so nothing spreads: remove spread, or set colocate = false \
+                 there (the group strategies have it by default)"
+            );
+            self.refuse(at, "place.spread", what);
+        }
+        if spec.on_disconnect == OnDisconnect::Keep {
+            self.keep(at);
+        }
+    }
+
+    /// One that may be unreachable for days must not hold up others that cannot start without its end, or away from it.
+    fn keep(&mut self, at: &Path) {
+        let why = match (&self.grouped_by, &self.colocated_by) {
+            (Some(group), _) => format!("{group} restarts its children together"),
+            (None, Some(together)) => format!("{together} keeps everything below it on one node"),
+            (None, None) => return,
+        };
+        let what = format!(
+            "\"keep\" is not possible here: {why}, so that one unreachable child would hold up the others; use \"stop\", or \
+             move the child below another supervisor"
+        );
+        self.refuse(at, "on_disconnect", what);
+    }
+
+    fn environment(&mut self, at: &Path, spec: &ProcessSpec) {
+        let environment: usize =
+            spec.env.iter().chain(&spec.env_files).map(|(name, value)| name.len() + value.len() + 2).sum();
+        let bytes = environment + command_bytes(&spec.command);
+        if bytes > MAX_COMMAND_BYTES {
+            let what = format!(
+                "command and env take {bytes} bytes: at most {MAX_COMMAND_BYTES} are allowed; pass a file instead"
+            );
+            self.refuse(at, "command", what);
+        }
+        for (name, value) in spec.env.iter().chain(&spec.env_files) {
+            let key = || format!("env.{name}");
+            if name.is_empty() || name.contains(['=', '\0']) || value.contains('\0') {
+                let what = format!("{name:?} cannot be an environment variable: no empty name, no = in it, no NUL");
+                self.refuse(at, &key(), what);
+            }
+            if name.starts_with("PANDO_") {
+                let what = format!("{name:?} is reserved: names that begin with PANDO_ are set by pando");
+                self.refuse(at, &key(), what);
+            }
+        }
+    }
+
+    fn ready(&mut self, at: &Path, ready: &Ready) {
+        match ready {
+            Ready::Started => {}
+            Ready::Notify { within } => self.ready_within(at, *within),
+            Ready::Exec { command, within, interval } => {
+                self.probe(at, "ready.exec", command);
+                self.ready_times(at, *within, *interval);
+            }
+            Ready::Network { within, interval, .. } => self.ready_times(at, *within, *interval),
+        }
+    }
+
+    pub(super) fn probe(&mut self, at: &Path, key: &str, command: &Command) {
+        self.command(at, key, command);
+        let bytes = command_bytes(command);
+        if bytes > MAX_COMMAND_BYTES {
+            self.refuse(at, key, format!("the probe takes {bytes} bytes: at most {MAX_COMMAND_BYTES} are allowed"));
+        }
+    }
+
+    pub(super) fn ready_times(&mut self, at: &Path, within: Duration, interval: Duration) {
+        self.ready_within(at, within);
+        self.time(at, "ready.interval", interval);
+        if interval < MIN_BACKOFF {
+            let (interval, least) = (Written(interval), Written(MIN_BACKOFF));
+            self.refuse(at, "ready.interval", format!("{interval} is too short: at least {least}"));
+        }
+    }
+
+    pub(super) fn ready_within(&mut self, at: &Path, within: Duration) {
+        self.time(at, "ready.within", within);
+        if within.is_zero() {
+            self.refuse(at, "ready.within", "zero: nothing can be ready in no time");
+        }
+    }
+
+    pub(super) fn command(&mut self, at: &Path, key: &str, command: &Command) {
+        if command.program.is_empty() {
+            self.refuse(at, key, "an empty command: the first item is the program to run");
+        }
+        if command.program.contains('\0') || command.args.iter().any(|arg| arg.contains('\0')) {
+            self.refuse(at, key, "a command cannot contain a NUL character");
+        }
+    }
+}
+
+/// Whether a relative path would climb out of the folder that it begins in. What an absolute one means is the writer's affair.
+fn leaves_its_folder(cwd: &str) -> bool {
+    !cwd.starts_with('/') && cwd.split('/').any(|part| part == "..")
+}
+
+fn command_bytes(command: &Command) -> usize {
+    command.program.len() + 1 + command.args.iter().map(|arg| arg.len() + 1).sum::<usize>()
+}
