@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 
-use pando_tests::cluster::{Cluster, Options, SOON, free_socket, send};
+use pando_tests::cluster::{Cluster, Options, SOON, free_socket, send, state_of};
 use pando_tests::needs;
 use pando_tests::wait::wait_until_blocking;
 use rustix::process::Signal;
@@ -94,6 +94,8 @@ async fn no_new_connection_fails_after_a_kill_of_the_child_its_node_the_leader_o
     for _ in 0..3 {
         let old = EchoClient::connect(address);
         send(old.pid, Signal::KILL);
+        // The kernel accepts connections for a killed process until that process has closed its socket.
+        _ = wait_until_blocking("the child to end", SOON, || state_of(old.pid), Option::is_none);
         assert_ne!(EchoClient::connect(address).pid, old.pid);
     }
     for round in 0..3 {

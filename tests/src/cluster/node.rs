@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pando_protocol::ids::{NodeName, SessionId};
 use rustix::process::{Pid, Signal, kill_process};
@@ -262,10 +262,24 @@ impl Drop for NodeProcess {
 }
 
 /// Sends a signal to a process that may be gone.
+///
+/// After SIGSTOP, it waits until the process has stopped. The kernel gives that signal to one thread, and the other threads
+/// go on working until that one gets a core.
 pub fn send(pid: u32, signal: Signal) {
-    if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
-        _ = kill_process(pid, signal);
+    let sent = i32::try_from(pid).ok().and_then(Pid::from_raw).is_some_and(|pid| kill_process(pid, signal).is_ok());
+    if sent && signal == Signal::STOP {
+        let end = Instant::now() + SOON;
+        while has_active_thread(pid) {
+            assert!(Instant::now() < end, "process {pid} did not stop within {SOON:?}");
+            std::thread::sleep(Duration::from_micros(200));
+        }
     }
+}
+
+fn has_active_thread(pid: u32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let mut states = threads.filter_map(|thread| state_of(thread.file_name().to_str()?.parse().ok()?));
+    states.any(|state| matches!(state, 'R' | 'S'))
 }
 
 /// The processes whose environment carries a mark.
