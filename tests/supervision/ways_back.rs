@@ -199,6 +199,25 @@ fn a_temporary_child_that_is_new_runs_beside_its_group_that_goes_back_until_that
 }
 
 #[test]
+fn a_group_does_not_leave_without_room_for_a_temporary_member_that_has_not_started() {
+    for strategy in [Strategy::OneForAll, Strategy::RestForOne] {
+        let mut world = only_n1(2);
+        let children = vec![permanent("a"), with_restart("once", Restart::Temporary)];
+        world.change(Change::Apply(tree("g", |root| root.strategy = strategy, children))).unwrap();
+        world.advance_to_assigned("/g/once");
+        world.join("n2", 1, &[]);
+        drain(&mut world, "n1");
+        assert_eq!(world.run("/g/a").unwrap().stopping, None, "{strategy:?}");
+        let reason = world.row("/g/a").waiting.unwrap_or_default();
+        assert!(reason.contains("no room for all 2 that have to move together"), "{strategy:?}: {reason}");
+
+        // Once it has started, it ends with its group and needs no room.
+        world.advance(Duration::from_secs(3));
+        assert_eq!(nodes_of(&world, &["/g/a", "/g/once"]), ["n2", "nowhere"], "{strategy:?}");
+    }
+}
+
+#[test]
 fn a_temporary_child_that_stands_before_those_that_leave_ends_with_them() {
     let mut world = only_n1(2);
     let children = vec![with_restart("once", Restart::Temporary), permanent("c")];

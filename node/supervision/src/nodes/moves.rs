@@ -94,8 +94,7 @@ impl Transition<'_> {
             without_room.extend(whole);
             return;
         }
-        let MovePlan { leaving, needing } = moving_with(self.cluster, path);
-        let mut unstarted = unstarted_temporaries(self.cluster, &leaving);
+        let MovePlan { leaving, needing, mut unstarted } = moving_with(self.cluster, path);
         unstarted.retain(|path| !has_place(self.view(), path));
         let needing = needing.into_iter().filter(|path| !has_place(self.view(), path));
         let needing: Vec<Path> = needing.chain(unstarted.iter().cloned()).collect();
@@ -207,6 +206,8 @@ pub(crate) struct MovePlan {
     pub leaving: BTreeSet<Path>,
     /// The processes that need places first: these, and what their groups take down that cannot start again where it is.
     pub needing: Vec<Path>,
+    /// The temporary members that need room too, because they have not started yet. No place is reserved for them.
+    pub unstarted: Vec<Path>,
 }
 
 /// The run at `path`, all on drained nodes that stays together with it, and all that the groups of these take along; and so on,
@@ -245,7 +246,7 @@ pub(crate) fn moving_with(cluster: &Cluster, path: &Path) -> MovePlan {
             taken_along.insert(with);
         }
     }
-    MovePlan { leaving, needing: needing.into_iter().collect() }
+    MovePlan { unstarted: unstarted_temporaries(cluster, &leaving), leaving, needing: needing.into_iter().collect() }
 }
 
 /// The temporary members that the groups of these runs take down before they have started. Such a member starts with the next

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use pando_protocol::ids::{NodeName, Path};
 
-use crate::nodes::moves::moving_with;
+use crate::nodes::moves::{MovePlan, moving_with};
 use crate::placement::assignment::first_to_ask;
 use crate::placement::choice::{choose, nodes_that_fit, nothing_fits};
 use crate::placement::colocation::colocation;
@@ -81,7 +81,8 @@ pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut 
 
 /// What those miss that have to go along with a run which would have room on its own.
 fn what_others_miss(cluster: &Cluster, path: &Path) -> String {
-    let needing = moving_with(cluster, path).needing;
+    let MovePlan { mut needing, unstarted, .. } = moving_with(cluster, path);
+    needing.extend(unstarted);
     match needing.iter().find_map(|with| Some((with, choose(cluster.into(), with).err()?))) {
         Some((with, reason)) => format!("{with} has to go along, and {reason}"),
         None => format!("no room for all {} that have to move together", needing.len()),
