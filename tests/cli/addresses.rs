@@ -238,7 +238,8 @@ async fn where_and_dns_name_the_automatic_ports() {
     }
     let dns = free_socket();
     let options = Options { voters: 1, agents: 1, flags: vec![format!("--dns={dns}")], ..Options::default() };
-    let Some((cluster, address)) = start(options, "count = 2\nready = { tcp = ':echo', within = '60s' }").await else {
+    let Some((mut cluster, address)) = start(options, "count = 2\nready = { tcp = ':echo', within = '60s' }").await
+    else {
         return;
     };
     let dig = |words: &str| {
@@ -263,4 +264,12 @@ async fn where_and_dns_name_the_automatic_ports() {
     answers("web.t.pando AAAA", "NOERROR");
     answers("gone.t.pando", "NXDOMAIN");
     answers("web.t.invalid", "REFUSED");
+
+    // The first answer after a restart already names the service, and not its workers.
+    cluster.node("n2").kill();
+    cluster.node("n1").kill();
+    cluster.node("n1").start();
+    let is_final = |answer: &String| answer.contains("NOERROR") || answer.contains("NXDOMAIN");
+    let first = wait_until_blocking("an answer", SOON, || dig("web.t.pando SRV"), is_final);
+    assert!(first.contains(&format!("0 1 {} web.t.pando.", address.port())), "{first}");
 }

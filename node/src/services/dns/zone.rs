@@ -24,6 +24,8 @@ const TTL: u32 = 1;
 const MOST_INSTANCES: usize = 100;
 /// The time to look up the host name of a node.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(1);
+/// Resolvers usually wait two seconds or more before they ask the next server.
+const FIRST_ROUTES_LIMIT: Duration = Duration::from_secs(1);
 
 pub struct ClusterZone {
     api: Arc<NodeApi>,
@@ -85,13 +87,20 @@ impl ClusterZone {
             _ => return Err(RCODE::Refused),
         };
         let path: Path = format!("/{}", labels.join("/")).parse().map_err(|_| RCODE::NameError)?;
-        let routes = self.api.directory.routes().borrow().clone();
+        let routes = self.routes().await?;
         let Some(service) = routes.services.iter().find(|service| port.is_none() && service.path == path) else {
             return self.instances(&path, port, &routes).await;
         };
         let ip = service.address.ip();
         let host = if ip.is_unspecified() { host_of(&self.advertise).into() } else { ip.to_string() };
         Ok(vec![Endpoint { name: name_of(&path), host, port: Some(service.address.port()) }])
+    }
+
+    /// A node that has just started waits for its first routes. Without them it would take a service for a plain child.
+    async fn routes(&self) -> Result<Arc<ServiceRoutes>, RCODE> {
+        let mut routes = self.api.directory.routes();
+        let known = timeout(FIRST_ROUTES_LIMIT, routes.wait_for(|routes| routes.index > 0)).await;
+        known.ok().and_then(Result::ok).map(|routes| routes.clone()).ok_or(RCODE::ServerFailure)
     }
 
     /// The ready instances at or directly below a path, with a named port or their main port.
