@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 
-use pando_tests::cluster::{Cluster, Options, SOON, free_socket, send, state_of};
+use pando_tests::cluster::{Cluster, Options, SOON, free_socket, send};
 use pando_tests::needs;
 use pando_tests::wait::wait_until_blocking;
 use rustix::process::Signal;
@@ -94,8 +94,6 @@ async fn no_new_connection_fails_after_a_kill_of_the_child_its_node_the_leader_o
     for _ in 0..3 {
         let old = EchoClient::connect(address);
         send(old.pid, Signal::KILL);
-        // The kernel accepts connections for a killed process until that process has closed its socket.
-        _ = wait_until_blocking("the child to end", SOON, || state_of(old.pid), Option::is_none);
         assert_ne!(EchoClient::connect(address).pid, old.pid);
     }
     for round in 0..3 {
@@ -218,14 +216,18 @@ async fn one_service_cannot_take_all_tunnels_to_a_node() {
         _ = wait_until_blocking("the voter to listen", SOON, || TcpStream::connect(address), Result::is_ok);
     }
     cluster.node("n2").start();
-    cluster.whole("/t").await;
+    // The agent must know the worker too. The leader sends it those routes before a later order.
+    EchoClient::connect(crowded).echo(1);
+    cluster.done(&["restart", "/u/web"]);
+    cluster.whole("/u").await;
 
     let mut served: Vec<_> = (0..18).map(|_| EchoClient::connect(crowded)).collect();
     let waiting: Vec<_> = (0..20).map(|_| TcpStream::connect(crowded).unwrap()).collect();
+    let warns = || cluster.node("n2").log_tail(10_000).contains("too many connections to one service");
+    wait_until_blocking("the warning", SOON, warns, |has_warned| *has_warned);
     EchoClient::connect(other).echo(1);
     waiting[0].set_read_timeout(Some(std::time::Duration::from_millis(200))).unwrap();
     assert!(waiting[0].peek(&mut [0]).is_err(), "the 19th client waits");
-    assert!(cluster.node("n2").log_tail(10_000).contains("too many connections to one service"));
     served.clear();
     let greeted = |client| std::thread::spawn(|| EchoClient::greeted(client).unwrap().echo(1));
     waiting.into_iter().map(greeted).collect::<Vec<_>>().into_iter().for_each(|client| client.join().unwrap());

@@ -42,7 +42,7 @@ async fn checks_begin_after_a_slow_start_never_overlap_and_are_killed_whole() {
         "test -e up || touch early; exec 9>lock; flock -n 9 || touch overlap; echo stuck; setsid sleep 99 & wait";
     let keys = format!(
         "restart = 'temporary'\nready = {{ exec = ['test', '-e', 'up'] }}\n\
-         alive = {{ exec = ['sh', '-c', {check:?}], every = '10ms', timeout = '500ms' }}"
+         alive = {{ exec = ['sh', '-c', {check:?}], every = '10ms', timeout = '2s', failures = 2 }}"
     );
     apply(&cluster, "trap 'sleep 0.2; touch graceful; exit 0' TERM; sleep 0.5; touch up; sleep 99 & wait", &keys).await;
     let cause = first_ending(&cluster, "/t/a").await;
@@ -107,10 +107,10 @@ async fn systemds_client_extends_the_start_and_the_stop_and_feeds_the_watchdog()
     }
     let cluster = one_node().await;
     let script = "more=EXTEND_TIMEOUT_USEC=60000000
-        trap 'systemd-notify STOPPING=1 $more; sleep 1.5; until test -e go; do sleep 0.1; done; touch saved; exit' TERM
-        systemd-notify $more; sleep 1.5; systemd-notify --ready
+        trap 'systemd-notify STOPPING=1 $more; sleep 3.5; until test -e go; do sleep 0.1; done; touch saved; exit' TERM
+        systemd-notify $more; sleep 3.5; systemd-notify --ready
         for n in $(seq 20); do systemd-notify WATCHDOG=1 \"STATUS=$n of $WATCHDOG_USEC\"; sleep 0.1; done; sleep 99 & wait";
-    let keys = "restart = 'temporary'\nshutdown = '1s'\nready = { notify = true, within = '1s' }\nalive = { notify = true, every = '500ms' }";
+    let keys = "restart = 'temporary'\nshutdown = '3s'\nready = { notify = true, within = '3s' }\nalive = { notify = true, every = '500ms' }";
     apply(&cluster, script, keys).await;
     wait_until("the stop", SOON * 2, async || cluster.row("/t/a").await, |row| row.state == State::Stopping).await;
     shows(&cluster, "tree", "stopping: 20 of 500000").await;

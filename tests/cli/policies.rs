@@ -15,8 +15,8 @@ fn deploy(cluster: &Cluster, version: &str, otherwise: &str) -> Ran {
         [[children]]
         id = "web"
         count = 3
-        command = ["sh", "-c", "[ $V = broken ] && exit 3; echo $V${{PANDO_PATH##*/}} >> starts; exec sleep infinity"]
-        ready.exec = ["sh", "-c", "grep -q $V${{PANDO_PATH##*/}} starts"]
+        command = ["sh", "-c", "[ $V = broken ] && exit 3; echo $V${{PANDO_PATH##*/}} >> starts; touch up$PANDO_INCARNATION; exec sleep infinity"]
+        ready.exec = ["sh", "-c", "test -e up$PANDO_INCARNATION"]
         cwd = {:?}
         env.V = "{version}"
         intensity = {{ max_restarts = 1, within = "1m" }}
