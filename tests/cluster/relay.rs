@@ -206,6 +206,7 @@ mod agent {
     use pando_protocol::view::{State, TreeRow};
     use pando_tests::beats::{lives, overlap};
     use pando_tests::cluster::{Cluster, SOON};
+    use pando_tests::namespace::{is_inside, run_in_own_session};
     use pando_tests::wait::wait_until;
 
     use super::{Duration, Relay, behind_relays};
@@ -256,6 +257,11 @@ mod agent {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn delay_and_loss_within_the_profile_end_nothing_and_a_cut_ends_at_the_lease() {
+        if !is_inside() {
+            return run_in_own_session(
+                "relay::agent::delay_and_loss_within_the_profile_end_nothing_and_a_cut_ends_at_the_lease",
+            );
+        }
         let far = Far::start().await;
         let before = far.cluster.row("/t/far").await;
         far.relays.iter().for_each(|relay| relay.trouble(50, Duration::from_millis(20)));
@@ -271,6 +277,9 @@ mod agent {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_cut_of_one_way_ends_like_one_of_both() {
+        if !is_inside() {
+            return run_in_own_session("relay::agent::a_cut_of_one_way_ends_like_one_of_both");
+        }
         for swallow in [Relay::swallow_replies, Relay::swallow_requests] {
             let far = Far::start().await;
             far.relays.iter().for_each(|relay| swallow(relay, true));

@@ -28,6 +28,7 @@ use pando_protocol::view::NodeRow;
 use tempfile::TempDir;
 
 pub use http::{Answer, get};
+pub(crate) use node::start_in_own_session;
 pub use node::{NodeProcess, marked_processes, send, started_at, state_of};
 pub use sleepers::{sleeper, sleepers};
 

@@ -1,14 +1,15 @@
 //! Tests that run themselves again in Linux namespaces that they make, so that nothing of the machine is touched and everything
-//! is gone when they end.
+//! is gone when they end. A test can also run itself again in a session of its own.
 
 use std::process::Command;
 
+use crate::cluster::start_in_own_session;
 use crate::needs;
 
 /// Set where a test runs in its namespaces.
 const INSIDE: &str = "PANDO_TEST_INSIDE";
 
-/// Whether this process runs in the namespaces that [`run_again`] made.
+/// Whether [`run_again`] or [`run_in_own_session`] has started this process.
 pub fn is_inside() -> bool {
     std::env::var_os(INSIDE).is_some()
 }
@@ -40,6 +41,20 @@ pub fn run_again(test: &str, kinds: &[&str]) {
     again.arg(own).args(["--exact", test, "--nocapture"]).env(INSIDE, "1");
     let status = again.status().expect("unshare, from util-linux");
     assert!(status.success(), "{status}");
+}
+
+/// Runs the test of this name again in a session of its own. Linux divides the processor between sessions, so a test that
+/// carries the packets of its nodes would otherwise wait behind all other tests and their clients.
+///
+/// # Panics
+/// The test fails there, or does not exist.
+pub fn run_in_own_session(test: &str) {
+    let mut again = Command::new(std::env::current_exe().expect("the path of this test"));
+    again.args(["--exact", test]).env(INSIDE, "1").env("PANDO_PROGRAMS", crate::programs::folder());
+    start_in_own_session(&mut again);
+    let output = again.output().expect("this program");
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success() && stdout.contains(" 1 passed;"), "{stdout}{stderr}");
 }
 
 /// A new network has a loopback that is down. It needs `ip`.

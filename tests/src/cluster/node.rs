@@ -319,7 +319,7 @@ pub fn started_at(pid: u32) -> Option<u64> {
 /// Service managers and `pando dev` do the same, and the node then has its own share of the processor. Ctrl-C does not reach
 /// such a node, so it ends with the thread that has started it.
 #[allow(unsafe_code)]
-fn start_in_own_session(command: &mut Command) {
+pub(crate) fn start_in_own_session(command: &mut Command) {
     let detach = || {
         rustix::process::setsid()?;
         Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?)
