@@ -77,8 +77,7 @@ async fn all_kinds_of_content_are_restored_although_the_leader_dies_halfway() {
     Ran::of(&restore.wait_with_output().unwrap()).with_code(0);
 
     new.caught_up().await;
-    let transfer = async || pando(&new, &format!("cluster transfer {leader}"));
-    wait_until("the restarted voter to lead", SOON, transfer, |ran| ran.code == Some(0)).await;
+    new.make_leader(&leader).await;
     new.runs_anew("/t/stay", &before).await;
     let once = new.row("/t/once").await;
     assert_eq!((once.restarts, once.node), (1, None));

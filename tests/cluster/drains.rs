@@ -31,7 +31,7 @@ fn labelled(name: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn t6_stop_drain_update_and_shutdown_of_a_node_are_no_crashes() {
-    let mut cluster = Cluster::with(Options { http: true, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options { http: true, ..Options::patient() }).await;
     let spec = format!("name = \"t\"\n{}", child(&cluster, "a", 100, ""));
     cluster.bring_up(&spec).await;
 

@@ -48,7 +48,7 @@ async fn both_command_lines_work_at_each_step_of_an_upgrade_under_old_and_new_le
     for node in ["n1", "n2", "n3"] {
         upgrade(&mut cluster, node).await;
         for leader in ["n1", "n3"] {
-            cluster.done(&["cluster", "transfer", leader]);
+            cluster.make_leader(leader).await;
             cluster.done(&["restart", "/t"]);
             cluster.whole("/t").await;
             for (build, asked) in [(&old, "n1"), (&old, "n3"), (&programs::folder(), "n1"), (&programs::folder(), "n3")]

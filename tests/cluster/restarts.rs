@@ -163,8 +163,7 @@ async fn a_node_whose_own_words_find_no_room_goes_on() {
     std::os::unix::fs::symlink("/dev/full", &log).expect("a disk without room");
     cluster.node(&leader).start();
     cluster.all_up().await;
-    let moved = cluster.cli(&["cluster", "transfer", &leader]);
-    assert!(moved.status.success(), "{}", String::from_utf8_lossy(&moved.stderr));
+    cluster.make_leader(&leader).await;
     cluster.whole("/t").await;
     assert!(cluster.node(&leader).is_running(), "it says nothing, and goes on");
 }

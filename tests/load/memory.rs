@@ -23,7 +23,7 @@ async fn the_voter_with_the_least_memory_decides_and_a_purge_makes_room_again() 
     let _alone = crate::MACHINE.lock().await;
     let own_flags = |name: &str| if name == "n3" { vec!["--memory-limit=160MiB".into()] } else { Vec::new() };
     let cluster = Cluster::with(Options { own_flags, ..Options::default() }).await;
-    cluster.done(&["cluster", "transfer", "n1"]);
+    cluster.make_leader("n1").await;
     let refusal = fill(&cluster).await;
     assert!(refusal.contains("is full: node n3") && refusal.contains("160 MiB, set by --memory-limit"), "{refusal}");
 

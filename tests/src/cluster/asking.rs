@@ -7,7 +7,7 @@ use pando_protocol::spec::TreeSpec;
 use pando_protocol::spec_file::{self, Format};
 use pando_protocol::view::{ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, State, TreeRow};
 
-use super::{Cluster, SOON};
+use super::{Cluster, SOON, said};
 use crate::wait::wait_until;
 
 impl Cluster {
@@ -170,6 +170,12 @@ impl Cluster {
             _ => None,
         };
         wait_until("a leader", SOON, look, Option::is_some).await.unwrap_or_default()
+    }
+
+    /// Moves leadership to a voter. One that has just started is refused until it has answered the leader.
+    pub async fn make_leader(&self, node: &str) {
+        let transfer = async || said(&self.cli(&["cluster", "transfer", node]));
+        wait_until(&format!("{node} to lead"), SOON, transfer, |(code, _)| *code == Some(0)).await;
     }
 
     /// Every event that is kept, the oldest first.
