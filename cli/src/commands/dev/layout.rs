@@ -165,7 +165,8 @@ fn voters_for(wanted: RequestedSize) -> Result<usize, Failure> {
 /// Ports that are free for TCP and UDP alike. None of those that the kernel lends to whoever connects to something: a node that is
 /// killed could not have its port back while that is lent. `taken` are those of nodes that do not run now.
 fn free_ports(count: usize, taken: &[u16]) -> io::Result<Vec<u16>> {
-    let start = std::process::id() % u32::from(PORTS);
+    // Two commands that start together have neighbouring ids, and must not choose the same ports before either has opened them.
+    let start = std::process::id().wrapping_mul(97) % u32::from(PORTS);
     let candidates = (0..u32::from(PORTS)).filter_map(|n| u16::try_from((start + n) % u32::from(PORTS)).ok());
     let free = |port: &u16| !taken.contains(port) && is_free(*port);
     let found: Vec<u16> = candidates.map(|n| FIRST_PORT + n).filter(free).take(count).collect();
