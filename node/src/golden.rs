@@ -30,8 +30,8 @@ use crate::peer::{PeerAnswer, PeerCall, PeerItem};
 use crate::raft::sealed::Sealed;
 use crate::raft::types::{self, NodeTypes};
 use crate::raft::wire::{
-    Answer, AppendAnswer, AppendHeader, Ballot, Chunk, Entry, Envelope, Introduction, Leader, LogId, Membership,
-    Payload, RaftMember, Request, SnapshotHeader, SnapshotProgress, Transfer, TransferAnswer, Vote, VoteAnswer,
+    Answer, AppendAnswer, AppendHeader, Ballot, Chunk, Entry, Envelope, Introduction, LogId, Membership, Payload,
+    RaftMember, Request, SnapshotHeader, SnapshotProgress, TermLeader, Transfer, TransferAnswer, Vote, VoteAnswer,
     entry_frame, entry_in,
 };
 use crate::runner::record::SessionRecord;
@@ -306,8 +306,8 @@ fn append_header(place: Option<LogId>) -> AppendHeader {
     AppendHeader { to: u64::MAX, vote: vote(true), previous: place, committed: place, entries: 3 }
 }
 
-fn leader() -> Leader {
-    Leader { term: 3, node: 7 }
+fn leader() -> TermLeader {
+    TermLeader { term: 3, node: 7 }
 }
 
 fn log_id(index: u64) -> LogId {

@@ -57,7 +57,7 @@ async fn a_node_is_removed_once_it_is_gone_and_is_listed_again_when_it_comes_bac
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_silent_node_keeps_starts_elsewhere_by_the_oath_of_an_operator_and_not_before() {
+async fn what_a_silent_node_keeps_starts_elsewhere_only_after_an_operator_removes_it_as_dead() {
     let mut cluster = with_agent(&format!("{}on_disconnect = 'keep'\n", sleeper("a"))).await;
     let before = cluster.row("/t/a").await;
     cluster.node("n4").signal(Signal::STOP);

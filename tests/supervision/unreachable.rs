@@ -207,7 +207,7 @@ fn a_drain_moves_it_once_its_node_is_back() {
 }
 
 #[test]
-fn an_operators_oath_ends_what_is_kept_and_is_refused_while_a_lease_may_run() {
+fn removing_a_dead_node_ends_what_is_kept_and_is_refused_while_a_lease_may_run() {
     let mut world = world();
     let up = remove(&mut world, true).unwrap_err();
     assert_eq!(up, "node n1 is up: stop its process first, and then remove n1");
@@ -215,7 +215,7 @@ fn an_operators_oath_ends_what_is_kept_and_is_refused_while_a_lease_may_run() {
     let alive = remove(&mut world, false).unwrap_err();
     assert!(alive.contains("`pando node remove n1 --dead` starts them elsewhere"), "{alive}");
     assert_eq!(world.row("/t/a").state, State::Unreachable);
-    // The oath is true.
+    // The machine is really gone.
     world.sim.runners.get_mut(&node("n1")).expect("a known node").die(&mut world.sim.copies);
     assert_eq!(remove(&mut world, true), Ok(()));
     world.settle();

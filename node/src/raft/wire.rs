@@ -38,7 +38,7 @@ pub struct Senseless(String);
 
 /// Who leads, or would, in which term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Leader {
+pub struct TermLeader {
     /// The term.
     pub term: u64,
     /// The voter.
@@ -49,7 +49,7 @@ pub struct Leader {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogId {
     /// The leader that wrote it.
-    pub leader: Leader,
+    pub leader: TermLeader,
     /// Counted from 0.
     pub index: u64,
 }
@@ -58,7 +58,7 @@ pub struct LogId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
     /// For whom.
-    pub leader: Leader,
+    pub leader: TermLeader,
     /// Whether a majority gave it.
     pub committed: bool,
 }

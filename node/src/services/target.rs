@@ -77,12 +77,12 @@ async fn carry(forwarder: Arc<Forwarder>, places: Arc<ServicePlaces>, socket: st
 #[derive(Default)]
 struct ServicePlaces {
     /// By the port of the service.
-    services: Mutex<BTreeMap<Option<u16>, Share>>,
+    services: Mutex<BTreeMap<Option<u16>, ServiceQuota>>,
     /// All open tunnels, including the unused ones.
     tunnels: AtomicUsize,
 }
 
-struct Share {
+struct ServiceQuota {
     /// The connections that the service may still take.
     places: Arc<Semaphore>,
     next_warning: Instant,
@@ -94,8 +94,8 @@ impl ServicePlaces {
         let routes = forwarder.routes.borrow().clone();
         let service = routes.services.iter().find(|service| service.workers.iter().any(|(worker, _)| *worker == run));
         let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
-        let Share { places, next_warning } =
-            services.entry(service.map(|service| service.address.port())).or_insert_with(|| Share {
+        let ServiceQuota { places, next_warning } =
+            services.entry(service.map(|service| service.address.port())).or_insert_with(|| ServiceQuota {
                 places: Arc::new(forwarder.places_of_one_service()),
                 next_warning: Instant::now(),
             });

@@ -17,13 +17,13 @@ use crate::added::{self, Field, FieldKind};
 
 /// The appendix of a value that is being written.
 #[derive(Default)]
-pub(super) struct NewAppendix(Vec<Column<Vec<u8>>>);
+pub(super) struct NewAppendix(Vec<FieldColumn<Vec<u8>>>);
 
 /// The appendix of a value that is being read. It has only the fields that this build knows.
 #[derive(Default)]
-pub(super) struct Appendix<'de>(Vec<Column<&'de [u8]>>);
+pub(super) struct Appendix<'de>(Vec<FieldColumn<&'de [u8]>>);
 
-struct Column<Cells> {
+struct FieldColumn<Cells> {
     field: Field,
     /// How often the field has occurred so far.
     occurred: u64,
@@ -34,7 +34,7 @@ impl NewAppendix {
     /// Notes the next occurrence of a field. `body` is `None` for the default value.
     pub(super) fn push(&mut self, field: Field, body: Option<&[u8]>) -> Result<(), EncodeError> {
         let at = self.0.binary_search_by_key(&field.number, |column| column.field.number).unwrap_or_else(|at| {
-            self.0.insert(at, Column { field, occurred: 0, cells: Vec::new() });
+            self.0.insert(at, FieldColumn { field, occurred: 0, cells: Vec::new() });
             at
         });
         let column = &mut self.0[at];
@@ -45,7 +45,7 @@ impl NewAppendix {
     /// The bytes that follow the value. There are none if all added fields have their default value.
     pub(super) fn into_bytes(self) -> Result<Vec<u8>, EncodeError> {
         let mut bytes = Vec::new();
-        for Column { field, cells, .. } in self.0.into_iter().filter(|column| !column.cells.is_empty()) {
+        for FieldColumn { field, cells, .. } in self.0.into_iter().filter(|column| !column.cells.is_empty()) {
             put((field.number, field.kind == FieldKind::Demand, cells), &mut bytes)?;
         }
         if !bytes.is_empty() {
@@ -75,7 +75,7 @@ impl<'de> Appendix<'de> {
                 return Err(CodecError::malformed("the added fields are out of order"));
             }
             match added::field(number) {
-                Some(field) => columns.push(Column { field, occurred: 0, cells }),
+                Some(field) => columns.push(FieldColumn { field, occurred: 0, cells }),
                 None if is_demand => return Err(CodecError::UnknownField(number)),
                 None => {}
             }
@@ -86,7 +86,7 @@ impl<'de> Appendix<'de> {
     /// The body of the next occurrence of a field. It is `None` for the default value.
     pub(super) fn next(&mut self, number: usize) -> Result<Option<&'de [u8]>, DecodeError> {
         let is_wanted =
-            |column: &&mut Column<&[u8]>| column.field.number as usize == number && !column.cells.is_empty();
+            |column: &&mut FieldColumn<&[u8]>| column.field.number as usize == number && !column.cells.is_empty();
         let Some(column) = self.0.iter_mut().find(is_wanted) else { return Ok(None) };
         let mut rest = column.cells;
         let (occurrence, body): (u64, _) = take(&mut rest)?;

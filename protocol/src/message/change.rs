@@ -50,7 +50,7 @@ pub enum Change {
     RemoveNode(NodeName),
     /// Stops a member as [`Self::Stop`] does, and says wherever it is shown that it is dangerous to start.
     Quarantine(Path),
-    /// Forgets a node whose machine is gone, by an operator's oath: what was kept there counts as ended, and starts elsewhere.
+    /// Forgets a node whose machine an operator has declared dead. Its kept children count as ended, and start elsewhere.
     /// Refused while a lease of it may run.
     RemoveDeadNode(NodeName),
     /// As [`Self::Apply`], and says what becomes of the messages of mailboxes that are not in the spec any more.

@@ -12,17 +12,17 @@ use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use super::super::sealed::Sealed;
 use super::super::types::{self, RaftId, Types, Voter};
 use super::{
-    AppendAnswer, AppendHeader, Ballot, Entry, Leader, LogId, Membership, Payload, RaftMember, Senseless,
-    SnapshotHeader, SnapshotMeta, Transfer, TransferAnswer, Vote, VoteAnswer,
+    AppendAnswer, AppendHeader, Ballot, Entry, LogId, Membership, Payload, RaftMember, Senseless, SnapshotHeader,
+    SnapshotMeta, TermLeader, Transfer, TransferAnswer, Vote, VoteAnswer,
 };
 
-impl From<types::LeaderId> for Leader {
+impl From<types::LeaderId> for TermLeader {
     fn from(types::LeaderId { term, node_id }: types::LeaderId) -> Self {
         Self { term, node: node_id }
     }
 }
-impl From<Leader> for types::LeaderId {
-    fn from(Leader { term, node }: Leader) -> Self {
+impl From<TermLeader> for types::LeaderId {
+    fn from(TermLeader { term, node }: TermLeader) -> Self {
         Self { term, node_id: node }
     }
 }
