@@ -20,6 +20,8 @@ mod dependencies;
 mod determinism;
 #[path = "supervision/endings.rs"]
 mod endings;
+#[path = "supervision/event_log.rs"]
+mod event_log;
 #[path = "supervision/groups.rs"]
 mod groups;
 #[cfg(feature = "probes")]

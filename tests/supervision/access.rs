@@ -39,6 +39,16 @@ fn the_number_of_tokens_is_limited_and_older_rules_have_none() {
     assert_eq!((1..2_000).take_while(|number| is_accepted(*number)).count(), MAX_TOKENS);
 }
 
+#[test]
+fn each_of_many_events_names_its_author() {
+    let mut cluster = Cluster::default();
+    apply(&mut cluster, at(0), Command::RaiseRules(RULES));
+    for number in 1..=40 {
+        apply(&mut cluster, at(0), by_ada(number.into(), create(&format!("t{number}"), number))).outcome.unwrap();
+    }
+    assert_eq!(cluster.events.values().filter(|event| event.by.as_deref() == Some("ada")).count(), 40);
+}
+
 /// A name is taken, expires, is revoked and is used again.
 pub fn story() -> Vec<(Stamp, Command)> {
     let revoke = || TokenChange::Revoke("ci".parse().unwrap());

@@ -46,7 +46,7 @@ impl NodeApi {
 /// From where on the `last` events are, of those from `next` on.
 fn first_of_last(cluster: &Cluster, next: u64, last: Option<u32>) -> u64 {
     match last.map(|last| last as usize) {
-        Some(last) if last < cluster.events.len() => next.max(cluster.head.next_event - last as u64),
+        Some(last) if last < cluster.events.count() => next.max(cluster.head.next_event - last as u64),
         Some(_) | None => next,
     }
 }
@@ -54,13 +54,13 @@ fn first_of_last(cluster: &Cluster, next: u64, last: Option<u32>) -> u64 {
 /// The first events from `next` on, which moves behind them. It never moves back: a follower may know more than this voter.
 fn events_from(cluster: &Cluster, next: &mut u64) -> Vec<Item> {
     let mut items = Vec::new();
-    let oldest = cluster.events.get_min().map_or(cluster.head.next_event, |(number, _)| *number);
+    let oldest = cluster.events.first_number().unwrap_or(cluster.head.next_event);
     if *next < oldest && oldest > 1 && *next > 1 {
         items.push(Item::Note(format!("events {next} to {} are no longer kept", oldest - 1)));
     }
-    for (number, event) in cluster.events.range(*next..).take(EVENTS_AT_ONCE) {
+    for event in cluster.events.since(*next).take(EVENTS_AT_ONCE) {
         items.push(Item::Event(report::event_row(event)));
-        *next = number + 1;
+        *next = event.number + 1;
     }
     *next = (*next).max(oldest);
     items
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn events_that_are_no_longer_kept_are_named() {
         let mut cluster = with_events(5);
-        cluster.events = cluster.events.range(4..).map(|(number, event)| (*number, event.clone())).collect();
+        cluster.events = cluster.events.since(4).cloned().collect();
         let mut next = 2;
         let items = events_from(&cluster, &mut next);
         assert_eq!(items[0], Item::Note("events 2 to 3 are no longer kept".into()));

@@ -37,8 +37,8 @@ impl Transition<'_> {
         }
         for event in &mut self.events[first..] {
             event.by = Some(by.clone());
-            if let Some(kept) = self.cluster.events.get_mut(&event.number) {
-                Arc::make_mut(kept).by = Some(by.clone());
+            if let Some(kept) = self.cluster.events.get_mut(event.number) {
+                kept.by = Some(by.clone());
             }
         }
         Ok(Changed { event: self.cluster.last_event(), ..changed })

@@ -102,7 +102,7 @@ pub enum Part {
     Task(Path, Duration),
 }
 
-/// The state, piece by piece, in an order that [`from_parts`] takes back. Holds a cheap clone; costs nothing until iterated.
+/// The state, piece by piece, in an order that [`from_parts`] takes back. It holds a cheap clone of the state.
 pub fn parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
     let staged = |restore: &UnfinishedRestore| {
         std::iter::once(Part::Restore(restore.progress)).chain(own_parts(&restore.staged))
@@ -144,7 +144,7 @@ fn own_parts(cluster: &Cluster) -> impl Iterator<Item = Part> + use<> {
         .chain(nodes.into_iter().flat_map(|(name, node)| node_parts(name, &node)))
         .chain(pending.into_iter().map(|(order, path)| Part::Pending(order, path)))
         .chain(timers.into_iter().map(|(at, path)| Part::Timer(at, path)))
-        .chain(events.into_iter().map(|(_, event)| Part::Event(event)))
+        .chain(events.values().cloned().collect::<Vec<_>>().into_iter().map(Part::Event))
         .chain(clients.into_iter().map(|(id, record)| Part::Client(id, record)))
         .chain(mail.into_iter().flat_map(|(path, mailbox)| mailbox_parts(path, &mailbox)))
         .chain(timetable.schedules.into_iter().map(|(id, schedule)| Part::Schedule(id, schedule)))
@@ -202,7 +202,7 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             Part::Node(name, node) => _ = cluster.nodes.insert(name, node),
             Part::Pending(order, path) => _ = cluster.pending.insert((order, path)),
             Part::Timer(at, path) => _ = cluster.timers.insert((at, path)),
-            Part::Event(event) => _ = cluster.events.insert(event.number, event),
+            Part::Event(event) => cluster.events.push(event),
             Part::Client(id, record) => {
                 cluster.client_ages.insert((record.heard, id));
                 if !record.replies.is_empty() {

@@ -2,7 +2,7 @@
 
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Call, Change, Write};
-use pando_supervision::state::transition::EVENTS_KEPT;
+use pando_supervision::state::events::EVENTS_KEPT;
 use pando_tests::cluster::{Options, SOON, path};
 use pando_tests::wait::wait_until_blocking;
 use serde_json::json;

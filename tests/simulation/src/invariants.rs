@@ -11,8 +11,8 @@ use pando_supervision::MAX_UNPAID;
 use pando_supervision::check::{choose, is_reserved};
 use pando_supervision::cluster::{Body, Cluster, Group, Member, Process, ProcessPhase, Supervisor, SupervisorPhase};
 use pando_supervision::state::clients::{ALL_REPLY_BYTES_KEPT, CLIENTS_KEPT};
+use pando_supervision::state::events::EVENTS_KEPT;
 use pando_supervision::state::history::HISTORY_KEPT;
-use pando_supervision::state::transition::EVENTS_KEPT;
 
 mod drains;
 mod groups;
@@ -402,8 +402,10 @@ fn an_escalation_holds_its_causes_down_to_a_process(cluster: &Cluster) -> Result
 }
 
 fn what_is_kept_is_bounded(cluster: &Cluster) -> Result<(), Broken> {
-    if cluster.events.len() > EVENTS_KEPT {
-        return Err(format!("{} events are kept", cluster.events.len()));
+    if let Some(first) =
+        cluster.events.first_number().filter(|first| first + (EVENTS_KEPT as u64) < cluster.head.next_event)
+    {
+        return Err(format!("the events from {first} to {} are kept", cluster.last_event()));
     }
     if cluster.clients.len() > CLIENTS_KEPT || cluster.clients.len() != cluster.client_ages.len() {
         return Err(format!("{} clients, {} ages", cluster.clients.len(), cluster.client_ages.len()));

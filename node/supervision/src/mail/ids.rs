@@ -38,7 +38,7 @@ impl Mail<'_> {
         if version < RULES_4 || !(MAIL_RULES..RULES_4).contains(&cluster.head.rules) {
             return;
         }
-        let is_all_known = cluster.events.contains_key(&1)
+        let is_all_known = cluster.events.first_number() == Some(1)
             && cluster.events.values().all(|event| event.kind != EventKind::MailboxClosed);
         let least = if is_all_known { 0 } else { NEVER_REACHED };
         let used = cluster.mail.values().map(|mailbox| mailbox.named).fold(least, u64::max).next_multiple_of(BLOCK);

@@ -43,7 +43,10 @@ impl Transition<'_> {
     pub fn undrain(&mut self, name: &NodeName) -> Result<Vec<Difference>, Rejection> {
         let known = known_node(self.cluster, name)?;
         if known.drained {
-            self.unindexed.extend(runs_on(known));
+            // A colocated supervisor that waits or is apart may need other room now.
+            if !self.cluster.pending.is_empty() || !self.cluster.apart.is_empty() {
+                self.unindexed.extend(runs_on(known));
+            }
             self.node(name).drained = false;
             self.reindex_drained();
             self.event(EventKind::NodeUndrained, None, Some(name), format!("{name} takes work again"));

@@ -54,7 +54,9 @@ impl Transition<'_> {
         for path in &runs {
             self.mail().worker_stops(path);
         }
-        for tree in runs.iter().map(Path::tree).collect::<BTreeSet<_>>() {
+        let mut one_per_tree: Vec<&Path> = runs.iter().collect();
+        one_per_tree.dedup_by_key(|run| (*run).ancestors().last());
+        for tree in one_per_tree.into_iter().map(Path::tree).collect::<BTreeSet<_>>() {
             let Some(next) = self.next_to_stop(Path::root(&tree), &departure.node, departure.session) else { continue };
             within(&runs, &next).for_each(|run| self.evict(run, StopReason::Shutdown));
         }
@@ -64,6 +66,10 @@ impl Transition<'_> {
     pub(super) fn next_runs(&mut self, departure: &Departure) -> OrdSet<Path> {
         self.cluster.departures.retain(|other| other.session != departure.session);
         let Some(session) = self.cluster.session(&departure.node, departure.session) else { return OrdSet::new() };
+        if departure.after.is_none() && session.assigned.len() <= children_per_step(self.cluster) {
+            self.work += session.assigned.len() * CHILD;
+            return session.assigned.clone();
+        }
         let mut left = session.assigned.range((departure.after.clone().map_or(Unbounded, Excluded), Unbounded));
         let runs: OrdSet<Path> = left.by_ref().take(children_per_step(self.cluster)).cloned().collect();
         if left.next().is_some() {

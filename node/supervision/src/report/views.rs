@@ -28,11 +28,12 @@ pub const LOOPING: u32 = 3;
 
 /// The rows at and below `from`, or of every tree, in tree order.
 pub fn tree(cluster: &Cluster, from: Option<&Path>) -> Vec<TreeRow> {
-    let roots: Vec<Path> = match from {
-        Some(path) => vec![path.clone()],
-        None => root_paths(cluster).cloned().collect(),
-    };
-    roots.iter().flat_map(|root| rows(cluster, root)).collect()
+    if let Some(path) = from {
+        return rows(cluster, path);
+    }
+    let mut rows = Vec::with_capacity(cluster.members.len());
+    root_paths(cluster).for_each(|root| add_subtree(cluster, root, Detail::Rows, &mut rows));
+    rows
 }
 
 /// The first row of each tree.
@@ -59,12 +60,16 @@ enum Detail {
 
 fn subtree(cluster: &Cluster, root: &Path, detail: Detail) -> Vec<TreeRow> {
     let mut rows = Vec::new();
+    add_subtree(cluster, root, detail, &mut rows);
+    rows
+}
+
+fn add_subtree(cluster: &Cluster, root: &Path, detail: Detail, rows: &mut Vec<TreeRow>) {
     if let Some(member) = cluster.member(root) {
         let mut missing = WaitReasons::default();
         rows.push(row(cluster, root, member, &mut missing));
-        add_below(cluster, member, detail, &mut rows, &mut missing);
+        add_below(cluster, member, detail, rows, &mut missing);
     }
-    rows
 }
 
 /// Adds the rows below the member whose row is the last one, and puts their sums into that row.
@@ -133,7 +138,7 @@ fn workers<'c>(cluster: &'c Cluster, pool: &Path, count: usize) -> Vec<Option<(&
 /// Everything of its own that decides the state and the reason of a process that waits for room.
 #[derive(PartialEq)]
 struct PlacementWait<'a> {
-    reason: &'a str,
+    reason: Option<&'a str>,
     slots: u32,
     place: &'a Place,
     abilities: NodeAbilities,
@@ -147,7 +152,7 @@ impl<'a> PlacementWait<'a> {
         let is_plain = pending.not_before <= cluster.head.now && !member.is_held() && !member.removed;
         let reason = pending.waits_for.as_deref().filter(|_| is_plain)?;
         // The newer rules work the reason out when it is asked for.
-        let reason = if cluster.follows(RULES_3) { "" } else { reason };
+        let reason = (!cluster.follows(RULES_3)).then_some(reason);
         Some(Self { reason, slots: spec.slots, place: &spec.place, abilities: spec.needed_abilities() })
     }
 }

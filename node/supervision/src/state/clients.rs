@@ -97,12 +97,19 @@ fn change_client(cluster: &mut Cluster, client: ClientId, change: impl FnOnce(&m
     head.reply_bytes = head.reply_bytes + record.weight() - weight;
     // One that is new has no replies before, and one after.
     if before != after {
+        // Usually every client has replies. Both sets are then equal, and one change serves both.
+        let are_equal = after.1 && answered.len() == client_ages.len();
+        if are_equal {
+            answered.clear();
+        }
         if !is_new {
             client_ages.remove(&(before.0, client));
             answered.remove(&(before.0, client));
         }
         client_ages.insert((after.0, client));
-        if after.1 {
+        if are_equal {
+            answered.clone_from(client_ages);
+        } else if after.1 {
             answered.insert((after.0, client));
         }
     }

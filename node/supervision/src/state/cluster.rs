@@ -15,9 +15,10 @@ use pando_protocol::spec::{Enforcement, Label, TreeSpec};
 use pando_protocol::token::{TokenHash, TokenRow};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Event, ReportedLeadership};
+use crate::command::ReportedLeadership;
 use crate::probes::look;
 use crate::state::deferred::{Cooldown, Departure};
+use crate::state::events::EventLog;
 use crate::state::gates::StartGates;
 use crate::state::index::Index;
 use crate::state::mailbox::{Delivery, Mailbox};
@@ -75,8 +76,8 @@ pub struct Cluster {
     pub mail_timers: OrdSet<(Duration, Path)>,
     /// The cron schedules, and when scheduled messages are due.
     pub timetable: Timetable,
-    /// The newest events, by number.
-    pub events: OrdMap<u64, Arc<Event>>,
+    /// The newest events.
+    pub events: EventLog,
     /// The tokens of the HTTP API, including expired ones.
     pub tokens: OrdMap<TokenHash, Arc<TokenRow>>,
     /// What clients were answered, so that a retry is answered the same.

@@ -83,7 +83,10 @@ impl<T: Clone> NumberMap<T> {
     /// Gives a number this value; returns what had it.
     pub fn insert(&mut self, number: u64, value: T) -> Option<T> {
         let (block, at) = place(number);
-        let values = self.blocks.entry(block).or_insert_with(|| Arc::new([const { None }; BLOCK]));
+        let values = match self.blocks.get_mut(&block) {
+            Some(values) => values,
+            None => self.blocks.entry(block).or_insert_with(|| Arc::new([const { None }; BLOCK])),
+        };
         let before = Arc::make_mut(values)[at].replace(value);
         self.len += usize::from(before.is_none());
         before
@@ -201,12 +204,13 @@ impl NumberSet {
 
     /// Puts one in; says whether it was missing.
     pub fn insert(&mut self, number: u64) -> bool {
-        let before = self.rows.get_prev(&number).map(|(first, last)| (*first, *last));
+        let before = self.row_up_to(number);
         if before.is_some_and(|(_, last)| last >= number) {
             return false;
         }
         let first = before.filter(|(_, last)| last + 1 == number).map_or(number, |(first, _)| first);
-        let last = number.checked_add(1).and_then(|next| self.rows.remove(&next)).unwrap_or(number);
+        let next = number.checked_add(1).filter(|next| self.rows.contains_key(next));
+        let last = next.and_then(|next| self.rows.remove(&next)).unwrap_or(number);
         self.rows.insert(first, last);
         self.len += 1;
         true
@@ -214,8 +218,7 @@ impl NumberSet {
 
     /// Takes one out; says whether it was there.
     pub fn remove(&mut self, number: u64) -> bool {
-        let row = self.rows.get_prev(&number).map(|(first, last)| (*first, *last));
-        let Some((first, last)) = row.filter(|(_, last)| *last >= number) else { return false };
+        let Some((first, last)) = self.row_up_to(number).filter(|(_, last)| *last >= number) else { return false };
         if first == number {
             self.rows.remove(&first);
         } else {
@@ -226,6 +229,13 @@ impl NumberSet {
         }
         self.len -= 1;
         true
+    }
+
+    /// The last row that begins at or before `number`. A queue changes at its ends, which need no search.
+    fn row_up_to(&self, number: u64) -> Option<(u64, u64)> {
+        let at_end = self.rows.get_max().filter(|(first, _)| *first <= number);
+        let at_start = || self.rows.get_min().filter(|(first, last)| (*first..=*last).contains(&number));
+        at_end.or_else(at_start).copied().or_else(|| self.rows.get_prev(&number).map(|(first, last)| (*first, *last)))
     }
 }
 

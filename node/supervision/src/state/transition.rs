@@ -15,9 +15,6 @@ use crate::state::colocated::{CachedView, ColocationCache};
 use crate::state::groups::Requirements;
 use crate::state::sharing::Compared;
 
-/// Events that the state keeps.
-pub const EVENTS_KEPT: usize = 4_096;
-
 /// The state being changed, and what happened on the way.
 pub(crate) struct Transition<'a> {
     pub cluster: &'a mut Cluster,
@@ -157,12 +154,7 @@ impl Cluster {
         self.head.next_event += 1;
         let event =
             Event { number, at: self.head.now, wall, path: path.cloned(), node: node.cloned(), kind, text, by: None };
-        self.events.insert(number, Arc::new(event.clone()));
-        if self.events.len() > EVENTS_KEPT
-            && let Some(&(oldest, _)) = self.events.get_min()
-        {
-            self.events.remove(&oldest);
-        }
+        self.events.push(Arc::new(event.clone()));
         event
     }
 }

@@ -45,8 +45,7 @@ pub(super) fn updates_and_gates_lose_nothing(cluster: &Cluster) -> Result<(), Br
 }
 
 pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
-    let has_new_spec =
-        after.events.range(before.head.next_event..).any(|(_, event)| event.kind.as_str() == "tree_applied");
+    let has_new_spec = after.events.since(before.head.next_event).any(|event| event.kind.as_str() == "tree_applied");
     for (path, new) in after.rollouts.processes.iter().filter(|_| !has_new_spec) {
         let (Some(old), Some(rollout)) = (before.rollouts.stage(path), before.rollouts.scopes.get(&new.scope)) else {
             return Err(format!("{path} joins an update without a new spec"));

@@ -1,0 +1,114 @@
+//! The newest events. Nearly every command adds one while a clone of the state exists, so adding one must copy little.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::command::Event;
+
+/// Events that the state keeps.
+pub const EVENTS_KEPT: usize = 4_096;
+/// Events that are stored and dropped together.
+const BLOCK: usize = 16;
+
+type Block = Arc<Vec<Arc<Event>>>;
+
+/// The last [`EVENTS_KEPT`] events in the order of their numbers. They are stored and compared as a map.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(from = "BTreeMap<u64, Arc<Event>>", into = "BTreeMap<u64, Arc<Event>>")]
+pub struct EventLog {
+    /// The full blocks, by the number of their last event. The first one may begin with events that are no longer kept.
+    full: OrdMap<u64, Block>,
+    newest: Block,
+}
+
+impl EventLog {
+    /// The number of kept events.
+    pub fn count(&self) -> usize {
+        self.stored().min(EVENTS_KEPT)
+    }
+
+    /// The number of the oldest kept event.
+    pub fn first_number(&self) -> Option<u64> {
+        let block = self.full.get_min().map_or(&self.newest, |(_, block)| block);
+        block.get(self.stored() - self.count()).map(|event| event.number)
+    }
+
+    /// All events, the oldest first.
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
+        self.since(0)
+    }
+
+    /// The events from this number on.
+    pub fn since(&self, number: u64) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
+        let first = number.max(self.first_number().unwrap_or(0));
+        let blocks = self.full.range(first..).map(|(_, block)| block).chain([&self.newest]);
+        blocks.flat_map(|block| block.iter()).filter(move |event| event.number >= first)
+    }
+
+    /// Adds an event with a higher number than all others.
+    pub fn push(&mut self, event: Arc<Event>) {
+        let number = event.number;
+        match Arc::get_mut(&mut self.newest) {
+            Some(newest) => newest.push(event),
+            None => self.newest = Arc::new(self.newest.iter().cloned().chain([event]).collect()),
+        }
+        if self.newest.len() == BLOCK {
+            self.full.insert(number, std::mem::take(&mut self.newest));
+            if self.stored() == EVENTS_KEPT + BLOCK
+                && let Some(&(oldest, _)) = self.full.get_min()
+            {
+                self.full.remove(&oldest);
+            }
+        }
+    }
+
+    pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut Event> {
+        let block = match self.full.get_next(&number) {
+            Some((&last, _)) => self.full.get_mut(&last)?,
+            None => &mut self.newest,
+        };
+        Arc::make_mut(block).iter_mut().find(|event| event.number == number).map(Arc::make_mut)
+    }
+
+    fn stored(&self) -> usize {
+        self.full.len() * BLOCK + self.newest.len()
+    }
+}
+
+impl PartialEq for EventLog {
+    fn eq(&self, other: &Self) -> bool {
+        (self.full.ptr_eq(&other.full) && self.newest == other.newest) || self.values().rev().eq(other.values().rev())
+    }
+}
+
+impl Eq for EventLog {}
+
+impl fmt::Debug for EventLog {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_map().entries(self.values().map(|event| (event.number, event))).finish()
+    }
+}
+
+impl FromIterator<Arc<Event>> for EventLog {
+    fn from_iter<I: IntoIterator<Item = Arc<Event>>>(events: I) -> Self {
+        let mut log = Self::default();
+        events.into_iter().for_each(|event| log.push(event));
+        log
+    }
+}
+
+impl From<BTreeMap<u64, Arc<Event>>> for EventLog {
+    fn from(events: BTreeMap<u64, Arc<Event>>) -> Self {
+        events.into_values().collect()
+    }
+}
+
+impl From<EventLog> for BTreeMap<u64, Arc<Event>> {
+    fn from(log: EventLog) -> Self {
+        log.values().map(|event| (event.number, event.clone())).collect()
+    }
+}
