@@ -18,8 +18,12 @@ pub struct Cell {
 
 impl Cell {
     /// A cell with a style.
+    #[inline]
     pub fn styled(text: impl Into<String>, style: Style) -> Self {
         let mut text = text.into();
+        if text.is_empty() {
+            return Self { text, style };
+        }
         if let Cow::Owned(safe) = one_line(&text) {
             text = safe;
         }
@@ -79,9 +83,10 @@ enum TableRow {
 
 impl Column {
     fn push(&mut self, Cell { text, style }: &Cell) {
+        // An empty text has no valid address. On some processors, that makes glibc's `memcmp` twenty times slower.
         if let Some(last) = self.cells.last_mut()
             && (last.bytes as usize, last.style) == (text.len(), *style)
-            && self.text.ends_with(text.as_str())
+            && (text.is_empty() || self.text.ends_with(text.as_str()))
         {
             last.rows += 1;
         } else {
