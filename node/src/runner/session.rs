@@ -154,6 +154,8 @@ impl<R: AsyncRuntime> HeldSession<R> {
     }
 }
 
+/// A beat is put off by at most its interval divided by this.
+const LARGEST_SHIFT: u32 = 20;
 /// Once the newest answer is so many beats old, or a quarter of the lease, another one may lead.
 const UNANSWERED: u32 = 3;
 
@@ -252,6 +254,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             if is_exit && self.leaves_since.is_none() && feeds.stop_requested.is_cancelled() {
                 self.leave();
             }
+            let was_renewed = self.was_renewed;
             match input {
                 RunnerInput::StopRequested => self.leave(),
                 RunnerInput::Child(Some(event)) => self.child(event)?,
@@ -259,6 +262,9 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
                 RunnerInput::Heard(heard) => self.hear(heard)?,
                 RunnerInput::Request(request) => self.request(request),
                 RunnerInput::Time => {}
+            }
+            if self.was_renewed && !was_renewed {
+                beat_at = self.in_step_with_the_leader(beat_at);
             }
             self.start_due();
             self.stop_alone();
@@ -272,6 +278,14 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
                 self.tell_presence();
             }
         }
+    }
+
+    /// Moves the next beat a little closer to one interval after the answer that has just come.
+    ///
+    /// The leader answers right after a heartbeat. After a few steps, the beats of all runners therefore arrive together and just
+    /// before a heartbeat. The leader then wakes up once for them, and its answers carry QUIC's acknowledgements.
+    fn in_step_with_the_leader(&self, beat_at: R::Instant) -> R::Instant {
+        (R::Instant::now() + self.pace.beat).min(beat_at + self.pace.beat / LARGEST_SHIFT)
     }
 
     /// When there is something to do though nothing is heard.

@@ -131,6 +131,10 @@ struct World {
 }
 
 fn play(guard: Guard, test: impl AsyncFnOnce(&mut World)) {
+    play_with_beat(BEAT, guard, test);
+}
+
+fn play_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut World)) {
     SimRuntime::with_seed(0).block_on(async {
         let folder = tempfile::tempdir().unwrap();
         let (say, words) = mpsc::channel(1_000);
@@ -156,7 +160,7 @@ fn play(guard: Guard, test: impl AsyncFnOnce(&mut World)) {
         let (say_beside, beside) = mpsc::channel(1_000);
         let voters = Voters::new(BTreeMap::from([(leader(), say), ("n8".parse().unwrap(), say_beside)]));
         let record = SessionRecord::open(folder.path(), scope::tests::place()).unwrap();
-        let pace = LeaseTimes { beat: BEAT, lease: LEASE };
+        let pace = LeaseTimes { beat, lease: LEASE };
         let (runner, _handle) = Runner::<SimRuntime, _>::new(facts, pace, voters, played, record, another);
         let stop = CancellationToken::new();
         let feeds = Feeds { heard: hearing, children, stop_requested: stop.clone(), stop: stop.clone() };
@@ -249,6 +253,15 @@ impl World {
                 }
                 RunnerWord::Beat { .. } | RunnerWord::Holds { .. } | RunnerWord::Build(_) => {}
                 word => return word,
+            }
+        }
+    }
+
+    /// The session and the number of the next beat, which is not answered.
+    async fn next_beat(&mut self) -> (SessionId, u64) {
+        loop {
+            if let RunnerWord::Beat { session, number, .. } = self.words.recv().await.expect("the runner has ended") {
+                return (session, number);
             }
         }
     }

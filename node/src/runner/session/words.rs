@@ -18,7 +18,9 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     pub(super) fn beat(&mut self) {
         let now = self.processes.now();
         // A renewal takes the call along, so that the guard wakes up only once. Without renewals the calls must go on.
-        if !std::mem::take(&mut self.was_renewed) {
+        // If beats are rare, a call one beat later would find a hung guard only when the lease has ended.
+        let may_skip_call = self.pace.beat <= self.pace.lease / 8;
+        if !(std::mem::take(&mut self.was_renewed) && may_skip_call) {
             self.processes.order(ChildOrder::CallGuard(self.guard.call(now)));
         }
         match &mut self.state {

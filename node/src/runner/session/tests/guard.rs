@@ -1,6 +1,7 @@
 //! What a node does whose guard hangs, forgets or dies.
 
 use super::*;
+use crate::guard::FENCE_MARGIN;
 
 #[test]
 fn a_guard_that_confirms_no_kill_time_is_killed_and_the_node_ends_once_all_is_gone() {
@@ -25,6 +26,24 @@ fn a_node_that_is_cut_off_finds_its_hung_guard_and_kills_everything_before_its_l
         assert_eq!(world.orders(), [Order::KillGuard]);
         assert!(matches!(world.ends_without_guard().await, Silence::Unanswered(_)));
     });
+}
+
+#[test]
+fn a_hung_guard_is_found_before_the_kill_time_with_every_allowed_beat() {
+    for beat in [BEAT, LEASE / 8, LEASE / 5, LEASE / 4] {
+        play_with_beat(beat, Guard::Works, async |world| {
+            world.grant(FIRST).await;
+            world.pass(beat * 2).await;
+            let (session, number) = world.next_beat().await;
+            world.tell(LeaderWord::Answer { session, number }).await;
+            world.answers = false;
+            world.pass(Duration::from_millis(1)).await;
+            world.guard_does(Guard::Hangs);
+            world.pass(LEASE - FENCE_MARGIN - Duration::from_millis(1)).await;
+            assert_eq!(world.orders(), [Order::KillGuard], "a beat of {beat:?}");
+            assert!(matches!(world.ends_without_guard().await, Silence::Unanswered(_)));
+        });
+    }
 }
 
 #[test]

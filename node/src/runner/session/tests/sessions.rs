@@ -129,3 +129,26 @@ fn that_a_child_runs_again_after_its_delay_is_told_with_what_happens_next_or_aft
         assert!(matches!(words[..], [RunnerWord::Observe { number: 3, .. }]), "{words:?}");
     });
 }
+
+#[test]
+fn beats_move_in_small_steps_until_they_come_just_before_the_heartbeat_that_answers_them() {
+    const HEARTBEAT: Duration = Duration::from_millis(51);
+    play(Guard::Works, async |world| {
+        world.grant(FIRST).await;
+        let mut heartbeat = SimInstant::now() + Duration::from_millis(45);
+        let (mut sent, mut waited) = (Vec::new(), Vec::new());
+        while sent.len() < 20 {
+            let (session, number) = world.next_beat().await;
+            let now = SimInstant::now();
+            while heartbeat <= now {
+                heartbeat += HEARTBEAT;
+            }
+            SimRuntime::sleep_until(heartbeat).await;
+            world.tell(LeaderWord::Answer { session, number }).await;
+            sent.push(now);
+            waited.push(heartbeat - now);
+        }
+        assert!(sent.windows(2).skip(1).all(|pair| (BEAT..=BEAT * 21 / 20).contains(&(pair[1] - pair[0]))));
+        assert!(waited[10..].iter().all(|wait| *wait == HEARTBEAT * 4 - BEAT), "{waited:?}");
+    });
+}
