@@ -42,6 +42,19 @@ fn a_command_for_ten_times_the_members_costs_at_most_twelve_times_as_much() {
 }
 
 #[test]
+fn a_template_runs_20_000_children_and_refuses_one_more() {
+    let load = &mut Load::new(&[7_000; 3]);
+    for (node, known) in load.cluster.nodes.clone() {
+        load.step(Command::NodeKnows { node, session: known.current.unwrap(), rules: RULES, enforces: None });
+    }
+    load.apply(written("name = 't'", &[("s", "max_children = 20000")]));
+    (0..20_000).for_each(|number| load.change(spawn(&format!("/t/s/c{number}"), &[])));
+    assert_eq!(load.running().count(), 20_000);
+    let refusal = load.attempt(load.write(spawn("/t/s/x", &[]))).unwrap_err().to_string();
+    assert!(refusal.contains("max_children = 20000"), "{refusal}");
+}
+
+#[test]
 fn a_child_on_demand_costs_the_same_among_100_and_10_000_siblings() {
     let load = &mut Load::new(&[5_000; 3]);
     for (node, known) in load.cluster.nodes.clone() {

@@ -138,3 +138,6 @@ pub(super) fn encoded(answer: &Answer) -> Bytes {
     };
     codec::encode::<ANSWER_LIMIT>(answer).or_else(refusal).unwrap_or_default().into()
 }
+
+#[cfg(test)]
+mod tests;

@@ -514,3 +514,49 @@ async fn the_previous_protocol_carries_no_details_and_new_requests_go_to_a_newer
     let both = client(folder.path(), &[&old.address, &new.address]);
     assert_eq!(both.change(change, LIMIT).await.unwrap(), leader("n2").unwrap());
 }
+
+fn busy(name: &str) -> Rejection {
+    Rejection::Busy { node: name.parse().unwrap(), why: "too many large reads are waiting".into() }
+}
+
+#[tokio::test]
+async fn a_read_leaves_a_busy_node_and_is_refused_if_all_are_busy() {
+    let folder = TempDir::new().unwrap();
+    let busy_nodes = ["n1", "n2"].map(|name| FakeNode::answering(folder.path(), name, Err(busy(name))));
+    let free = FakeNode::answering(folder.path(), "n3", leader("n3"));
+    let refusal = client(folder.path(), &[&busy_nodes[0].address, &busy_nodes[1].address]).call(read(), LIMIT).await;
+    assert!(matches!(refusal, Err(ClientError::Refused(Rejection::Busy { .. }))), "{refusal:?}");
+
+    // After a slow refusal, only the next call goes to the other node.
+    let client = client(folder.path(), &[&busy_nodes[0].address, &free.address]);
+    let answers = [client.call(read(), LIMIT).await.ok(), client.call(read(), LIMIT).await.ok()];
+    assert!(answers.contains(&leader("n3").ok()), "{answers:?}");
+}
+
+#[tokio::test]
+async fn a_change_is_repeated_until_its_node_is_no_longer_busy() {
+    let folder = TempDir::new().unwrap();
+    let asked = AtomicUsize::new(0);
+    let node = FakeNode::start(bound(folder.path(), "n1"), move |_| {
+        let answer = if asked.fetch_add(1, Ordering::SeqCst) < 3 { Err(busy("n1")) } else { leader("n1") };
+        Some(vec![codec::frame(&answer).unwrap()])
+    });
+    let changed = client(folder.path(), &[&node.address]).change(Change::Stop("/shop".parse().unwrap()), LIMIT).await;
+    assert_eq!(changed.unwrap(), leader("n1").unwrap());
+}
+
+#[tokio::test]
+async fn an_answer_comes_in_parts_up_to_its_limit() {
+    let folder = TempDir::new().unwrap();
+    let (mut writer, mut reader, _, _open) = stream_pair(folder.path()).await;
+    // The version and the length of the text take six bytes.
+    let length = codec::ANSWER_LIMIT - 6;
+    let largest = codec::encode::<{ codec::ANSWER_LIMIT }>(&"x".repeat(length)).unwrap();
+    assert_eq!(largest.len(), codec::ANSWER_LIMIT);
+    let (sent, read) = tokio::join!(writer.send_answer(largest.into()), reader.expect_answer::<String>());
+    assert_eq!((sent.is_ok(), read.unwrap().len()), (true, length));
+
+    let too_large = vec![0; codec::ANSWER_LIMIT + 1];
+    let (_, read) = tokio::join!(writer.send_answer(too_large.into()), reader.expect_answer::<String>());
+    assert!(matches!(read, Err(FrameError::Codec(CodecError::TooLarge { .. }))));
+}
