@@ -83,7 +83,7 @@ enum TableRow {
 
 impl Column {
     fn push(&mut self, Cell { text, style }: &Cell) {
-        // An empty text has no valid address. On some processors, that makes glibc's `memcmp` twenty times slower.
+        // An empty text has no valid address. On some processors, that makes glibc's `memcmp` very slow.
         if let Some(last) = self.cells.last_mut()
             && (last.bytes as usize, last.style) == (text.len(), *style)
             && (text.is_empty() || self.text.ends_with(text.as_str()))
