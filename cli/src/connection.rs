@@ -137,6 +137,14 @@ impl Connection {
         Self { client: self.client.with_dial_limit(limit) }
     }
 
+    /// Connects now, so that calls which begin together share the connection.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached.
+    pub async fn connect(&self) -> Result<(), Failure> {
+        Ok(self.client.connect().await?)
+    }
+
     /// Ends it in an orderly way: the other side sees a close and not a silence.
     pub async fn close(self) {
         self.client.close().await;

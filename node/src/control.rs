@@ -2,6 +2,7 @@
 //!
 //! The raft room answers it; nobody else names openraft's Raft. A node that is an agent has none.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +41,8 @@ pub struct Control<R: AsyncRuntime> {
     pub mail: MailLane,
     /// Where proofs of leadership are asked for.
     pub proofs: mpsc::Sender<ProofRequest>,
+    /// The proof that is enough for writes.
+    pub is_followed: IsFollowed,
     /// Where questions about Raft itself go.
     pub questions: mpsc::Sender<RaftQuestion>,
     /// Where changes of who takes part in Raft go.
@@ -67,6 +70,7 @@ impl<R: AsyncRuntime> Clone for Control<R> {
             proposals,
             mail,
             proofs,
+            is_followed,
             questions,
             changes,
             published,
@@ -82,6 +86,7 @@ impl<R: AsyncRuntime> Clone for Control<R> {
             proposals: proposals.clone(),
             mail: mail.clone(),
             proofs: proofs.clone(),
+            is_followed: is_followed.clone(),
             questions: questions.clone(),
             changes: changes.clone(),
             published: published.clone(),
@@ -177,6 +182,23 @@ pub struct ProofRequest {
     /// Answered *true* once a round that began after the question proved that a majority follows, and everything committed
     /// before it is applied here; *false* where that cannot be had.
     pub reply: oneshot::Sender<bool>,
+}
+
+/// Tells whether a majority has answered this leader of late. A write asks it without waking Raft's thread.
+#[derive(Clone)]
+pub struct IsFollowed(Arc<dyn Fn() -> bool + Send + Sync>);
+
+impl IsFollowed {
+    /// One that asks this function.
+    pub fn by(look: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self(Arc::new(look))
+    }
+}
+
+impl fmt::Debug for IsFollowed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("IsFollowed")
+    }
 }
 
 /// How soon a proof must be had.
@@ -412,9 +434,9 @@ impl<R: AsyncRuntime> Control<R> {
         outcome
     }
 
-    /// Whether this node leads now, by a round that begins after this call.
+    /// Whether this node leads now. See [`Urgency`] for what counts as proof.
     pub async fn prove(&self, urgency: Urgency) -> bool {
-        self.ask_proof(urgency).await.await.unwrap_or(false)
+        (urgency == Urgency::OfLate && (self.is_followed.0)()) || self.ask_proof(urgency).await.await.unwrap_or(false)
     }
 
     /// Asks for such a proof and returns what will be its answer; no answer is none.

@@ -46,4 +46,5 @@ pub mod traces;
 pub mod transport;
 mod upgrade;
 pub mod voter;
+pub mod wakeups;
 pub mod web;

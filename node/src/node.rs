@@ -174,7 +174,13 @@ fn serve_api(
         sessions,
         stop: stop.clone(),
     };
-    tasks.spawn(server::serve(endpoint.clone(), cluster.clone(), Arc::new(doors), stop.clone()));
+    tasks.spawn(server::serve(
+        endpoint.clone(),
+        resources.credentials.clone(),
+        resources.tuning.clone(),
+        Arc::new(doors),
+        stop.clone(),
+    ));
     (api, dashboard)
 }
 

@@ -56,12 +56,17 @@ impl ReadQueue {
 
     /// Notes a question for [`Self::shared`]. The time that the caller needs to prepare its read counts as waiting.
     pub fn arrive(&self) -> Arrival {
+        self.arrive_since(Instant::now())
+    }
+
+    /// Works like [`Self::arrive`] for a question that has been waiting since `asked`.
+    pub fn arrive_since(&self, asked: Instant) -> Arrival {
         let (now, arrivals) = (Instant::now(), &mut self.state().arrivals);
         if arrivals.len() == CROWD {
             arrivals.pop_front();
         }
         arrivals.push_back(now);
-        Arrival(now)
+        Arrival(asked)
     }
 
     /// Runs a read once for all callers that wait with the same question. Nobody joins a read that has begun, so an answer is never
@@ -127,7 +132,8 @@ impl ReadQueue {
     }
 }
 
-fn too_many() -> Busy {
+/// The refusal of a large read that could not begin in time.
+pub fn too_many() -> Busy {
     Busy("too many large reads are waiting".into())
 }
 

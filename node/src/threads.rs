@@ -4,7 +4,8 @@
 //! | --- | --- | --- |
 //! | main | as started | the UDP socket, Raft's heartbeats, votes and replication, and the answers to beats |
 //! | `pando-lease` | as started | the runner: it sends beats, and passes renewals and orders to the guard |
-//! | `pando-work` | +2 | clients, the rules, sessions, workers and the output of children |
+//! | `pando-rules` | +1 | applies the log, so that a crowd of clients cannot make a voter fall behind |
+//! | `pando-work` | +2 | clients, sessions, workers and the output of children |
 //! | `pando-forward` | +2 | the connections of services; it starts with the first service |
 //! | `pando-read` | +3 | large reports, metrics, and the reading of logs |
 //! | `pando-snapshot` | +10 | writes snapshots |
@@ -30,6 +31,8 @@ use tokio_util::task::AbortOnDropHandle;
 pub enum Pool {
     /// The thread that holds this node's lease.
     Lease,
+    /// The thread that applies the log.
+    Rules,
     /// Threads for everything that somebody waits for.
     Work,
     /// Threads for reads that take long.
@@ -38,6 +41,7 @@ pub enum Pool {
 
 struct Pools {
     lease: Handle,
+    rules: Handle,
     work: Runtime,
     read: Runtime,
 }
@@ -55,13 +59,19 @@ pub fn start() -> io::Result<Runtime> {
     let read = runtime(Builder::new_multi_thread().worker_threads(1), "pando-read", READ)?;
     // The name and the priority are those of its helpers for blocking calls.
     let urgent = || runtime(&mut Builder::new_current_thread(), "pando-work", WORK);
-    let leasing = urgent()?;
-    let lease = leasing.handle().clone();
-    std::thread::Builder::new()
-        .name("pando-lease".into())
-        .spawn(move || leasing.block_on(std::future::pending::<()>()))?;
-    _ = POOLS.set(Pools { lease, work, read });
+    let lease = on_own_thread(urgent()?, "pando-lease", 0)?;
+    let rules = on_own_thread(Builder::new_current_thread().build()?, "pando-rules", RULES)?;
+    _ = POOLS.set(Pools { lease, rules, work, read });
     urgent()
+}
+
+fn on_own_thread(runtime: Runtime, name: &str, nice: i32) -> io::Result<Handle> {
+    let handle = runtime.handle().clone();
+    std::thread::Builder::new().name(name.into()).spawn(move || {
+        lower_priority(nice);
+        runtime.block_on(std::future::pending::<()>());
+    })?;
+    Ok(handle)
 }
 
 /// The runtime that forwards the connections of services. The first call starts its threads.
@@ -86,6 +96,7 @@ impl Pool {
         match (POOLS.get(), self) {
             (None, _) => Handle::current(),
             (Some(pools), Self::Lease) => pools.lease.clone(),
+            (Some(pools), Self::Rules) => pools.rules.clone(),
             (Some(pools), Self::Work) => pools.work.handle().clone(),
             (Some(pools), Self::Read) => pools.read.handle().clone(),
         }
@@ -124,13 +135,15 @@ pub fn lower_priority(by: i32) {
     }
 }
 
+/// The nice levels of [`Pool::Rules`].
+const RULES: i32 = 1;
 /// The nice levels of [`Pool::Work`].
 pub const WORK: i32 = 2;
 /// The nice levels of [`Pool::Read`].
 const READ: i32 = 3;
 /// The nice levels of a snapshot. It still gets a tenth of a busy core, so that it ends and the log can be cut.
 pub const SNAPSHOT: i32 = 10;
-/// The rules run on one thread at a time, so more workers would only take memory.
+/// The rules run on one thread, so more workers would only take memory.
 const MOST_WORKERS: usize = 16;
 /// Spare threads of each pool. Each takes 2 MiB of address space. Further blocking steps wait.
 const MOST_BLOCKING: usize = 8;

@@ -34,6 +34,7 @@ use crate::storage::retention::{Limits, OnDisk, Retention};
 use crate::storage::snapshot::{Snapshot, SnapshotStore};
 use crate::threads::Pool;
 use crate::transport::{Credentials, Peers};
+use crate::wakeups::HeartbeatTimer;
 
 /// Raft with the node's storage.
 pub type NodeRaft = Raft<TokioRuntime>;
@@ -70,7 +71,7 @@ impl ControlPlane {
         let (storage, machine) = VoterStorage::open(config, folder, memory, rules)?;
         let state_ended = machine.end();
         let raft = start_raft(machine, &storage, config, folder, credentials, peers).await?;
-        let (control, ends) = make_control(config, &storage);
+        let (control, ends) = make_control(config, &storage, &raft);
         let mut parts = VoterTasks { raft: &raft, control: &control, config, peers, stop, tasks: JoinSet::new() };
         parts.propose(ends.proposed, ends.mailed, memory);
         parts.lead(ends.asked, credentials, directory);
@@ -216,7 +217,7 @@ struct ControlEnds {
     on_disk: watch::Sender<OnDisk>,
 }
 
-fn make_control(config: &Config, storage: &VoterStorage) -> (Control<TokioRuntime>, ControlEnds) {
+fn make_control(config: &Config, storage: &VoterStorage, raft: &NodeRaft) -> (Control<TokioRuntime>, ControlEnds) {
     let VoterStorage { published, events, instruments, .. } = storage;
     let (proposals, proposed) = mpsc::channel(PROPOSALS_WAITING);
     let (mail, mailed) = MailLane::new();
@@ -225,6 +226,8 @@ fn make_control(config: &Config, storage: &VoterStorage) -> (Control<TokioRuntim
     let (changes, wanted) = mpsc::channel(CHANGES_WAITING);
     let (led, leadership) = watch::channel(leadership::unknown());
     let (disk_usage, on_disk) = watch::channel(OnDisk::default());
+    // Between two heartbeats of a quiet leader nobody answers anything.
+    let is_followed = leadership::is_followed(raft, config.times.heartbeat * 2);
     let control = Control {
         builds: Default::default(),
         routes: Default::default(),
@@ -232,6 +235,7 @@ fn make_control(config: &Config, storage: &VoterStorage) -> (Control<TokioRuntim
         proposals,
         mail,
         proofs,
+        is_followed,
         questions: asking,
         changes,
         published: published.clone(),
@@ -277,10 +281,9 @@ impl VoterTasks<'_> {
     /// Confirms this voter's leadership, paces its heartbeats, and starts an election if the leader dies.
     fn lead(&mut self, asked: mpsc::Receiver<ProofRequest>, credentials: &Credentials, directory: &Directory) {
         let Self { raft, control, config: Config { times, .. }, stop, ref mut tasks, .. } = *self;
-        // Between two heartbeats of a quiet leader nobody answers anything.
-        let of_late = times.heartbeat * 2;
-        tasks.spawn(leadership::prove(raft.clone(), asked, times.election_max, of_late, stop.clone()));
-        tasks.spawn(pace::keep(raft.clone(), times.heartbeat, times.election_min, stop.clone()));
+        tasks.spawn(leadership::prove(raft.clone(), asked, times.election_max, stop.clone()));
+        let timer = HeartbeatTimer::new().ok();
+        tasks.spawn(pace::keep(raft.clone(), times.heartbeat, times.election_min, timer, stop.clone()));
         tasks.spawn(standing::tell(raft.clone(), control.clone(), directory.clone(), stop.clone()));
         let (held, _) = watch::channel(None);
         tasks.spawn(campaign::watch_leader(raft.clone(), credentials.clone(), times.election_max, held, stop.clone()));

@@ -122,6 +122,17 @@ impl Client {
         &self.endpoints[kept.connection.as_ref().map_or(kept.first, |(index, _)| *index)]
     }
 
+    /// Connects to a node, unless the client has a connection. Calls that begin together would otherwise dial once each.
+    ///
+    /// # Errors
+    /// [`ClientError::Unreachable`] if no node answers.
+    pub async fn connect(&self) -> Result<(), ClientError> {
+        match self.connection(Instant::now() + self.dial_limit, &BTreeSet::new()).await {
+            Err(AttemptFailure::Unreachable(tried)) => Err(ClientError::Unreachable { tried }),
+            _ => Ok(()),
+        }
+    }
+
     /// Asks once. What was not sent, and what may be repeated (reads, writes), is tried at other endpoints until `limit`. Where
     /// a node finds no leader, the other endpoints are asked once each before its answer is taken, at most 5 s long.
     ///

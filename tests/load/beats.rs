@@ -4,12 +4,16 @@ use std::io::Write;
 use std::time::Duration;
 
 use pando_tests::cluster::{Cluster, Options, SOON, sleepers};
+use pando_tests::needs;
 use pando_tests::overload::Overload;
 use pando_tests::wait::wait_until;
 use rustix::process::Pid;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_waiting_children_readers_and_messages_together_cost_no_child() {
+    if !needs::programs(&["setsid"]) {
+        return;
+    }
     let _alone = crate::MACHINE.lock().await;
     let load =
         Overload { slots: 32, jobs: 2_000, waiting_trees: 1, readers: 10, loops: 1, time: Duration::from_secs(10) };
@@ -23,6 +27,9 @@ async fn jobs_waiting_children_readers_and_messages_together_cost_no_child() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs optimised programs; `.ci/long` runs it"]
 async fn the_full_load_costs_no_child_and_no_election() {
+    if !needs::programs(&["setsid"]) {
+        return;
+    }
     let _alone = crate::MACHINE.lock().await;
     let outcome = Overload::full(Duration::from_secs(60)).run().await;
     assert_eq!((outcome.losses, outcome.elections), (0, 0));

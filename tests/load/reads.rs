@@ -1,5 +1,7 @@
 //! Long answers arrive whole.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use pando_tests::cluster::{Cluster, Options, SOON, said};
 use pando_tests::overload::{talker, waiting};
 use pando_tests::wait::wait_until_blocking;
@@ -28,6 +30,36 @@ async fn answers_of_more_than_a_frame_come_through_every_kind_of_node() {
         assert_eq!(done_at(&cluster, node, &["tree", "/deep"]).lines().count(), 1 + 15 + 5_000);
         assert!(done_at(&cluster, node, &["status"]).contains("0 of 5000"));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn in_a_crowd_of_readers_status_shows_the_last_change_and_a_tree_is_answered() {
+    let _alone = crate::MACHINE.lock().await;
+    let cluster = Cluster::start().await;
+    cluster.apply_once_rules_are_raised(&waiting("many", 1_000)).await;
+    let follower = cluster.others(&cluster.leader().await).remove(0);
+    let is_over = AtomicBool::new(false);
+    let poll = || {
+        while !is_over.load(Ordering::Relaxed) {
+            cluster.cli_command(&["status"]).env("PANDO_ENDPOINTS", cluster.address(&follower)).output().unwrap();
+        }
+    };
+    let look = || {
+        for round in 0..3 {
+            let name = format!("new-{round}");
+            std::fs::write(cluster.folder().join("new.toml"), waiting(&name, 1)).unwrap();
+            done_at(&cluster, &follower, &["apply", "new.toml"]);
+            assert!(done_at(&cluster, &follower, &["status"]).contains(&name));
+            assert!(done_at(&cluster, &follower, &["tree"]).contains(&name));
+        }
+    };
+    let looked = std::thread::scope(|scope| {
+        (0..24).for_each(|_| _ = scope.spawn(poll));
+        let looked = scope.spawn(look).join();
+        is_over.store(true, Ordering::Relaxed);
+        looked
+    });
+    looked.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -132,7 +132,7 @@ impl Overload {
 }
 
 fn timed(cluster: &Cluster, words: &'static [&str]) -> Timed {
-    let mut command = cluster.cli_command(words);
+    let mut command = in_own_session(&cluster.cli_command(words));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
     let began = Instant::now();
     let client = command.spawn().expect("pando runs");
@@ -148,6 +148,15 @@ fn timed(cluster: &Cluster, words: &'static [&str]) -> Timed {
         (code, text) => Err(format!("pando {} ended with {code:?}: {text}", words.join(" "))),
     };
     Timed { verb: words[0], took, starved, answered }
+}
+
+/// Fifty clients stand for fifty users. In one session they would share their processor time with the busy loops, and put less
+/// load on the nodes. The program `setsid` is cheaper than a fork of this process.
+fn in_own_session(command: &Command) -> Command {
+    let mut detached = Command::new("setsid");
+    detached.arg(command.get_program()).args(command.get_args());
+    detached.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    detached
 }
 
 /// How long the main thread of a process in /proc has waited for a core. It is zero if the kernel does not count that.

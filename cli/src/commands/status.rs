@@ -2,7 +2,6 @@
 
 use clap::Args;
 use pando_protocol::json::{StatusJson, weakest};
-use pando_protocol::message::Freshness;
 use pando_protocol::view::{NodeState, TreeRow};
 
 use crate::commands::tree::{state_name, verdict_name};
@@ -27,10 +26,8 @@ impl StatusCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let freshness = self.reading.freshness();
         let glance = with(target, async |connection| {
-            let cluster = connection.cluster(freshness).await?;
-            // Where no leader was found, it need not be searched for twice more.
-            let freshness = if cluster.view.confirmed { freshness } else { Freshness::Stale };
-            let (nodes, trees) = tokio::try_join!(connection.nodes(freshness), connection.roots(freshness))?;
+            connection.connect().await?;
+            let (cluster, nodes, trees) = tokio::try_join!(biased; connection.cluster(freshness), connection.nodes(freshness), connection.roots(freshness))?;
             let view = weakest([cluster.view, nodes.view, trees.view]);
             Ok(StatusJson { cluster: cluster.value.into(), nodes: nodes.value, trees: trees.value, view })
         })

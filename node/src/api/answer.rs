@@ -37,20 +37,30 @@ impl NodeApi {
     ///
     /// # Errors
     /// The call is refused. A stream may also end with a refusal later.
-    pub async fn answer(self: &Arc<Self>, caller: &Caller, mut call: Call) -> Result<Answered, Rejection> {
+    pub async fn answer(self: &Arc<Self>, caller: &Caller, call: Call) -> Result<Answered, Rejection> {
+        self.answer_since(Instant::now(), caller, call).await
+    }
+
+    /// Works like [`Self::answer`] for a client that has been waiting since `arrived`.
+    pub(super) async fn answer_since(
+        self: &Arc<Self>,
+        arrived: Instant,
+        caller: &Caller,
+        mut call: Call,
+    ) -> Result<Answered, Rejection> {
         caller.may(&call).inspect_err(|_| tracing::info!(%caller, "refused: the caller may not do this"))?;
         if caller.role == Role::Node {
             self.accept_relayed(caller)?;
         }
         caller.sign(&mut call);
         if !call.is_stream() {
-            return self.answer_once(call).await;
+            return self.answer_once(call, arrived).await;
         }
         let (api, token) = (self.clone(), caller.token);
         Ok(Answered::Items(ItemStream::spawn(pool_of(&call), caller.within.clone(), |sink| async move {
             tokio::select! {
                 biased;
-                ended = api.stream(call, &sink) => ended,
+                ended = api.stream(call, arrived, &sink) => ended,
                 () = api.until_invalid(token) => Err(Rejection::from(TokenRefusal::Invalid).into()),
             }
         })))
@@ -88,20 +98,24 @@ impl NodeApi {
         Ok(())
     }
 
-    pub(super) async fn answer_once(&self, call: Call) -> Result<Answered, Rejection> {
+    pub(super) async fn answer_once(&self, call: Call, arrived: Instant) -> Result<Answered, Rejection> {
         match call {
             call if !self.holds_state() => Box::pin(self.relay(call)).await,
-            Call::Read { query, freshness } => self.read_within_limits(query, freshness).await.map(Answered::Encoded),
+            Call::Read { query, freshness } => {
+                self.read_within_limits(query, freshness, arrived).await.map(Answered::Encoded)
+            }
             call => self.answer_here(call).await.map(Answered::Reply),
         }
     }
 
-    async fn stream(&self, call: Call, sink: &ItemSink) -> Result<(), StreamStop> {
+    async fn stream(&self, call: Call, arrived: Instant, sink: &ItemSink) -> Result<(), StreamStop> {
         match call {
             call if !self.holds_state() => self.relay_stream(call, sink).await,
             Call::Backup => self.stream_backup(sink).await,
             Call::Events { after, last, follow } => self.stream_events(after, last, follow, sink).await,
-            Call::Logs { path, tail, follow, options } => self.stream_logs(path, tail, follow, options, sink).await,
+            Call::Logs { path, tail, follow, options } => {
+                self.stream_logs(path, tail, follow, options, arrived, sink).await
+            }
             _ => Err(Rejection::Internal("this request returns no stream".into()).into()),
         }
     }
@@ -116,13 +130,17 @@ impl NodeApi {
         }
     }
 
-    async fn read_within_limits(&self, query: Query, freshness: Freshness) -> Result<EncodedAnswer, Rejection> {
-        let asked = Instant::now();
+    async fn read_within_limits(
+        &self,
+        query: Query,
+        freshness: Freshness,
+        arrived: Instant,
+    ) -> Result<EncodedAnswer, Rejection> {
         // The nodes complete the answer about ports, so it cannot be encoded in the queue.
         let control = self.control.as_ref().filter(|_| !matches!(query, Query::Where(_)));
-        let body = match control.filter(|control| reports::is_long(&control.cluster(), &query)) {
-            Some(control) => self.read_long(control, query, freshness).await?,
-            None => encoded(&Ok(self.read(query, freshness).await?)),
+        let (asked, body) = match control.filter(|control| reports::is_long(&control.cluster(), &query)) {
+            Some(control) => self.read_long(control, query, freshness, arrived).await?,
+            None => (Instant::now(), encoded(&Ok(self.read(query, freshness).await?))),
         };
         if body.len() <= LARGE {
             return Ok(EncodedAnswer { body, permits: None });

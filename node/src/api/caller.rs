@@ -11,6 +11,7 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::{Call, Change, Found, Freshness, Query, Reply};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::token::{TokenHash, TokenRow};
+use tokio::time::Instant;
 
 use super::NodeApi;
 use super::answered::mismatch;
@@ -120,7 +121,8 @@ impl NodeApi {
                 return Ok(None); // The leader may be too old for the question.
             }
         }
-        let answered = self.answer_once(Call::Read { query: Query::Tokens(Some(hash)), freshness }).await?;
+        let answered =
+            self.answer_once(Call::Read { query: Query::Tokens(Some(hash)), freshness }, Instant::now()).await?;
         let Reply::Found { found: Found::Tokens(mut tokens), view } = answered.into_reply().await? else {
             return Err(mismatch());
         };

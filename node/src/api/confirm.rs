@@ -13,6 +13,7 @@ use super::forward::Forwarded;
 use crate::control::Control;
 use crate::freshness::Upkeep;
 use crate::peer::OtherNodes;
+use crate::wakeups::chore_at;
 
 /// What was found serves everyone who asks within this time, so that probes cost nothing however many they are.
 const REUSE: Duration = Duration::from_millis(300);
@@ -39,7 +40,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
                     Some(question) => Some(question),
                     None => return,
                 },
-                () = R::sleep_until(unasked) => None,
+                () = chore_at::<R>(unasked) => None,
             };
             let is_known =
                 seen.borrow().leader.is_some() && tried.is_some_and(|tried| tried.elapsed() < UNASKED_WHILE_LEASED);

@@ -23,6 +23,7 @@ use self::collector::LogCollector;
 use self::sender::{LogSender, send_collected};
 use self::source::LogNodes;
 use super::items::{ItemSink, StreamStop};
+use super::pacing::{Pass, ReadSize};
 use super::{NodeApi, reports};
 use crate::memory::{Reserved, Share};
 use crate::peer::PeerItem;
@@ -45,25 +46,33 @@ impl NodeApi {
         tail: u32,
         follow: bool,
         options: Option<LogReadOptions>,
+        arrived: Instant,
         sink: &ItemSink,
     ) -> Result<(), StreamStop> {
         let is_older = options.is_none();
         let mut request = LogRequest { path, tail, follow, options: options.unwrap_or_default() };
         let is_known = self.resolve(&mut request)?;
-        let turn = match self.is_large(&request) {
-            true => Some(self.reads.turn(Instant::now()).await.map_err(|busy| self.busy(busy))?),
-            false => None,
-        };
-        let _reserved = self.reserve_for(&request)?;
-        // A client that names a node may know of a child before this node does.
-        if !is_known && request.options.node.is_none() {
-            self.find_removed(&mut request, sink).await?;
-        }
-        let sending = send_collected(LogCollector::start(request, self.log_nodes()), is_older, sink);
-        match turn {
-            Some(turn) => turn.during(sending).await,
-            None => sending.await,
-        }
+        let size = if self.is_large(&request) { ReadSize::Large } else { ReadSize::Small };
+        // A follower does not poll, and mostly waits.
+        let pass = if follow && size == ReadSize::Small { Pass::free() } else { self.pass(size, arrived).await? };
+        let asked = pass.asked;
+        pass.during(async {
+            let turn = match size {
+                ReadSize::Large => Some(self.reads.turn(asked).await.map_err(|busy| self.busy(busy))?),
+                ReadSize::Small => None,
+            };
+            let _reserved = self.reserve_for(&request)?;
+            // A client that names a node may know of a child before this node does.
+            if !is_known && request.options.node.is_none() {
+                self.find_removed(&mut request, sink).await?;
+            }
+            let sending = send_collected(LogCollector::start(request, self.log_nodes()), is_older, sink);
+            match turn {
+                Some(turn) => turn.during(sending).await,
+                None => sending.await,
+            }
+        })
+        .await
     }
 
     /// Streams the lines of this node to another node.

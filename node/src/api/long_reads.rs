@@ -1,7 +1,7 @@
 //! Reads that take long. The voter that was asked answers them from its own state, which spares the leader.
 //!
 //! ```text
-//!   ask the leader how far it is ──► apply as much here ──► queue: one report for equal questions ──► a few transfers at a time
+//!   line, in a crowd ──► catch up with the leader ──► queue: one report for equal questions ──► a few transfers at a time
 //! ```
 //!
 //! Each step waits only for a moment. After that the node says that it is busy.
@@ -14,14 +14,15 @@ use openraft::impls::TokioRuntime;
 use pando_protocol::codec::{self, ANSWER_LIMIT};
 use pando_protocol::message::{Answer, Found, Freshness, Query, Reply, ViewAge};
 use pando_protocol::rejection::Rejection;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::live::RecentLiveRuns;
+use super::pacing::{Pass, ReadPacer, ReadSize};
 use super::read::as_of_now;
 use super::{NodeApi, reports};
 use crate::control::Control;
-use crate::read_queue::{Busy, ReadQueue};
+use crate::read_queue::{Arrival, Busy, ReadQueue};
 
 /// How long a read may wait for other reads. This leaves time to make and send the answer within a second.
 const PATIENCE: Duration = Duration::from_millis(300);
@@ -35,18 +36,31 @@ const FAR_BEHIND: u64 = 1_000;
 /// The long reads of a node.
 #[derive(Debug)]
 pub struct LongReads {
+    pacer: ReadPacer,
     pub(super) queue: ReadQueue,
     /// The sums for `status`. They are quick, and an operator needs them most if the other queue is full.
     sums: ReadQueue,
+    last_sums: watch::Sender<Option<RecentSums>>,
     transfers: Arc<Semaphore>,
     pub(super) live: RecentLiveRuns,
 }
 
+/// An answer for `status`, made of a state that is no older than `began`.
+#[derive(Debug, Clone)]
+struct RecentSums {
+    began: Instant,
+    view: ViewAge,
+    body: Bytes,
+}
+
 impl Default for LongReads {
     fn default() -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
+            pacer: ReadPacer::new(cores.div_ceil(2)),
             queue: ReadQueue::new(PATIENCE),
             sums: ReadQueue::new(PATIENCE),
+            last_sums: watch::Sender::new(None),
             transfers: Arc::new(Semaphore::new(TRANSFERS)),
             live: RecentLiveRuns::default(),
         }
@@ -85,16 +99,61 @@ impl NodeApi {
         self.reads.queue.alone(work).await.map_err(|busy| self.busy(busy))
     }
 
-    /// The encoded answer to a query that takes long.
+    /// Waits until a costly read may begin.
+    pub(super) async fn pass(&self, size: ReadSize, arrived: Instant) -> Result<Pass, Rejection> {
+        self.reads.pacer.enter(size, arrived).await.map_err(|busy| self.busy(busy))
+    }
+
+    /// The encoded answer to a query that takes long, and the time from which the wait for its transfer counts.
     pub(super) async fn read_long(
         &self,
         control: &Control<TokioRuntime>,
         query: Query,
         freshness: Freshness,
-    ) -> Result<Bytes, Rejection> {
-        let queue = if query == Query::Roots { &self.reads.sums } else { &self.reads.queue };
-        let arrival = queue.arrive();
+        arrived: Instant,
+    ) -> Result<(Instant, Bytes), Rejection> {
+        if query == Query::Roots {
+            return self.read_sums(control, freshness, arrived).await;
+        }
+        let pass = self.pass(ReadSize::Large, arrived).await?;
+        let (queue, asked) = (&self.reads.queue, pass.asked);
+        let reading = async {
+            let arrival = queue.arrive_since(asked);
+            self.report(control, query, self.catch_up(control, freshness).await?, queue, arrival).await
+        };
+        Ok((asked, pass.during(reading).await?))
+    }
+
+    /// The sums for `status`. A report that began while this read waited in a crowd is fresh enough for it.
+    async fn read_sums(
+        &self,
+        control: &Control<TokioRuntime>,
+        freshness: Freshness,
+        arrived: Instant,
+    ) -> Result<(Instant, Bytes), Rejection> {
         let view = self.catch_up(control, freshness).await?;
+        let caught_up = Instant::now();
+        let pass = self.pass(ReadSize::Small, arrived).await?;
+        let (queue, asked) = (&self.reads.sums, pass.asked);
+        let is_usable = |last: &RecentSums| last.began > caught_up && last.view == view;
+        if let Some(last) = self.reads.last_sums.borrow().clone().filter(is_usable) {
+            return Ok((asked, last.body));
+        }
+        let began = Instant::now();
+        let body =
+            pass.during(self.report(control, Query::Roots, view.clone(), queue, queue.arrive_since(asked))).await?;
+        self.reads.last_sums.send_replace(Some(RecentSums { began, view, body: body.clone() }));
+        Ok((asked, body))
+    }
+
+    async fn report(
+        &self,
+        control: &Control<TokioRuntime>,
+        query: Query,
+        view: ViewAge,
+        queue: &ReadQueue,
+        arrival: Arrival,
+    ) -> Result<Bytes, Rejection> {
         let question = codec::encode::<ANSWER_LIMIT>(&(&query, &view))
             .map_err(|error| Rejection::BadRequest(error.to_string()))?;
         let live = self.recent_live_runs(control.cluster(), &query).await;

@@ -26,6 +26,7 @@ mod logs;
 mod long_reads;
 mod members;
 mod operate;
+mod pacing;
 mod permissions;
 mod ports;
 mod read;

@@ -93,7 +93,7 @@ impl NodeApi {
             (VoterSearch::Nobody(_), Call::Logs { path, tail, follow, options }) => {
                 let note = "no voter answers this node: only the lines written on this node are shown";
                 sink.send(vec![Item::Note(note.into())]).await?;
-                return self.stream_logs(path, tail, follow, options, sink).await;
+                return self.stream_logs(path, tail, follow, options, Instant::now(), sink).await;
             }
             (VoterSearch::Nobody(refusal) | VoterSearch::Poor(Err(refusal)), _) => return Err(refusal.into()),
             (VoterSearch::Poor(Ok(_)), _) => return Err(StreamStop::Broken),

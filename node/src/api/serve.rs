@@ -35,7 +35,7 @@ impl NodeApi {
         };
         let (is_stream, pool) = (call.is_stream(), pool_of(&call));
         let answered = match &reserved {
-            Ok(_) => self.answer(&Caller::from(&stream.peer), call).await,
+            Ok(_) => self.answer_since(stream.arrived, &Caller::from(&stream.peer), call).await,
             Err(busy) => Err(busy.clone()),
         };
         match answered {

@@ -23,7 +23,9 @@ use super::forward::WRITE_LIMIT;
 use super::forward::{OPERATION_LIMIT, OPERATION_SEARCH};
 use super::write::SEARCH_LIMIT;
 use super::*;
-use crate::control::{EventFeed, Leader, Leadership, MailLane, NotProposed, OnDisk, ProofRequest, Proposal, Published};
+use crate::control::{
+    EventFeed, IsFollowed, Leader, Leadership, MailLane, NotProposed, OnDisk, ProofRequest, Proposal, Published,
+};
 use crate::instruments::Instruments;
 use crate::peer::{PeerAnswer, PeerCall};
 use crate::runner::RunnerHandle;
@@ -125,6 +127,7 @@ impl Grove {
             proposals,
             mail,
             proofs,
+            is_followed: IsFollowed::by(|| false),
             questions,
             changes,
             published,

@@ -35,6 +35,7 @@ use crate::transport::fixture::Cluster;
 pub(crate) use crate::transport::fixture::LIMIT;
 use crate::transport::peers::Peers;
 use crate::transport::{liveness, server};
+use crate::wakeups::HeartbeatTimer;
 
 /// A session of a test's voter is over after this.
 pub(crate) const SESSION_IS_OVER: Duration = Duration::from_millis(700);
@@ -193,11 +194,11 @@ impl TestGroup {
 
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let (streams, mut queue) = mpsc::channel(16);
-        tasks.spawn(server::serve(endpoint, "grove".to_owned(), streams, stop.clone()));
+        tasks.spawn(server::serve(endpoint, credentials.clone(), Tuning::lan(), streams, stop.clone()));
         let (obituaries, _) = mpsc::channel(1);
         tasks.spawn(liveness::serve(listener, credentials.clone(), obituaries, mpsc::channel(1).0, stop.clone()));
         let election_min = Duration::from_millis(self.timing.election.0);
-        tasks.spawn(pace::keep(raft.clone(), heartbeat, election_min, stop.clone()));
+        tasks.spawn(pace::keep(raft.clone(), heartbeat, election_min, HeartbeatTimer::new().ok(), stop.clone()));
         let (sender, held) = watch::channel(None);
         tasks.spawn(campaign::watch_leader(raft.clone(), credentials, election, sender, stop.clone()));
         let evidence = Evidence::default();

@@ -11,8 +11,9 @@ use tokio_util::sync::CancellationToken;
 use super::Raft;
 use super::fatal::reason;
 use super::types::{CommittedLeaderId, Types};
-use crate::control::{Leader, Leadership, ProofRequest, Published, Urgency};
+use crate::control::{IsFollowed, Leader, Leadership, ProofRequest, Published, Urgency};
 use crate::directory::KnownMembers;
+use crate::wakeups::chore_at;
 
 const STATE_ENDED: &str = "the state machine has ended";
 const CORE_ENDED: &str = "raft's core has ended";
@@ -57,6 +58,12 @@ pub async fn follow<R: AsyncRuntime>(
             leadership.send_replace(now);
         }
         let (is_unnamed, is_beginning) = (leadership.borrow().leader.is_none(), reign.ready != reign.id);
+        let silence_begins = async {
+            match named_until {
+                Some(moment) => chore_at::<R>(moment).await,
+                None => std::future::pending().await,
+            }
+        };
         tokio::select! {
             biased;
             () = stop.cancelled() => return Ok(()),
@@ -67,7 +74,7 @@ pub async fn follow<R: AsyncRuntime>(
             // Its own first entry is about to be applied.
             changed = published.changed(), if is_beginning => if changed.is_err() { return Err(why_ended(&raft, STATE_ENDED)) },
             changed = known.changed() => if changed.is_err() { return Err("the directory has ended".into()) },
-            () = until::<R>(named_until) => {}
+            () = silence_begins => {}
         }
     }
 }
@@ -197,12 +204,11 @@ fn report<R: AsyncRuntime>(before: &Leadership<R>, now: &Leadership<R>) {
 }
 
 /// Answers questions for proof until `stop`. One round answers all that wait when it begins; it runs in a task of its own, since it
-/// may wait. `of_late`: for how long the answer of a majority counts for a write.
+/// may wait.
 pub async fn prove<R: AsyncRuntime>(
     raft: Raft<R>,
     mut questions: mpsc::Receiver<ProofRequest>,
     limit: Duration,
-    of_late: Duration,
     stop: CancellationToken,
 ) {
     let mut waiting = Vec::new();
@@ -214,11 +220,6 @@ pub async fn prove<R: AsyncRuntime>(
         };
         if came == 0 {
             return;
-        }
-        if is_followed(&raft, of_late) {
-            for question in waiting.extract_if(.., |question| question.urgency == Urgency::OfLate) {
-                _ = question.reply.send(true);
-            }
         }
         let (regular, now): (Vec<_>, Vec<_>) =
             waiting.drain(..).partition(|question| question.urgency == Urgency::Regular);
@@ -238,12 +239,14 @@ pub async fn prove<R: AsyncRuntime>(
     }
 }
 
-/// Whether this node leads, and a majority has followed it within `of_late`.
-fn is_followed<R: AsyncRuntime>(raft: &Raft<R>, of_late: Duration) -> bool {
+/// Tells on any thread whether this node leads, and a majority has followed it within `of_late`.
+pub fn is_followed<R: AsyncRuntime>(raft: &Raft<R>, of_late: Duration) -> IsFollowed {
     let metrics = raft.metrics();
-    let metrics = metrics.borrow_watched();
-    let followed = metrics.last_quorum_acked.map(openraft::metrics::SerdeInstant::into_inner);
-    metrics.state.is_leader() && followed.is_some_and(|followed| followed.elapsed() < of_late)
+    IsFollowed::by(move || {
+        let metrics = metrics.borrow_watched();
+        let followed = metrics.last_quorum_acked.map(openraft::metrics::SerdeInstant::into_inner);
+        metrics.state.is_leader() && followed.is_some_and(|followed| followed.elapsed() < of_late)
+    })
 }
 
 /// No read here may rely on a leader lease: the closed-leader signal deposes a leader inside it.

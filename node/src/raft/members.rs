@@ -38,6 +38,7 @@ use super::types::{LogId, RaftId, Types, Voter};
 use super::wire::{Introduction, Request};
 use crate::control::{ChangeRequest, NotChanged, members_of};
 use crate::storage::format::StoredMembership;
+use crate::wakeups::chore_at;
 
 /// Counts the sessions of a node under which a lease may run, by the state.
 pub type Leases = Box<dyn Fn(&NodeName) -> usize + Send + Sync>;
@@ -81,7 +82,7 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
                     Some(request) => request,
                     None => return,
                 },
-                () = R::sleep_until(look_at) => {
+                () = chore_at::<R>(look_at) => {
                     look_at = R::Instant::now() + LOOK;
                     tokio::select! {
                         biased;

@@ -33,6 +33,7 @@ use pando_protocol::client::frames::{FrameReader, FrameWriter};
 use pando_protocol::codec;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -242,6 +243,7 @@ async fn send_appends(
         sent_last = Instant::now();
         // Before it is written, so that an answer never comes for what was not counted.
         sent.requests.fetch_add(1, Ordering::SeqCst);
+        sent.another.notify_one();
         let written = match encode(to, &request) {
             Ok(frames) => timeout(deadlines.append, writer.send_unchanged(&frames)).await.map_err(io::Error::from),
             Err(error) => {
@@ -272,6 +274,8 @@ fn encode(to: RaftId, request: &AppendEntriesRequest<NodeTypes>) -> io::Result<V
 #[derive(Default)]
 struct AppendCounts {
     requests: AtomicU64,
+    /// Signals each request.
+    another: Notify,
     /// Answers up to the last one that was passed on.
     answered: AtomicU64,
     /// Answers up to this one are not passed on yet. Raft asked since for an answer that names the same entry, and goes by that name
@@ -294,7 +298,17 @@ impl AppendAnswers {
     async fn next(mut self) -> Option<(Result<Appended, RpcError>, Option<Self>)> {
         loop {
             let due = self.sent.requests.load(Ordering::SeqCst) > self.received;
-            match timeout(self.deadline, self.reader.next::<AppendAnswer>()).await {
+            let answer = self.reader.next::<AppendAnswer>();
+            // A timer would wake an idle leader for nothing.
+            let answer = match due {
+                true => timeout(self.deadline, answer).await,
+                false => tokio::select! {
+                    biased;
+                    answer = answer => Ok(answer),
+                    () = self.sent.another.notified() => continue,
+                },
+            };
+            match answer {
                 Ok(Ok(Some(answer))) => {
                     self.received += 1;
                     let result = match wire::append_result(answer) {
@@ -320,9 +334,7 @@ impl AppendAnswers {
                 }
                 Ok(Ok(None)) => return None,
                 Ok(Err(error)) => return Some((Err(unreachable(&error.into())), None)),
-                // Whole deadlines only: what was sent in the course of this one gets one of its own.
-                Err(_) if due => return Some((Err(unreachable(&stalled(self.deadline))), None)),
-                Err(_) => {}
+                Err(_) => return Some((Err(unreachable(&stalled(self.deadline))), None)),
             }
         }
     }

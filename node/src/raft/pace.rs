@@ -15,13 +15,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::leadership::until;
 use super::types::Types;
+use crate::wakeups::HeartbeatTimer;
 
 /// Keeps openraft's ticks off while nothing can come of them, until `stop` or the end of Raft. `election_min` is the shortest
-/// election timeout: no voter campaigns sooner after it heard its leader.
+/// election timeout: no voter campaigns sooner after it heard its leader. Without a `timer`, heartbeats use the timer of the runtime.
 pub async fn keep<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
     raft: Raft<Types<R>, SM>,
     heartbeat: Duration,
     election_min: Duration,
+    mut timer: Option<HeartbeatTimer>,
     stop: CancellationToken,
 ) {
     let mut standing = raft.server_metrics();
@@ -46,11 +48,17 @@ pub async fn keep<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
             (true, None)
         };
         raft.runtime_config().tick(needs_ticks);
+        let pause = async {
+            match &mut timer {
+                Some(timer) if leads => timer.sleep(heartbeat).await,
+                _ => until::<R>(next).await,
+            }
+        };
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
             changed = standing.changed() => if changed.is_err() { return },
-            () = until::<R>(next) => {}
+            () = pause => {}
         }
     }
 }
@@ -69,7 +77,7 @@ mod tests {
         SimRuntime::with_seed(0).block_on(async {
             let raft = memory::alone::<SimRuntime>(1).await;
             let stop = CancellationToken::new();
-            let keeping = SimRuntime::spawn(keep(raft.clone(), MINUTE, MINUTE * 60, stop.clone()));
+            let keeping = SimRuntime::spawn(keep(raft.clone(), MINUTE, MINUTE * 60, None, stop.clone()));
             let term = || raft.server_metrics().borrow_watched().vote.leader_id.term;
             raft.append_entries(memory::first_word()).await.unwrap();
             for _ in 0..600 {

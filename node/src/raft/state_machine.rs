@@ -37,8 +37,6 @@ pub const EVENT_BACKLOG: usize = 1024;
 /// Entries that are handed to another thread together, and their bytes. A replay would be slow if each went alone.
 const ENTRIES_AT_ONCE: usize = 256;
 const BYTES_AT_ONCE: usize = 1 << 20;
-/// From so many supervisors and children on, one entry may take long: the loss of a node, or room for all that wait.
-const MANY_MEMBERS: usize = 1000;
 
 /// The rules, as values so that a test can put others in their place.
 #[derive(Debug, Clone, Copy)]
@@ -336,14 +334,13 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for StateMachine<R> {
                 bytes += size_of_entry(&next.0);
                 ready.push(next);
             }
-            let is_long = self.cluster.members.len() >= MANY_MEMBERS;
             let mut machine = self.lend();
             let applying = async move {
-                let applied = if is_long { stand_aside(|| machine.apply_all(ready)) } else { machine.apply_all(ready) };
+                let applied = machine.apply_all(ready);
                 (machine, applied)
             };
             let applied;
-            (*self, applied) = Pool::Work.run(applying).await;
+            (*self, applied) = Pool::Rules.run(applying).await;
             applied?;
         }
         Ok(())

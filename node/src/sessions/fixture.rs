@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::{KeeperHandle, LeaseKeeper};
-use crate::control::{Control, EventFeed, Leadership, MailLane, NotProposed, OnDisk, Proposal, Published};
+use crate::control::{Control, EventFeed, IsFollowed, Leadership, MailLane, NotProposed, OnDisk, Proposal, Published};
 use crate::instruments::Instruments;
 
 pub const LEASE: Duration = Duration::from_secs(2);
@@ -69,6 +69,7 @@ impl Plane {
             proposals,
             mail,
             proofs,
+            is_followed: IsFollowed::by(|| false),
             questions,
             changes,
             published,

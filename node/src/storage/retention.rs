@@ -21,6 +21,7 @@ use super::log::{FileExtent, LogExtent, LogStore};
 use super::snapshot::SnapshotStore;
 use crate::raft::state_machine::StateMachine;
 use crate::raft::types::Types;
+use crate::wakeups::chore_after;
 
 /// The size of a log from which the defaults of all bounds follow: 64 MiB.
 pub const DEFAULT_LOG_BYTES: u64 = 64 << 20;
@@ -188,7 +189,7 @@ impl Retention {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return Ok(()),
-                () = R::sleep(self.limits.interval) => {}
+                () = chore_after::<R>(self.limits.interval) => {}
             }
             let reading = self.look(&raft)?;
             let log = reading.log.files.iter().map(|file| file.bytes).sum();

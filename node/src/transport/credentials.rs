@@ -13,13 +13,16 @@
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use openraft::impls::TokioRuntime;
 use pando_protocol::client::identity::{Identity, IdentityError, IdentityFiles, PeerName};
 use pando_protocol::client::quic::{self, Tuning};
 use quinn::Endpoint;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
+
+use crate::wakeups::chore_after;
 
 /// Who this node is on the network, as of now. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -105,7 +108,7 @@ impl Renewal {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = sleep(BETWEEN_LOOKS) => {}
+                () = chore_after::<TokioRuntime>(BETWEEN_LOOKS) => {}
             }
             let folder = self.folder.clone();
             // It fails only where the runtime is going down.

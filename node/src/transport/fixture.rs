@@ -82,8 +82,9 @@ impl Cluster {
         let address = endpoint.local_addr().unwrap().to_string();
         let (sender, streams) = mpsc::channel(4);
         let stop = CancellationToken::new();
-        let peers = Peers::new(endpoint.clone(), Credentials::fixed(identity), &Tuning::lan());
-        let serving = tokio::spawn(server::serve(endpoint, self.name.to_owned(), sender, stop.clone()));
+        let credentials = Credentials::fixed(identity);
+        let peers = Peers::new(endpoint.clone(), credentials.clone(), &Tuning::lan());
+        let serving = tokio::spawn(server::serve(endpoint, credentials, Tuning::lan(), sender, stop.clone()));
         Node { address, streams, stop, serving, peers }
     }
 }

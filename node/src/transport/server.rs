@@ -9,17 +9,18 @@
 use std::time::Duration;
 
 use pando_protocol::client::frames::{FrameReader, FrameWriter};
-use pando_protocol::client::identity::PeerName;
-use pando_protocol::client::quic::{self, CloseCode, Purpose};
+use pando_protocol::client::identity::{Identity, PeerName};
+use pando_protocol::client::quic::{self, CloseCode, Purpose, Tuning};
 use pando_protocol::message::Channel;
 use quinn::{Connection, ConnectionError, Endpoint, Incoming, TransportErrorCode};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, debug_span, info};
 
+use super::Credentials;
 use super::handshakes::{Handshake, Handshakes};
 use crate::threads::Pool;
 
@@ -32,6 +33,8 @@ pub struct IncomingStream {
     pub channel: Channel,
     /// What the peer stated about its connection. It is `None` if the peer is of the first release.
     pub purpose: Option<Purpose>,
+    /// When the peer began to wait. For the first requests of a connection, that is before the handshake.
+    pub arrived: Instant,
     /// What the peer says.
     pub reader: FrameReader,
     /// What the peer hears.
@@ -58,8 +61,15 @@ impl Streams for mpsc::Sender<IncomingStream> {
 /// close with it, so whoever still has to say something to peers stops before.
 ///
 /// Each stream is served in a task of its own, on the threads of its connection.
-pub async fn serve(endpoint: Endpoint, cluster: String, streams: impl Streams, stop: CancellationToken) {
+pub async fn serve(
+    endpoint: Endpoint,
+    credentials: Credentials,
+    tuning: Tuning,
+    streams: impl Streams,
+    stop: CancellationToken,
+) {
     let tasks = TaskTracker::new();
+    let server = Server { credentials, tuning, streams, stop: stop.clone(), tasks: tasks.clone() };
     let handshakes = Handshakes::default();
     loop {
         let incoming = tokio::select! {
@@ -69,12 +79,11 @@ pub async fn serve(endpoint: Endpoint, cluster: String, streams: impl Streams, s
         };
         let Some(incoming) = incoming else { break };
         let Some((incoming, counted)) = handshakes.admit(incoming) else { continue };
-        let peer = incoming.remote_address();
+        let span = debug_span!("connection", peer = %incoming.remote_address());
         // Quinn drives a connection on the runtime that accepts it.
         let is_urgent = Purpose::of(&incoming).is_some_and(Purpose::is_urgent);
         let threads = if is_urgent { Handle::current() } else { Pool::Work.handle() };
-        let connection = connection(incoming, counted, cluster.clone(), streams.clone(), stop.clone(), tasks.clone());
-        tasks.spawn_on(connection.instrument(debug_span!("connection", %peer)), &threads);
+        tasks.spawn_on(server.clone().connection(incoming, counted, Instant::now()).instrument(span), &threads);
     }
     endpoint.close((CloseCode::Stopping as u32).into(), STOPPING.as_bytes());
     tasks.close();
@@ -83,40 +92,51 @@ pub async fn serve(endpoint: Endpoint, cluster: String, streams: impl Streams, s
     }
 }
 
-async fn connection(
-    incoming: Incoming,
-    counted: Handshake,
-    cluster: String,
-    streams: impl Streams,
+/// What each connection needs.
+#[derive(Clone)]
+struct Server<S> {
+    credentials: Credentials,
+    tuning: Tuning,
+    streams: S,
     stop: CancellationToken,
     tasks: TaskTracker,
-) {
-    let purpose = Purpose::of(&incoming);
-    let Some(connection) = purpose.unwrap_or(Purpose::Requests).timing(handshake(incoming)).await else { return };
-    drop(counted);
-    let Some(peer) = welcome(&connection, purpose, &cluster) else { return };
-    if peer.node().is_none() {
-        connection.set_send_window(CLIENT_SEND_WINDOW);
-    }
-    loop {
-        let opened = tokio::select! {
-            biased;
-            () = stop.cancelled() => return quic::close(&connection, CloseCode::Stopping, STOPPING),
-            opened = connection.accept_bi() => opened,
-        };
-        let (send, receive) = match opened {
-            Ok(pair) => pair,
-            Err(lost) => return debug!(%peer, why = quic::describe(&lost), "connection ended"),
-        };
-        let stream = (FrameWriter::on(&connection, send), FrameReader::new(receive));
-        tasks.spawn(
-            hand_on(peer.clone(), purpose, connection.clone(), stream, streams.clone(), stop.clone()).in_current_span(),
-        );
+}
+
+impl<S: Streams> Server<S> {
+    async fn connection(self, incoming: Incoming, counted: Handshake, dialled: Instant) {
+        let (purpose, identity) = (Purpose::of(&incoming), self.credentials.now());
+        let handshake = handshake(incoming, &identity, &self.tuning);
+        let Some(connection) = purpose.unwrap_or(Purpose::Requests).timing(handshake).await else { return };
+        drop(counted);
+        let Some(peer) = welcome(&connection, purpose, identity.cluster()) else { return };
+        if peer.node().is_none() {
+            connection.set_send_window(CLIENT_SEND_WINDOW);
+        }
+        let made = Instant::now();
+        // The way to a distant peer is not time that it has waited for this node.
+        let dialled = made.min(dialled + connection.rtt().min(self.tuning.initial_rtt * 4));
+        loop {
+            let opened = tokio::select! {
+                biased;
+                () = self.stop.cancelled() => return quic::close(&connection, CloseCode::Stopping, STOPPING),
+                opened = connection.accept_bi() => opened,
+            };
+            let (send, receive) = match opened {
+                Ok(pair) => pair,
+                Err(lost) => return debug!(%peer, why = quic::describe(&lost), "connection ended"),
+            };
+            let arrived = if made.elapsed() < FIRST_REQUESTS { dialled } else { Instant::now() };
+            let stream = (FrameWriter::on(&connection, send), FrameReader::new(receive));
+            let (streams, stop) = (self.streams.clone(), self.stop.clone());
+            self.tasks.spawn(
+                hand_on(peer.clone(), purpose, arrived, connection.clone(), stream, streams, stop).in_current_span(),
+            );
+        }
     }
 }
 
-async fn handshake(incoming: Incoming) -> Option<Connection> {
-    match timeout(HANDSHAKE, incoming).await {
+async fn handshake(incoming: Incoming, identity: &Identity, tuning: &Tuning) -> Option<Connection> {
+    match timeout(HANDSHAKE, async { quic::accept(incoming, identity, tuning)?.await }).await {
         Ok(Ok(connection)) => Some(connection),
         // The caller gave up: it has another connection by now, or is gone.
         Ok(Err(ConnectionError::ConnectionClosed(close)))
@@ -157,6 +177,7 @@ fn welcome(connection: &Connection, purpose: Option<Purpose>, cluster: &str) -> 
 async fn hand_on(
     peer: PeerName,
     purpose: Option<Purpose>,
+    arrived: Instant,
     connection: Connection,
     (writer, mut reader): (FrameWriter, FrameReader),
     streams: impl Streams,
@@ -167,7 +188,7 @@ async fn hand_on(
         Ok(Err(error)) => return debug!(%peer, %error, "a stream was refused"),
         Err(_) => return debug!(%peer, "a stream sent no request"),
     };
-    let stream = IncomingStream { peer, channel, purpose, reader, writer, connection };
+    let stream = IncomingStream { peer, channel, purpose, arrived, reader, writer, connection };
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
@@ -180,6 +201,8 @@ const CLIENT_SEND_WINDOW: u64 = 1 << 20;
 const STOPPING: &str = "this node is stopping";
 /// Time for a handshake: two round trips of the farthest profile, with packets lost.
 const HANDSHAKE: Duration = Duration::from_secs(5);
+/// Requests that come this soon after the handshake have waited for it.
+const FIRST_REQUESTS: Duration = Duration::from_millis(100);
 /// Time from opening a stream to its first byte, which every peer sends at once.
 const FIRST_BYTE: Duration = Duration::from_secs(5);
 /// Time for the tasks of connections to end after they were closed.
@@ -217,13 +240,16 @@ mod tests {
         let cluster = Cluster::new("grove");
         // The same CA made both: only the name in the certificate tells the clusters apart.
         let near = cluster.dialler("n2");
+        let elsewhere = Cluster::new("wood").credentials("n2");
         let bound = quic::bind(&near.identity, "127.0.0.1:0".parse().unwrap(), &near.tuning).unwrap();
         let address = bound.endpoint.local_addr().unwrap().to_string();
         let (streams, _queue) = mpsc::channel(1);
         let stop = CancellationToken::new();
-        let serving = tokio::spawn(serve(bound.endpoint, "wood".to_owned(), streams, stop.clone()));
+        let serving = tokio::spawn(serve(bound.endpoint, elsewhere, near.tuning.clone(), streams, stop.clone()));
         let server_name = near.identity.server_name(&"n2".parse().unwrap());
-        let connection = quic::dial(&near.endpoint, &address, &server_name, LIMIT).await.unwrap();
+        let mut endpoint = near.endpoint.clone();
+        quic::dial_for(Purpose::Cluster, &mut endpoint, &near.identity, &near.tuning);
+        let connection = quic::dial(&endpoint, &address, &server_name, LIMIT).await.unwrap();
         let closed = timeout(LIMIT, connection.closed()).await.unwrap();
         assert!(quic::is_refusal(&closed) && quic::describe(&closed).contains("this is cluster wood"), "{closed}");
         stop.cancel();

@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::HandshakeData;
-use quinn::{Connection, ConnectionError, Endpoint, EndpointConfig, MtuDiscoveryConfig, TransportConfig, VarInt};
+use quinn::{
+    Connecting, Connection, ConnectionError, Endpoint, EndpointConfig, Incoming, MtuDiscoveryConfig, TransportConfig,
+    VarInt,
+};
 use quinn_proto::HashedConnectionIdGenerator;
 use ring::hmac;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -71,7 +74,7 @@ impl Tuning {
         }
     }
 
-    fn transport(&self, stream_window: u32) -> Arc<TransportConfig> {
+    fn transport(&self, search: PacketSearch, stream_window: u32) -> Arc<TransportConfig> {
         let mut config = TransportConfig::default();
         // Only a time beyond 2^62 ms is refused, and no profile comes near; then the idle time-out is off.
         config.max_idle_timeout(self.idle.try_into().ok());
@@ -88,10 +91,22 @@ impl Tuning {
         config.congestion_controller_factory(Arc::new(congestion));
         let mut discovery = MtuDiscoveryConfig::default();
         discovery.upper_bound(LARGEST_PACKET);
+        if search == PacketSearch::Brief {
+            discovery.minimum_change(LARGEST_PACKET - SMALLEST_PACKET);
+        }
         config.mtu_discovery_config(Some(discovery));
         config.enable_segmentation_offload(self.segmentation_offload);
         Arc::new(config)
     }
+}
+
+/// How a connection finds the largest packet that it can send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum PacketSearch {
+    /// It halves the range about nine times. If the large probes arrive, they cost a short command more than its handshake.
+    Full,
+    /// It tries [`LARGEST_PACKET`], and otherwise keeps [`SMALLEST_PACKET`].
+    Brief,
 }
 
 /// An endpoint, and the socket buffers that the kernel granted it (as the kernel counts, which includes its own bookkeeping).
@@ -110,7 +125,13 @@ pub struct Bound {
 /// # Errors
 /// What the kernel says, such as an address in use.
 pub fn bind(identity: &Identity, address: SocketAddr, tuning: &Tuning) -> io::Result<Bound> {
-    bind_with(identity, socket(address)?, Some(server_config(identity, tuning)), recognised(identity), tuning)
+    bind_with(
+        identity,
+        socket(address)?,
+        Some(server_config(PacketSearch::Full, identity, tuning)),
+        recognised(identity),
+        tuning,
+    )
 }
 
 /// Binds an endpoint that only dials. Call it within a tokio runtime.
@@ -140,26 +161,42 @@ fn bind_with(
 /// Shows this identity to whoever connects from now on. Connections that are there stay as they are, and so do the reset keys
 /// that were made of the identity with which the endpoint was bound.
 pub fn accept_as(endpoint: &Endpoint, identity: &Identity, tuning: &Tuning) {
-    endpoint.set_server_config(Some(server_config(identity, tuning)));
+    endpoint.set_server_config(Some(server_config(PacketSearch::Full, identity, tuning)));
 }
 
 /// Shows this identity to whoever is dialled from now on with this handle of the endpoint; other handles have their own.
 pub fn dial_as(endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
-    dial_for(Purpose::Requests, endpoint, identity, tuning);
+    dial_with(Purpose::Requests, PacketSearch::Brief, endpoint, identity, tuning);
 }
 
 /// Works like [`dial_as`], and states a purpose to each node that is dialled.
 pub fn dial_for(purpose: Purpose, endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
+    dial_with(purpose, PacketSearch::Full, endpoint, identity, tuning);
+}
+
+fn dial_with(purpose: Purpose, search: PacketSearch, endpoint: &mut Endpoint, identity: &Identity, tuning: &Tuning) {
     let mut client = quinn::ClientConfig::new(identity.configurations().quic_client.clone());
-    client.transport_config(tuning.transport(if purpose == Purpose::Bulk { BULK_WINDOW } else { STREAM_WINDOW }));
+    client
+        .transport_config(tuning.transport(search, if purpose == Purpose::Bulk { BULK_WINDOW } else { STREAM_WINDOW }));
     client.initial_dst_cid_provider(Arc::new(move || purpose.connection_id()));
     endpoint.set_default_client_config(client);
 }
 
-fn server_config(identity: &Identity, tuning: &Tuning) -> quinn::ServerConfig {
-    let mut server = quinn::ServerConfig::with_crypto(identity.configurations().quic_server.clone());
-    server.transport_config(tuning.transport(STREAM_WINDOW));
+/// Begins the handshake with a caller, with the settings that suit its purpose and its address.
+///
+/// # Errors
+/// The first packet of the caller is refused.
+pub fn accept(incoming: Incoming, identity: &Identity, tuning: &Tuning) -> Result<Connecting, ConnectionError> {
+    let is_local = incoming.remote_address().ip().to_canonical().is_loopback();
+    if is_local && Purpose::of(&incoming) == Some(Purpose::Requests) {
+        return incoming.accept_with(Arc::new(server_config(PacketSearch::Brief, identity, tuning)));
+    }
+    incoming.accept()
+}
 
+fn server_config(search: PacketSearch, identity: &Identity, tuning: &Tuning) -> quinn::ServerConfig {
+    let mut server = quinn::ServerConfig::with_crypto(identity.configurations().quic_server.clone());
+    server.transport_config(tuning.transport(search, STREAM_WINDOW));
     server.max_incoming(MAX_INCOMING);
     server
 }
@@ -346,6 +383,8 @@ fn alert(code: u64) -> Option<u64> {
 /// Most bytes of a packet, where the path carries it: networks of data centres and the machine itself do, and fewer packets cost less.
 /// Quinn hands ten of them at most to the kernel at once, which takes no more than 64 KiB.
 const LARGEST_PACKET: u16 = 6_500;
+/// Every path carries packets of this size (RFC 9000, section 14).
+const SMALLEST_PACKET: u16 = 1_200;
 
 /// Bytes that may be under way before the other side has answered: ten of the largest packets. RFC 9002 (section 7.2) has 14,720 bytes at
 /// most, and quinn 12,000, which is one large packet: a connection that had little to say would send that, and wait for an answer that

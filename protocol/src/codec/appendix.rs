@@ -39,20 +39,23 @@ impl NewAppendix {
         });
         let column = &mut self.0[at];
         column.occurred += 1;
-        body.map_or(Ok(()), |body| put((column.occurred - 1, body), &mut column.cells))
+        let Some(body) = body else { return Ok(()) };
+        column.cells.reserve(body.len() + 2 * size_of::<u64>());
+        put((column.occurred - 1, body), &mut column.cells)
     }
 
-    /// The bytes that follow the value. There are none if all added fields have their default value.
-    pub(super) fn into_bytes(self) -> Result<Vec<u8>, EncodeError> {
-        let mut bytes = Vec::new();
+    /// Appends the bytes that follow the value, and returns their number. There are none if all added fields have their default value.
+    pub(super) fn append_to(self, bytes: &mut Vec<u8>) -> Result<usize, EncodeError> {
+        let start = bytes.len();
         for FieldColumn { field, cells, .. } in self.0.into_iter().filter(|column| !column.cells.is_empty()) {
-            put((field.number, field.kind == FieldKind::Demand, cells), &mut bytes)?;
+            put((field.number, field.kind == FieldKind::Demand, cells), bytes)?;
         }
-        if !bytes.is_empty() {
-            let length = u32::try_from(bytes.len()).map_err(|_| EncodeError::Other("the added fields exceed 4 GiB"))?;
+        if bytes.len() > start {
+            let length =
+                u32::try_from(bytes.len() - start).map_err(|_| EncodeError::Other("the added fields exceed 4 GiB"))?;
             bytes.extend(length.to_le_bytes());
         }
-        Ok(bytes)
+        Ok(bytes.len() - start)
     }
 }
 

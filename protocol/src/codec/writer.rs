@@ -15,10 +15,9 @@ pub(super) fn write<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T, rules
     bytes.push(VERSION);
     let mut sink = BodyWriter::new(Appending(bytes), rules);
     value.serialize(&mut sink)?;
-    let (appendix, demand) = (sink.appendix.into_bytes()?, sink.demand);
-    if !appendix.is_empty() {
+    let BodyWriter { appendix, demand, .. } = sink;
+    if appendix.append_to(bytes)? > 0 {
         bytes[start] = EXTENDED_VERSION;
-        bytes.extend(appendix);
     }
     Ok(demand)
 }
@@ -27,7 +26,7 @@ pub(super) fn write<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T, rules
 pub(super) fn length(value: &impl Serialize) -> Written<usize> {
     let mut sink = BodyWriter::new(SizeWriter::default(), u32::MAX);
     value.serialize(&mut sink)?;
-    Ok(1 + sink.out.bytes_written + sink.appendix.into_bytes()?.len())
+    Ok(1 + sink.out.bytes_written + sink.appendix.append_to(&mut Vec::new())?)
 }
 
 pub(super) fn newest_demand(value: &impl Serialize) -> Written<Option<Feature>> {
@@ -35,6 +34,9 @@ pub(super) fn newest_demand(value: &impl Serialize) -> Written<Option<Feature>> 
     value.serialize(&mut sink)?;
     Ok(sink.demand)
 }
+
+/// Bytes that are enough for most added fields.
+const USUAL_FIELD: usize = 32;
 
 type Written<T = ()> = Result<T, EncodeError>;
 
@@ -75,7 +77,7 @@ impl<W: Writer> BodyWriter<W> {
         if field.kind == FieldKind::Detail && field.feature.since > self.rules {
             return Ok(());
         }
-        let mut body = Vec::new();
+        let mut body = Vec::with_capacity(USUAL_FIELD);
         let within = write(&mut body, value, self.rules)?;
         self.demand = self.demand.max(within).max((field.kind == FieldKind::Demand).then_some(field.feature));
         self.appendix.push(field, Some(&body))

@@ -344,6 +344,7 @@ impl Transition<'_> {
         let failing_for = earlier.map_or(Duration::ZERO, |earlier| earlier.failing_for + (now - earlier.at));
         process.refusals.insert(run.node.clone(), Refusal { count, at: now, why, failing_for });
         process.refused_by.insert(run.node.clone());
+        self.cluster.update_refused(path);
     }
 
     fn ended_by_itself(&mut self, path: &Path, run: &Run, cause: Arc<CauseChain>, spec: &ProcessSpec) {

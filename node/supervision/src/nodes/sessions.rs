@@ -171,7 +171,9 @@ impl Transition<'_> {
         let at = self.now();
         let process = self.process(path);
         process.refused_by.clear();
-        process.refusals.remove(node);
+        if process.refusals.remove(node).is_some() {
+            self.cluster.update_refused(path);
+        }
         if let ProcessPhase::Assigned(run) = &mut self.process(path).phase {
             run.stage = Stage::Started { pid, at };
         }

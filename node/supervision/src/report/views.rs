@@ -401,7 +401,8 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
 
 /// The nodes, in order of name.
 pub fn nodes(cluster: &Cluster) -> Vec<NodeRow> {
-    let mut failures = start_failures(cluster.members.iter(), cluster.head.now);
+    let refused = cluster.index.refused.iter().filter_map(|path| Some((path, cluster.members.get(path)?)));
+    let mut failures = start_failures(refused, cluster.head.now);
     let row = |(name, node): (&NodeName, &std::sync::Arc<crate::state::cluster::Node>)| {
         let sessions = node.sessions.values();
         let leaving = sessions.clone().any(|session| session.leaving);

@@ -12,7 +12,7 @@ use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::{Restart, Strategy};
 
-use crate::state::cluster::{Cluster, Supervisor};
+use crate::state::cluster::{Body, Cluster, Member, Supervisor};
 use crate::state::groups::{is_taken_down_with, moves_as_one, processes_to_start, stays_with};
 use crate::state::mailbox::Mailbox;
 use crate::state::ports::PortIndex;
@@ -51,6 +51,8 @@ pub(crate) struct Index {
     pub trials: OrdSet<Path>,
     /// The members that are being removed. Spawned children are left out, because no added child waits for them.
     pub removed: OrdSet<Path>,
+    /// The processes that some node has failed to start.
+    pub refused: OrdSet<Path>,
     pub siblings: siblings::Candidates,
     pub spread: spread::Spread,
     pub ports: PortIndex,
@@ -68,6 +70,8 @@ impl Index {
             .filter(|(_, member)| member.removed && !member.is_spawned())
             .map(|(path, _)| path.clone())
             .collect();
+        index.refused =
+            cluster.members.iter().filter(|(_, member)| is_refused(member)).map(|(path, _)| path.clone()).collect();
         cluster.trees.values().for_each(|spec| index.ports.put(spec));
         cluster.mail.iter().for_each(|(path, mailbox)| index.update_trials(path, Some(mailbox)));
         index
@@ -174,6 +178,10 @@ impl Index {
     }
 }
 
+fn is_refused(member: &Member) -> bool {
+    matches!(&member.body, Body::Process(process) if !process.refusals.is_empty())
+}
+
 /// The place in the queue of a child or group that waits for room and for no timer.
 fn due_order(cluster: &Cluster, path: &Path) -> Option<u64> {
     let pending = (!cluster.pending.is_empty()).then(|| cluster.pending_at(path))??;
@@ -247,6 +255,15 @@ impl Transition<'_> {
 }
 
 impl Cluster {
+    /// Must follow each change of the failed starts of a process.
+    pub(crate) fn update_refused(&mut self, path: &Path) {
+        if self.member(path).is_some_and(is_refused) {
+            self.index.refused.insert(path.clone());
+        } else if self.index.refused.contains(path) {
+            self.index.refused.remove(path);
+        }
+    }
+
     /// Brings the index of trials up to date for one mailbox.
     pub(crate) fn update_trials(&mut self, mailbox: &Path) {
         self.index.update_trials(mailbox, self.mail.get(mailbox).map(AsRef::as_ref));
@@ -255,9 +272,11 @@ impl Cluster {
 
 /// The invariant that the indexes match the state.
 pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
-    let (Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings, spread, removed, ports }, built) =
-        (&cluster.index, Index::of(cluster));
-    let kept = (due, waiting, colocated, to_leave, leaving, apart, trials, spread, removed, ports);
+    let (
+        Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings, spread, removed, refused, ports },
+        built,
+    ) = (&cluster.index, Index::of(cluster));
+    let kept = (due, waiting, colocated, to_leave, leaving, apart, trials, spread, removed, refused, ports);
     let built = (
         &built.due,
         &built.waiting,
@@ -268,6 +287,7 @@ pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
         &built.trials,
         &built.spread,
         &built.removed,
+        &built.refused,
         &built.ports,
     );
     if kept != built {

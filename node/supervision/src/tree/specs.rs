@@ -329,8 +329,9 @@ impl Transition<'_> {
         {
             self.reserve(path, node, session);
         }
+        self.process(path).refusals.clear(); // The nodes refused what it was.
+        self.cluster.update_refused(path);
         let process = self.process(path);
-        process.refusals.clear(); // The nodes refused what it was.
         match process.phase {
             ProcessPhase::Assigned(_) => self.stop_run(path, StopReason::Update),
             ProcessPhase::Pending(_) => {
@@ -458,6 +459,7 @@ impl Transition<'_> {
                 self.forget_spawned(&gone);
             }
             self.cluster.index.removed.remove(&gone);
+            self.cluster.update_refused(&gone);
             self.cluster.index.siblings.forget(&gone);
             self.reindex(&gone);
         }

@@ -18,8 +18,8 @@ tokio::task_local! {
     static SLACK: Duration;
 }
 
-/// Longer than the time between two heartbeats in a LAN, less the 25 ms after which an acknowledgement is due.
-const HEARTBEAT_SLACK: Duration = Duration::from_millis(40);
+/// An acknowledgement is due after 25 ms. Together they cover a heartbeat in a LAN and the 64 ms by which tokio may wake up early.
+const HEARTBEAT_SLACK: Duration = Duration::from_millis(95);
 /// Timers that are nearer than this pace packets, and are always exact.
 const NEAR: Duration = Duration::from_millis(10);
 

@@ -1,0 +1,60 @@
+use std::future::pending;
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::ReadSize::{Large, Small};
+use super::*;
+
+/// A line whose only lane is taken, with the passes that make it a crowd.
+async fn crowded() -> (ReadPacer, Vec<Pass>) {
+    let (pacer, began) = (ReadPacer::new(1), Instant::now());
+    let passes = join_all((0..=CROWD).map(|_| pacer.enter(Large, began))).await;
+    assert_eq!(began.elapsed(), Duration::ZERO);
+    (pacer, passes.into_iter().map(Result::unwrap).collect())
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_crowd_a_slow_handshake_costs_a_read_nothing() {
+    let (pacer, arrived) = (ReadPacer::new(1), Instant::now());
+    sleep(LARGE_WAITS * 2).await;
+    for _ in 0..CROWD * 2 {
+        assert_eq!(pacer.enter(Large, arrived).await.unwrap().asked, Instant::now());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_crowd_a_small_read_goes_ahead_late_and_a_large_one_is_refused() {
+    let ((pacer, _crowd), arrived) = (crowded().await, Instant::now());
+    sleep(SMALL_WAITS / 2).await;
+    assert_eq!(pacer.enter(Small, arrived).await.unwrap().asked, arrived);
+    assert_eq!(arrived.elapsed(), SMALL_WAITS);
+    assert!(pacer.enter(Large, arrived).await.is_err());
+    assert_eq!(arrived.elapsed(), LARGE_WAITS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crowd_of_small_reads_does_not_keep_a_large_one_out() {
+    let (pacer, arrived) = (ReadPacer::new(1), Instant::now());
+    let _crowd = join_all((0..50).map(|_| pacer.enter(Small, arrived))).await;
+    assert!(pacer.enter(Large, arrived).await.is_ok());
+    assert_eq!(arrived.elapsed(), SMALL_WAITS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_read_runs_only_if_its_turn_comes_in_time() {
+    for (takes, runs) in [(LARGE_BEGINS_WITHIN / 2, true), (LARGE_WAITS * 9, false)] {
+        let ((pacer, mut crowd), arrived) = (crowded().await, Instant::now());
+        tokio::spawn(crowd.pop().unwrap().during(sleep(takes)));
+        assert_eq!(pacer.enter(Large, arrived).await.is_ok(), runs);
+        assert_eq!(arrived.elapsed(), takes.min(LONGEST_TURN));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_that_never_end_stop_counting_as_a_crowd() {
+    let (pacer, crowd) = crowded().await;
+    crowd.into_iter().for_each(|pass| drop(tokio::spawn(pass.during(pending::<()>()))));
+    sleep(LONGEST_TURN * 2).await;
+    assert_eq!(Arc::strong_count(&pacer.large), 1);
+}
