@@ -66,7 +66,7 @@ async fn t26_a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_childr
     let began = started_at(before.0.pid.expect("it runs"));
     let before_jumps = before.0.incarnation;
     // n2 leads while its clock jumps: what it stamps as wall-clock time decides nothing.
-    cluster.done(&["cluster", "transfer", "n2"]);
+    cluster.make_leader("n2").await;
 
     for (offset, tree) in [("+2y", "ahead"), ("-1h", "behind")] {
         set_clock(offset);

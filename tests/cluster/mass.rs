@@ -73,7 +73,7 @@ async fn three_hundred_children_of_a_lost_node_start_elsewhere_at_the_pace_of_th
     cluster.bring_up(&spec(&file)).await;
     cluster.bring_up(&sleepers("name = 'other'", &["x"])).await;
     if cluster.leader().await == "n1" {
-        cluster.done(&["cluster", "transfer", "n2"]);
+        cluster.make_leader("n2").await;
     }
     let there = cluster.children("n1").len();
     assert!(there >= CHILDREN, "all are where they prefer to be: {there}");
