@@ -99,12 +99,22 @@ pub(super) async fn transfer<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
     if target.raft_id == own {
         return Ok(target.name);
     }
+    let term = raft.metrics().borrow_watched().current_term;
     raft.trigger().transfer_leader(target.raft_id).await.map_err(|fatal| fatal.to_string())?;
-    let metrics = raft.wait(Some(limit.saturating_sub(begun.elapsed())));
-    let leads = metrics.metrics(|metrics| metrics.current_leader == Some(target.raft_id), "the new leader leads").await;
-    match leads {
-        Ok(_) => Ok(target.name),
-        Err(_) => Err(format!(
+    let wait = raft.wait(Some(limit.saturating_sub(begun.elapsed())));
+    let elected = wait.metrics(
+        |now| now.current_leader.is_some_and(|leader| leader == target.raft_id || now.current_term > term),
+        "an election has ended",
+    );
+    let leader = elected.await.ok().and_then(|now| now.current_leader);
+    // The transfer is not repeated here. If the target cannot win, each try would leave the cluster without a leader.
+    match voters(raft).into_iter().find(|voter| Some(voter.raft_id) == leader) {
+        Some(winner) if winner.raft_id == target.raft_id || (to.is_none() && winner.raft_id != own) => Ok(winner.name),
+        Some(winner) => Err(format!(
+            "{} won the election instead of {}: check with `pando cluster status` that it is up and not behind, and try again",
+            winner.name, target.name
+        )),
+        None => Err(format!(
             "it does not lead after {limit:?}: is it up, and how far behind? `pando cluster status` shows both"
         )),
     }
@@ -167,6 +177,27 @@ const PAUSE: Duration = Duration::from_millis(20);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::group::{LIMIT, TestGroup, Timing};
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_transfer_ends_with_the_election_and_names_another_winner() {
+        let mut group = TestGroup::start(3, Timing::lan()).await;
+        let mut refusal = String::new();
+        // A dead voter counts as answering for a second. A busy machine may need several tries to stay within it.
+        for _ in 0..5 {
+            let leader = group.leader().await;
+            let target = group.others(leader)[0];
+            group.write(leader).await;
+            group.kill(target).await;
+            let to = Some(group.name(target));
+            refusal = transfer(group.raft(leader), group.raft_id(leader), to, LIMIT).await.unwrap_err();
+            if refusal.contains(&format!("won the election instead of {}", group.name(target))) {
+                return group.stop().await;
+            }
+            group.begin(target).await;
+        }
+        panic!("{refusal}");
+    }
 
     fn voter(name: &str, raft_id: RaftId, lag: u64) -> VoterRow {
         VoterRow { name: name.parse().unwrap(), raft_id, address: String::new(), lag: Some(lag) }
