@@ -45,8 +45,10 @@ pub struct Outcome {
 /// One run of the command line.
 #[derive(Debug)]
 pub struct Timed {
-    /// Its verb.
-    pub verb: &'static str,
+    /// Its arguments.
+    pub words: &'static [&'static str],
+    /// When the process was started.
+    pub began: Instant,
     /// From the start of the process to its end.
     pub took: Duration,
     /// The part of that time in which the client, or the thread that times it, was ready to run but had no core.
@@ -147,7 +149,7 @@ fn timed(cluster: &Cluster, words: &'static [&str]) -> Timed {
         (Some(3), text) if text.contains(" is busy: ") => Ok(false),
         (code, text) => Err(format!("pando {} ended with {code:?}: {text}", words.join(" "))),
     };
-    Timed { verb: words[0], took, starved, answered }
+    Timed { words, began, took, starved, answered }
 }
 
 /// Fifty clients stand for fifty users. In one session they would share their processor time with the busy loops, and put less
