@@ -47,13 +47,22 @@ async fn only_children_and_the_threads_for_beats_and_votes_keep_the_priority_of_
     let node = format!("/proc/{}", cluster.node("n1").pid());
     let (_, usual) = name_and_nice(&node).unwrap();
     let threads = std::fs::read_dir(format!("{node}/task")).unwrap();
-    let threads = threads.filter_map(|thread| name_and_nice(thread.ok()?.path().to_str()?));
+    let folders: Vec<_> =
+        threads.filter_map(|thread| thread.ok()?.path().into_os_string().into_string().ok()).collect();
+    let threads = folders.iter().filter_map(|folder| name_and_nice(folder));
     let mut urgent: Vec<String> = threads.filter(|(_, nice)| *nice <= usual).map(|(name, _)| name).collect();
     urgent.sort();
     // The first one writes votes and log entries to disk.
     assert_eq!(urgent, ["chunked_wal_flu", "pando-lease", "pando-node"]);
     let child = cluster.row("/t/a").await.pid.unwrap();
     assert_eq!(name_and_nice(&format!("/proc/{child}")), Some(("sleep".into(), usual)));
+
+    let rules = folders.iter().find(|folder| name_and_nice(folder) == Some(("pando-rules".into(), usual + 1)));
+    let status = || std::fs::read_to_string(format!("{}/status", rules.unwrap())).unwrap();
+    let switches = || status().lines().filter(|line| line.contains("ctxt_switches")).collect::<String>();
+    let before = switches();
+    cluster.done(&["stop", "/t/a"]);
+    wait_until("the thread of the rules to run", SOON, async || switches(), |now| *now != before).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

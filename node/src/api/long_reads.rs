@@ -18,10 +18,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::live::RecentLiveRuns;
-use super::pacing::{Pass, ReadPacer, ReadSize};
+use super::pacing::{Pass, ReadPacer, ReadSize, holding};
 use super::read::as_of_now;
 use super::{NodeApi, reports};
-use crate::control::Control;
+use crate::control::{Control, Published};
 use crate::read_queue::{Arrival, Busy, ReadQueue};
 
 /// How long a read may wait for other reads. This leaves time to make and send the answer within a second.
@@ -76,17 +76,18 @@ impl LongReads {
         let turn = timeout_at(asked + PATIENCE, self.transfers.clone().acquire_owned()).await.ok().and_then(Result::ok);
         turn.map(Turn).ok_or_else(|| Busy("it is sending too many large answers".into()))
     }
+
+    /// The last answer for `status`, if its report began after `caught_up` and it says the same about its age.
+    fn sums_since(&self, caught_up: Instant, view: &ViewAge) -> Option<Bytes> {
+        let last = self.last_sums.borrow();
+        last.as_ref().filter(|last| last.began > caught_up && last.view == *view).map(|last| last.body.clone())
+    }
 }
 
 impl Turn {
     /// Runs the transfer, and passes the turn on when that has ended or takes too long.
     pub(super) async fn during<T>(self, transfer: impl Future<Output = T>) -> T {
-        let mut transfer = std::pin::pin!(transfer);
-        if let Ok(done) = timeout(TRANSFER_TURN, &mut transfer).await {
-            return done;
-        }
-        drop(self.0);
-        transfer.await
+        holding(self.0, TRANSFER_TURN, transfer).await
     }
 }
 
@@ -135,9 +136,8 @@ impl NodeApi {
         let caught_up = Instant::now();
         let pass = self.pass(ReadSize::Small, arrived).await?;
         let (queue, asked) = (&self.reads.sums, pass.asked);
-        let is_usable = |last: &RecentSums| last.began > caught_up && last.view == view;
-        if let Some(last) = self.reads.last_sums.borrow().clone().filter(is_usable) {
-            return Ok((asked, last.body));
+        if let Some(body) = self.reads.sums_since(caught_up, &view) {
+            return Ok((asked, body));
         }
         let began = Instant::now();
         let body =
@@ -179,14 +179,19 @@ impl NodeApi {
         let Reply::Found { found: Found::Cluster(leader), view } = self.read(Query::Cluster, freshness).await? else {
             return Err(Rejection::Internal("the leader answered another question".into()));
         };
-        let mut published = control.published.clone();
-        let is_near = published.borrow().applied.is_some_and(|applied| applied.index + FAR_BEHIND >= leader.applied);
-        let there = published.wait_for(|now| now.applied.is_some_and(|applied| applied.index >= leader.applied));
-        if !is_near || !timeout(PATIENCE, there).await.is_ok_and(|there| there.is_ok()) {
-            return Err(self.busy(Busy("it is catching up with the leader".into())));
-        }
+        until_applied(control.published.clone(), leader.applied).await.map_err(|busy| self.busy(busy))?;
         Ok(ViewAge { answered_by: self.own.clone(), ..view })
     }
+}
+
+/// Waits a moment until the entry at `index` is applied.
+async fn until_applied(mut published: watch::Receiver<Published<TokioRuntime>>, index: u64) -> Result<(), Busy> {
+    let is_near = published.borrow().applied.is_some_and(|applied| applied.index + FAR_BEHIND >= index);
+    let there = published.wait_for(|now| now.applied.is_some_and(|applied| applied.index >= index));
+    if !is_near || !timeout(PATIENCE, there).await.is_ok_and(|there| there.is_ok()) {
+        return Err(Busy("it is catching up with the leader".into()));
+    }
+    Ok(())
 }
 
 /// The bytes of an answer, or of the refusal that it is too large.

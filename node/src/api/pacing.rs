@@ -90,13 +90,18 @@ impl Pass {
 
     /// Runs the read, and lets the next one begin when it has ended or takes too long.
     pub(super) async fn during<T>(self, read: impl Future<Output = T>) -> T {
-        let mut read = std::pin::pin!(read);
-        if let Ok(done) = timeout(LONGEST_TURN, &mut read).await {
-            return done;
-        }
-        drop(self);
-        read.await
+        holding(self, LONGEST_TURN, read).await
     }
+}
+
+/// Runs `work` to its end, and keeps `permit` during the first `limit` of it.
+pub(super) async fn holding<T>(permit: impl Sized, limit: Duration, work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    if let Ok(done) = timeout(limit, &mut work).await {
+        return done;
+    }
+    drop(permit);
+    work.await
 }
 
 #[cfg(test)]

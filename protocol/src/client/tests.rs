@@ -391,6 +391,20 @@ async fn a_burst_on_a_fresh_connection_waits_for_no_answer() {
 }
 
 #[tokio::test]
+async fn a_client_needs_one_probe_to_find_the_largest_packet() {
+    let folder = TempDir::new().unwrap();
+    let (_writer, _reader, _, (_near, _far, ours, _theirs)) = stream_pair(folder.path()).await;
+    let grown = async {
+        while ours.stats().path.current_mtu < 2_000 {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(LIMIT, grown).await.unwrap();
+    let path = ours.stats().path;
+    assert_eq!((path.current_mtu, path.sent_plpmtud_probes - path.lost_plpmtud_probes), (6_500, 1));
+}
+
+#[tokio::test]
 async fn an_oversized_frame_is_refused_by_its_length() {
     let folder = TempDir::new().unwrap();
     let (mut writer, mut reader, _, _open) = stream_pair(folder.path()).await;

@@ -1,8 +1,9 @@
-//! The limits on large answers.
+//! The limits on long reads and large answers.
 
 use std::future::pending;
 
 use super::*;
+use crate::raft::types::{LeaderId, LogId};
 
 #[tokio::test(start_paused = true)]
 async fn a_large_answer_is_refused_as_busy_until_a_slow_client_has_lost_its_turn() {
@@ -24,4 +25,39 @@ fn an_answer_is_sent_at_the_limit_and_refused_above_it() {
     let refusal = encoded(&answer(ANSWER_LIMIT - overhead + 1));
     let refusal = codec::decode::<Answer, ANSWER_LIMIT>(&refusal).unwrap().unwrap_err();
     assert!(matches!(refusal, Rejection::TooMany { .. }) && refusal.to_string().contains("ask for a single tree"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_that_is_behind_waits_a_moment_and_one_that_is_far_behind_refuses_at_once() {
+    let state_at = |index| Published {
+        cluster: Default::default(),
+        applied: Some(LogId::new(LeaderId { term: 1, node_id: 1 }, index)),
+        membership: Arc::default(),
+        at: openraft::Instant::now(),
+        panics: 0,
+    };
+    let ((publish, published), began) = (watch::channel(state_at(5)), Instant::now());
+    let refusal = Err(Busy("it is catching up with the leader".into()));
+    assert_eq!(until_applied(published.clone(), 5).await, Ok(()));
+    assert_eq!(until_applied(published.clone(), 6 + FAR_BEHIND).await, refusal);
+    assert_eq!(began.elapsed(), Duration::ZERO);
+    assert_eq!(until_applied(published.clone(), 5 + FAR_BEHIND).await, refusal);
+    assert_eq!(began.elapsed(), PATIENCE);
+
+    let applying = async {
+        tokio::time::sleep(PATIENCE / 2).await;
+        publish.send_replace(state_at(6));
+    };
+    assert_eq!(tokio::join!(until_applied(published, 6), applying).0, Ok(()));
+}
+
+#[test]
+fn status_reuses_only_a_report_that_began_after_it_had_caught_up() {
+    let (reads, began) = (LongReads::default(), Instant::now());
+    let view = ViewAge { answered_by: "n1".parse().unwrap(), leader: None, confirmed: true, age_ms: 0 };
+    reads.last_sums.send_replace(Some(RecentSums { began, view: view.clone(), body: "sums".into() }));
+    let earlier = began - Duration::from_millis(1);
+    assert_eq!(reads.sums_since(earlier, &view), Some("sums".into()));
+    assert_eq!(reads.sums_since(began, &view), None);
+    assert_eq!(reads.sums_since(earlier, &ViewAge { confirmed: false, ..view }), None);
 }
