@@ -58,7 +58,7 @@ impl NodeApi {
         let asked = pass.asked;
         pass.during(async {
             let turn = match size {
-                ReadSize::Large => Some(self.reads.turn(asked).await.map_err(|busy| self.busy(busy))?),
+                ReadSize::Large => Some(self.reads.turn_for_log(arrived, asked).await.map_err(|busy| self.busy(busy))?),
                 ReadSize::Small => None,
             };
             let _reserved = self.reserve_for(&request)?;

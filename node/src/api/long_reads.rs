@@ -77,6 +77,11 @@ impl LongReads {
         turn.map(Turn).ok_or_else(|| Busy("it is sending too many large answers".into()))
     }
 
+    /// Waits for a turn to send a large log to a client that first reached this node at `arrived`.
+    pub(super) async fn turn_for_log(&self, arrived: Instant, asked: Instant) -> Result<Turn, Busy> {
+        self.pacer.unless_late(arrived, self.turn(asked)).await?
+    }
+
     /// The last answer for `status`, if its report began after `caught_up` and it says the same about its age.
     fn sums_since(&self, caught_up: Instant, view: &ViewAge) -> Option<Bytes> {
         let last = self.last_sums.borrow();
@@ -122,7 +127,8 @@ impl NodeApi {
             let arrival = queue.arrive_since(asked);
             self.report(control, query, self.catch_up(control, freshness).await?, queue, arrival).await
         };
-        Ok((asked, pass.during(reading).await?))
+        let in_time = self.reads.pacer.unless_late(arrived, pass.during(reading)).await;
+        Ok((asked, in_time.map_err(|busy| self.busy(busy))??))
     }
 
     /// The sums for `status`. A report that began while this read waited in a crowd is fresh enough for it.

@@ -24,6 +24,8 @@ const SMALL_WAITS: Duration = Duration::from_millis(500);
 const LARGE_BEGINS_WITHIN: Duration = Duration::from_millis(200);
 /// A large read is refused when its turn comes too late, or after this time. An earlier refusal would only bring its client back sooner.
 const LARGE_WAITS: Duration = Duration::from_millis(650);
+/// A large answer that is ready later than this could not be sent and printed within a second, if many others compete with it.
+const LARGE_READY_WITHIN: Duration = Duration::from_millis(350);
 
 /// How much work a read is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,6 +81,26 @@ impl ReadPacer {
             return Err(too_many());
         }
         Ok(Pass { asked: arrived, _lane: lane, _counted: counted })
+    }
+
+    /// Waits for the steps before a large answer, and gives up if they end late while many other large reads are here.
+    ///
+    /// The line cannot do this. If a crowd comes all at once, its first reads have begun before the node sees that it is a crowd.
+    pub(super) async fn unless_late<T>(&self, arrived: Instant, steps: impl Future<Output = T>) -> Result<T, Busy> {
+        let late = arrived + LARGE_READY_WITHIN;
+        let check = || match Instant::now() >= late && Arc::strong_count(&self.large) - 1 > FEW_LARGE {
+            true => Err(too_many()),
+            false => Ok(()),
+        };
+        let mut steps = std::pin::pin!(steps);
+        let done = match timeout_at(late, &mut steps).await {
+            Ok(done) => done,
+            Err(_) => {
+                check()?;
+                steps.await
+            }
+        };
+        check().map(|()| done)
     }
 }
 

@@ -58,3 +58,29 @@ async fn reads_that_never_end_stop_counting_as_a_crowd() {
     sleep(LONGEST_TURN * 2).await;
     assert_eq!(Arc::strong_count(&pacer.large), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_late_answer_is_refused_only_among_many_large_reads() {
+    let (quick, slow) = (LARGE_READY_WITHIN / 2, LARGE_READY_WITHIN * 9);
+    for (size, others, takes, is_answered) in [
+        (Large, FEW_LARGE + 1, quick, true),
+        (Large, FEW_LARGE + 1, slow, false),
+        (Large, FEW_LARGE, slow, true),
+        (Small, CROWD, slow, true),
+    ] {
+        let (pacer, arrived) = (ReadPacer::new(1), Instant::now());
+        let _others = join_all((0..others).map(|_| pacer.enter(size, arrived))).await;
+        assert_eq!(pacer.unless_late(arrived, sleep(takes)).await.is_ok(), is_answered);
+        assert_eq!(arrived.elapsed(), if is_answered { takes } else { LARGE_READY_WITHIN });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_answer_is_refused_if_many_large_reads_have_come_while_it_was_made() {
+    let (pacer, arrived) = (ReadPacer::new(1), Instant::now());
+    let steps = async {
+        sleep(LARGE_READY_WITHIN * 2).await;
+        join_all((0..=FEW_LARGE).map(|_| pacer.enter(Large, Instant::now()))).await
+    };
+    assert!(pacer.unless_late(arrived, steps).await.is_err());
+}
