@@ -137,7 +137,7 @@ fn delays_end(world: &mut World) {
 }
 
 #[test]
-fn four_times_as_many_that_wait_to_leave_cost_about_four_by_four_times_as_much_at_most() {
+fn four_times_as_many_that_wait_to_leave_cost_at_most_five_times_as_much() {
     for (strategy, colocate) in [
         (Strategy::OneForAll, true),
         (Strategy::OneForAll, false),
@@ -148,32 +148,32 @@ fn four_times_as_many_that_wait_to_leave_cost_about_four_by_four_times_as_much_a
         let worlds = [40, 160].map(|count| waiting_to_leave(count, strategy, colocate));
         let waiting = report::tree(&worlds[1].sim.cluster, None)[1].waiting.clone().expect("it waits to leave");
         assert!(waiting.starts_with("room to leave n1"), "{waiting}");
-        costs_four_by_four_at_most(&format!("to leave: {strategy:?}, colocate {colocate}"), worlds);
+        cost_grows_linearly(&format!("to leave: {strategy:?}, colocate {colocate}"), worlds);
     }
 }
 
 #[test]
-fn four_times_as_many_that_wait_to_start_cost_about_four_by_four_times_as_much_at_most() {
+fn four_times_as_many_that_wait_to_start_cost_at_most_five_times_as_much() {
     for strategy in [Strategy::OneForAll, Strategy::RestForOne] {
         for colocate in [true, false] {
             let worlds = [40, 160].map(|count| waiting_to_start(count, strategy, colocate));
-            costs_four_by_four_at_most(&format!("to start: {strategy:?}, colocate {colocate}"), worlds);
+            cost_grows_linearly(&format!("to start: {strategy:?}, colocate {colocate}"), worlds);
         }
     }
 }
 
 #[test]
-fn four_times_as_many_that_one_waits_for_cost_about_four_by_four_times_as_much_at_most() {
+fn four_times_as_many_that_one_waits_for_cost_at_most_five_times_as_much() {
     for strategy in [Strategy::OneForOne, Strategy::OneForAll] {
         for colocate in [true, false] {
             let worlds = [40, 160].map(|count| waiting_behind(count, strategy, colocate));
-            costs_four_by_four_at_most(&format!("behind: {strategy:?}, colocate {colocate}"), worlds);
+            cost_grows_linearly(&format!("behind: {strategy:?}, colocate {colocate}"), worlds);
         }
     }
 }
 
 /// Of 40 and of 160.
-fn costs_four_by_four_at_most(what: &str, mut worlds: [World; 2]) {
+fn cost_grows_linearly(what: &str, mut worlds: [World; 2]) {
     let [few, many] = worlds.each_mut().map(costs);
-    assert!(few.iter().zip(many).all(|(few, many)| many <= few * 16), "{what}: {few:?} of 40, {many:?} of 160");
+    assert!(few.iter().zip(many).all(|(few, many)| many <= few * 5), "{what}: {few:?} of 40, {many:?} of 160");
 }
