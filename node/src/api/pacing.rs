@@ -83,9 +83,10 @@ impl ReadPacer {
         Ok(Pass { asked: arrived, _lane: lane, _counted: counted })
     }
 
-    /// Waits for the steps before a large answer, and gives up if they end late while many other large reads are here.
+    /// Waits for the steps before a large answer, and gives up if they end late while further large reads keep coming.
     ///
     /// The line cannot do this. If a crowd comes all at once, its first reads have begun before the node sees that it is a crowd.
+    /// If no further reads come, the late ones are answered. The limit on transfers then keeps their cost low.
     pub(super) async fn unless_late<T>(&self, arrived: Instant, steps: impl Future<Output = T>) -> Result<T, Busy> {
         let late = arrived + LARGE_READY_WITHIN;
         let check = || match Instant::now() >= late && Arc::strong_count(&self.large) - 1 > FEW_LARGE {

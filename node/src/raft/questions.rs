@@ -107,11 +107,11 @@ pub(super) async fn transfer<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
         "an election has ended",
     );
     let leader = elected.await.ok().and_then(|now| now.current_leader);
-    // The transfer is not repeated here. If the target cannot win, each try would leave the cluster without a leader.
+    // Without a named target, any other winner will do.
     match voters(raft).into_iter().find(|voter| Some(voter.raft_id) == leader) {
         Some(winner) if winner.raft_id == target.raft_id || (to.is_none() && winner.raft_id != own) => Ok(winner.name),
         Some(winner) => Err(format!(
-            "{} won the election instead of {}: check with `pando cluster status` that it is up and not behind, and try again",
+            "{} won the election instead of {1}: check with `pando cluster status` that {1} is up and not behind, and try again",
             winner.name, target.name
         )),
         None => Err(format!(

@@ -84,3 +84,20 @@ async fn a_late_answer_is_refused_if_many_large_reads_have_come_while_it_was_mad
     };
     assert!(pacer.unless_late(arrived, steps).await.is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_first_reads_of_a_sudden_crowd_are_refused_only_if_further_ones_keep_coming() {
+    for keep_coming in [true, false] {
+        let pacer = ReadPacer::new(1);
+        let read = async |after| {
+            sleep(after).await;
+            let arrived = Instant::now();
+            let pass = pacer.enter(Large, arrived).await?;
+            pacer.unless_late(arrived, pass.during(sleep(LARGE_WAITS))).await
+        };
+        let further = if keep_coming { CROWD } else { 0 };
+        let first = join_all((0..CROWD).map(|_| read(Duration::ZERO)));
+        let (first, _) = tokio::join!(first, join_all((0..further).map(|_| read(LARGE_BEGINS_WITHIN))));
+        assert!(first.iter().all(|answer| answer.is_err() == keep_coming), "{first:?}");
+    }
+}
