@@ -11,13 +11,12 @@
 mod asking;
 mod http;
 mod node;
+mod ports;
 mod sleepers;
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path as FilePath, PathBuf};
 use std::process::Output;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use pando_protocol::client::Client;
@@ -30,6 +29,7 @@ use tempfile::TempDir;
 pub use http::{Answer, get};
 pub(crate) use node::start_in_own_session;
 pub use node::{NodeProcess, marked_processes, send, started_at, state_of};
+pub use ports::{free_address, free_socket};
 pub use sleepers::{sleeper, sleepers};
 
 use crate::disk::SmallDisk;
@@ -374,31 +374,6 @@ fn client(identity: &FilePath, endpoints: Vec<String>) -> Client {
     let identity = Identity::load(identity).expect("the admin's identity");
     Client::new(identity, endpoints).expect("a client")
 }
-
-/// An address whose port is free for UDP and TCP, and that this process gives once. It is free again when it is used: it is none of
-/// those that the kernel lends to whoever connects to something, which a node that was killed could not have back.
-pub fn free_address(host: &str) -> String {
-    static GIVEN: AtomicU32 = AtomicU32::new(0);
-    // Tests of other processes begin elsewhere.
-    let start = std::process::id().wrapping_mul(97);
-    for _ in 0..PORTS {
-        let n = start.wrapping_add(GIVEN.fetch_add(1, Ordering::Relaxed)) % u32::from(PORTS);
-        let port = FIRST_PORT + u16::try_from(n).expect("less than PORTS");
-        if UdpSocket::bind((host, port)).is_ok() && TcpListener::bind((host, port)).is_ok() {
-            return format!("{host}:{port}");
-        }
-    }
-    panic!("no free port on {host}");
-}
-
-/// [`free_address`] on 127.0.0.1, parsed.
-pub fn free_socket() -> SocketAddr {
-    free_address("127.0.0.1").parse().expect("an address")
-}
-
-/// The first port that a test may use, and how many there are: below what Linux lends, and apart from those of `pando dev`.
-const FIRST_PORT: u16 = 10_000;
-const PORTS: u16 = 10_000;
 
 /// The folder of the repository.
 pub fn repository() -> PathBuf {

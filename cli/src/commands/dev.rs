@@ -14,6 +14,7 @@ mod control;
 mod kill;
 mod layout;
 pub mod orphans;
+mod ports;
 mod process;
 mod run;
 mod start;

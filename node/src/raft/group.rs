@@ -31,8 +31,8 @@ use super::service::{Evidence, Service};
 use super::types::{Membership, NodeTypes, RaftId, Voter as VoterNode};
 use crate::control::{ChangeRequest, NotChanged};
 use crate::directory::Directory;
-use crate::transport::fixture::Cluster;
 pub(crate) use crate::transport::fixture::LIMIT;
+use crate::transport::fixture::{Cluster, reusable_address};
 use crate::transport::peers::Peers;
 use crate::transport::{liveness, server};
 use crate::wakeups::HeartbeatTimer;
@@ -110,7 +110,7 @@ impl TestGroup {
     async fn push(&mut self, joins: bool) -> usize {
         let index = self.voters.len();
         let name: NodeName = format!("n{index}").parse().unwrap();
-        let (address, sockets) = self.bind(&name, "127.0.0.1:0".parse().unwrap()).await;
+        let (address, sockets) = self.bind(&name, reusable_address()).await;
         // Ids in another order than names, as random ones are.
         let raft_id = 1000 - index as u64;
         let (log, machine) = Default::default();

@@ -1,6 +1,8 @@
 //! Nodes on loopback with certificates of their own, for tests.
 
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use pando_protocol::client::certs::Authority;
@@ -73,7 +75,7 @@ impl Cluster {
     }
 
     pub(crate) fn node(&self, name: &str) -> Node {
-        self.node_at(name, "127.0.0.1:0")
+        self.node_at(name, &reusable_address().to_string())
     }
 
     pub(crate) fn node_at(&self, name: &str, address: &str) -> Node {
@@ -87,4 +89,14 @@ impl Cluster {
         let serving = tokio::spawn(server::serve(endpoint, credentials, Tuning::lan(), sender, stop.clone()));
         Node { address, streams, stop, serving, peers }
     }
+}
+
+/// A free address that a node can open again after its restart. The kernel could lend a port of its own choice to another test
+/// meanwhile. Each process has its own loopback address, and gives out each port once.
+pub(crate) fn reusable_address() -> SocketAddr {
+    static NEXT_PORT: AtomicU16 = AtomicU16::new(10_000);
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    let next = || SocketAddr::from(([127, high + 1, middle, low], NEXT_PORT.fetch_add(1, Ordering::Relaxed)));
+    let is_free = |address: &SocketAddr| UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok();
+    std::iter::repeat_with(next).take(1_000).find(is_free).expect("a free port on loopback")
 }

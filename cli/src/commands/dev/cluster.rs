@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::layout::{self, DevLayout, NodePlan, RequestedSize};
+use super::ports::{self, PortClaims};
 use super::process::{DevNodeProcess, RecordedProcess};
 use super::{orphans, process};
 use crate::commands::certs;
@@ -32,6 +33,8 @@ pub struct DevCluster {
     program: PathBuf,
     running: BTreeMap<NodeName, DevNodeProcess>,
     exits: JoinSet<(NodeName, std::io::Result<ExitStatus>)>,
+    /// This comes before the lock, so that the next `pando dev` in this folder finds the claims released.
+    _ports: PortClaims,
     /// Held for as long as this lives: one `pando dev` a folder.
     _lock: File,
 }
@@ -53,7 +56,8 @@ impl DevCluster {
     /// Another `pando dev` runs there, what is wanted does not fit what is there, or something cannot be written.
     pub fn prepare(folder: &Path, wanted: RequestedSize, program: PathBuf) -> Result<Self, Failure> {
         let lock = lock(folder)?;
-        let layout = DevLayout::open(folder, wanted)?;
+        let mut claims = PortClaims::default();
+        let layout = DevLayout::open(folder, wanted, &mut claims)?;
         let authority = Authority::create_or_load(&folder.join("ca"), CLUSTER).map_err(certs::failure)?;
         for node in &layout.nodes {
             let identity = layout::identity_folder(folder, &node.name);
@@ -63,7 +67,7 @@ impl DevCluster {
         authority.issue(&admin, Role::Admin, &layout::identity_folder(folder, &admin)).map_err(certs::failure)?;
         orphans::adopt().map_err(Failure::failed)?;
         let (running, exits) = (BTreeMap::new(), JoinSet::new());
-        Ok(Self { folder: folder.into(), layout, program, running, exits, _lock: lock })
+        Ok(Self { folder: folder.into(), layout, program, running, exits, _lock: lock, _ports: claims })
     }
 
     /// Starts every node.
@@ -81,7 +85,7 @@ impl DevCluster {
     /// A port is taken, or the process cannot be started.
     pub fn start(&mut self, node: &NodePlan) -> Result<(), Failure> {
         for port in [node.port, node.http] {
-            if !layout::is_free(port) {
+            if !ports::is_free(port) {
                 return Err(Failure::failed(anyhow!(
                     "{} cannot be started: port {port} on 127.0.0.1 is taken by another process; stop that process, \
                      or use another --data",

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
@@ -10,6 +10,7 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::session::NodeRole;
 use serde::{Deserialize, Serialize};
 
+use super::ports::PortClaims;
 use crate::context::replace_file;
 use crate::exit::Failure;
 
@@ -73,10 +74,11 @@ impl DevLayout {
     }
 
     /// The layout kept in a folder, with more agents where more nodes are wanted; a new one where there is none.
+    /// Its ports are added to `claims`.
     ///
     /// # Errors
     /// What is wanted does not fit what is there, or no ports are free.
-    pub fn open(folder: &Path, wanted: RequestedSize) -> Result<Self, Failure> {
+    pub fn open(folder: &Path, wanted: RequestedSize, claims: &mut PortClaims) -> Result<Self, Failure> {
         let known = Self::read_if_there(folder)?;
         let is_new = known.is_none();
         let mut layout = known.unwrap_or(Self { nodes: Vec::new() });
@@ -84,7 +86,10 @@ impl DevLayout {
         let voters = if is_new { voters_for(wanted)? } else { layout.fitting_voters(folder, wanted)? };
         let more = wanted.nodes.unwrap_or(if is_new { DEFAULT_NODES } else { there }) - there;
         let taken: Vec<u16> = layout.nodes.iter().flat_map(|node| [node.port, node.http]).collect();
-        let ports = free_ports(more * 2, &taken).context("no free ports on 127.0.0.1").map_err(Failure::failed)?;
+        // The ports of a known node cannot change. If another program listens on one, starting the node fails and names it.
+        taken.iter().for_each(|port| _ = claims.claim(*port));
+        let ports =
+            claims.claim_free(more * 2, &taken).context("no free ports on 127.0.0.1").map_err(Failure::failed)?;
         for (offset, pair) in ports.chunks_exact(2).enumerate() {
             let number = there + offset;
             let role = if number < voters { NodeRole::Voter } else { NodeRole::Agent };
@@ -162,30 +167,6 @@ fn voters_for(wanted: RequestedSize) -> Result<usize, Failure> {
     Ok(voters)
 }
 
-/// Ports that are free for TCP and UDP alike. None of those that the kernel lends to whoever connects to something: a node that is
-/// killed could not have its port back while that is lent. `taken` are those of nodes that do not run now.
-fn free_ports(count: usize, taken: &[u16]) -> io::Result<Vec<u16>> {
-    // Two commands that start together have neighbouring ids, and must not choose the same ports before either has opened them.
-    let start = std::process::id().wrapping_mul(97) % u32::from(PORTS);
-    let candidates = (0..u32::from(PORTS)).filter_map(|n| u16::try_from((start + n) % u32::from(PORTS)).ok());
-    let free = |port: &u16| !taken.contains(port) && is_free(*port);
-    let found: Vec<u16> = candidates.map(|n| FIRST_PORT + n).filter(free).take(count).collect();
-    if found.len() < count {
-        let last = FIRST_PORT + PORTS - 1;
-        let why = format!(
-            "fewer than {count} of the ports {FIRST_PORT} to {last} of 127.0.0.1 are free: stop the programs that use \
-             them"
-        );
-        return Err(io::Error::new(io::ErrorKind::AddrInUse, why));
-    }
-    Ok(found)
-}
-
-/// Whether a node could listen there now.
-pub fn is_free(port: u16) -> bool {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() && UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
-}
-
 /// The file that keeps the layout.
 fn layout_file(folder: &Path) -> PathBuf {
     folder.join("dev.json")
@@ -210,10 +191,6 @@ pub fn identity_folder(folder: &Path, name: &NodeName) -> PathBuf {
 const DEFAULT_NODES: usize = 3;
 /// Values of the label `zone`, so that `spread` has something to spread over.
 const ZONES: [&str; 3] = ["a", "b", "c"];
-/// The first port that a node of `pando dev` may get.
-const FIRST_PORT: u16 = 20_000;
-/// How many there are: all below what Linux lends (from 32,768 on, unless it is told otherwise).
-const PORTS: u16 = 12_000;
 
 #[cfg(test)]
 mod tests {
@@ -221,6 +198,10 @@ mod tests {
 
     fn wanted(nodes: usize, voters: Option<usize>) -> RequestedSize {
         RequestedSize { nodes: Some(nodes), voters }
+    }
+
+    fn open(folder: &Path, wanted: RequestedSize) -> Result<DevLayout, Failure> {
+        DevLayout::open(folder, wanted, &mut PortClaims::default())
     }
 
     #[test]
@@ -233,9 +214,9 @@ mod tests {
     #[test]
     fn the_same_ports_are_used_again_and_more_nodes_join_as_agents() {
         let folder = tempfile::tempdir().unwrap();
-        let first = DevLayout::open(folder.path(), wanted(3, None)).unwrap();
-        assert_eq!(DevLayout::open(folder.path(), RequestedSize::default()).unwrap(), first);
-        let grown = DevLayout::open(folder.path(), wanted(5, None)).unwrap();
+        let first = open(folder.path(), wanted(3, None)).unwrap();
+        assert_eq!(open(folder.path(), RequestedSize::default()).unwrap(), first);
+        let grown = open(folder.path(), wanted(5, None)).unwrap();
         assert_eq!((&grown.nodes[..3], grown.voters().count()), (&first.nodes[..], 3));
         let mut ports: Vec<u16> = grown.nodes.iter().flat_map(|node| [node.port, node.http]).collect();
         ports.sort_unstable();
@@ -246,9 +227,9 @@ mod tests {
     #[test]
     fn a_cluster_never_loses_nodes_or_changes_its_voters() {
         let folder = tempfile::tempdir().unwrap();
-        DevLayout::open(folder.path(), wanted(3, None)).unwrap();
-        assert!(DevLayout::open(folder.path(), wanted(1, None)).is_err());
-        assert!(DevLayout::open(folder.path(), wanted(5, Some(5))).is_err());
+        open(folder.path(), wanted(3, None)).unwrap();
+        assert!(open(folder.path(), wanted(1, None)).is_err());
+        assert!(open(folder.path(), wanted(5, Some(5))).is_err());
         assert_eq!(DevLayout::read(folder.path()).unwrap().nodes.len(), 3);
     }
 }

@@ -205,7 +205,9 @@ mod tests {
     #[test]
     fn a_node_is_told_all_it_has_to_know() {
         let folder = tempfile::tempdir().unwrap();
-        let layout = DevLayout::open(folder.path(), RequestedSize { nodes: Some(2), voters: None }).unwrap();
+        let layout =
+            DevLayout::open(folder.path(), RequestedSize { nodes: Some(2), voters: None }, &mut Default::default())
+                .unwrap();
         let [voter, agent] = &layout.nodes[..] else { unreachable!("two were asked for") };
         let line =
             arguments(folder.path(), &layout, agent).join(" ").replace(&folder.path().display().to_string(), "DIR");
