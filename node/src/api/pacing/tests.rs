@@ -101,3 +101,19 @@ async fn the_first_reads_of_a_sudden_crowd_are_refused_only_if_further_ones_keep
         assert!(first.iter().all(|answer| answer.is_err() == keep_coming), "{first:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn on_a_slow_network_a_steady_stream_of_large_reads_is_answered() {
+    // Ten reads come each second. All of them are late, because they also wait for a distant leader.
+    for handshake in [100, 300, 600].map(Duration::from_millis) {
+        let pacer = ReadPacer::new(1);
+        let read = async |number: u32| {
+            sleep(Duration::from_millis(100) * number).await;
+            let arrived = Instant::now();
+            sleep(handshake).await;
+            let pass = pacer.enter(Large, arrived).await?;
+            pacer.unless_late(arrived, pass.during(sleep(LARGE_READY_WITHIN))).await
+        };
+        assert!(join_all((0..50).map(read)).await.iter().all(Result::is_ok), "{handshake:?}");
+    }
+}
