@@ -40,7 +40,7 @@ async fn t24_a_transfer_of_leadership_and_a_short_pause_of_the_leader_restart_no
     let before = thirty_healthy_children(&cluster).await;
     let leader = cluster.leader().await;
     let other = &cluster.others(&leader)[0];
-    cluster.done(&["cluster", "transfer", other]);
+    cluster.make_leader(other).await;
     assert_eq!(cluster.leader().await, *other);
     assert_untouched(&cluster, &before).await;
 

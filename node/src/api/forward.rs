@@ -1,14 +1,14 @@
 //! To the leader, here or over there, until it answers or time is up.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, Instant};
-use pando_protocol::ids::NodeName;
-use pando_protocol::message::{Answer, Call, Reply};
+use pando_protocol::message::{Answer, Call};
 use pando_protocol::rejection::Rejection;
 
-use super::{Api, versions};
+use super::{Api, transfer, versions};
 use crate::control::{Control, Leader, Urgency};
 use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
 
@@ -61,28 +61,31 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
         let begun = R::Instant::now();
         let end = begun + limit;
         let (mut was_sent, mut last_seen) = (false, "no leader is known here".to_owned());
-        let mut asked = None;
+        let mut unanswered = BTreeMap::new();
         loop {
             let left = (if was_sent { limit } else { search }).saturating_sub(begun.elapsed());
             if left.is_zero() {
                 return Forwarded::TimedOut { was_sent, waited: begun.elapsed(), last_seen };
             }
-            if was_sent && let Some(answer) = transferred(control, call, asked.as_ref(), left).await {
+            if !control.leads() && control.leader_within(left).await.is_none() {
+                R::sleep(PAUSE).await;
+                continue;
+            }
+            let now = control.leadership.borrow().clone();
+            if let Call::Transfer { to } = call
+                && let Some(answer) = transfer::result_without_answer(&now, to.as_ref(), &unanswered)
+            {
                 return Forwarded::Answered(answer);
             }
-            let tried = if control.leads() {
-                asked = Some(self.own.clone());
-                self.act_proven(control, call, end).await
-            } else {
-                match control.leader_within(left).await {
-                    Some(leader) if leader.name == self.own => Tried::NotDone("this node is about to lead".into()),
-                    Some(leader) => {
-                        asked = Some(leader.name.clone());
-                        self.ask(control, &leader, call, end).await
-                    }
-                    None => Tried::NotDone(last_seen.clone()),
-                }
+            let tried = match &now.leader {
+                _ if now.leads => self.act_proven(control, call, end).await,
+                Some(leader) if leader.name == self.own => Tried::NotDone("this node is about to lead".into()),
+                Some(leader) => self.ask(control, leader, call, end).await,
+                None => Tried::NotDone(last_seen.clone()),
             };
+            if matches!(tried, Tried::Lost(_) | Tried::Answered(Err(Rejection::Unknown))) {
+                unanswered.extend(now.leader.map(|leader| (now.term, leader.name)));
+            }
             match tried {
                 Tried::Answered(Err(Rejection::Unknown)) => {
                     (was_sent, last_seen) = (true, "leadership was lost during the request".into());
@@ -165,19 +168,6 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
             Call::Backup | Call::Upgrade { .. } => Led::NotLeader,
         }
     }
-}
-
-/// Where leadership moved away from whoever was asked to pass it on, that is what was wanted: asked again, the next leader would pass
-/// it on, too.
-async fn transferred<R: AsyncRuntime>(
-    control: &Control<R>,
-    call: &Call,
-    asked: Option<&NodeName>,
-    left: Duration,
-) -> Option<Answer> {
-    let (Call::Transfer { to: None }, Some(asked)) = (call, asked) else { return None };
-    let leader = control.leader_within(left).await?.name;
-    (leader != *asked).then_some(Ok(Reply::Transferred { leader }))
 }
 
 /// Reads need a proof that begins after they came. A write without any would be kept by a leader that lost its majority, and

@@ -295,6 +295,81 @@ fn leadership_that_moved_while_it_was_asked_to_is_not_moved_again() {
 }
 
 #[test]
+fn a_transfer_to_a_named_voter_is_tried_at_most_twice() {
+    let to: NodeName = "n1".parse().unwrap();
+    for (winners, is_moved) in
+        [(&["n1"][..], true), (&["n3", "n1"], true), (&["n3", "n2"], false), (&["n2", "n2"], false)]
+    {
+        simulated(async |grove: Grove| {
+            grove.led_by(Some("n2"));
+            grove.loses_answers_of("n2");
+            grove.loses_answers_of("n3");
+            let step = Duration::from_millis(100);
+            let elections = async {
+                for winner in winners {
+                    for leader in [None, Some(*winner)] {
+                        SimRuntime::sleep(step).await;
+                        grove.led_by(leader);
+                    }
+                }
+            };
+            let call = Call::Transfer { to: Some(to.clone()) };
+            let ((answer, took), ()) = futures_util::future::join(grove.ask(call), elections).await;
+            match is_moved {
+                true => assert_eq!(answer, Ok(Reply::Transferred { leader: to.clone() })),
+                false => assert!(answer.unwrap_err().to_string().contains("to n1: n2 won the election after 2 tries")),
+            }
+            assert!(took < step * 2 * winners.len() as u32 + SLACK, "{winners:?}: {took:?}");
+        });
+    }
+}
+
+#[test]
+fn a_transfer_without_a_name_gives_up_if_the_old_leader_wins_twice() {
+    simulated(async |grove: Grove| {
+        grove.led_by(Some("n2"));
+        grove.loses_answers_of("n2");
+        let elections = async {
+            for leader in [None, Some("n2"), None, Some("n2")] {
+                SimRuntime::sleep(Duration::from_millis(100)).await;
+                grove.led_by(leader);
+            }
+        };
+        let ((answer, _), ()) = futures_util::future::join(grove.ask(Call::Transfer { to: None }), elections).await;
+        let refusal = answer.unwrap_err().to_string();
+        assert!(refusal.starts_with("node n2 could not pass on leadership: it won the election after"), "{refusal}");
+    });
+}
+
+#[test]
+fn a_transfer_has_no_known_result_if_the_leader_falls_silent_and_none_follows() {
+    for to in [None, Some("n2"), Some("n3")] {
+        simulated(async |grove: Grove| {
+            grove.led_by(Some("n2"));
+            grove.loses_answers_of("n2");
+            let leader_is_lost = async {
+                SimRuntime::sleep(Duration::from_millis(100)).await;
+                grove.led_by(None);
+            };
+            let call = Call::Transfer { to: to.map(|name| name.parse().unwrap()) };
+            let ((answer, took), ()) = futures_util::future::join(grove.ask(call), leader_is_lost).await;
+            assert_eq!(answer, Err(Rejection::Unknown));
+            assert!((OPERATION_LIMIT..OPERATION_LIMIT + SLACK).contains(&took), "{took:?}");
+        });
+    }
+}
+
+#[test]
+fn a_leader_that_did_not_answer_is_no_proof_of_a_transfer_to_itself() {
+    simulated(async |grove: Grove| {
+        grove.led_by(Some("n2"));
+        let (n2, now) = ("n2".parse::<NodeName>().unwrap(), grove.led.values().next().unwrap().borrow().clone());
+        let asked = BTreeMap::from([(now.term, n2.clone())]);
+        assert_eq!(transfer::result_without_answer(&now, Some(&n2), &asked), None);
+    });
+}
+
+#[test]
 fn several_writes_are_applied_each_by_itself_wherever_the_leader_is() {
     let stop = |sequence, path: &str| {
         let change = Change::Stop(path.parse().unwrap());

@@ -115,7 +115,8 @@ pub(super) async fn transfer<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
             winner.name, target.name
         )),
         None => Err(format!(
-            "it does not lead after {limit:?}: is it up, and how far behind? `pando cluster status` shows both"
+            "{} does not lead after {limit:?}: check with `pando cluster status` that it is up and not behind, and try again",
+            target.name
         )),
     }
 }
@@ -197,6 +198,34 @@ mod tests {
             group.begin(target).await;
         }
         panic!("{refusal}");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_transfer_without_a_name_accepts_another_winner() {
+        let mut group = TestGroup::start(3, Timing::lan()).await;
+        // The old leader may win again, and a busy machine may notice the death of the target too early.
+        for _ in 0..10 {
+            let leader = group.leader().await;
+            let (raft, own) = (group.raft(leader).clone(), group.raft_id(leader));
+            group.write(leader).await;
+            let chosen = || choose(&voters(&raft), own, None, &answering(&raft)).map(|voter| voter.raft_id);
+            let is_chosen = |voter: &usize| chosen() == Ok(group.raft_id(*voter));
+            let Some(target) = group.others(leader).into_iter().find(is_chosen) else {
+                tokio::time::sleep(ANSWERED_WITHIN / 4).await;
+                continue;
+            };
+            let target_id = group.raft_id(target);
+            group.kill(target).await;
+            let is_still_chosen = chosen() == Ok(target_id);
+            let moved = transfer(&raft, own, None, LIMIT).await;
+            if is_still_chosen && moved.is_ok() {
+                let third = group.others(leader).into_iter().find(|voter| *voter != target).unwrap();
+                assert_eq!(moved, Ok(group.name(third)));
+                return group.stop().await;
+            }
+            group.begin(target).await;
+        }
+        panic!("no transfer accepted the third voter");
     }
 
     fn voter(name: &str, raft_id: RaftId, lag: u64) -> VoterRow {

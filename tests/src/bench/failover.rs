@@ -85,7 +85,7 @@ impl Scene {
             (false, true) => self.cluster.others(home).swap_remove(0),
             (true, true) | (false, false) => return,
         };
-        self.cluster.done(&["cluster", "transfer", &to]);
+        self.cluster.make_leader(&to).await;
         wait_until("the leader that is wanted", SOON, async || self.cluster.leader().await, |now| *now == to).await;
     }
 }

@@ -1,19 +1,17 @@
-//! Signals to children, and where leadership should be.
+//! Sends signals to children.
 
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, Instant};
 use pando_protocol::added::RELOAD;
-use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::message::{Answer, Call, Found, Freshness, Query, Reply};
+use pando_protocol::ids::Path;
+use pando_protocol::message::{Answer, Found, Freshness, Query, Reply};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::Signal;
 use pando_protocol::view::Kind;
 
 use super::Api;
-use super::forward::{Forwarded, OPERATION_LIMIT, OPERATION_SEARCH};
 use super::write::no_leader;
-use crate::control::Control;
 use crate::local::CANNOT_RELOAD;
 use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
 
@@ -86,23 +84,6 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
                 let why = format!("was not signalled on {node}: {why}; `pando tree` shows where it runs now");
                 Err(refuse(path, why))
             }
-        }
-    }
-
-    /// Moves leadership, wherever it is now.
-    pub(super) async fn transfer(&self, to: Option<NodeName>) -> Answer {
-        let Some(control) = &self.control else { return Err(no_leader(OPERATION_SEARCH, "an agent holds no state")) };
-        match self.to_leader(control, &Call::Transfer { to }, OPERATION_SEARCH, OPERATION_LIMIT).await {
-            Forwarded::Answered(answer) => answer,
-            Forwarded::TimedOut { was_sent: true, .. } => Err(Rejection::Unknown),
-            Forwarded::TimedOut { was_sent: false, waited, last_seen } => Err(no_leader(waited, &last_seen)),
-        }
-    }
-
-    pub(super) async fn transfer_here(&self, control: &Control<R>, to: Option<NodeName>) -> Answer {
-        match control.transfer(to.clone()).await {
-            Ok(leader) => Ok(Reply::Transferred { leader }),
-            Err(why) => Err(Rejection::NotTransferred { to: to.unwrap_or_else(|| self.own.clone()), why }),
         }
     }
 }
