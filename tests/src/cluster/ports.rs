@@ -19,7 +19,7 @@ const BLOCK: u16 = 50;
 /// A long benchmark gives up its oldest block when it has this many. No test needs as many.
 const MOST_BLOCKS: usize = 60;
 
-/// Returns an address whose port is free for UDP and TCP. No other test gets that port while this process runs.
+/// Returns an address whose port is free for UDP and TCP. No other test gets that port while this process holds its block.
 pub fn free_address(host: &str) -> String {
     static CLAIMED: Mutex<ClaimedPorts> = Mutex::new(ClaimedPorts::new());
     let port = CLAIMED.lock().unwrap_or_else(PoisonError::into_inner).take(host);
