@@ -6,7 +6,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use pando_protocol::ids::NodeName;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Change, MemberChange, Write};
@@ -15,6 +14,7 @@ use pando_protocol::session::{Member, Members};
 use pando_protocol::view::{MemberRow, VoterRow};
 use pando_supervision::{Cluster, Command, Outcome};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 use crate::builds::Builds;
 use crate::instruments::Instruments;
@@ -31,8 +31,8 @@ pub const CHANGES_WAITING: usize = 16;
 pub const PROOFS_WAITING: usize = 4_096;
 
 /// Propose, prove, watch. Cheap to clone.
-#[derive(Debug)]
-pub struct Control<R: AsyncRuntime> {
+#[derive(Debug, Clone)]
+pub struct Control {
     /// This node.
     pub own: NodeName,
     /// Where commands go.
@@ -48,9 +48,9 @@ pub struct Control<R: AsyncRuntime> {
     /// Where changes of who takes part in Raft go.
     pub changes: mpsc::Sender<ChangeRequest>,
     /// The state, published after each entry and before its proposer is answered.
-    pub published: watch::Receiver<Published<R>>,
+    pub published: watch::Receiver<Published>,
     /// Who leads, as this node knows it.
-    pub leadership: watch::Receiver<Leadership<R>>,
+    pub leadership: watch::Receiver<Leadership>,
     /// What happens.
     pub events: EventFeed,
     /// How long this voter's own work takes.
@@ -61,43 +61,6 @@ pub struct Control<R: AsyncRuntime> {
     pub builds: Builds,
     /// Where the services run, as of the last time that this voter led.
     pub routes: watch::Sender<Arc<ServiceRoutes>>,
-}
-
-impl<R: AsyncRuntime> Clone for Control<R> {
-    fn clone(&self) -> Self {
-        let Self {
-            own,
-            proposals,
-            mail,
-            proofs,
-            is_followed,
-            questions,
-            changes,
-            published,
-            leadership,
-            events,
-            instruments,
-            on_disk,
-            builds,
-            routes,
-        } = self;
-        Self {
-            own: own.clone(),
-            proposals: proposals.clone(),
-            mail: mail.clone(),
-            proofs: proofs.clone(),
-            is_followed: is_followed.clone(),
-            questions: questions.clone(),
-            changes: changes.clone(),
-            published: published.clone(),
-            leadership: leadership.clone(),
-            events: events.clone(),
-            instruments: instruments.clone(),
-            on_disk: on_disk.clone(),
-            builds: builds.clone(),
-            routes: routes.clone(),
-        }
-    }
 }
 
 /// A command on its way into the log.
@@ -294,8 +257,8 @@ pub enum NotProposed {
 }
 
 /// Who leads, as this node knows it.
-#[derive(Debug)]
-pub struct Leadership<R: AsyncRuntime> {
+#[derive(Debug, Clone, PartialEq)]
+pub struct Leadership {
     /// The leader. On a node that leads: `None` once no majority has answered it for twice the longest election
     /// time-out, in which the others elect another one where they can.
     pub leader: Option<Leader>,
@@ -309,27 +272,7 @@ pub struct Leadership<R: AsyncRuntime> {
     /// learner, it was taken out) answers nothing from its own state: that may be old for good.
     pub votes: bool,
     /// Since when no leader is known: on a node that leads, when a majority answered it last.
-    pub without_since: Option<R::Instant>,
-}
-
-// By hand, because a derive would ask `R` for each of these.
-impl<R: AsyncRuntime> Clone for Leadership<R> {
-    fn clone(&self) -> Self {
-        let Self { leader, term, leads, round, votes, without_since } = self;
-        let leader = leader.clone();
-        Self { leader, term: *term, leads: *leads, round: *round, votes: *votes, without_since: *without_since }
-    }
-}
-impl<R: AsyncRuntime> PartialEq for Leadership<R> {
-    fn eq(&self, other: &Self) -> bool {
-        let Self { leader, term, leads, round, votes, without_since } = self;
-        *leader == other.leader
-            && *term == other.term
-            && *leads == other.leads
-            && *round == other.round
-            && *votes == other.votes
-            && *without_since == other.without_since
-    }
+    pub without_since: Option<Instant>,
 }
 
 /// The leader.
@@ -341,7 +284,7 @@ pub struct Leader {
     pub address: String,
 }
 
-impl<R: AsyncRuntime> Control<R> {
+impl Control {
     /// The state as of now.
     pub fn cluster(&self) -> Cluster {
         self.published.borrow().cluster.clone()
@@ -489,6 +432,6 @@ impl<R: AsyncRuntime> Control<R> {
                 Err(_) => None,
             }
         };
-        R::timeout(limit, known).await.unwrap_or(None)
+        tokio::time::timeout(limit, known).await.unwrap_or(None)
     }
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use openraft::impls::TokioRuntime;
 use pando_protocol::client::quic::Purpose;
 use pando_protocol::message::Channel;
 use tokio_util::sync::CancellationToken;
@@ -25,7 +24,7 @@ pub struct Doors {
     /// Serves Raft. An agent has none.
     pub service: Option<NodeService>,
     /// Serves runners. An agent has none.
-    pub sessions: Option<(Control<TokioRuntime>, KeeperHandle<TokioRuntime>)>,
+    pub sessions: Option<(Control, KeeperHandle)>,
     /// Ends the sessions.
     pub stop: CancellationToken,
 }

@@ -10,32 +10,24 @@
 
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::ids::NodeName;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 /// Questions that may wait; more wait in their askers. One answer serves all that wait.
 const QUESTIONS_WAITING: usize = 64;
 
 /// What is known of how fresh the state is.
-#[derive(Debug)]
-pub struct FreshnessView<R: AsyncRuntime> {
+#[derive(Debug, Clone)]
+pub struct FreshnessView {
     /// The leader, where one proved that a majority follows it when this was last tried, and all that was committed before is
     /// applied here; `None` where nobody did.
     pub leader: Option<NodeName>,
     /// When the last try that had a proof began; before the first, when this node started.
-    pub confirmed_at: R::Instant,
+    pub confirmed_at: Instant,
 }
 
-// By hand, because a derive would ask `R` for it.
-impl<R: AsyncRuntime> Clone for FreshnessView<R> {
-    fn clone(&self) -> Self {
-        let Self { leader, confirmed_at } = self;
-        Self { leader: leader.clone(), confirmed_at: *confirmed_at }
-    }
-}
-
-impl<R: AsyncRuntime> FreshnessView<R> {
+impl FreshnessView {
     /// For how long nobody has confirmed the state. Zero while somebody does.
     pub fn age(&self) -> Duration {
         if self.leader.is_some() { Duration::ZERO } else { self.confirmed_at.elapsed() }
@@ -43,38 +35,31 @@ impl<R: AsyncRuntime> FreshnessView<R> {
 }
 
 /// A way to ask. Cheap to clone.
-#[derive(Debug)]
-pub struct FreshnessTracker<R: AsyncRuntime> {
-    questions: mpsc::Sender<oneshot::Sender<FreshnessView<R>>>,
-    seen: watch::Receiver<FreshnessView<R>>,
-}
-
-impl<R: AsyncRuntime> Clone for FreshnessTracker<R> {
-    fn clone(&self) -> Self {
-        let Self { questions, seen } = self;
-        Self { questions: questions.clone(), seen: seen.clone() }
-    }
+#[derive(Debug, Clone)]
+pub struct FreshnessTracker {
+    questions: mpsc::Sender<oneshot::Sender<FreshnessView>>,
+    seen: watch::Receiver<FreshnessView>,
 }
 
 /// The other end, for whoever keeps it.
 #[derive(Debug)]
-pub struct Upkeep<R: AsyncRuntime> {
+pub struct Upkeep {
     /// Askers, each of whom is sent a view.
-    pub questions: mpsc::Receiver<oneshot::Sender<FreshnessView<R>>>,
+    pub questions: mpsc::Receiver<oneshot::Sender<FreshnessView>>,
     /// What was found last.
-    pub seen: watch::Sender<FreshnessView<R>>,
+    pub seen: watch::Sender<FreshnessView>,
 }
 
-impl<R: AsyncRuntime> FreshnessTracker<R> {
+impl FreshnessTracker {
     /// Both ends. Nothing is confirmed yet.
-    pub fn new() -> (Self, Upkeep<R>) {
+    pub fn new() -> (Self, Upkeep) {
         let (ask, questions) = mpsc::channel(QUESTIONS_WAITING);
-        let (found, seen) = watch::channel(FreshnessView { leader: None, confirmed_at: R::Instant::now() });
+        let (found, seen) = watch::channel(FreshnessView { leader: None, confirmed_at: Instant::now() });
         (Self { questions: ask, seen }, Upkeep { questions, seen: found })
     }
 
     /// The view now: by a proof, or one of the last few hundred milliseconds. Answers within a second.
-    pub async fn view(&self) -> FreshnessView<R> {
+    pub async fn view(&self) -> FreshnessView {
         let (reply, answer) = oneshot::channel();
         _ = self.questions.send(reply).await;
         // Whoever keeps it is gone only when the node stops.
@@ -82,7 +67,7 @@ impl<R: AsyncRuntime> FreshnessTracker<R> {
     }
 
     /// What was found last, at most some two seconds ago.
-    pub fn seen(&self) -> FreshnessView<R> {
+    pub fn seen(&self) -> FreshnessView {
         self.seen.borrow().clone()
     }
 }

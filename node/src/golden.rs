@@ -28,7 +28,7 @@ use crate::files::{PeerFileAnswer, PeerFileCall};
 use crate::memory::capacity::Capacity;
 use crate::peer::{PeerAnswer, PeerCall, PeerItem};
 use crate::raft::sealed::Sealed;
-use crate::raft::types::{self, NodeTypes};
+use crate::raft::types::{self, Types};
 use crate::raft::wire::{
     Answer, AppendAnswer, AppendHeader, Ballot, Chunk, Entry, Envelope, Introduction, LogId, Membership, Payload,
     RaftMember, Request, SnapshotHeader, SnapshotProgress, TermLeader, Transfer, TransferAnswer, Vote, VoteAnswer,
@@ -216,12 +216,12 @@ async fn log_file(golden: &mut Golden) {
     let folder = tempfile::tempdir().unwrap();
     let options = LogOptions { flush_window: Duration::ZERO, ..LogOptions::default() };
     let mut log = LogStore::open(folder.path(), &options).unwrap();
-    RaftLogStorage::<NodeTypes>::save_vote(&mut log, &vote(true).into()).await.unwrap();
-    RaftLogStorageExt::<NodeTypes>::blocking_append(&mut log, (0..4).map(entry)).await.unwrap();
-    RaftLogStorage::<NodeTypes>::save_committed(&mut log, Some(log_id(1).into())).await.unwrap();
-    RaftLogStorage::<NodeTypes>::truncate_after(&mut log, Some(log_id(2).into())).await.unwrap();
-    RaftLogStorage::<NodeTypes>::purge(&mut log, log_id(0).into()).await.unwrap();
-    RaftLogStorageExt::<NodeTypes>::blocking_append(&mut log, [entry(3)]).await.unwrap();
+    RaftLogStorage::<Types>::save_vote(&mut log, &vote(true).into()).await.unwrap();
+    RaftLogStorageExt::<Types>::blocking_append(&mut log, (0..4).map(entry)).await.unwrap();
+    RaftLogStorage::<Types>::save_committed(&mut log, Some(log_id(1).into())).await.unwrap();
+    RaftLogStorage::<Types>::truncate_after(&mut log, Some(log_id(2).into())).await.unwrap();
+    RaftLogStorage::<Types>::purge(&mut log, log_id(0).into()).await.unwrap();
+    RaftLogStorageExt::<Types>::blocking_append(&mut log, [entry(3)]).await.unwrap();
     drop(log);
     let files: Vec<_> = fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().path()).collect();
     let files: Vec<_> = files.iter().filter(|file| file.extension().is_some_and(|kind| kind == "wal")).collect();
@@ -232,9 +232,9 @@ async fn log_file(golden: &mut Golden) {
         let former = tempfile::tempdir().unwrap();
         fs::write(former.path().join(&name), bytes).unwrap();
         let mut log = LogStore::open(former.path(), &options).unwrap();
-        let read = RaftLogReader::<NodeTypes>::try_get_log_entries(&mut log, 1..).await.unwrap();
+        let read = RaftLogReader::<Types>::try_get_log_entries(&mut log, 1..).await.unwrap();
         assert_eq!(read, [entry(1), entry(2), entry(3)]);
-        assert_eq!(RaftLogReader::<NodeTypes>::read_vote(&mut log).await.unwrap(), Some(vote(true).into()));
+        assert_eq!(RaftLogReader::<Types>::read_vote(&mut log).await.unwrap(), Some(vote(true).into()));
     }
 }
 

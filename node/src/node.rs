@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use futures_util::FutureExt;
-use openraft::impls::TokioRuntime;
 use pando_protocol::session::NodeRole;
 use rand::Rng;
 use tokio::sync::mpsc;
@@ -48,9 +47,9 @@ const OBITUARIES_WAITING: usize = 64;
 /// New tunnels of other nodes that may wait for the threads that forward connections.
 const TUNNELS_WAITING: usize = 256;
 
-type NodeRunner = Runner<TokioRuntime, ChildProcesses>;
+type NodeRunner = Runner<ChildProcesses>;
 /// What a voter needs to serve the sessions of runners.
-type SessionService = (Control<TokioRuntime>, KeeperHandle<TokioRuntime>);
+type SessionService = (Control, KeeperHandle);
 
 /// Runs a node until it is asked to shut down, or cannot continue.
 ///
@@ -65,7 +64,7 @@ pub struct StartedNode {
     resources: Resources,
     /// `None` on an agent.
     voter: Option<ControlPlane>,
-    freshness: Option<FreshnessTracker<TokioRuntime>>,
+    freshness: Option<FreshnessTracker>,
     runner: RunnerParts,
     tasks: JoinSet<()>,
 }
@@ -117,7 +116,7 @@ impl StartedNode {
 
 /// Starts to keep the leases of runners, to accept obituaries and to derive the routes of services.
 fn serve_sessions(
-    control: Control<TokioRuntime>,
+    control: Control,
     died: mpsc::Receiver<liveness::Notice>,
     resources: &Resources,
     tasks: &mut JoinSet<()>,

@@ -11,7 +11,6 @@ use std::fmt::Write as _;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use openraft::AsyncRuntime;
 use pando_protocol::cause::{CauseClass, ExitKind};
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::view::{Kind, State, Verdict};
@@ -70,7 +69,7 @@ pub struct Here {
 }
 
 /// The metrics of the cluster as this voter knows it, where it is one, and of this node, in the text format of OpenMetrics.
-pub fn metrics<R: AsyncRuntime>(state: Option<(&Control<R>, &FreshnessView<R>)>, here: &Here) -> String {
+pub fn metrics(state: Option<(&Control, &FreshnessView)>, here: &Here) -> String {
     let mut registry = Registry::with_prefix("pando");
     if let Some((control, view)) = state {
         let (panics, cluster) = {
@@ -197,7 +196,7 @@ fn of_cluster(registry: &mut Registry, cluster: &Cluster) {
     registry.register_with_unit("cluster_time", "Total time that the cluster has been running", Unit::Seconds, time);
 }
 
-fn of_voter<R: AsyncRuntime>(registry: &mut Registry, panics: u64, leads: bool, view: &FreshnessView<R>) {
+fn of_voter(registry: &mut Registry, panics: u64, leads: bool, view: &FreshnessView) {
     let rules = Counter::<u64>::default();
     rules.inc_by(panics);
     registry.register(
@@ -271,7 +270,7 @@ fn of_node(registry: &mut Registry, Here { presence, lease, room, certificate_en
 }
 
 /// A sentence for each tree that has failed.
-pub fn failed_trees<R: AsyncRuntime>(control: &Control<R>) -> Vec<String> {
+pub fn failed_trees(control: &Control) -> Vec<String> {
     let cluster = control.cluster();
     let failure = |tree: &TreeName| match &cluster.supervisor(&Path::root(tree))?.phase {
         SupervisorPhase::Failed(cause) => Some(format!("tree {tree} has failed: {cause}")),
@@ -287,7 +286,7 @@ pub fn failed_trees<R: AsyncRuntime>(control: &Control<R>) -> Vec<String> {
 ///
 /// # Errors
 /// The sentence for the answer's body.
-pub fn tree_ready<R: AsyncRuntime>(control: &Control<R>, tree: &str) -> Result<(), String> {
+pub fn tree_ready(control: &Control, tree: &str) -> Result<(), String> {
     let path = format!("/{tree}").parse().map_err(|error| format!("{error}"))?;
     let cluster = control.cluster();
     if let Some(SupervisorPhase::Failed(cause)) = cluster.supervisor(&path).map(|root| &root.phase) {
@@ -304,8 +303,8 @@ pub fn tree_ready<R: AsyncRuntime>(control: &Control<R>, tree: &str) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use openraft::Instant;
-    use openraft_rt_sim::SimInstant;
+    use tokio::time::Instant;
+
     use pando_protocol::ids::ClientId;
     use pando_protocol::message::{Change, Write};
     use pando_protocol::spec::{
@@ -354,7 +353,7 @@ mod tests {
             plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
             let told = |leader: Option<&str>| {
                 let leader = leader.map(|name| name.parse().unwrap());
-                let view = FreshnessView { leader, confirmed_at: SimInstant::now() };
+                let view = FreshnessView { leader, confirmed_at: Instant::now() };
                 metrics(Some((&plane.control, &view)), &here())
             };
             let confirmed = told(Some("n1"));
@@ -372,7 +371,7 @@ mod tests {
     fn a_node_without_state_tells_when_its_certificate_expires() {
         let certificate_end = UNIX_EPOCH + Duration::from_secs(1_900_000_000);
         let here = Here { certificate_end, ..here() };
-        let text = metrics::<openraft::impls::TokioRuntime>(None, &here);
+        let text = metrics(None, &here);
         assert!(text.contains("\npando_certificate_expires_seconds 1900000000\n"), "{text}");
     }
 }

@@ -135,6 +135,12 @@ pub fn lower_priority(by: i32) {
     }
 }
 
+/// Runs a test on a runtime of its own, whose clock jumps ahead whenever all tasks wait.
+#[cfg(test)]
+pub fn on_paused_time<T>(test: impl Future<Output = T>) -> T {
+    Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime").block_on(test)
+}
+
 /// The nice levels of [`Pool::Rules`].
 const RULES: i32 = 1;
 /// The nice levels of [`Pool::Work`].

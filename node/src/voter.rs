@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow};
-use openraft::impls::TokioRuntime;
 use pando_supervision::Command;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -37,14 +36,14 @@ use crate::transport::{Credentials, Peers};
 use crate::wakeups::HeartbeatTimer;
 
 /// Raft with the node's storage.
-pub type NodeRaft = Raft<TokioRuntime>;
+pub type NodeRaft = Raft;
 /// What serves the Raft streams of other voters.
-pub type NodeService = Service<StateMachine<TokioRuntime>, SnapshotStore>;
+pub type NodeService = Service<StateMachine, SnapshotStore>;
 
 /// The running control plane.
 pub struct ControlPlane {
     /// The handle to the replicated state.
-    pub control: Control<TokioRuntime>,
+    pub control: Control,
     /// Serves the Raft streams of other voters.
     pub service: NodeService,
     /// Raft itself, for the end.
@@ -146,7 +145,7 @@ pub struct VoterStorage {
     /// The snapshots.
     pub snapshots: SnapshotStore,
     /// The state after the last applied entry.
-    pub published: watch::Receiver<Published<TokioRuntime>>,
+    pub published: watch::Receiver<Published>,
     /// The events of applied entries.
     pub events: EventFeed,
     /// The measurements of log and state machine.
@@ -158,12 +157,7 @@ impl VoterStorage {
     ///
     /// # Errors
     /// If a file is damaged or needs newer rules.
-    pub fn open(
-        config: &Config,
-        folder: &DataFolder,
-        memory: &Memory,
-        rules: Rules,
-    ) -> Result<(Self, StateMachine<TokioRuntime>)> {
+    pub fn open(config: &Config, folder: &DataFolder, memory: &Memory, rules: Rules) -> Result<(Self, StateMachine)> {
         let snapshots = SnapshotStore::open(folder.path()).context("cannot open the snapshot")?;
         let instruments = Instruments::default();
         let (machine, published, events) =
@@ -186,7 +180,7 @@ impl VoterStorage {
 }
 
 async fn start_raft(
-    machine: StateMachine<TokioRuntime>,
+    machine: StateMachine,
     storage: &VoterStorage,
     config: &Config,
     folder: &DataFolder,
@@ -213,11 +207,11 @@ struct ControlEnds {
     asked: mpsc::Receiver<ProofRequest>,
     about_raft: mpsc::Receiver<RaftQuestion>,
     wanted: mpsc::Receiver<ChangeRequest>,
-    led: watch::Sender<Leadership<TokioRuntime>>,
+    led: watch::Sender<Leadership>,
     on_disk: watch::Sender<OnDisk>,
 }
 
-fn make_control(config: &Config, storage: &VoterStorage, raft: &NodeRaft) -> (Control<TokioRuntime>, ControlEnds) {
+fn make_control(config: &Config, storage: &VoterStorage, raft: &NodeRaft) -> (Control, ControlEnds) {
     let VoterStorage { published, events, instruments, .. } = storage;
     let (proposals, proposed) = mpsc::channel(PROPOSALS_WAITING);
     let (mail, mailed) = MailLane::new();
@@ -250,7 +244,7 @@ fn make_control(config: &Config, storage: &VoterStorage, raft: &NodeRaft) -> (Co
 /// Starts the tasks that work beside Raft.
 struct VoterTasks<'a> {
     raft: &'a NodeRaft,
-    control: &'a Control<TokioRuntime>,
+    control: &'a Control,
     config: &'a Config,
     peers: &'a Peers,
     stop: &'a CancellationToken,
@@ -372,7 +366,7 @@ async fn watch_over(
 }
 
 /// Asks the other members how much they can hold, while this node leads and until `stop`.
-async fn ask_capacities(capacities: Capacities, control: Control<TokioRuntime>, peers: Peers, stop: CancellationToken) {
+async fn ask_capacities(capacities: Capacities, control: Control, peers: Peers, stop: CancellationToken) {
     let (control, peers) = (&control, &peers);
     let members = || async move {
         _ = control.leadership.clone().wait_for(|leadership| leadership.leads).await;

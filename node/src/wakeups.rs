@@ -6,15 +6,15 @@
 use std::cell::RefCell;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant as _};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// A chore is at most this late. That covers a heartbeat in a LAN and the 64 ms by which tokio may wake up early.
 const CHORE_SLACK: Duration = Duration::from_millis(120);
@@ -51,7 +51,7 @@ impl HeartbeatTimer {
     pub async fn sleep(&mut self, pause: Duration) {
         let at = Instant::now() + pause;
         if self.ring(at).await.is_err() {
-            tokio::time::sleep_until(at.into()).await;
+            tokio::time::sleep_until(at).await;
         }
         let now = Instant::now();
         CHORES.with_borrow_mut(|chores| {
@@ -79,23 +79,23 @@ impl HeartbeatTimer {
 }
 
 /// Waits until a chore is due. If this thread sends heartbeats, the wait ends with the first heartbeat after that time.
-pub async fn chore_at<R: AsyncRuntime>(due: R::Instant) {
-    let (now, left) = (Instant::now(), due.saturating_duration_since(R::Instant::now()));
+pub async fn chore_at(due: Instant) {
+    let now = Instant::now();
     let heartbeat = CHORES.with_borrow_mut(|chores| {
         chores.last_heartbeat.filter(|last| now - *last < CHORE_SLACK)?;
         let (chore, heartbeat) = oneshot::channel();
-        chores.waiting.push((now + left, chore));
+        chores.waiting.push((due, chore));
         Some(heartbeat)
     });
     match heartbeat {
-        Some(heartbeat) => _ = R::timeout_at(due + CHORE_SLACK, heartbeat).await,
-        None => R::sleep_until(due).await,
+        Some(heartbeat) => _ = tokio::time::timeout_at(due + CHORE_SLACK, heartbeat).await,
+        None => tokio::time::sleep_until(due).await,
     }
 }
 
 /// Works like [`chore_at`] for a chore that is due after `pause`.
-pub async fn chore_after<R: AsyncRuntime>(pause: Duration) {
-    chore_at::<R>(R::Instant::now() + pause).await;
+pub async fn chore_after(pause: Duration) {
+    chore_at(Instant::now() + pause).await;
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use pando_protocol::message::{Answer, Call, Freshness, Query};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::role::Role;
@@ -155,7 +154,7 @@ pub(super) fn pool_of(call: &Call) -> Pool {
     if matches!(call, Call::Events { .. }) { Pool::Work } else { Pool::Read }
 }
 
-impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
+impl<N: OtherNodes> Api<N> {
     /// Answers a call that has one answer, on a node that holds the state.
     pub(super) async fn answer_here(&self, call: Call) -> Answer {
         match call {

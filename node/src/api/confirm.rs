@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Api;
@@ -26,12 +26,12 @@ const UNASKED_WHILE_LEASED: Duration = Duration::from_secs(10);
 /// The oldest that a lease gets while beats are answered promptly.
 const PROMPT: Duration = Duration::from_millis(300);
 
-impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
+impl<N: OtherNodes> Api<N> {
     /// Runs until `stop`.
-    pub async fn keep_fresh(self: Arc<Self>, control: Control<R>, upkeep: Upkeep<R>, stop: CancellationToken) {
+    pub async fn keep_fresh(self: Arc<Self>, control: Control, upkeep: Upkeep, stop: CancellationToken) {
         let Upkeep { mut questions, seen } = upkeep;
-        let mut tried: Option<R::Instant> = None;
-        let mut unasked = R::Instant::now();
+        let mut tried: Option<Instant> = None;
+        let mut unasked = Instant::now();
         loop {
             let question = tokio::select! {
                 biased;
@@ -40,20 +40,20 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
                     Some(question) => Some(question),
                     None => return,
                 },
-                () = chore_at::<R>(unasked) => None,
+                () = chore_at(unasked) => None,
             };
             let is_known =
                 seen.borrow().leader.is_some() && tried.is_some_and(|tried| tried.elapsed() < UNASKED_WHILE_LEASED);
             if question.is_none() && is_known && self.children.presence().lease_age.is_some_and(|age| age < PROMPT) {
-                seen.send_modify(|view| view.confirmed_at = view.confirmed_at.max(R::Instant::now() - PROMPT));
-                unasked = R::Instant::now() + UNASKED;
+                seen.send_modify(|view| view.confirmed_at = view.confirmed_at.max(Instant::now() - PROMPT));
+                unasked = Instant::now() + UNASKED;
                 continue;
             }
             if tried.is_none_or(|tried| tried.elapsed() >= REUSE) {
-                let began = R::Instant::now();
+                let began = Instant::now();
                 let leader = self.confirm(&control, began + LIMIT).await;
-                tried = Some(R::Instant::now());
-                unasked = R::Instant::now() + UNASKED;
+                tried = Some(Instant::now());
+                unasked = Instant::now() + UNASKED;
                 seen.send_modify(|view| {
                     if leader.is_some() {
                         view.confirmed_at = began;
@@ -72,10 +72,10 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     }
 
     /// The leader, once it proved that it leads and this node has applied all that was committed before.
-    async fn confirm(&self, control: &Control<R>, end: R::Instant) -> Option<NodeName> {
+    async fn confirm(&self, control: &Control, end: Instant) -> Option<NodeName> {
         let call = Call::Read { query: Query::Cluster, freshness: Freshness::Linearizable };
-        let limit = end.saturating_duration_since(R::Instant::now());
-        let answered = R::timeout_at(end, self.to_leader(control, &call, limit, limit)).await;
+        let limit = end.saturating_duration_since(Instant::now());
+        let answered = tokio::time::timeout_at(end, self.to_leader(control, &call, limit, limit)).await;
         let Ok(Forwarded::Answered(Ok(Reply::Found { found: Found::Cluster(row), view: _ }))) = answered else {
             return None;
         };
@@ -84,7 +84,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
         let caught_up = async move {
             published.wait_for(|now| is_there(now.applied.map_or(0, |applied| applied.index))).await.is_ok()
         };
-        match R::timeout_at(end, caught_up).await {
+        match tokio::time::timeout_at(end, caught_up).await {
             Ok(true) => row.leader,
             Ok(false) | Err(_) => None,
         }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::added;
 use pando_protocol::files::{Checksum, ChildFile, FileCall, FileReply, MAX_SENT_FILE, MAX_TREE_FILES};
 use pando_protocol::ids::{NodeName, Path};
@@ -15,6 +14,7 @@ use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{Label, TreeSpec};
 use pando_supervision::tree::revert::spec_to_restore;
+use tokio::time::Instant;
 
 use super::write::no_leader;
 use super::{Api, versions};
@@ -26,7 +26,7 @@ use crate::threads::Pool;
 /// Nodes with their addresses.
 type Addresses = BTreeMap<NodeName, String>;
 
-impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
+impl<N: OtherNodes> Api<N> {
     /// Answers a client. Any voter can do that without the leader.
     pub(super) async fn file_call(&self, call: FileCall) -> Answer {
         let Some(control) = &self.control else { return Err(Rejection::BadRequest("an agent stores no files".into())) };
@@ -45,7 +45,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     }
 
     /// Refuses a new or restored spec whose files are not available.
-    pub(super) async fn admit_files(&self, control: &Control<R>, change: &Change) -> Result<(), Rejection> {
+    pub(super) async fn admit_files(&self, control: &Control, change: &Change) -> Result<(), Rejection> {
         if let Operation::Apply(spec, _) = change.operation() {
             return self.admit_sent_files(control, spec).await;
         }
@@ -64,8 +64,8 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     }
 
     /// Refuses a spec unless a majority of the voters has each of its files.
-    async fn admit_sent_files(&self, control: &Control<R>, spec: &TreeSpec) -> Result<(), Rejection> {
-        let (files, begun) = (spec.sent_files(), R::Instant::now());
+    async fn admit_sent_files(&self, control: &Control, spec: &TreeSpec) -> Result<(), Rejection> {
+        let (files, begun) = (spec.sent_files(), Instant::now());
         if files.is_empty() {
             return Ok(());
         }
@@ -90,8 +90,8 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     }
 
     /// Refuses to remove a voter while the remaining voters still have to copy files from it.
-    pub(super) async fn admit_removal(&self, control: &Control<R>, change: &MemberChange) -> Result<(), Rejection> {
-        let (mut remaining, cluster, begun) = (voters(control), control.cluster(), R::Instant::now());
+    pub(super) async fn admit_removal(&self, control: &Control, change: &MemberChange) -> Result<(), Rejection> {
+        let (mut remaining, cluster, begun) = (voters(control), control.cluster(), Instant::now());
         let MemberChange::Remove(name) = change else { return Ok(()) };
         let Some(leaving) = remaining.remove_entry(name).filter(|_| !cluster.trees.is_empty()) else { return Ok(()) };
         let mut files = Pool::Read.blocking(move || cluster.sent_files()).await;
@@ -114,17 +114,17 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
             let at_risk = PeerFileCall::Has(answers.without_majority(&files));
             let own = self.ask_nodes([leaving.clone()].into(), at_risk, |_| false).await;
             files = own.has.into_values().flatten().collect();
-            R::sleep(QUESTION_LIMIT / 10).await;
+            tokio::time::sleep(QUESTION_LIMIT / 10).await;
         }
         Ok(())
     }
 
-    async fn store_file(&self, control: &Control<R>, content: Bytes) -> Result<Checksum, Rejection> {
+    async fn store_file(&self, control: &Control, content: Bytes) -> Result<Checksum, Rejection> {
         if content.len() > MAX_SENT_FILE {
             let what = format!("{} bytes in one file (a larger one can come from a URL)", content.len());
             return Err(Rejection::TooMany { what, limit: MAX_SENT_FILE as u64 });
         }
-        let (file, begun) = (Checksum::of(&content), R::Instant::now());
+        let (file, begun) = (Checksum::of(&content), Instant::now());
         let answers = self.ask_nodes(voters(control), PeerFileCall::Put(content), FileHolders::is_majority).await;
         match (answers.is_majority(), answers.failure) {
             (true, _) => Ok(file),
@@ -139,7 +139,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     /// Returns the nodes that are still downloading. A node that does not answer downloads when the child starts.
     async fn download_ahead(
         &self,
-        control: &Control<R>,
+        control: &Control,
         child: Path,
         require: &BTreeSet<Label>,
         file: ChildFile,
@@ -190,7 +190,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     async fn ask_node(&self, name: &NodeName, address: &str, call: PeerFileCall) -> Option<PeerFileAnswer> {
         let limit = if matches!(call, PeerFileCall::Put(_)) { TRANSFER_LIMIT } else { QUESTION_LIMIT };
         if *name == self.own {
-            return R::timeout(limit, self.files.answer(call)).await.ok();
+            return tokio::time::timeout(limit, self.files.answer(call)).await.ok();
         }
         let answer = self.peers.ask(name, address, &PeerCall::Files(call), limit).await;
         if let Ok(PeerAnswer::Files(answer)) = answer { Some(answer) } else { None }
@@ -222,7 +222,7 @@ fn has(files: &BTreeSet<Checksum>) -> Result<PeerFileCall, Rejection> {
     Ok(PeerFileCall::Has(files.clone()))
 }
 
-fn voters<R: AsyncRuntime>(control: &Control<R>) -> Addresses {
+fn voters(control: &Control) -> Addresses {
     let members = members_of(&control.published.borrow().membership).into_iter().flat_map(|all| all.members);
     members.filter(|member| member.votes).map(|member| (member.name, member.address)).collect()
 }

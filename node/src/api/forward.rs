@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::message::{Answer, Call};
 use pando_protocol::rejection::Rejection;
+use tokio::time::Instant;
 
 use super::{Api, transfer, versions};
 use crate::control::{Control, Leader, Urgency};
@@ -48,17 +48,17 @@ enum Tried {
     NotDone(String),
 }
 
-impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
+impl<N: OtherNodes> Api<N> {
     /// Has the leader answer `call`, wherever it is: tried again with each new leader until `limit`, so only for calls that
     /// may be applied again. Given up after `search` already where it was sent to nobody.
     pub(super) async fn to_leader(
         &self,
-        control: &Control<R>,
+        control: &Control,
         call: &Call,
         search: Duration,
         limit: Duration,
     ) -> Forwarded {
-        let begun = R::Instant::now();
+        let begun = Instant::now();
         let end = begun + limit;
         let (mut was_sent, mut last_seen) = (false, "no leader is known here".to_owned());
         let mut unanswered = BTreeMap::new();
@@ -68,7 +68,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
                 return Forwarded::TimedOut { was_sent, waited: begun.elapsed(), last_seen };
             }
             if !control.leads() && control.leader_within(left).await.is_none() {
-                R::sleep(PAUSE).await;
+                tokio::time::sleep(PAUSE).await;
                 continue;
             }
             let now = control.leadership.borrow().clone();
@@ -96,18 +96,18 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
                 Tried::Lost(why) => (was_sent, last_seen) = (true, why),
                 Tried::NotDone(why) => last_seen = why,
             }
-            R::sleep(PAUSE).await;
+            tokio::time::sleep(PAUSE).await;
         }
     }
 
     /// Asks another node as the leader, and gives up as soon as yet another one leads.
-    async fn ask(&self, control: &Control<R>, leader: &Leader, call: &Call, end: R::Instant) -> Tried {
+    async fn ask(&self, control: &Control, leader: &Leader, call: &Call, end: Instant) -> Tried {
         let Leader { name, address } = leader;
         if let Some(refusal) = versions::unreadable_for(control, name, call) {
             return Tried::Answered(Err(refusal));
         }
         let question = PeerCall::Lead(call.clone());
-        let left = end.saturating_duration_since(R::Instant::now());
+        let left = end.saturating_duration_since(Instant::now());
         let answer = self.peers.ask(name, address, &question, left);
         let mut leadership = control.leadership.clone();
         let moved = leadership.wait_for(|leadership| leadership.leader.as_ref() != Some(leader));
@@ -125,11 +125,11 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
         }
     }
 
-    async fn act_proven(&self, control: &Control<R>, call: &Call, end: R::Instant) -> Tried {
+    async fn act_proven(&self, control: &Control, call: &Call, end: Instant) -> Tried {
         if !control.prove(urgency(call)).await {
             return Tried::NotDone("no majority of the voters confirms this node as leader".into());
         }
-        match R::timeout_at(end, self.act(control, call.clone())).await {
+        match tokio::time::timeout_at(end, self.act(control, call.clone())).await {
             Ok(Led::Answered(answer)) => Tried::Answered(answer),
             Ok(Led::NotLeader) => Tried::NotDone("leadership has just moved".into()),
             Ok(Led::Lost) => Tried::Lost("leadership was lost".into()),
@@ -139,7 +139,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
 
     /// Answers another node that takes this one for the leader. Whoever asked has given up after the limit, and tries again.
     pub(super) async fn lead_for_another(&self, call: Call) -> PeerAnswer {
-        match R::timeout(WRITE_LIMIT, self.lead(call)).await {
+        match tokio::time::timeout(WRITE_LIMIT, self.lead(call)).await {
             Ok(Led::Answered(answer)) => PeerAnswer::Led(answer),
             Ok(Led::NotLeader) => PeerAnswer::NotLeader,
             Ok(Led::Lost) | Err(_) => PeerAnswer::Lost,
@@ -155,7 +155,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     }
 
     /// Answers a call as the leader, after the proof of leadership that it needs.
-    async fn act(&self, control: &Control<R>, call: Call) -> Led {
+    async fn act(&self, control: &Control, call: Call) -> Led {
         match call {
             Call::Write(write) => self.write_here(control, write).await,
             Call::Read { query, .. } => self.read_here(control, query).await,

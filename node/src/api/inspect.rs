@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use openraft::impls::TokioRuntime;
 use pando_protocol::message::{Call, Freshness, Query, ViewAge};
 use pando_protocol::rejection::Rejection;
 use pando_supervision::Cluster;
@@ -17,7 +16,7 @@ const TRIES: u32 = 10;
 /// The permission to read the whole state of this voter.
 pub struct Inspection<'a> {
     api: &'a NodeApi,
-    control: &'a Control<TokioRuntime>,
+    control: &'a Control,
     /// How current the state is.
     pub view: ViewAge,
 }
@@ -45,7 +44,7 @@ impl NodeApi {
         Ok(self.view(self.own_state()?, false).leader.is_some())
     }
 
-    fn own_state(&self) -> Result<&Control<TokioRuntime>, Rejection> {
+    fn own_state(&self) -> Result<&Control, Rejection> {
         self.control.as_ref().filter(|_| self.holds_state()).ok_or_else(|| Rejection::WrongNodeState {
             node: self.own.clone(),
             why: "holds no state of the cluster: open the page of a voter, or run `pando dashboard`".into(),

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use openraft::AsyncRuntime;
 use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::live::LiveRun;
 use pando_protocol::message::{Found, Query};
@@ -62,7 +61,7 @@ impl LiveRuns {
 #[derive(Debug, Default)]
 pub(super) struct RecentLiveRuns([Mutex<Option<(Instant, LiveRuns)>>; 2]);
 
-impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
+impl<N: OtherNodes> Api<N> {
     /// Completes a short answer.
     pub(super) async fn add_live_runs(&self, cluster: &Cluster, scope: LiveScope, found: &mut Found) {
         let notifies = |row: &TreeRow| cluster.process(&row.path).is_some_and(|process| process.spec.notifies());
@@ -80,7 +79,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
         for name in nodes.into_iter().take(MOST_NODES) {
             // A node that has not reported its limits is too old for the question.
             if let Some(node) = cluster.nodes.get(&name).filter(|node| node.leases() > 0 && node.enforces.is_some()) {
-                asked.push(R::timeout(NODE_LIMIT, self.live_runs_of(name, &node.address, &scope)));
+                asked.push(tokio::time::timeout(NODE_LIMIT, self.live_runs_of(name, &node.address, &scope)));
             }
         }
         LiveRuns(Arc::new(join_all(asked).await.into_iter().flatten().flatten().collect()))

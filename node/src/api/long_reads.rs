@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::impls::TokioRuntime;
 use pando_protocol::codec::{self, ANSWER_LIMIT};
 use pando_protocol::message::{Answer, Found, Freshness, Query, Reply, ViewAge};
 use pando_protocol::rejection::Rejection;
@@ -113,7 +112,7 @@ impl NodeApi {
     /// The encoded answer to a query that takes long, and the time from which the wait for its transfer counts.
     pub(super) async fn read_long(
         &self,
-        control: &Control<TokioRuntime>,
+        control: &Control,
         query: Query,
         freshness: Freshness,
         arrived: Instant,
@@ -134,7 +133,7 @@ impl NodeApi {
     /// The sums for `status`. A report that began while this read waited in a crowd is fresh enough for it.
     async fn read_sums(
         &self,
-        control: &Control<TokioRuntime>,
+        control: &Control,
         freshness: Freshness,
         arrived: Instant,
     ) -> Result<(Instant, Bytes), Rejection> {
@@ -154,7 +153,7 @@ impl NodeApi {
 
     async fn report(
         &self,
-        control: &Control<TokioRuntime>,
+        control: &Control,
         query: Query,
         view: ViewAge,
         queue: &ReadQueue,
@@ -177,11 +176,7 @@ impl NodeApi {
     }
 
     /// Waits until this voter has applied all that the leader had when it was asked. Says how fresh the state here is then.
-    pub(super) async fn catch_up(
-        &self,
-        control: &Control<TokioRuntime>,
-        freshness: Freshness,
-    ) -> Result<ViewAge, Rejection> {
+    pub(super) async fn catch_up(&self, control: &Control, freshness: Freshness) -> Result<ViewAge, Rejection> {
         let Reply::Found { found: Found::Cluster(leader), view } = self.read(Query::Cluster, freshness).await? else {
             return Err(Rejection::Internal("the leader answered another question".into()));
         };
@@ -191,7 +186,7 @@ impl NodeApi {
 }
 
 /// Waits a moment until the entry at `index` is applied.
-async fn until_applied(mut published: watch::Receiver<Published<TokioRuntime>>, index: u64) -> Result<(), Busy> {
+async fn until_applied(mut published: watch::Receiver<Published>, index: u64) -> Result<(), Busy> {
     let is_near = published.borrow().applied.is_some_and(|applied| applied.index + FAR_BEHIND >= index);
     let there = published.wait_for(|now| now.applied.is_some_and(|applied| applied.index >= index));
     if !is_near || !timeout(PATIENCE, there).await.is_ok_and(|there| there.is_ok()) {

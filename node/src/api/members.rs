@@ -1,6 +1,5 @@
 //! Who takes part in Raft, changed by the leader, wherever that is.
 
-use openraft::AsyncRuntime;
 use pando_protocol::message::{Answer, Call, MemberChange, MembersChanged, Reply};
 use pando_protocol::rejection::Rejection;
 
@@ -10,7 +9,7 @@ use super::write::no_leader;
 use crate::control::{Control, NotChanged};
 use crate::peer::OtherNodes;
 
-impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
+impl<N: OtherNodes> Api<N> {
     /// Has the leader change the members. What is so already is done, so it is asked of each new leader again.
     pub(super) async fn change_members(&self, change: MemberChange) -> Answer {
         let Some(control) = &self.control else { return Err(no_leader(OPERATION_SEARCH, "an agent holds no state")) };
@@ -23,7 +22,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     }
 
     /// Changes the members as the leader.
-    pub(super) async fn change_members_here(&self, control: &Control<R>, change: MemberChange) -> Led {
+    pub(super) async fn change_members_here(&self, control: &Control, change: MemberChange) -> Led {
         let (name, what) = (change.name().clone(), participle(&change).to_owned());
         match control.change_members(change).await {
             Ok(changed) => {

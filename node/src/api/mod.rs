@@ -38,8 +38,6 @@ mod upgrade;
 mod versions;
 mod write;
 
-use openraft::AsyncRuntime;
-use openraft::impls::TokioRuntime;
 use pando_protocol::ids::NodeName;
 use pando_protocol::rejection::Rejection;
 
@@ -65,18 +63,18 @@ use crate::traces::Traces;
 use crate::transport::Peers;
 
 /// The api of a node, which its streams reach.
-pub type NodeApi = Api<TokioRuntime, Peers>;
+pub type NodeApi = Api<Peers>;
 
 /// What answering takes. What waits, tries again and forwards runs on any runtime, with any way to other nodes.
-pub struct Api<R: AsyncRuntime, N> {
+pub struct Api<N> {
     /// This node.
     pub own: NodeName,
     /// The cluster's name.
     pub cluster: String,
     /// The replicated state; `None` on an agent.
-    pub control: Option<Control<R>>,
+    pub control: Option<Control>,
     /// How fresh that is; `None` on an agent.
-    pub freshness: Option<FreshnessTracker<R>>,
+    pub freshness: Option<FreshnessTracker>,
     /// The ways to other nodes.
     pub peers: N,
     /// The voters.
@@ -88,7 +86,7 @@ pub struct Api<R: AsyncRuntime, N> {
     /// Where traces of messages go.
     pub traces: Traces,
     /// Who knows the leases while this node leads; `None` on an agent.
-    pub leases: Option<KeeperHandle<R>>,
+    pub leases: Option<KeeperHandle>,
     /// The memory for requests and answers.
     pub memory: Memory,
     /// The reads that take long.
@@ -99,7 +97,7 @@ pub struct Api<R: AsyncRuntime, N> {
     pub unserved: UnservedAddresses,
 }
 
-impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
+impl<N: OtherNodes> Api<N> {
     fn busy(&self, Busy(why): Busy) -> Rejection {
         Rejection::Busy { node: self.own.clone(), why }
     }
@@ -116,7 +114,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     /// Whether a node belongs to the cluster: a voter or learner, or one that has or had a session and was not removed. An agent
     /// knows the members only.
     pub fn knows(&self, node: &NodeName) -> bool {
-        let has_session = |control: &Control<R>| control.published.borrow().cluster.nodes.contains_key(node);
+        let has_session = |control: &Control| control.published.borrow().cluster.nodes.contains_key(node);
         self.directory.knows(node) || self.control.as_ref().is_some_and(has_session)
     }
 }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use openraft::AsyncRuntime;
 use pando_protocol::added::SERVICES;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Found;
@@ -22,7 +21,7 @@ const PORTS_LIMIT: Duration = Duration::from_secs(1);
 /// Many commands list the nodes, and each question may cost a connection. Further nodes only log their problems.
 const MOST_NODES: usize = 256;
 
-impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
+impl<N: OtherNodes> Api<N> {
     /// Completes an answer about instances or nodes.
     pub(super) async fn add_ports(&self, found: &mut Found) {
         match (&self.control, found) {

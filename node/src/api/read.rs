@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::message::{Answer, Call, Found, Freshness, Query, Reply, ViewAge};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::NodeRole;
 use pando_protocol::view::{ClusterRow, NodeRow};
 use pando_supervision::{Cluster, report};
+use tokio::time::Instant;
 
 use super::forward::{Forwarded, Led};
 use super::live::LiveScope;
@@ -19,7 +19,7 @@ use crate::peer::OtherNodes;
 /// A read that finds no leader in this time is answered from the local state.
 const READ_LIMIT: Duration = Duration::from_secs(2);
 
-impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
+impl<N: OtherNodes> Api<N> {
     /// Answers a query as fresh as it asks.
     pub(super) async fn read(&self, query: Query, freshness: Freshness) -> Answer {
         let scope = LiveScope::of(&query);
@@ -38,7 +38,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     /// The same without what only the nodes of the children know.
     pub(super) async fn read_state(&self, query: Query, freshness: Freshness) -> Answer {
         let Some(control) = &self.control else { return Err(no_leader(READ_LIMIT, "an agent holds no state")) };
-        let asked = R::Instant::now();
+        let asked = Instant::now();
         if freshness == Freshness::Linearizable {
             // A leader of the first release does not know this query. Only small clusters get here with it.
             let is_roots = query == Query::Roots;
@@ -72,12 +72,12 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     }
 
     /// Answers a query as the leader.
-    pub(super) async fn read_here(&self, control: &Control<R>, query: Query) -> Led {
+    pub(super) async fn read_here(&self, control: &Control, query: Query) -> Led {
         let found = self.find(control, query).await;
         Led::Answered(found.map(|found| Reply::Found { found, view: self.view(control, true) }))
     }
 
-    async fn find(&self, control: &Control<R>, query: Query) -> Result<Found, Rejection> {
+    async fn find(&self, control: &Control, query: Query) -> Result<Found, Rejection> {
         let cluster = as_of_now(control);
         Ok(match query {
             Query::Nodes => Found::Nodes(self.with_leases(with_roles(control, report::nodes(&cluster))).await),
@@ -102,7 +102,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
         rows
     }
 
-    async fn cluster_row(&self, control: &Control<R>, cluster: &Cluster) -> ClusterRow {
+    async fn cluster_row(&self, control: &Control, cluster: &Cluster) -> ClusterRow {
         let voters = control.voters().await;
         let leadership = control.leadership.borrow().clone();
         let applied = control.published.borrow().applied.map_or(0, |applied| applied.index);
@@ -118,7 +118,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
         }
     }
 
-    pub(super) fn view(&self, control: &Control<R>, confirmed: bool) -> ViewAge {
+    pub(super) fn view(&self, control: &Control, confirmed: bool) -> ViewAge {
         let leadership = control.leadership.borrow().clone();
         let mut age = leadership.without_since.map_or(Duration::ZERO, |since| since.elapsed());
         let mut leader = leadership.leader.map(|leader| leader.name);
@@ -138,7 +138,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
 
 /// The state with its time carried on to now, as the next stamp would: uptimes and rates would stand still otherwise, since an
 /// idle cluster stamps only every 10 s. It stands still from when no leader is known.
-pub(super) fn as_of_now<R: AsyncRuntime>(control: &Control<R>) -> Cluster {
+pub(super) fn as_of_now(control: &Control) -> Cluster {
     let until = control.leadership.borrow().without_since.unwrap_or_else(Instant::now);
     // Not both at once: whoever holds one and waits for the other may wait for ever behind a writer.
     let (mut cluster, at) = {
@@ -150,7 +150,7 @@ pub(super) fn as_of_now<R: AsyncRuntime>(control: &Control<R>) -> Cluster {
 }
 
 /// A node's session says what it was when it was granted; whether it votes may have changed since.
-fn with_roles<R: AsyncRuntime>(control: &Control<R>, mut rows: Vec<NodeRow>) -> Vec<NodeRow> {
+fn with_roles(control: &Control, mut rows: Vec<NodeRow>) -> Vec<NodeRow> {
     let stored = control.published.borrow().membership.clone();
     let Some(members) = members_of(&stored) else { return rows };
     for row in &mut rows {

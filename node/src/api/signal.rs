@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::added::RELOAD;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Answer, Found, Freshness, Query, Reply};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::Signal;
 use pando_protocol::view::Kind;
+use tokio::time::Instant;
 
 use super::Api;
 use super::write::no_leader;
@@ -18,13 +18,13 @@ use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
 /// A signal has this long to reach the node that runs the child.
 const SIGNAL_LIMIT: Duration = Duration::from_secs(3);
 
-impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
+impl<N: OtherNodes> Api<N> {
     /// Sends a signal to the process that runs at `path`, on whichever node that is by this node's state.
     /// Without a signal, the child gets its reload signal.
     pub(super) async fn kill(&self, path: Path, signal: Option<Signal>) -> Answer {
         let Some(control) = &self.control else { return Err(no_leader(SIGNAL_LIMIT, "an agent holds no state")) };
         // By the leader's state where it can be had: this node may not have heard yet of what a client saw there.
-        let asked = R::Instant::now();
+        let asked = Instant::now();
         let (row, confirmed) = match self.read_state(Query::Tree(Some(path.clone())), Freshness::Linearizable).await? {
             Reply::Found { found: Found::Tree(rows), view } => {
                 (rows.into_iter().find(|row| row.path == path), view.confirmed)

@@ -6,8 +6,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant};
-use openraft_rt_sim::{SimInstant, SimRuntime};
 use pando_protocol::client::quic::Tuning;
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Answer, Call, Change, MemberChange, Reply, Write};
@@ -18,6 +16,7 @@ use pando_protocol::spec::{
 };
 use pando_supervision::{Cluster, Command, Done, Outcome, Stamp, apply};
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 use super::forward::WRITE_LIMIT;
 use super::forward::{OPERATION_LIMIT, OPERATION_SEARCH};
@@ -53,26 +52,26 @@ impl OtherNodes for Played {
         let PeerCall::Lead(call) = call.clone() else { panic!("{call:?} is not played") };
         let Line { calls, loses_answers } = self.0.lock().unwrap()[name].clone();
         let answered = async {
-            SimRuntime::sleep(HOP).await;
+            tokio::time::sleep(HOP).await;
             let (reply, answer) = oneshot::channel();
             calls.send((call, reply)).await.unwrap();
             let answer = answer.await.unwrap();
-            SimRuntime::sleep(HOP).await;
+            tokio::time::sleep(HOP).await;
             if loses_answers {
                 std::future::pending::<()>().await;
             }
             answer
         };
-        SimRuntime::timeout(limit, answered).await.map_err(|_| io::ErrorKind::TimedOut.into())
+        tokio::time::timeout(limit, answered).await.map_err(|_| io::ErrorKind::TimedOut.into())
     }
 }
 
 /// Three nodes of which the test says who leads. What is committed anywhere is applied everywhere at once.
 struct Grove {
     network: Played,
-    apis: BTreeMap<NodeName, Arc<Api<SimRuntime, Played>>>,
-    led: BTreeMap<NodeName, watch::Sender<Leadership<SimRuntime>>>,
-    publish: watch::Sender<Published<SimRuntime>>,
+    apis: BTreeMap<NodeName, Arc<Api<Played>>>,
+    led: BTreeMap<NodeName, watch::Sender<Leadership>>,
+    publish: watch::Sender<Published>,
     /// Who proposed, in order.
     proposed: Arc<Mutex<Vec<NodeName>>>,
 }
@@ -82,7 +81,7 @@ impl Grove {
     fn start() -> Self {
         let cluster = Cluster::default();
         let membership = Arc::default();
-        let first = Published { cluster, applied: None, membership, at: SimInstant::now(), panics: 0 };
+        let first = Published { cluster, applied: None, membership, at: Instant::now(), panics: 0 };
         let mut grove = Self {
             network: Played::default(),
             apis: BTreeMap::new(),
@@ -101,18 +100,18 @@ impl Grove {
         let (proofs, mut asked) = mpsc::channel::<ProofRequest>(64);
         let (questions, _) = mpsc::channel(1);
         let (changes, _) = mpsc::channel(1);
-        let without_since = Some(SimInstant::now());
+        let without_since = Some(Instant::now());
         let nobody = Leadership { leader: None, term: 1, leads: false, round: 0, votes: true, without_since };
         let (led, leadership) = watch::channel(nobody);
         let (published, events) = (self.publish.subscribe(), EventFeed::default());
-        drop(SimRuntime::spawn(propose(
+        drop(tokio::spawn(propose(
             own.clone(),
             waiting,
             leadership.clone(),
             self.publish.clone(),
             self.proposed.clone(),
         )));
-        drop(SimRuntime::spawn(async move {
+        drop(tokio::spawn(async move {
             while let Some(question) = asked.recv().await {
                 _ = question.reply.send(true);
             }
@@ -154,7 +153,7 @@ impl Grove {
         });
         let (calls, mut called) = mpsc::channel::<(Call, oneshot::Sender<PeerAnswer>)>(64);
         let answering = api.clone();
-        drop(SimRuntime::spawn(async move {
+        drop(tokio::spawn(async move {
             while let Some((call, reply)) = called.recv().await {
                 _ = reply.send(answering.lead_for_another(call).await);
             }
@@ -186,7 +185,7 @@ impl Grove {
     }
 
     async fn ask(&self, call: Call) -> (Answer, Duration) {
-        let asked = SimInstant::now();
+        let asked = Instant::now();
         let answer = self.apis[&"n1".parse::<NodeName>().unwrap()].answer_here(call).await;
         (answer, asked.elapsed())
     }
@@ -200,8 +199,8 @@ impl Grove {
 async fn propose(
     own: NodeName,
     mut waiting: mpsc::Receiver<Proposal>,
-    leadership: watch::Receiver<Leadership<SimRuntime>>,
-    publish: watch::Sender<Published<SimRuntime>>,
+    leadership: watch::Receiver<Leadership>,
+    publish: watch::Sender<Published>,
     proposed: Arc<Mutex<Vec<NodeName>>>,
 ) {
     while let Some(Proposal { command, round: _, reply, room: _ }) = waiting.recv().await {
@@ -236,7 +235,7 @@ fn once() -> (Cluster, Outcome) {
 }
 
 fn simulated(test: impl AsyncFnOnce(Grove)) {
-    SimRuntime::with_seed(0).block_on(async { test(Grove::start()).await });
+    crate::threads::on_paused_time(async { test(Grove::start()).await });
 }
 
 #[test]
@@ -245,9 +244,9 @@ fn a_write_whose_reply_is_lost_with_its_leader_is_answered_by_the_next_one_and_a
         grove.led_by(Some("n2"));
         grove.loses_answers_of("n2");
         let moves = async {
-            SimRuntime::sleep(Duration::from_secs(1)).await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
             grove.led_by(None);
-            SimRuntime::sleep(Duration::from_millis(300)).await;
+            tokio::time::sleep(Duration::from_millis(300)).await;
             grove.led_by(Some("n3"));
         };
         let ((answer, took), ()) = futures_util::future::join(grove.write(), moves).await;
@@ -282,9 +281,9 @@ fn leadership_that_moved_while_it_was_asked_to_is_not_moved_again() {
         grove.led_by(Some("n2"));
         grove.loses_answers_of("n2");
         let moves = async {
-            SimRuntime::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
             grove.led_by(None);
-            SimRuntime::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
             grove.led_by(Some("n3"));
         };
         let call = Call::Transfer { to: None };
@@ -308,7 +307,7 @@ fn a_transfer_to_a_named_voter_is_tried_at_most_twice() {
             let elections = async {
                 for winner in winners {
                     for leader in [None, Some(*winner)] {
-                        SimRuntime::sleep(step).await;
+                        tokio::time::sleep(step).await;
                         grove.led_by(leader);
                     }
                 }
@@ -331,7 +330,7 @@ fn a_transfer_without_a_name_gives_up_if_the_old_leader_wins_twice() {
         grove.loses_answers_of("n2");
         let elections = async {
             for leader in [None, Some("n2"), None, Some("n2")] {
-                SimRuntime::sleep(Duration::from_millis(100)).await;
+                tokio::time::sleep(Duration::from_millis(100)).await;
                 grove.led_by(leader);
             }
         };
@@ -348,7 +347,7 @@ fn a_transfer_has_no_known_result_if_the_leader_falls_silent_and_none_follows() 
             grove.led_by(Some("n2"));
             grove.loses_answers_of("n2");
             let leader_is_lost = async {
-                SimRuntime::sleep(Duration::from_millis(100)).await;
+                tokio::time::sleep(Duration::from_millis(100)).await;
                 grove.led_by(None);
             };
             let call = Call::Transfer { to: to.map(|name| name.parse().unwrap()) };

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use openraft::AsyncRuntime;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Answer, Call, Reply};
 use pando_protocol::rejection::Rejection;
@@ -16,7 +15,7 @@ use crate::peer::OtherNodes;
 /// A transfer is tried in at most this many terms, because each election holds up all writes.
 const MOST_TRIES: usize = 2;
 
-impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
+impl<N: OtherNodes> Api<N> {
     /// Asks the leader to pass on its leadership.
     pub(super) async fn transfer(&self, to: Option<NodeName>) -> Answer {
         let Some(control) = &self.control else { return Err(no_leader(OPERATION_SEARCH, "an agent holds no state")) };
@@ -28,7 +27,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     }
 
     /// Passes on the leadership of this node.
-    pub(super) async fn transfer_here(&self, control: &Control<R>, to: Option<NodeName>) -> Answer {
+    pub(super) async fn transfer_here(&self, control: &Control, to: Option<NodeName>) -> Answer {
         let moved = control.transfer(to.clone()).await;
         moved.map(|leader| Reply::Transferred { leader }).map_err(|why| refusal(self.own.clone(), to, why))
     }
@@ -37,8 +36,8 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
 /// The result of a transfer whose answer was lost. Returns `None` if the leader that `now` names should be asked.
 ///
 /// `asked` holds the leader of each term in which the transfer may have begun.
-pub(super) fn result_without_answer<R: AsyncRuntime>(
-    now: &Leadership<R>,
+pub(super) fn result_without_answer(
+    now: &Leadership,
     to: Option<&NodeName>,
     asked: &BTreeMap<u64, NodeName>,
 ) -> Option<Answer> {

@@ -4,7 +4,6 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use openraft::AsyncRuntime;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Answer, Found, Freshness, Query, Reply};
 use pando_protocol::rejection::Rejection;
@@ -18,7 +17,7 @@ use crate::upgrade::{self, CHECK_LIMIT, UpgradeNotice};
 /// The time for the way to the node and back.
 const TRAVEL: Duration = Duration::from_secs(2);
 
-impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
+impl<N: OtherNodes> Api<N> {
     pub(super) async fn upgrade(&self, node: NodeName, restart: bool, force: bool) -> Answer {
         if node == self.own {
             return self.upgrade_here(restart, force).await;

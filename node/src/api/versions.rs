@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::{Call, Change};
 use pando_protocol::operation::Operation;
@@ -21,7 +20,7 @@ const RAISE_LIMIT: Duration = Duration::from_secs(2);
 /// Refuses a change for which voters are too old, or all nodes that could run one of its children.
 ///
 /// The node that a client asks does this, because an old leader could not even read the change.
-pub(super) async fn admit<R: AsyncRuntime>(control: &Control<R>, change: &Change) -> Result<(), Rejection> {
+pub(super) async fn admit(control: &Control, change: &Change) -> Result<(), Rejection> {
     if control.published.borrow().cluster.head.rules < RULES
         && let Some(feature) = added::of_change(change).max(codec::newest_demand(change))
     {
@@ -34,7 +33,7 @@ pub(super) async fn admit<R: AsyncRuntime>(control: &Control<R>, change: &Change
 }
 
 /// Whether a change needs no check of versions or files.
-pub(super) fn is_plain<R: AsyncRuntime>(control: &Control<R>, change: &Change) -> bool {
+pub(super) fn is_plain(control: &Control, change: &Change) -> bool {
     let current = control.published.borrow().cluster.head.rules;
     let is_spec = matches!(change.operation(), Operation::Apply(..));
     if matches!(change, Change::Revert { .. }) {
@@ -44,10 +43,7 @@ pub(super) fn is_plain<R: AsyncRuntime>(control: &Control<R>, change: &Change) -
         || (codec::newest_demand(change).is_none() && added::of_change(change).is_none_or(|kind| kind.since <= current))
 }
 
-pub(super) async fn await_rules<R: AsyncRuntime>(
-    control: &Control<R>,
-    feature: added::Feature,
-) -> Result<(), Rejection> {
+pub(super) async fn await_rules(control: &Control, feature: added::Feature) -> Result<(), Rejection> {
     let (needed, mut published) = (feature.since, control.published.clone());
     let (current, membership) = {
         let now = published.borrow();
@@ -62,15 +58,14 @@ pub(super) async fn await_rules<R: AsyncRuntime>(
         return Err(Rejection::RulesTooOld { what: feature.name.into(), needed, current, too_old });
     }
     // This node's state may be behind, so the leader has the last word.
-    _ = R::timeout(
-        RAISE_LIMIT,
-        async move { published.wait_for(|now| now.cluster.head.rules >= needed).await.is_ok() },
-    )
+    _ = tokio::time::timeout(RAISE_LIMIT, async move {
+        published.wait_for(|now| now.cluster.head.rules >= needed).await.is_ok()
+    })
     .await;
     Ok(())
 }
 
-fn check_children<R: AsyncRuntime>(control: &Control<R>, path: &Path, spec: &SupervisorSpec) -> Result<(), Rejection> {
+fn check_children(control: &Control, path: &Path, spec: &SupervisorSpec) -> Result<(), Rejection> {
     spec.children.iter().try_for_each(|child| match &child.work {
         Work::Supervisor(below) => check_children(control, &path.child(&child.id), below),
         Work::Process(process) => check_process(control, path.child(&child.id), process),
@@ -78,7 +73,7 @@ fn check_children<R: AsyncRuntime>(control: &Control<R>, path: &Path, spec: &Sup
     })
 }
 
-fn check_process<R: AsyncRuntime>(control: &Control<R>, path: Path, spec: &ProcessSpec) -> Result<(), Rejection> {
+fn check_process(control: &Control, path: Path, spec: &ProcessSpec) -> Result<(), Rejection> {
     let Some(added::Feature { since, name }) = codec::newest_demand(spec) else { return Ok(()) };
     let cluster = control.cluster();
     let eligible = cluster.nodes.iter().filter(|(_, node)| spec.place.require.is_subset(&node.labels));
@@ -93,22 +88,18 @@ fn check_process<R: AsyncRuntime>(control: &Control<R>, path: Path, spec: &Proce
 }
 
 /// The refusal of a call that cannot be forwarded, because the leader could not read it.
-pub(super) fn unreadable_for<R: AsyncRuntime>(
-    control: &Control<R>,
-    leader: &NodeName,
-    call: &Call,
-) -> Option<Rejection> {
+pub(super) fn unreadable_for(control: &Control, leader: &NodeName, call: &Call) -> Option<Rejection> {
     let is_upgrading = control.published.borrow().cluster.head.rules < RULES;
     let feature = is_upgrading.then(|| added::beyond_protocol_1(call))??;
     is_older(control, leader, feature.since).then(|| feature.refused_by(leader))
 }
 
-fn is_older<R: AsyncRuntime>(control: &Control<R>, node: &NodeName, version: u32) -> bool {
+fn is_older(control: &Control, node: &NodeName, version: u32) -> bool {
     control.builds.of(node).is_some_and(|build| build.rules < version)
 }
 
 /// Adds the versions to the leader's answer. Every voter knows them, so this works under an old leader too.
-pub(super) fn add_builds<R: AsyncRuntime>(control: &Control<R>, row: &mut ClusterRow) {
+pub(super) fn add_builds(control: &Control, row: &mut ClusterRow) {
     let cluster = control.cluster();
     let nodes: BTreeSet<_> = cluster.nodes.keys().chain(row.voters.iter().map(|voter| &voter.name)).collect();
     row.builds =

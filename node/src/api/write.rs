@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::message::{Answer, Call, Reply, Write};
 use pando_protocol::rejection::Rejection;
 use pando_supervision::{Command, Done, Outcome};
+use tokio::time::Instant;
 
 use super::forward::{Forwarded, Led, WRITE_LIMIT};
 use super::{Api, versions};
@@ -16,7 +16,7 @@ use crate::peer::OtherNodes;
 /// A leader has this long to be found. The client asks again, here or elsewhere, for as long as *its* user will wait.
 pub(super) const SEARCH_LIMIT: Duration = Duration::from_millis(500);
 
-impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
+impl<N: OtherNodes> Api<N> {
     /// Has the leader apply a write. It carries the client's id and number, so that it may be tried again with each leader.
     pub(super) async fn write(&self, mut write: Write) -> Answer {
         let Some(control) = &self.control else { return Err(Rejection::BadRequest("an agent applies nothing".into())) };
@@ -52,16 +52,16 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     }
 
     /// Applies several writes as the leader: all of them are on their way before the first is answered, so that one entry has them.
-    async fn write_at_once(&self, control: &Control<R>, mut writes: Vec<Write>) -> Vec<Answer> {
+    async fn write_at_once(&self, control: &Control, mut writes: Vec<Write>) -> Vec<Answer> {
         let sending: Vec<_> = writes.iter_mut().map(|write| self.traces.send(write)).collect();
         let mut proposed = Vec::with_capacity(writes.len());
         for write in writes {
             proposed.push(control.submit_write(write).await);
         }
-        let end = R::Instant::now() + WRITE_LIMIT;
+        let end = Instant::now() + WRITE_LIMIT;
         let mut answers = Vec::with_capacity(proposed.len());
         for (sending, outcome) in sending.into_iter().zip(proposed) {
-            let outcome = R::timeout_at(end, outcome)
+            let outcome = tokio::time::timeout_at(end, outcome)
                 .await
                 .map_or(Err(NotProposed::Unknown), |told| told.unwrap_or(Err(NotProposed::Unknown)));
             // Whoever sent it tries again with the same number, and it is applied once.
@@ -73,7 +73,7 @@ impl<R: AsyncRuntime, N: OtherNodes> Api<R, N> {
     }
 
     /// Applies a write as the leader.
-    pub(super) async fn write_here(&self, control: &Control<R>, write: Write) -> Led {
+    pub(super) async fn write_here(&self, control: &Control, write: Write) -> Led {
         match answer_to(control.propose(Command::Write(write)).await) {
             Ok(answer) => Led::Answered(answer),
             Err(NotProposed::NotLeader) => Led::NotLeader,

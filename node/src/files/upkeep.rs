@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use openraft::impls::TokioRuntime;
 use pando_protocol::files::Checksum;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -21,12 +20,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 /// Runs until `stop`.
-pub async fn run(
-    files: NodeFiles,
-    mut control: Control<TokioRuntime>,
-    freshness: FreshnessTracker<TokioRuntime>,
-    stop: CancellationToken,
-) {
+pub async fn run(files: NodeFiles, mut control: Control, freshness: FreshnessTracker, stop: CancellationToken) {
     let (mut surplus, mut pause) = (SurplusFiles::default(), LOOK_EVERY);
     let follow = async {
         loop {

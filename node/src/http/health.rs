@@ -13,7 +13,6 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use openraft::impls::TokioRuntime;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Query;
 use pando_protocol::safe_text::one_line;
@@ -35,7 +34,7 @@ pub struct HttpState {
     /// This node.
     pub node: NodeName,
     /// The replicated state, and how fresh it is; `None` on an agent.
-    pub state: Option<(Control<TokioRuntime>, FreshnessTracker<TokioRuntime>)>,
+    pub state: Option<(Control, FreshnessTracker)>,
     /// What runs here.
     pub children: LocalChildren,
     /// The length of the lease of this node.
@@ -63,7 +62,7 @@ impl HttpState {
     }
 
     /// The state, where it is kept up: not on an agent, nor on a node that is no voter yet or no more.
-    fn voting(&self) -> Option<&(Control<TokioRuntime>, FreshnessTracker<TokioRuntime>)> {
+    fn voting(&self) -> Option<&(Control, FreshnessTracker)> {
         self.state.as_ref().filter(|(control, _)| control.votes())
     }
 }
@@ -111,7 +110,7 @@ async fn tree_ready(State(node_state): State<Arc<HttpState>>, Path(tree): Path<S
     }
 }
 
-fn is_large(control: &Control<TokioRuntime>, tree: &str) -> bool {
+fn is_large(control: &Control, tree: &str) -> bool {
     format!("/{tree}").parse().is_ok_and(|root| reports::is_long(&control.cluster(), &Query::Settled(root)))
 }
 
@@ -139,14 +138,14 @@ async fn metrics(State(node_state): State<Arc<HttpState>>) -> Response {
                 Err(busy) => return not_ready(&node_state.busy(busy)),
             }
         }
-        None => telemetry::metrics::<TokioRuntime>(None, &here).into(),
+        None => telemetry::metrics(None, &here).into(),
     };
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     ([(CONTENT_TYPE, kind)], text).into_response()
 }
 
 /// The confirmed leader; else the sentence for the body.
-fn confirmed<'a>(node: &NodeName, view: &'a FreshnessView<TokioRuntime>) -> Result<&'a NodeName, String> {
+fn confirmed<'a>(node: &NodeName, view: &'a FreshnessView) -> Result<&'a NodeName, String> {
     view.leader.as_ref().ok_or_else(|| format!("no leader; view of {node}, {} s old", view.age().as_secs()))
 }
 

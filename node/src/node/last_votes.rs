@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::ids::NodeName;
 use pando_supervision::Cluster;
+use tokio::time::Instant;
 
 use crate::control::Control;
 use crate::freshness::FreshnessTracker;
@@ -21,17 +21,12 @@ const STAY_LIMIT: Duration = LEAVE_LIMIT.saturating_add(LAST_WORD_LIMIT).saturat
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Returns when no other node needs this voter any more, which was told to go at `requested`.
-pub async fn until_not_needed<R: AsyncRuntime>(
-    control: &Control<R>,
-    freshness: &FreshnessTracker<R>,
-    requested: R::Instant,
-    lease: Duration,
-) {
+pub async fn until_not_needed(control: &Control, freshness: &FreshnessTracker, requested: Instant, lease: Duration) {
     // Frequent questions show more exactly when the last leader went.
     let asking = async {
         loop {
             freshness.view().await;
-            R::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(LOOK_EVERY).await;
         }
     };
     tokio::select! {
@@ -41,12 +36,7 @@ pub async fn until_not_needed<R: AsyncRuntime>(
     }
 }
 
-async fn watch_need<R: AsyncRuntime>(
-    control: &Control<R>,
-    freshness: &FreshnessTracker<R>,
-    requested: R::Instant,
-    lease: Duration,
-) {
+async fn watch_need(control: &Control, freshness: &FreshnessTracker, requested: Instant, lease: Duration) {
     let mut published = control.published.clone();
     loop {
         let without_since = control.leadership.borrow().without_since;
@@ -63,7 +53,7 @@ async fn watch_need<R: AsyncRuntime>(
         tokio::select! {
             biased;
             changed = published.changed() => if changed.is_err() { return },
-            () = R::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(LOOK_EVERY) => {}
         }
     }
 }

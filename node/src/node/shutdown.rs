@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use openraft::impls::TokioRuntime;
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::ids::NodeName;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::last_votes;
 use super::obituary::report_loss;
@@ -23,8 +22,6 @@ use crate::voter::ControlPlane;
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
 /// The guard has this long to end after everything was stopped.
 const GUARD_LIMIT: Duration = Duration::from_secs(2);
-
-type RequestTime = <TokioRuntime as AsyncRuntime>::Instant;
 
 impl StartedNode {
     /// Runs children until the node is asked to shut down or cannot continue, and then ends all its parts.
@@ -71,7 +68,7 @@ async fn until_the_end(
     feeds: Feeds,
     voter: Option<&mut ControlPlane>,
     tasks: &mut JoinSet<()>,
-) -> Result<RequestTime> {
+) -> Result<Instant> {
     let (stop_requested, leave) = (feeds.stop_requested.clone(), feeds.stop.clone());
     let mut running = Pool::Lease.handle().spawn(runner.run(feeds));
     let control = voter.as_ref().map(|voter| voter.control.clone());
@@ -82,7 +79,7 @@ async fn until_the_end(
             biased;
             ended = &mut running => {
                 ended.context("the runner panicked")??;
-                return Ok(requested_at.unwrap_or_else(RequestTime::now));
+                return Ok(requested_at.unwrap_or_else(Instant::now));
             }
             why = &mut fatal => bail!("the control plane cannot go on: {why}"),
             ended = tasks.join_next(), if !tasks.is_empty() => if let Some(Err(panicked)) = ended {
@@ -92,7 +89,7 @@ async fn until_the_end(
                 if requested_at.is_some() {
                     bail!("second request to shut down ({why}): killing the remaining children");
                 }
-                requested_at = Some(RequestTime::now());
+                requested_at = Some(Instant::now());
                 stop_requested.cancel();
                 tracing::info!(why, "shutting down: moving leadership and stopping children");
                 if let Some(control) = &control {
@@ -108,8 +105,8 @@ async fn until_the_end(
 async fn stay(
     requests: &mut StopRequests,
     voter: &mut ControlPlane,
-    freshness: &FreshnessTracker<TokioRuntime>,
-    since: RequestTime,
+    freshness: &FreshnessTracker,
+    since: Instant,
     lease: Duration,
 ) -> Result<()> {
     let control = voter.control.clone();
@@ -133,7 +130,7 @@ async fn stay(
     Ok(())
 }
 
-async fn hand_over(control: &Control<TokioRuntime>) {
+async fn hand_over(control: &Control) {
     if control.leads() {
         _ = tokio::time::timeout(HAND_OVER_LIMIT, control.transfer(None)).await;
     }

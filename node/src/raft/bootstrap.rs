@@ -15,11 +15,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::storage::RaftStateMachine;
-use openraft::{AsyncRuntime, Instant, Raft};
 use pando_protocol::ids::NodeName;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::fatal::reason;
@@ -50,21 +51,21 @@ pub struct Beginning {
 
 /// Why this node takes no part.
 #[derive(Debug, thiserror::Error)]
-pub enum BootstrapError<R: AsyncRuntime> {
+pub enum BootstrapError {
     /// It is not among the configured voters.
     #[error("node {0} is not among the configured voters {1:?}: start it with --join, or as an agent")]
     NotAVoter(NodeName, Vec<String>),
     /// Raft has stopped.
     #[error("{}", reason(.0))]
-    Stopped(Fatal<Types<R>>),
+    Stopped(Fatal<Types>),
     /// Raft refused to initialise.
     #[error("the cluster could not be initialised")]
-    Refused(#[source] Box<InitializeError<Types<R>>>),
+    Refused(#[source] Box<InitializeError<Types>>),
 }
 
 // By hand, because the reason is in the text already and would be told twice as a source.
-impl<R: AsyncRuntime> From<Fatal<Types<R>>> for BootstrapError<R> {
-    fn from(fatal: Fatal<Types<R>>) -> Self {
+impl From<Fatal<Types>> for BootstrapError {
+    fn from(fatal: Fatal<Types>) -> Self {
         Self::Stopped(fatal)
     }
 }
@@ -122,11 +123,11 @@ pub fn decide(own: &NodeName, configured: &Configured, said: &BTreeMap<NodeName,
 ///
 /// # Errors
 /// [`BootstrapError`].
-pub async fn bootstrap<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
-    raft: &Raft<Types<R>, SM>,
+pub async fn bootstrap<SM: RaftStateMachine<Types>>(
+    raft: &Raft<Types, SM>,
     neighbours: &impl Neighbours,
     beginning: &Beginning,
-) -> Result<(), BootstrapError<R>> {
+) -> Result<(), BootstrapError> {
     let Beginning { own, configured, joins, advertise, evidence, listens } = beginning;
     let is_initialised = raft.is_initialized().await?;
     let stored = raft.metrics().borrow_watched().membership_config.membership().get_node(raft.node_id()).cloned();
@@ -148,14 +149,14 @@ pub async fn bootstrap<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
         return Err(BootstrapError::NotAVoter(own.clone(), names));
     }
     let mut told = String::new();
-    let listens_until = (configured.len() == 1).then(|| R::Instant::now() + *listens);
+    let listens_until = (configured.len() == 1).then(|| Instant::now() + *listens);
     while !raft.is_initialized().await? {
         // What it knows of the rules begins no cluster.
         let introduction = Introduction { name: own.clone(), raft_id: *raft.node_id(), initialised: false, rules: 0 };
         let said = ask(neighbours, configured, introduction).await;
         match decide(own, configured, &said, evidence.is_there()) {
-            Decision::Initialise(_) if listens_until.is_some_and(|until| R::Instant::now() < until) => {
-                R::sleep(PAUSE).await;
+            Decision::Initialise(_) if listens_until.is_some_and(|until| Instant::now() < until) => {
+                tokio::time::sleep(PAUSE).await;
             }
             Decision::Initialise(members) => initialise(raft, members).await?,
             Decision::Wait(why) => {
@@ -163,7 +164,7 @@ pub async fn bootstrap<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
                     info!(why, "the cluster does not exist yet");
                     told = why;
                 }
-                R::sleep(PAUSE).await;
+                tokio::time::sleep(PAUSE).await;
             }
         }
     }
@@ -183,10 +184,10 @@ async fn ask(neighbours: &impl Neighbours, configured: &Configured, own: Introdu
     said
 }
 
-async fn initialise<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
-    raft: &Raft<Types<R>, SM>,
+async fn initialise<SM: RaftStateMachine<Types>>(
+    raft: &Raft<Types, SM>,
     members: BTreeMap<RaftId, Voter>,
-) -> Result<(), BootstrapError<R>> {
+) -> Result<(), BootstrapError> {
     info!(voters = members.len(), "initialising the cluster");
     match raft.initialize(members).await {
         // Not allowed: it was initialised meanwhile, by the leader's appends.
@@ -197,9 +198,7 @@ async fn initialise<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
 }
 
 /// A membership that is not committed yet must not be changed, and may still be lost.
-async fn until_committed<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
-    raft: &Raft<Types<R>, SM>,
-) -> Result<(), BootstrapError<R>> {
+async fn until_committed<SM: RaftStateMachine<Types>>(raft: &Raft<Types, SM>) -> Result<(), BootstrapError> {
     let mut metrics = raft.metrics();
     loop {
         {
@@ -222,8 +221,6 @@ const PAUSE: Duration = Duration::from_millis(100);
 mod tests {
     use std::io;
     use std::sync::{Arc, Mutex};
-
-    use openraft_rt_sim::SimRuntime;
 
     use super::super::group::{LIMIT, TestGroup, Timing};
     use super::super::memory;
@@ -282,8 +279,8 @@ mod tests {
 
     #[test]
     fn the_first_by_name_begins_with_everybody_as_soon_as_the_last_one_answers() {
-        SimRuntime::with_seed(0).block_on(async {
-            let raft = memory::alone::<SimRuntime>(1).await;
+        crate::threads::on_paused_time(async {
+            let raft = memory::alone(1).await;
             let (played, own) = (Played::default(), "n1".parse().unwrap());
             let beginning = Beginning {
                 own,
@@ -294,7 +291,7 @@ mod tests {
                 listens: Duration::ZERO,
             };
             // Nobody is there to commit what it begins with, so that it goes on until it is dropped.
-            let begins = |time| SimRuntime::timeout(time, bootstrap(&raft, &played, &beginning));
+            let begins = |time| tokio::time::timeout(time, bootstrap(&raft, &played, &beginning));
             assert!(begins(Duration::from_secs(600)).await.is_err());
             assert!(!raft.is_initialized().await.unwrap(), "n2 is silent");
             let (name, said) = empty("n2", 2);
@@ -309,10 +306,10 @@ mod tests {
 
     #[test]
     fn an_only_voter_listens_before_it_begins_and_begins_nothing_where_a_cluster_shows() {
-        SimRuntime::with_seed(0).block_on(async {
+        crate::threads::on_paused_time(async {
             let listens = Duration::from_secs(1);
             let begin = async |evidence: Evidence| {
-                let raft = memory::alone::<SimRuntime>(1).await;
+                let raft = memory::alone(1).await;
                 let beginning = Beginning {
                     own: "n1".parse().unwrap(),
                     configured: configured(&["n1"]),
@@ -321,9 +318,9 @@ mod tests {
                     evidence,
                     listens,
                 };
-                let begun = <SimRuntime as AsyncRuntime>::Instant::now();
+                let begun = Instant::now();
                 let limit = Duration::from_secs(600);
-                let done = SimRuntime::timeout(limit, bootstrap(&raft, &Played::default(), &beginning)).await;
+                let done = tokio::time::timeout(limit, bootstrap(&raft, &Played::default(), &beginning)).await;
                 raft.shutdown().await.unwrap();
                 done.ok().map(|begun_with| {
                     begun_with.unwrap();

@@ -11,12 +11,12 @@
 
 use std::time::Duration;
 
+use openraft::Raft;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::raft::TransferLeaderRequest;
 use openraft::storage::RaftStateMachine;
-use openraft::{AsyncRuntime, Raft};
 use pando_protocol::ids::NodeName;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -48,8 +48,8 @@ impl Liveness for Credentials {
 
 /// Watches whoever leads, until `stop` or the end of Raft. `election` is the longest election timeout: it spaces candidates
 /// further apart where the network is slower. `held` shows the leader to which a connection is held now, for whoever reports on this node.
-pub async fn watch_leader<R: AsyncRuntime, L: Liveness, SM: RaftStateMachine<Types<R>>>(
-    raft: Raft<Types<R>, SM>,
+pub async fn watch_leader<L: Liveness, SM: RaftStateMachine<Types>>(
+    raft: Raft<Types, SM>,
     liveness: L,
     election: Duration,
     held: watch::Sender<Option<NodeName>>,
@@ -63,7 +63,7 @@ pub async fn watch_leader<R: AsyncRuntime, L: Liveness, SM: RaftStateMachine<Typ
         let closed = tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            is_running = changed::<R>(&mut metrics, own, followed.as_ref()) => if is_running { continue } else { return },
+            is_running = changed(&mut metrics, own, followed.as_ref()) => if is_running { continue } else { return },
             closed = closed(&liveness, followed.as_ref(), &held) => closed,
         };
         held.send_replace(None);
@@ -71,7 +71,7 @@ pub async fn watch_leader<R: AsyncRuntime, L: Liveness, SM: RaftStateMachine<Typ
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = R::sleep(turn(closed.rank, election)) => {}
+            () = tokio::time::sleep(turn(closed.rank, election)) => {}
         }
         let still = Followed::from_metrics(&metrics.borrow_watched(), own);
         if still.is_some_and(|still| still.vote == closed.vote) {
@@ -97,7 +97,7 @@ struct Followed {
 
 impl Followed {
     /// `None` where nobody leads, this voter does, or this one has no vote.
-    fn from_metrics<R: AsyncRuntime>(metrics: &RaftServerMetrics<Types<R>>, own: RaftId) -> Option<Self> {
+    fn from_metrics(metrics: &RaftServerMetrics<Types>, own: RaftId) -> Option<Self> {
         let leader = metrics.current_leader.filter(|leader| *leader != own)?;
         let membership = metrics.membership_config.membership();
         let mut remaining: Vec<_> = membership
@@ -118,8 +118,8 @@ impl Followed {
 }
 
 /// Returns when somebody else is followed: `true`; or when Raft has ended: `false`.
-async fn changed<R: AsyncRuntime>(
-    metrics: &mut WatchReceiverOf<Types<R>, RaftServerMetrics<Types<R>>>,
+async fn changed(
+    metrics: &mut WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     own: RaftId,
     followed: Option<&Followed>,
 ) -> bool {
@@ -145,11 +145,7 @@ async fn closed<'f, L: Liveness>(
     followed
 }
 
-async fn take_over<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
-    raft: &Raft<Types<R>, SM>,
-    closed: &Followed,
-    own: RaftId,
-) {
+async fn take_over<SM: RaftStateMachine<Types>>(raft: &Raft<Types, SM>, closed: &Followed, own: RaftId) {
     info!(leader = %closed.name, "taking over");
     match raft.handle_transfer_leader(TransferLeaderRequest::new(closed.vote, own, None)).await {
         Ok(Ok(())) => {}
@@ -160,10 +156,10 @@ async fn take_over<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
 
 /// Campaigns again, twice at most, while nobody leads. The first candidate may lack the dead leader's last entry: it loses, and
 /// has spent the vote that the next one needs in this term. Asking first (pre-vote) deposes nobody who was elected meanwhile.
-async fn insist<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(raft: &Raft<Types<R>, SM>, election: Duration) {
+async fn insist<SM: RaftStateMachine<Types>>(raft: &Raft<Types, SM>, election: Duration) {
     for _ in 0..2 {
         // Between the turns of the others.
-        R::sleep(spacing(election) / 2).await;
+        tokio::time::sleep(spacing(election) / 2).await;
         if raft.server_metrics().borrow_watched().current_leader.is_some() || raft.trigger().elect(true).await.is_err()
         {
             return;
@@ -188,7 +184,6 @@ const SPACING: Duration = Duration::from_millis(30);
 #[cfg(test)]
 mod tests {
     use openraft::raft::AppendEntriesRequest;
-    use openraft_rt_sim::SimRuntime;
 
     use super::super::group::{LIMIT, TestGroup, Timing};
     use super::super::memory;
@@ -255,18 +250,17 @@ mod tests {
 
     #[test]
     fn a_voter_campaigns_when_the_leader_is_gone_and_never_while_it_is_only_silent() {
-        SimRuntime::with_seed(0).block_on(async {
-            let raft = memory::alone::<SimRuntime>(1).await;
+        crate::threads::on_paused_time(async {
+            let raft = memory::alone(1).await;
             raft.append_entries(memory::first_word()).await.unwrap();
             let (dies, stop, (held, _)) = (CancellationToken::new(), CancellationToken::new(), watch::channel(None));
             let election = Duration::from_secs(12);
-            let watching =
-                SimRuntime::spawn(watch_leader(raft.clone(), Played(dies.clone()), election, held, stop.clone()));
+            let watching = tokio::spawn(watch_leader(raft.clone(), Played(dies.clone()), election, held, stop.clone()));
             let term = || raft.server_metrics().borrow_watched().vote.leader_id.term;
-            SimRuntime::sleep(Duration::from_secs(600)).await;
+            tokio::time::sleep(Duration::from_secs(600)).await;
             assert_eq!(term(), 1);
             dies.cancel();
-            SimRuntime::sleep(turn(0, election) * 2).await;
+            tokio::time::sleep(turn(0, election) * 2).await;
             assert_eq!(term(), 2);
             stop.cancel();
             watching.await.unwrap();

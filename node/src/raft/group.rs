@@ -28,7 +28,7 @@ use super::pace;
 use super::raising;
 use super::sealed::Sealed;
 use super::service::{Evidence, Service};
-use super::types::{Membership, NodeTypes, RaftId, Voter as VoterNode};
+use super::types::{Membership, RaftId, Types, Voter as VoterNode};
 use crate::control::{ChangeRequest, NotChanged};
 use crate::directory::Directory;
 pub(crate) use crate::transport::fixture::LIMIT;
@@ -40,7 +40,7 @@ use crate::wakeups::HeartbeatTimer;
 /// A session of a test's voter is over after this.
 pub(crate) const SESSION_IS_OVER: Duration = Duration::from_millis(700);
 
-type MemoryRaft = Raft<NodeTypes, Machine>;
+type MemoryRaft = Raft<Types, Machine>;
 
 /// Milliseconds.
 #[derive(Debug, Clone, Copy)]

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use openraft::LinearizerOption;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
-use openraft::{AsyncRuntime, Instant, LinearizerOption};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Raft;
 use super::fatal::reason;
-use super::types::{CommittedLeaderId, Types};
+use super::types::{CommittedLeaderId, Types, moment};
 use crate::control::{IsFollowed, Leader, Leadership, ProofRequest, Published, Urgency};
 use crate::directory::KnownMembers;
 use crate::wakeups::chore_at;
@@ -27,12 +28,12 @@ const QUESTIONS: usize = 4_096;
 /// `known` is what the cluster last said of its members. A voter that was taken out while it was away finds it there, not in
 /// its log, and campaigns no more. `founds`: whether it is a voter while there is no membership.
 #[allow(clippy::too_many_arguments)] // One call; a struct would only name them again.
-pub async fn follow<R: AsyncRuntime>(
-    raft: Raft<R>,
+pub async fn follow(
+    raft: Raft,
     founds: bool,
     mut known: watch::Receiver<KnownMembers>,
-    mut published: watch::Receiver<Published<R>>,
-    leadership: watch::Sender<Leadership<R>>,
+    mut published: watch::Receiver<Published>,
+    leadership: watch::Sender<Leadership>,
     silence: Duration,
     state_ended: CancellationToken,
     stop: CancellationToken,
@@ -60,7 +61,7 @@ pub async fn follow<R: AsyncRuntime>(
         let (is_unnamed, is_beginning) = (leadership.borrow().leader.is_none(), reign.ready != reign.id);
         let silence_begins = async {
             match named_until {
-                Some(moment) => chore_at::<R>(moment).await,
+                Some(moment) => chore_at(moment).await,
                 None => std::future::pending().await,
             }
         };
@@ -80,43 +81,38 @@ pub async fn follow<R: AsyncRuntime>(
 }
 
 /// What Raft's core said before it ended, which ends the state machine too; `otherwise` where it said nothing.
-fn why_ended<R: AsyncRuntime>(raft: &Raft<R>, otherwise: &str) -> String {
+fn why_ended(raft: &Raft, otherwise: &str) -> String {
     let metrics = raft.metrics();
     let state = &metrics.borrow_watched().running_state;
     state.as_ref().err().map_or_else(|| otherwise.into(), reason)
 }
 
 /// Returns at that moment; never where there is none.
-pub(crate) async fn until<R: AsyncRuntime>(moment: Option<R::Instant>) {
+pub(crate) async fn until(moment: Option<Instant>) {
     match moment {
-        Some(moment) => R::sleep_until(moment).await,
+        Some(moment) => tokio::time::sleep_until(moment).await,
         None => std::future::pending().await,
     }
 }
 
 /// What is kept of a leadership of this node's own.
-struct Reign<R: AsyncRuntime> {
+#[derive(Default)]
+struct Reign {
     /// Which one; `None` where another node leads, or nobody.
     id: Option<CommittedLeaderId>,
     /// The leadership whose own first entry is applied.
     ready: Option<CommittedLeaderId>,
     /// When a majority followed last, where that can end: not of one voter alone.
-    followed: Option<R::Instant>,
-}
-
-impl<R: AsyncRuntime> Default for Reign<R> {
-    fn default() -> Self {
-        Self { id: None, ready: None, followed: None }
-    }
+    followed: Option<Instant>,
 }
 
 /// The state of leadership before anything is known.
-pub fn unknown<R: AsyncRuntime>() -> Leadership<R> {
-    let without_since = Some(R::Instant::now());
+pub fn unknown() -> Leadership {
+    let without_since = Some(Instant::now());
     Leadership { leader: None, term: 0, leads: false, round: 0, votes: true, without_since }
 }
 
-fn votes<R: AsyncRuntime>(standing: &RaftServerMetrics<Types<R>>, founds: bool, known: &KnownMembers) -> bool {
+fn votes(standing: &RaftServerMetrics<Types>, founds: bool, known: &KnownMembers) -> bool {
     let own = standing.id;
     let index = standing.membership_config.log_id().as_ref().map(|id| id.index);
     if known.denies(own, index) {
@@ -130,14 +126,14 @@ fn votes<R: AsyncRuntime>(standing: &RaftServerMetrics<Types<R>>, founds: bool, 
     }
 }
 
-fn read<R: AsyncRuntime>(
-    raft: &Raft<R>,
-    standing: &RaftServerMetrics<Types<R>>,
-    published: &Published<R>,
-    before: &Leadership<R>,
-    reign: &mut Reign<R>,
+fn read(
+    raft: &Raft,
+    standing: &RaftServerMetrics<Types>,
+    published: &Published,
+    before: &Leadership,
+    reign: &mut Reign,
     silence: Duration,
-) -> Leadership<R> {
+) -> Leadership {
     let membership = standing.membership_config.membership();
     let mut leader = standing.current_leader.and_then(|id| {
         let voter = membership.get_node(&id)?;
@@ -161,8 +157,8 @@ fn read<R: AsyncRuntime>(
             }
             // Before the first answer it is the election that a majority took part in.
             let followed = raft.metrics().borrow_watched().last_quorum_acked;
-            let followed = followed.map(openraft::metrics::SerdeInstant::into_inner);
-            let followed = followed.or(reign.followed).unwrap_or_else(R::Instant::now);
+            let followed = followed.map(|followed| moment(*followed));
+            let followed = followed.or(reign.followed).unwrap_or_else(Instant::now);
             let is_alone = membership.voter_ids().all(|voter| voter == standing.id);
             reign.followed = Some(followed).filter(|_| !is_alone);
             reign.ready == Some(id)
@@ -170,23 +166,23 @@ fn read<R: AsyncRuntime>(
     };
     let lost_since = reign.followed.filter(|followed| followed.elapsed() >= silence);
     leader = leader.filter(|_| lost_since.is_none());
-    let without_since = match (&leader, lost_since.or(before.without_since)) {
+    let without_since = match (&leader, before.without_since.or(lost_since)) {
         (Some(_), _) => None,
         (None, Some(since)) => Some(since),
-        (None, None) => Some(R::Instant::now()),
+        (None, None) => Some(Instant::now()),
     };
     Leadership { leader, term: standing.vote.leader_id.term, leads, round, votes: before.votes, without_since }
 }
 
 /// The leadership that this node has, once its log says so. Metrics name a leader as soon as it has won; until its vote is on disk
 /// as committed, Raft takes no entry of that leadership ([`openraft::Raft::as_leader`]).
-fn own_leadership<R: AsyncRuntime>(standing: &RaftServerMetrics<Types<R>>) -> Option<CommittedLeaderId> {
+fn own_leadership(standing: &RaftServerMetrics<Types>) -> Option<CommittedLeaderId> {
     let has_won = standing.state.is_leader() && standing.current_leader == Some(standing.id);
     (has_won && standing.vote.committed).then_some(standing.vote.leader_id)
 }
 
-fn report<R: AsyncRuntime>(before: &Leadership<R>, now: &Leadership<R>) {
-    let name = |leadership: &Leadership<R>| leadership.leader.as_ref().map(|leader| leader.name.to_string());
+fn report(before: &Leadership, now: &Leadership) {
+    let name = |leadership: &Leadership| leadership.leader.as_ref().map(|leader| leader.name.to_string());
     if name(before) != name(now) {
         match name(now) {
             Some(leader) => tracing::info!(leader, term = now.term, "leader"),
@@ -205,12 +201,7 @@ fn report<R: AsyncRuntime>(before: &Leadership<R>, now: &Leadership<R>) {
 
 /// Answers questions for proof until `stop`. One round answers all that wait when it begins; it runs in a task of its own, since it
 /// may wait.
-pub async fn prove<R: AsyncRuntime>(
-    raft: Raft<R>,
-    mut questions: mpsc::Receiver<ProofRequest>,
-    limit: Duration,
-    stop: CancellationToken,
-) {
+pub async fn prove(raft: Raft, mut questions: mpsc::Receiver<ProofRequest>, limit: Duration, stop: CancellationToken) {
     let mut waiting = Vec::new();
     loop {
         let came = tokio::select! {
@@ -228,9 +219,9 @@ pub async fn prove<R: AsyncRuntime>(
                 continue;
             }
             let raft = raft.clone();
-            drop(R::spawn(async move {
+            drop(tokio::spawn(async move {
                 // Waiting until all is applied has no limit of its own.
-                let proven = R::timeout(limit * 2, is_proven(&raft, urgency, limit)).await.unwrap_or(false);
+                let proven = tokio::time::timeout(limit * 2, is_proven(&raft, urgency, limit)).await.unwrap_or(false);
                 for question in questions {
                     _ = question.reply.send(proven);
                 }
@@ -240,17 +231,17 @@ pub async fn prove<R: AsyncRuntime>(
 }
 
 /// Tells on any thread whether this node leads, and a majority has followed it within `of_late`.
-pub fn is_followed<R: AsyncRuntime>(raft: &Raft<R>, of_late: Duration) -> IsFollowed {
+pub fn is_followed(raft: &Raft, of_late: Duration) -> IsFollowed {
     let metrics = raft.metrics();
     IsFollowed::by(move || {
         let metrics = metrics.borrow_watched();
-        let followed = metrics.last_quorum_acked.map(openraft::metrics::SerdeInstant::into_inner);
+        let followed = metrics.last_quorum_acked.map(|followed| moment(*followed));
         metrics.state.is_leader() && followed.is_some_and(|followed| followed.elapsed() < of_late)
     })
 }
 
 /// No read here may rely on a leader lease: the closed-leader signal deposes a leader inside it.
-async fn is_proven<R: AsyncRuntime>(raft: &Raft<R>, urgency: Urgency, limit: Duration) -> bool {
+async fn is_proven(raft: &Raft, urgency: Urgency, limit: Duration) -> bool {
     let now = urgency == Urgency::Now;
     let option = LinearizerOption::new(Some(Duration::ZERO), now).with_wait_timeout(limit);
     match raft.get_read_linearizer(option).await {
@@ -282,7 +273,7 @@ mod tests {
 
     #[test]
     fn a_node_leads_once_its_vote_is_on_disk_as_committed_so_that_its_first_proposal_is_taken() {
-        let mut standing = RaftServerMetrics::<Types<openraft::impls::TokioRuntime>> {
+        let mut standing = RaftServerMetrics::<Types> {
             id: 1,
             vote: Vote::new(3, 1),
             state: ServerState::Leader,

@@ -23,10 +23,11 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{ClientWriteResponse, Precondition};
 use openraft::storage::RaftStateMachine;
-use openraft::{AsyncRuntime, ChangeMembers, Instant, Raft};
+use openraft::{ChangeMembers, Raft};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::MemberChange;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -46,9 +47,9 @@ pub type Leases = Box<dyn Fn(&NodeName) -> usize + Send + Sync>;
 pub type StateRules = Box<dyn Fn() -> u32 + Send + Sync>;
 
 /// The leader's task. It runs on every voter, and does nothing where another one leads.
-pub struct Keeper<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> {
+pub struct Keeper<N: Neighbours, SM: RaftStateMachine<Types>> {
     /// Raft.
-    pub raft: Raft<Types<R>, SM>,
+    pub raft: Raft<Types, SM>,
     /// The ways to other nodes.
     pub neighbours: N,
     /// The voters by configuration: those that are no members are told that the cluster exists.
@@ -65,13 +66,13 @@ pub struct Keeper<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>
     pub stop: CancellationToken,
 }
 
-type Written<R> = Result<ClientWriteResponse<Types<R>>, RaftError<Types<R>, ClientWriteError<Types<R>>>>;
+type Written = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
 
-impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N, SM> {
+impl<N: Neighbours, SM: RaftStateMachine<Types>> Keeper<N, SM> {
     /// Runs until `stop`.
     pub async fn run(mut self) {
         let stop = self.stop.clone();
-        let mut look_at = R::Instant::now();
+        let mut look_at = Instant::now();
         let mut strangers = BTreeMap::new();
         let mut address_checked = false;
         loop {
@@ -82,8 +83,8 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
                     Some(request) => request,
                     None => return,
                 },
-                () = chore_at::<R>(look_at) => {
-                    look_at = R::Instant::now() + LOOK;
+                () = chore_at(look_at) => {
+                    look_at = Instant::now() + LOOK;
                     tokio::select! {
                         biased;
                         () = stop.cancelled() => return,
@@ -115,7 +116,7 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
     }
 
     async fn change(&self, change: &MemberChange) -> Result<bool, NotChanged> {
-        let patience = R::Instant::now() + PATIENCE;
+        let patience = Instant::now() + PATIENCE;
         let mut changed = false;
         loop {
             self.finish().await;
@@ -123,18 +124,18 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
             if !matches!(change, MemberChange::Add { .. }) {
                 self.ask_whether_there(&mut now).await;
             }
-            let is_late = R::Instant::now() >= patience;
+            let is_late = Instant::now() >= patience;
             let step = judge(change, &now);
             let written = match step.clone() {
                 Step::Done => return Ok(changed),
                 // It may change by itself: who was just started answers soon, and what is behind catches up.
                 Step::Refuse(why) if is_late => return Err(NotChanged::Refused(why)),
                 Step::Refuse(_) => {
-                    R::sleep(PAUSE).await;
+                    tokio::time::sleep(PAUSE).await;
                     continue;
                 }
                 Step::Drop { hears: true, .. } if !is_late => {
-                    R::sleep(PAUSE).await;
+                    tokio::time::sleep(PAUSE).await;
                     continue;
                 }
                 Step::HandOver => {
@@ -169,7 +170,7 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
                 // Something else was changed meanwhile, or is about to be; or the one to reach was just started.
                 Err(NotChanged::Refused(why)) if !is_late => {
                     tracing::debug!(why, "a change of members is tried again");
-                    R::sleep(PAUSE).await;
+                    tokio::time::sleep(PAUSE).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -235,7 +236,7 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
         entry: Option<LogId>,
     ) -> Result<(), NotChanged> {
         let same = Precondition::LastMembershipLogId { last_membership_log_id: entry };
-        let written: Written<R> = R::timeout(WRITE, self.raft.change_membership_if(change, retain, [same]))
+        let written: Written = tokio::time::timeout(WRITE, self.raft.change_membership_if(change, retain, [same]))
             .await
             .map_err(|_| NotChanged::Unknown(format!("a majority has not stored the change after {WRITE:?}")))?;
         match written {
@@ -269,7 +270,7 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
     }
 
     /// What needs no person. `strangers`: since when a name is known to answer under an id that is no member's.
-    async fn look_after(&self, strangers: &mut BTreeMap<(NodeName, RaftId), R::Instant>, address_checked: &mut bool) {
+    async fn look_after(&self, strangers: &mut BTreeMap<(NodeName, RaftId), Instant>, address_checked: &mut bool) {
         self.finish().await;
         let Some(mut now) = self.assembly() else { return strangers.clear() };
         *address_checked = *address_checked || self.correct_own_address(&now).await.is_ok();
@@ -279,7 +280,7 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
         let before = std::mem::take(strangers);
         for (name, actual) in met {
             let key = (name.clone(), actual.raft_id);
-            let since = before.get(&key).copied().unwrap_or_else(R::Instant::now);
+            let since = before.get(&key).copied().unwrap_or_else(Instant::now);
             if !before.contains_key(&key) {
                 report(&name, &actual, &now);
             }
@@ -360,7 +361,7 @@ impl<R: AsyncRuntime, N: Neighbours, SM: RaftStateMachine<Types<R>>> Keeper<R, N
         let outside = outside.map(|(name, address)| (name.clone(), address.clone()));
         for (name, address) in outside.chain(empty.filter_map(|(name, _)| Some((name.clone(), address(name)?)))) {
             let (neighbours, exists) = (self.neighbours.clone(), Request::ClusterExists(members.clone()));
-            drop(R::spawn(async move { _ = neighbours.question(&name, &address, exists).await }));
+            drop(tokio::spawn(async move { _ = neighbours.question(&name, &address, exists).await }));
         }
     }
 }

@@ -14,7 +14,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotRespon
 use openraft::storage::{
     EntryResponder, IOFlushed, LogState, RaftLogReader, RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine,
 };
-use openraft::{AnyError, AsyncRuntime, Config, EntryPayload, OptionalSend, Raft, StoredMembership};
+use openraft::{AnyError, Config, EntryPayload, OptionalSend, Raft, StoredMembership};
 use pando_supervision::Command;
 
 use super::network::SnapshotSource;
@@ -50,7 +50,7 @@ impl Log {
     }
 }
 
-impl<R: AsyncRuntime> RaftLogReader<Types<R>> for Log {
+impl RaftLogReader<Types> for Log {
     async fn try_get_log_entries<B: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: B,
@@ -62,9 +62,9 @@ impl<R: AsyncRuntime> RaftLogReader<Types<R>> for Log {
     }
 }
 
-impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for Log {
+impl RaftLogStorage<Types> for Log {
     type LogReader = Self;
-    async fn get_log_state(&mut self) -> io::Result<LogState<Types<R>>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let parts = self.0.lock().unwrap();
         let last = parts.entries.last_key_value().map(|(_, entry)| entry.log_id);
         Ok(LogState { last_purged_log_id: parts.purged, last_log_id: last.or(parts.purged) })
@@ -76,7 +76,7 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for Log {
         self.0.lock().unwrap().vote = Some(*vote);
         Ok(())
     }
-    async fn append<I>(&mut self, entries: I, done: IOFlushed<Types<R>>) -> io::Result<()>
+    async fn append<I>(&mut self, entries: I, done: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -175,7 +175,7 @@ impl Machine {
     }
 }
 
-impl<R: AsyncRuntime> RaftSnapshotBuilder<Types<R>> for Machine {
+impl RaftSnapshotBuilder<Types> for Machine {
     type SnapshotData = MemorySnapshot;
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let mut parts = self.0.lock().unwrap();
@@ -188,7 +188,7 @@ impl<R: AsyncRuntime> RaftSnapshotBuilder<Types<R>> for Machine {
     }
 }
 
-impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for Machine {
+impl RaftStateMachine<Types> for Machine {
     type SnapshotData = MemorySnapshot;
     type SnapshotBuilder = Self;
     async fn applied_state(
@@ -199,7 +199,7 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for Machine {
     }
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        S: Stream<Item = io::Result<EntryResponder<Types<R>>>> + Unpin + OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
@@ -248,31 +248,27 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for Machine {
 /// A network that reaches nobody.
 pub(crate) struct Alone;
 
-fn nobody<R: AsyncRuntime>() -> Unreachable<Types<R>> {
+fn nobody() -> Unreachable<Types> {
     Unreachable::new(&AnyError::error("nobody is reached"))
 }
 
-impl<R: AsyncRuntime> RaftNetworkFactory<Types<R>> for Alone {
+impl RaftNetworkFactory<Types> for Alone {
     type Network = Self;
     async fn new_client(&mut self, _: RaftId, _: &VoterNode) -> Self {
         Self
     }
 }
 
-impl<R: AsyncRuntime> RaftNetworkV2<Types<R>> for Alone {
+impl RaftNetworkV2<Types> for Alone {
     type SnapshotData = MemorySnapshot;
     async fn append_entries(
         &mut self,
-        _: AppendEntriesRequest<Types<R>>,
+        _: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types<R>>, RPCError<Types<R>>> {
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         Err(RPCError::Unreachable(nobody()))
     }
-    async fn vote(
-        &mut self,
-        _: VoteRequest<Types<R>>,
-        _: RPCOption,
-    ) -> Result<VoteResponse<Types<R>>, RPCError<Types<R>>> {
+    async fn vote(&mut self, _: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
         Err(RPCError::Unreachable(nobody()))
     }
     async fn full_snapshot(
@@ -281,13 +277,13 @@ impl<R: AsyncRuntime> RaftNetworkV2<Types<R>> for Alone {
         _: Snapshot,
         _: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<Types<R>>, StreamingError<Types<R>>> {
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         Err(StreamingError::Unreachable(nobody()))
     }
 }
 
 /// The first word of the leader `n2`, with the membership.
-pub(crate) fn first_word<R: AsyncRuntime>() -> AppendEntriesRequest<Types<R>> {
+pub(crate) fn first_word() -> AppendEntriesRequest<Types> {
     let voter = |name: &str| VoterNode { name: name.parse().ok(), address: format!("{name}:1") };
     let nodes = BTreeMap::from([(1, voter("n1")), (2, voter("n2"))]);
     let membership = Membership::new(vec![BTreeSet::from([1, 2])], nodes).unwrap();
@@ -296,7 +292,7 @@ pub(crate) fn first_word<R: AsyncRuntime>() -> AppendEntriesRequest<Types<R>> {
 }
 
 /// What that leader says when it has nothing to say.
-pub(crate) fn heartbeat<R: AsyncRuntime>() -> AppendEntriesRequest<Types<R>> {
+pub(crate) fn heartbeat() -> AppendEntriesRequest<Types> {
     let vote = Vote { leader_id: FIRST.leader_id, committed: true };
     AppendEntriesRequest { vote, prev_log_id: Some(FIRST), entries: Vec::new(), leader_commit: None }
 }
@@ -304,7 +300,7 @@ pub(crate) fn heartbeat<R: AsyncRuntime>() -> AppendEntriesRequest<Types<R>> {
 const FIRST: LogId = LogId { leader_id: LeaderId { term: 1, node_id: 2 }, index: 0 };
 
 /// An empty Raft on any runtime that reaches nobody, with time-outs in which no test ends.
-pub(crate) async fn alone<R: AsyncRuntime>(raft_id: RaftId) -> Raft<Types<R>, Machine> {
+pub(crate) async fn alone(raft_id: RaftId) -> Raft<Types, Machine> {
     let config = Config {
         heartbeat_interval: 1_000,
         election_timeout_min: 3_600_000,

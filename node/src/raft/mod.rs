@@ -26,5 +26,5 @@ mod group;
 #[cfg(test)]
 mod memory;
 
-/// Raft on the runtime `R`.
-pub type Raft<R> = openraft::Raft<types::Types<R>, state_machine::StateMachine<R>>;
+/// Raft with the state machine of the node.
+pub type Raft = openraft::Raft<types::Types, state_machine::StateMachine>;

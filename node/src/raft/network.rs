@@ -38,7 +38,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::electors::Electors;
-use super::types::{CommittedLeaderId, LogId, NodeTypes, RaftId, Vote, Voter};
+use super::types::{CommittedLeaderId, LogId, RaftId, Types, Vote, Voter};
 use super::wire::{self, Answer, AppendAnswer, Chunk, Envelope, Request, SnapshotHeader, SnapshotProgress};
 use crate::threads::Pool;
 use crate::transport::peers::{Lane, Peers};
@@ -110,7 +110,7 @@ impl<S> Network<S> {
     }
 }
 
-impl<S: SnapshotSource> RaftNetworkFactory<NodeTypes> for Network<S> {
+impl<S: SnapshotSource> RaftNetworkFactory<Types> for Network<S> {
     type Network = Link<S>;
 
     async fn new_client(&mut self, to: RaftId, voter: &Voter) -> Link<S> {
@@ -122,8 +122,8 @@ impl<S: SnapshotSource> RaftNetworkFactory<NodeTypes> for Network<S> {
     }
 }
 
-type RpcError = RPCError<NodeTypes>;
-type Appended = StreamAppendResult<NodeTypes>;
+type RpcError = RPCError<Types>;
+type Appended = StreamAppendResult<Types>;
 
 impl<S> Link<S> {
     fn name(&self) -> io::Result<&NodeName> {
@@ -146,7 +146,7 @@ impl<S> Link<S> {
         call.await.map_err(|error| unreachable(&error))
     }
 
-    async fn vote_call(&self, request: Request, option: RPCOption) -> Result<VoteResponse<NodeTypes>, RpcError> {
+    async fn vote_call(&self, request: Request, option: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
         match self.call(request, option.soft_ttl()).await? {
             Answer::Vote(answer) => Ok(answer.into()),
             other => Err(misunderstood(&other)),
@@ -154,7 +154,7 @@ impl<S> Link<S> {
     }
 
     /// One heartbeat and its answer. Twenty a second go to each follower: a stream for each would cost packets and tasks for nothing.
-    async fn beat(&mut self, request: &AppendEntriesRequest<NodeTypes>) -> io::Result<Appended> {
+    async fn beat(&mut self, request: &AppendEntriesRequest<Types>) -> io::Result<Appended> {
         let frames = encode(self.to, request)?;
         // Taken while it is in use: where this is given up half-way, the next answer would be taken for that of another.
         if let Some(stream) = self.beats.take()
@@ -180,7 +180,7 @@ impl<S> Link<S> {
     /// The answer names the entry before those of the request. Openraft would take an answer that names more for a sign of life.
     async fn search<I>(&self, mut requests: I) -> io::Result<BoxStream<'static, Result<Appended, RpcError>>>
     where
-        I: Stream<Item = AppendEntriesRequest<NodeTypes>> + OptionalSend + Unpin + 'static,
+        I: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         match requests.next().await {
             Some(request) if self.electors.have_what_precedes(self.to, &request) => {
@@ -193,7 +193,7 @@ impl<S> Link<S> {
 
     async fn append<I>(&self, requests: I) -> io::Result<BoxStream<'static, Result<Appended, RpcError>>>
     where
-        I: Stream<Item = AppendEntriesRequest<NodeTypes>> + OptionalSend + Unpin + 'static,
+        I: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let (writer, reader) = self.open(Channel::RaftAppend, self.deadlines.append).await?;
         let sent = Arc::new(AppendCounts::default());
@@ -211,7 +211,7 @@ impl<S> Link<S> {
 /// that. Under load this spares each follower every second append, and where little is written it wakes nobody.
 async fn send_appends(
     to: RaftId,
-    requests: impl Stream<Item = AppendEntriesRequest<NodeTypes>> + Unpin,
+    requests: impl Stream<Item = AppendEntriesRequest<Types>> + Unpin,
     mut writer: FrameWriter,
     sent: Arc<AppendCounts>,
     deadlines: Deadlines,
@@ -261,7 +261,7 @@ async fn send_appends(
 }
 
 /// An append as frames: a header, and a frame for each entry, so that only a single entry has to fit into a frame.
-fn encode(to: RaftId, request: &AppendEntriesRequest<NodeTypes>) -> io::Result<Vec<u8>> {
+fn encode(to: RaftId, request: &AppendEntriesRequest<Types>) -> io::Result<Vec<u8>> {
     let header = wire::append_header(to, request).map_err(io::Error::other)?;
     let mut frames = codec::frame(&header).map_err(io::Error::other)?;
     for entry in &request.entries {
@@ -340,14 +340,14 @@ impl AppendAnswers {
     }
 }
 
-impl<S: SnapshotSource> NetStreamAppend<NodeTypes> for Link<S> {
+impl<S: SnapshotSource> NetStreamAppend<Types> for Link<S> {
     fn stream_append<'s, I>(
         &'s mut self,
         input: I,
         _: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<Appended, RpcError>>, RpcError>>
     where
-        I: Stream<Item = AppendEntriesRequest<NodeTypes>> + OptionalSend + Unpin + 'static,
+        I: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
             let answers: BoxStream<'s, _> = match self.lane {
@@ -367,12 +367,8 @@ impl<S: SnapshotSource> NetStreamAppend<NodeTypes> for Link<S> {
     }
 }
 
-impl<S: SnapshotSource> NetVote<NodeTypes> for Link<S> {
-    async fn vote(
-        &mut self,
-        request: VoteRequest<NodeTypes>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<NodeTypes>, RpcError> {
+impl<S: SnapshotSource> NetVote<Types> for Link<S> {
+    async fn vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
         let answer = self.vote_call(Request::Vote(request.clone().into()), option).await?;
         self.electors.note(self.to, &request, &answer);
         Ok(answer)
@@ -380,19 +376,19 @@ impl<S: SnapshotSource> NetVote<NodeTypes> for Link<S> {
 
     async fn pre_vote(
         &mut self,
-        request: VoteRequest<NodeTypes>,
+        request: VoteRequest<Types>,
         option: RPCOption,
-    ) -> Result<VoteResponse<NodeTypes>, RpcError> {
+    ) -> Result<VoteResponse<Types>, RpcError> {
         self.vote_call(Request::PreVote(request.into()), option).await
     }
 }
 
-impl<S: SnapshotSource> NetTransferLeader<NodeTypes> for Link<S> {
+impl<S: SnapshotSource> NetTransferLeader<Types> for Link<S> {
     async fn transfer_leader(
         &mut self,
-        request: TransferLeaderRequest<NodeTypes>,
+        request: TransferLeaderRequest<Types>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<NodeTypes>, RpcError> {
+    ) -> Result<TransferLeaderResponse<Types>, RpcError> {
         match self.call(Request::Transfer((&request).into()), option.soft_ttl()).await? {
             Answer::Transfer(answer) => Ok(wire::transfer_response(answer)),
             other => Err(misunderstood(&other)),
@@ -400,14 +396,14 @@ impl<S: SnapshotSource> NetTransferLeader<NodeTypes> for Link<S> {
     }
 }
 
-impl<S: SnapshotSource> NetBackoff<NodeTypes> for Link<S> {
+impl<S: SnapshotSource> NetBackoff<Types> for Link<S> {
     fn backoff(&self) -> Option<Backoff> {
         // The pool of peers has pauses of its own after failed dials.
         Some(Backoff::new(std::iter::repeat(BACKOFF)))
     }
 }
 
-impl<S: SnapshotSource> NetSnapshot<NodeTypes> for Link<S> {
+impl<S: SnapshotSource> NetSnapshot<Types> for Link<S> {
     type SnapshotData = S;
 
     async fn full_snapshot(
@@ -416,7 +412,7 @@ impl<S: SnapshotSource> NetSnapshot<NodeTypes> for Link<S> {
         snapshot: Snapshot<CommittedLeaderId, RaftId, Voter, S>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<NodeTypes>, StreamingError<NodeTypes>> {
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let Snapshot { meta, snapshot } = snapshot;
         let header = SnapshotHeader::new(vote, &meta);
         tokio::select! {

@@ -10,17 +10,18 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftStateMachine;
-use openraft::{AsyncRuntime, Instant, Raft, RaftState};
+use openraft::{Raft, RaftState};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::leadership::until;
-use super::types::Types;
+use super::types::{Types, moment};
 use crate::wakeups::HeartbeatTimer;
 
 /// Keeps openraft's ticks off while nothing can come of them, until `stop` or the end of Raft. `election_min` is the shortest
 /// election timeout: no voter campaigns sooner after it heard its leader. Without a `timer`, heartbeats use the timer of the runtime.
-pub async fn keep<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
-    raft: Raft<Types<R>, SM>,
+pub async fn keep<SM: RaftStateMachine<Types>>(
+    raft: Raft<Types, SM>,
     heartbeat: Duration,
     election_min: Duration,
     mut timer: Option<HeartbeatTimer>,
@@ -32,7 +33,7 @@ pub async fn keep<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
             let standing = standing.borrow_and_update();
             (standing.state.is_leader(), standing.current_leader.is_some_and(|leader| leader != standing.id))
         };
-        let now = R::Instant::now();
+        let now = Instant::now();
         let (needs_ticks, next) = if leads {
             if raft.trigger().heartbeat().await.is_err() {
                 return;
@@ -40,7 +41,7 @@ pub async fn keep<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
             (false, Some(now + heartbeat))
         } else if follows {
             let Ok(heard) = raft.with_raft_state(RaftState::vote_last_modified).await else { return };
-            match heard.map(|heard| heard + election_min) {
+            match heard.map(|heard| moment(heard) + election_min) {
                 Some(could_campaign) if could_campaign > now => (false, Some(could_campaign)),
                 _ => (true, Some(now + election_min)),
             }
@@ -51,7 +52,7 @@ pub async fn keep<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
         let pause = async {
             match &mut timer {
                 Some(timer) if leads => timer.sleep(heartbeat).await,
-                _ => until::<R>(next).await,
+                _ => until(next).await,
             }
         };
         tokio::select! {
@@ -65,7 +66,6 @@ pub async fn keep<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
 
 #[cfg(test)]
 mod tests {
-    use openraft_rt_sim::SimRuntime;
 
     use super::super::memory;
     use super::*;
@@ -74,20 +74,20 @@ mod tests {
     #[test]
     fn a_follower_campaigns_once_its_leader_is_silent_and_not_before() {
         const MINUTE: Duration = Duration::from_secs(60);
-        SimRuntime::with_seed(0).block_on(async {
-            let raft = memory::alone::<SimRuntime>(1).await;
+        crate::threads::on_paused_time(async {
+            let raft = memory::alone(1).await;
             let stop = CancellationToken::new();
-            let keeping = SimRuntime::spawn(keep(raft.clone(), MINUTE, MINUTE * 60, None, stop.clone()));
+            let keeping = tokio::spawn(keep(raft.clone(), MINUTE, MINUTE * 60, None, stop.clone()));
             let term = || raft.server_metrics().borrow_watched().vote.leader_id.term;
             raft.append_entries(memory::first_word()).await.unwrap();
             for _ in 0..600 {
-                SimRuntime::sleep(MINUTE).await;
+                tokio::time::sleep(MINUTE).await;
                 raft.append_entries(memory::heartbeat()).await.unwrap();
                 assert_eq!(term(), 1);
             }
-            let silent = <SimRuntime as AsyncRuntime>::Instant::now();
+            let silent = Instant::now();
             while term() == 1 && silent.elapsed() < MINUTE * 300 {
-                SimRuntime::sleep(MINUTE).await;
+                tokio::time::sleep(MINUTE).await;
             }
             let waited = silent.elapsed();
             assert!((MINUTE * 180..=MINUTE * 242).contains(&waited), "{waited:?}");

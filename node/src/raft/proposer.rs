@@ -12,7 +12,6 @@
 use std::time::Duration;
 
 use openraft::impls::OneshotResponder;
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::codec::{self, FRAME_LIMIT};
 use pando_protocol::mail::{Letters, NewMessage, Settlement};
 use pando_protocol::operation::Operation;
@@ -20,6 +19,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
 use pando_supervision::{Batch, Command, Outcome, Stamp, next_deadline};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::sealed::Sealed;
@@ -47,13 +47,13 @@ const TICK_GAP: Duration = Duration::from_millis(10);
 const IDLE_TICK: Duration = Duration::from_secs(10);
 
 /// Runs until `stop`.
-pub struct Proposer<R: AsyncRuntime> {
+pub struct Proposer {
     /// Where entries go.
-    pub raft: Raft<R>,
+    pub raft: Raft,
     /// The state.
-    pub published: watch::Receiver<Published<R>>,
+    pub published: watch::Receiver<Published>,
     /// Who leads.
-    pub leadership: watch::Receiver<Leadership<R>>,
+    pub leadership: watch::Receiver<Leadership>,
     /// What waits.
     pub proposals: mpsc::Receiver<Proposal>,
     /// Messages that wait: they go into an entry after all that waits beside them.
@@ -69,12 +69,12 @@ pub struct Proposer<R: AsyncRuntime> {
 }
 
 /// Cluster time on this node while it leads: from the last stamp on, plus what passed here since that was applied.
-struct Clock<R: AsyncRuntime> {
+struct Clock {
     stamp: Duration,
-    at: R::Instant,
+    at: Instant,
 }
 
-impl<R: AsyncRuntime> Clock<R> {
+impl Clock {
     fn now(&self) -> Duration {
         self.stamp + self.at.elapsed()
     }
@@ -82,16 +82,16 @@ impl<R: AsyncRuntime> Clock<R> {
     /// A restore can move the time of the state ahead of this clock.
     fn keep_up_with(&mut self, stamp: Duration) {
         if stamp > self.now() {
-            *self = Self { stamp, at: R::Instant::now() };
+            *self = Self { stamp, at: Instant::now() };
         }
     }
 
-    fn instant(&self, stamp: Duration) -> R::Instant {
+    fn instant(&self, stamp: Duration) -> Instant {
         self.at + stamp.saturating_sub(self.stamp)
     }
 }
 
-impl<R: AsyncRuntime> Proposer<R> {
+impl Proposer {
     /// Answers *not leader* while another node leads, and proposes while this one does.
     pub async fn run(mut self) {
         loop {
@@ -125,7 +125,7 @@ impl<R: AsyncRuntime> Proposer<R> {
     async fn lead(&mut self, id: CommittedLeaderId, round: u64) {
         let mut clock = {
             let published = self.published.borrow();
-            Clock::<R> { stamp: published.cluster.head.now, at: published.at }
+            Clock { stamp: published.cluster.head.now, at: published.at }
         };
         let mut waiting: Vec<Proposal> = Vec::new();
         let mut last_tick = clock.now();
@@ -149,7 +149,7 @@ impl<R: AsyncRuntime> Proposer<R> {
                     changed = self.leadership.changed() => if changed.is_err() { return } else { continue },
                     count = self.proposals.recv_many(&mut waiting, MOST_COMMANDS) => if count == 0 { return },
                     Some(proposal) = self.mail.recv() => waiting.push(proposal),
-                    () = R::sleep_until(tick) => (last_tick, is_tick) = (clock.now(), true),
+                    () = tokio::time::sleep_until(tick) => (last_tick, is_tick) = (clock.now(), true),
                 }
             }
             // What was left over from the last entry goes on at once, with what came meanwhile.
@@ -197,7 +197,7 @@ impl<R: AsyncRuntime> Proposer<R> {
     }
 
     /// When the next tick is due, in cluster time.
-    fn tick_due(&self, last_tick: Duration, clock: &Clock<R>) -> Duration {
+    fn tick_due(&self, last_tick: Duration, clock: &Clock) -> Duration {
         let published = self.published.borrow();
         let idle = published.cluster.head.now + IDLE_TICK;
         let due = next_deadline(&published.cluster).map_or(idle, |deadline| deadline.min(idle));
@@ -207,7 +207,7 @@ impl<R: AsyncRuntime> Proposer<R> {
     }
 
     /// Writes one entry of what waits, and answers everyone in it.
-    async fn write(&self, clock: &Clock<R>, id: &CommittedLeaderId, waiting: &mut Vec<Proposal>) {
+    async fn write(&self, clock: &Clock, id: &CommittedLeaderId, waiting: &mut Vec<Proposal>) {
         waiting.sort_by_key(Proposal::is_message);
         let fitting =
             effort::fitting(&self.published.borrow().cluster, waiting.iter().map(|proposal| &proposal.command));
@@ -215,8 +215,8 @@ impl<R: AsyncRuntime> Proposer<R> {
         let (commands, replies) = take(waiting);
         waiting.extend(later);
         let stamp = Stamp { at: clock.now(), wall: (self.wall)() };
-        let handed_over = R::Instant::now();
-        let (responder, outcome) = OneshotResponder::<Types<R>, _>::new_pair();
+        let handed_over = Instant::now();
+        let (responder, outcome) = OneshotResponder::<Types, _>::new_pair();
         let rules = self.published.borrow().cluster.head.rules;
         let sealed = match Sealed::under(rules, &Batch { stamp, commands }) {
             Ok(sealed) => sealed,

@@ -3,20 +3,21 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftStateMachine;
-use openraft::{AsyncRuntime, Instant, Raft};
 use pando_protocol::ids::NodeName;
 use pando_protocol::view::{MemberRole, MemberRow, VoterRow};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::types::{RaftId, Types};
+use super::types::{RaftId, Types, moment};
 use crate::control::RaftQuestion;
 
 /// Answers until `stop`. Each transfer runs in a task of its own and has `limit` to come true.
-pub async fn answer<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
-    raft: Raft<Types<R>, SM>,
+pub async fn answer<SM: RaftStateMachine<Types>>(
+    raft: Raft<Types, SM>,
     own: RaftId,
     mut questions: mpsc::Receiver<RaftQuestion>,
     limit: Duration,
@@ -34,7 +35,7 @@ pub async fn answer<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
             Some(RaftQuestion::Members(reply)) => _ = reply.send(members(&raft)),
             Some(RaftQuestion::Transfer { to, reply }) => {
                 let raft = raft.clone();
-                drop(R::spawn(async move {
+                drop(tokio::spawn(async move {
                     _ = reply.send(transfer(&raft, own, to, limit).await);
                 }));
             }
@@ -42,13 +43,13 @@ pub async fn answer<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
     }
 }
 
-fn voters<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(raft: &Raft<Types<R>, SM>) -> Vec<VoterRow> {
+fn voters<SM: RaftStateMachine<Types>>(raft: &Raft<Types, SM>) -> Vec<VoterRow> {
     let voters = members(raft).into_iter().filter(|member| member.role == MemberRole::Voter);
     voters.map(|MemberRow { name, raft_id, address, lag, .. }| VoterRow { name, raft_id, address, lag }).collect()
 }
 
 /// Everybody in the membership that holds here, in order of name.
-pub(super) fn members<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(raft: &Raft<Types<R>, SM>) -> Vec<MemberRow> {
+pub(super) fn members<SM: RaftStateMachine<Types>>(raft: &Raft<Types, SM>) -> Vec<MemberRow> {
     let answering = answering(raft);
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -81,18 +82,18 @@ pub(super) fn members<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(raft: &Ra
 ///
 /// # Errors
 /// Why not, and what to do.
-pub(super) async fn transfer<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
-    raft: &Raft<Types<R>, SM>,
+pub(super) async fn transfer<SM: RaftStateMachine<Types>>(
+    raft: &Raft<Types, SM>,
     own: RaftId,
     to: Option<NodeName>,
     limit: Duration,
 ) -> Result<NodeName, String> {
-    let begun = R::Instant::now();
+    let begun = Instant::now();
     let target = loop {
         match choose(&voters(raft), own, to.as_ref(), &answering(raft)) {
             Ok(target) => break target,
             // Who was just started, or hears a new leader for the first time, answers its next heartbeat.
-            Err(NotChosen::Silent(_)) if begun.elapsed() < ANSWERED_WITHIN => R::sleep(PAUSE).await,
+            Err(NotChosen::Silent(_)) if begun.elapsed() < ANSWERED_WITHIN => tokio::time::sleep(PAUSE).await,
             Err(NotChosen::Silent(why) | NotChosen::Never(why)) => return Err(why),
         }
     };
@@ -122,12 +123,12 @@ pub(super) async fn transfer<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
 }
 
 /// The voters that answered this leader a moment ago.
-fn answering<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(raft: &Raft<Types<R>, SM>) -> BTreeSet<RaftId> {
+fn answering<SM: RaftStateMachine<Types>>(raft: &Raft<Types, SM>) -> BTreeSet<RaftId> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let heartbeats = metrics.heartbeat.iter().flatten();
-    let fresh = heartbeats
-        .filter(|(_, heard)| heard.as_ref().is_some_and(|heard| heard.into_inner().elapsed() < ANSWERED_WITHIN));
+    let fresh =
+        heartbeats.filter(|(_, heard)| heard.as_ref().is_some_and(|heard| moment(**heard).elapsed() < ANSWERED_WITHIN));
     fresh.map(|(id, _)| *id).collect()
 }
 

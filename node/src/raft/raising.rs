@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftStateMachine;
-use openraft::{AsyncRuntime, Raft};
 use tokio_util::sync::CancellationToken;
 
 use super::bootstrap::Said;
@@ -29,8 +29,8 @@ pub const ASK_EVERY: Duration = Duration::from_millis(200);
 
 /// Raises the rules whenever that can be, until `stop`, and asks every `pause` whether it can. `behind` waits until this node leads
 /// and its state goes by older rules than `known`, and gives their version; `propose` puts a higher one into the log.
-pub async fn raise<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
-    raft: Raft<Types<R>, SM>,
+pub async fn raise<SM: RaftStateMachine<Types>>(
+    raft: Raft<Types, SM>,
     neighbours: impl Neighbours,
     known: u32,
     pause: Duration,
@@ -57,7 +57,7 @@ pub async fn raise<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = R::sleep(pause) => {}
+            () = tokio::time::sleep(pause) => {}
         }
     }
 }
@@ -67,8 +67,8 @@ pub async fn raise<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
 ///
 /// # Errors
 /// Which voter did not say, and why, for people.
-pub async fn known_to_all<R: AsyncRuntime, SM: RaftStateMachine<Types<R>>>(
-    raft: &Raft<Types<R>, SM>,
+pub async fn known_to_all<SM: RaftStateMachine<Types>>(
+    raft: &Raft<Types, SM>,
     neighbours: &impl Neighbours,
     own: u32,
 ) -> Result<u32, String> {

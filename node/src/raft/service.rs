@@ -27,7 +27,7 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::session::Members;
 use tokio::time::{interval, timeout};
 
-use super::types::{LogId, Membership, NodeTypes, RaftId, Vote};
+use super::types::{LogId, Membership, RaftId, Types, Vote};
 use super::wire::{
     self, Answer, AppendAnswer, AppendHeader, Chunk, Envelope, Introduction, Request, SnapshotHeader, SnapshotMeta,
     SnapshotProgress,
@@ -60,8 +60,8 @@ pub trait SnapshotSink: Send + 'static {
 }
 
 /// Serves the streams of other voters. Cheap to clone.
-pub struct Service<SM: RaftStateMachine<NodeTypes>, St> {
-    raft: Raft<NodeTypes, SM>,
+pub struct Service<SM: RaftStateMachine<Types>, St> {
+    raft: Raft<Types, SM>,
     store: St,
     own: NodeName,
     directory: Directory,
@@ -86,7 +86,7 @@ impl Evidence {
 }
 
 // By hand, because a derive would ask `SM` for it.
-impl<SM: RaftStateMachine<NodeTypes>, St: Clone> Clone for Service<SM, St> {
+impl<SM: RaftStateMachine<Types>, St: Clone> Clone for Service<SM, St> {
     fn clone(&self) -> Self {
         let Self { raft, store, own, directory, evidence, rules } = self;
         let (raft, store, own) = (raft.clone(), store.clone(), own.clone());
@@ -96,13 +96,13 @@ impl<SM: RaftStateMachine<NodeTypes>, St: Clone> Clone for Service<SM, St> {
 
 impl<SM, St> Service<SM, St>
 where
-    SM: RaftStateMachine<NodeTypes>,
+    SM: RaftStateMachine<Types>,
     St: SnapshotInbox<Snapshot = SM::SnapshotData>,
 {
     /// Serves `raft` under the name `own`; the directory names those who may speak beside the members, `evidence` takes what
     /// shows that a cluster exists, and `rules` is the newest version of the rules that this node knows.
     pub fn new(
-        raft: Raft<NodeTypes, SM>,
+        raft: Raft<Types, SM>,
         store: St,
         own: NodeName,
         directory: Directory,
@@ -167,7 +167,7 @@ where
 
     /// Openraft answers a heartbeat only when all earlier entries are on disk, so a slow disk would end every lease. But the leader
     /// takes the answer only as proof that this voter still follows it, never as proof of what is stored. The vote alone decides that.
-    async fn answer_heartbeat(&self, heartbeat: AppendEntriesRequest<NodeTypes>) -> io::Result<AppendAnswer> {
+    async fn answer_heartbeat(&self, heartbeat: AppendEntriesRequest<Types>) -> io::Result<AppendAnswer> {
         let (vote, previous, is_empty) = (heartbeat.vote, heartbeat.prev_log_id, heartbeat.entries.is_empty());
         let mut answered = std::pin::pin!(self.raft.append_entries(heartbeat));
         // Raft gets the heartbeat first, and then the question.
@@ -206,7 +206,7 @@ where
         &self,
         reader: &mut FrameReader,
         peer: &PeerName,
-    ) -> io::Result<Option<AppendEntriesRequest<NodeTypes>>> {
+    ) -> io::Result<Option<AppendEntriesRequest<Types>>> {
         let Some(header) = reader.next::<AppendHeader>().await? else { return Ok(None) };
         self.check(peer, header.vote.leader.node, Some(header.to))?;
         let mut entries = Vec::new();
@@ -355,7 +355,7 @@ where
 }
 
 /// Whether this voter follows the leader with this vote, and has the entries that the leader believes it has.
-fn follows(state: &RaftState<NodeTypes>, vote: Vote, previous: Option<LogId>) -> bool {
+fn follows(state: &RaftState<Types>, vote: Vote, previous: Option<LogId>) -> bool {
     *state.vote_ref() == vote && state.log_ids.last() >= previous.as_ref()
 }
 

@@ -1,6 +1,5 @@
 //! Puts into the log who leads and who votes, whenever that changed, so that events tell of it.
 
-use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 use pando_supervision::{Command, ReportedLeadership};
 use tokio_util::sync::CancellationToken;
@@ -10,7 +9,7 @@ use crate::control::{Control, members_of};
 use crate::directory::Directory;
 
 /// Runs until `stop`. Only the leader says anything.
-pub async fn tell<R: AsyncRuntime>(raft: Raft<R>, control: Control<R>, directory: Directory, stop: CancellationToken) {
+pub async fn tell(raft: Raft, control: Control, directory: Directory, stop: CancellationToken) {
     let (mut metrics, mut leadership) = (raft.server_metrics(), control.leadership.clone());
     loop {
         let stored = metrics.borrow_and_update().committed_membership_config.clone();

@@ -16,11 +16,12 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::{AsyncRuntime, EntryPayload, Instant, OptionalSend, RaftSnapshotBuilder};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use pando_protocol::codec::CodecError;
 use pando_protocol::rejection::Rejection;
 use pando_supervision::{Applied, Batch, Cluster, Command, Event, EventKind, Outcome, Stamp};
 use tokio::sync::{broadcast, watch};
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::sealed::Sealed;
@@ -60,7 +61,7 @@ pub type RaftSnapshot = openraft::storage::Snapshot<CommittedLeaderId, RaftId, V
 
 /// The state as of an entry, with what belongs to it. Cloning costs a few pointers.
 #[derive(Debug, Clone)]
-pub struct Published<R: AsyncRuntime> {
+pub struct Published {
     /// The state.
     pub cluster: Cluster,
     /// The last entry whose effects are in it; `None` before the first.
@@ -69,7 +70,7 @@ pub struct Published<R: AsyncRuntime> {
     pub membership: Arc<StoredMembership>,
     /// When this node applied the newest stamp, by its monotonic clock: from here a new leader carries cluster time on.
     /// Entries without a stamp, such as a leader's own first one, do not move it.
-    pub at: R::Instant,
+    pub at: Instant,
     /// Commands, and delays that were over, that panicked in the rules since this process began. More than zero is an alert: a bug.
     pub panics: u64,
 }
@@ -96,24 +97,24 @@ impl EventFeed {
     }
 }
 
-/// The state machine on the runtime `R`.
+/// The state machine.
 #[derive(Debug)]
-pub struct StateMachine<R: AsyncRuntime> {
+pub struct StateMachine {
     rules: Rules,
     snapshots: SnapshotStore,
     cluster: Cluster,
     applied: Option<LogId>,
     membership: Arc<StoredMembership>,
     /// As [`Published::at`].
-    at: R::Instant,
+    at: Instant,
     panics: u64,
-    published: watch::Sender<Published<R>>,
+    published: watch::Sender<Published>,
     events: EventFeed,
     instruments: Instruments,
     end: Arc<DropGuard>,
 }
 
-impl<R: AsyncRuntime> StateMachine<R> {
+impl StateMachine {
     /// Loads the current snapshot of `snapshots`, verified whole, or begins with the empty state. What the log holds beyond
     /// it is applied when Raft starts.
     ///
@@ -125,7 +126,7 @@ impl<R: AsyncRuntime> StateMachine<R> {
     pub fn open(
         snapshots: SnapshotStore,
         rules: Rules,
-    ) -> Result<(Self, watch::Receiver<Published<R>>, EventFeed), StorageError> {
+    ) -> Result<(Self, watch::Receiver<Published>, EventFeed), StorageError> {
         let (header, cluster) = match snapshots.current() {
             Some(snapshot) => {
                 rules.check(snapshot.header().rules)?;
@@ -135,7 +136,7 @@ impl<R: AsyncRuntime> StateMachine<R> {
         };
         let Header { applied, membership, rules: _ } = header;
         let membership = Arc::new(membership);
-        let at = R::Instant::now();
+        let at = Instant::now();
         let first = Published { cluster: cluster.clone(), applied, membership: membership.clone(), at, panics: 0 };
         let (published, watcher) = watch::channel(first);
         let events = EventFeed::default();
@@ -181,9 +182,9 @@ impl<R: AsyncRuntime> StateMachine<R> {
         }
     }
 
-    fn apply_all(&mut self, entries: Vec<EntryResponder<Types<R>>>) -> io::Result<()> {
+    fn apply_all(&mut self, entries: Vec<EntryResponder<Types>>) -> io::Result<()> {
         for (entry, responder) in entries {
-            let began = R::Instant::now();
+            let began = Instant::now();
             let index = entry.log_id.index;
             let applied = self.apply_entry(entry);
             let (outcomes, events) =
@@ -223,7 +224,7 @@ impl<R: AsyncRuntime> StateMachine<R> {
                 self.panics += result.panics.len() as u64 + due.count() as u64;
                 // A stamp that is behind the state's time moves nothing, so what passed since the newest one still counts.
                 if self.cluster.head.now > before {
-                    self.at = R::Instant::now();
+                    self.at = Instant::now();
                 }
                 (Outcomes(result.outcomes), result.events)
             }
@@ -309,9 +310,9 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("a panic without a text").to_owned()
 }
 
-impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for StateMachine<R> {
+impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = Snapshot;
-    type SnapshotBuilder = SnapshotBuilder<R>;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied, (*self.membership).clone()))
@@ -319,7 +320,7 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for StateMachine<R> {
 
     async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        S: Stream<Item = io::Result<EntryResponder<Types<R>>>> + Unpin + OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
         let mut entries = entries.fuse();
         while let Some(first) = entries.next().await {
@@ -346,14 +347,14 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for StateMachine<R> {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<R> {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let (header, cluster, took) = (self.header(), self.cluster.clone(), self.instruments.snapshot.clone());
-        SnapshotBuilder { snapshots: self.snapshots.clone(), header, cluster, took, runtime: Default::default() }
+        SnapshotBuilder { snapshots: self.snapshots.clone(), header, cluster, took }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()> {
         let (snapshots, announced, rules) = (self.snapshots.clone(), meta.clone(), self.rules);
-        let (header, cluster) = aside::<R, _>(&self.snapshots, move || {
+        let (header, cluster) = aside(&self.snapshots, move || {
             rules.check(snapshot.header().rules)?;
             let (header, cluster) = snapshot.read()?;
             if header.meta() != announced {
@@ -365,7 +366,7 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for StateMachine<R> {
         })
         .await?;
         let Header { applied, membership, rules: _ } = header;
-        self.at = carried_over::<R>(self.cluster.head.now, self.at, cluster.head.now);
+        self.at = carried_over(self.cluster.head.now, self.at, cluster.head.now);
         let former = std::mem::replace(&mut self.cluster, cluster);
         (self.applied, self.membership) = (applied, Arc::new(membership));
         let index = self.applied.map(|applied| applied.index);
@@ -383,23 +384,22 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for StateMachine<R> {
 
 /// Writes a snapshot of the state as it was when this was made. It is used once: the writing thread frees the state.
 #[derive(Debug)]
-pub struct SnapshotBuilder<R> {
+pub struct SnapshotBuilder {
     snapshots: SnapshotStore,
     header: Header,
     cluster: Cluster,
     took: Durations,
-    runtime: std::marker::PhantomData<fn() -> R>,
 }
 
-impl<R: AsyncRuntime> RaftSnapshotBuilder<Types<R>> for SnapshotBuilder<R> {
+impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = Snapshot;
 
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         let (snapshots, header, cluster) =
             (self.snapshots.clone(), self.header.clone(), std::mem::take(&mut self.cluster));
-        let (began, has_thread) = (R::Instant::now(), snapshots.is_on_disk());
+        let (began, has_thread) = (Instant::now(), snapshots.is_on_disk());
         let write = move || snapshots.write(&header, &cluster);
-        let built = aside::<R, _>(&self.snapshots, move || if has_thread { yielding(write) } else { write() }).await?;
+        let built = aside(&self.snapshots, move || if has_thread { yielding(write) } else { write() }).await?;
         self.took.note(began.elapsed());
         Ok(as_raft_snapshot(built))
     }
@@ -407,8 +407,8 @@ impl<R: AsyncRuntime> RaftSnapshotBuilder<Types<R>> for SnapshotBuilder<R> {
 
 /// When the stamp of an installed snapshot counts as applied. How long ago the snapshot was taken nobody says; but cluster time
 /// has come at least as far as the stamp known before it, `before`, and what passed here since that was applied `at`.
-fn carried_over<R: AsyncRuntime>(before: Duration, at: R::Instant, stamp: Duration) -> R::Instant {
-    let now = R::Instant::now();
+fn carried_over(before: Duration, at: Instant, stamp: Duration) -> Instant {
+    let now = Instant::now();
     now - (before + (now - at)).saturating_sub(stamp)
 }
 
@@ -417,11 +417,11 @@ fn as_raft_snapshot(snapshot: Snapshot) -> RaftSnapshot {
 }
 
 /// Does blocking work where it stalls no task; in place where no disk is touched, as a simulated runtime has no threads.
-async fn aside<R: AsyncRuntime, T: Send + 'static>(
+async fn aside<T: Send + 'static>(
     snapshots: &SnapshotStore,
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> io::Result<T> {
-    let done = if snapshots.is_on_disk() { R::spawn_blocking(work).await? } else { work() };
+    let done = if snapshots.is_on_disk() { tokio::task::spawn_blocking(work).await? } else { work() };
     done.map_err(io::Error::from)
 }
 

@@ -1,11 +1,7 @@
-//! The types with which openraft is used, generic over the runtime: the node runs them on tokio, a simulator on virtual
-//! time. Entries, log ids and votes are the same concrete types on both.
+//! The types with which openraft is used.
 
-use std::cmp::Ordering;
 use std::fmt;
-use std::marker::PhantomData;
 
-use openraft::AsyncRuntime;
 use openraft::impls::{OneshotResponder, TokioRuntime, leader_id_adv};
 use openraft::vote::RaftLeaderId;
 use pando_protocol::ids::NodeName;
@@ -14,11 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::sealed::Sealed;
 
-/// The type configuration on the runtime `R`.
-pub struct Types<R>(PhantomData<fn() -> R>);
-
 /// The type configuration of the node.
-pub type NodeTypes = Types<TokioRuntime>;
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Types;
+
 /// A Raft id: random, made with the data folder, never used again once that folder is wiped.
 pub type RaftId = u64;
 /// Who led when.
@@ -49,7 +44,7 @@ pub struct Voter {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcomes(pub Vec<Outcome>);
 
-impl<R: AsyncRuntime> openraft::RaftTypeConfig for Types<R> {
+impl openraft::RaftTypeConfig for Types {
     type D = Sealed;
     type R = Outcomes;
     type NodeId = RaftId;
@@ -59,7 +54,7 @@ impl<R: AsyncRuntime> openraft::RaftTypeConfig for Types<R> {
     type Vote = Vote;
     type Payload = Payload;
     type Entry = Entry;
-    type AsyncRuntime = R;
+    type AsyncRuntime = TokioRuntime;
     type Responder<T>
         = OneshotResponder<Self, T>
     where
@@ -77,36 +72,7 @@ impl fmt::Display for Outcomes {
     }
 }
 
-// By hand, because a derive would ask `R` for each of these.
-impl<R> Clone for Types<R> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-impl<R> Copy for Types<R> {}
-impl<R> Default for Types<R> {
-    fn default() -> Self {
-        Self(PhantomData)
-    }
-}
-impl<R> fmt::Debug for Types<R> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Types")
-    }
-}
-impl<R> PartialEq for Types<R> {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-impl<R> Eq for Types<R> {}
-impl<R> PartialOrd for Types<R> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl<R> Ord for Types<R> {
-    fn cmp(&self, _: &Self) -> Ordering {
-        Ordering::Equal
-    }
+/// The same moment on tokio's clock, which openraft's type hides.
+pub fn moment(of_raft: openraft::type_config::alias::InstantOf<Types>) -> tokio::time::Instant {
+    tokio::time::Instant::now() - openraft::Instant::elapsed(&of_raft)
 }

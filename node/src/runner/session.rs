@@ -25,11 +25,11 @@ mod words;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::session::{Desired, NodeRole, RunnerWord};
 use pando_protocol::spec::Label;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::asking::PendingSession;
@@ -76,18 +76,18 @@ pub struct LeaseTimes {
     pub lease: Duration,
 }
 
-/// The runner. `R` gives time for delays and dice for nonces; leases count on the boot clock.
-pub struct Runner<R: AsyncRuntime, P: Processes> {
+/// The runner. Delays count on tokio's clock, and leases on the boot clock.
+pub struct Runner<P: Processes> {
     facts: Facts,
     pace: LeaseTimes,
     voters: Voters,
     processes: P,
     record: SessionRecord,
-    state: SessionState<R>,
+    state: SessionState,
     /// Sessions that are over, whose processes are not known to be gone, but for those that are kept.
     lingering: BTreeSet<SessionId>,
     /// What is kept while no session is held.
-    kept: SurvivingRuns<R>,
+    kept: SurvivingRuns,
     guard: GuardWatch,
     requests: mpsc::Receiver<SignalRequest>,
     presence: watch::Sender<Presence>,
@@ -106,17 +106,17 @@ pub struct Runner<R: AsyncRuntime, P: Processes> {
     was_renewed: bool,
 }
 
-enum SessionState<R: AsyncRuntime> {
+enum SessionState {
     /// A session is asked for.
     Asking(PendingSession),
     /// A session is held.
-    Held(Box<HeldSession<R>>),
+    Held(Box<HeldSession>),
 }
 
-struct HeldSession<R: AsyncRuntime> {
+struct HeldSession {
     id: SessionId,
     lease: Lease,
-    runs: SessionRuns<R>,
+    runs: SessionRuns,
     outbox: Outbox,
     /// Messages for workers here, and what these say of them.
     mail: SessionMail,
@@ -135,8 +135,8 @@ struct HeldSession<R: AsyncRuntime> {
     leaving: Option<ShutdownProgress>,
 }
 
-impl<R: AsyncRuntime> HeldSession<R> {
-    fn begun(id: SessionId, pace: LeaseTimes, lease: Lease, runs: SessionRuns<R>, adoption: Option<Adoption>) -> Self {
+impl HeldSession {
+    fn begun(id: SessionId, pace: LeaseTimes, lease: Lease, runs: SessionRuns, adoption: Option<Adoption>) -> Self {
         Self {
             id,
             lease,
@@ -180,7 +180,7 @@ pub struct Feeds {
     pub stop: CancellationToken,
 }
 
-impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
+impl<P: Processes> Runner<P> {
     /// A runner, and the way to it. `dice` gives numbers that differ between requests.
     pub fn new(
         facts: Facts,
@@ -223,7 +223,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     /// # Errors
     /// [`RunnerError`]: the node must end, since its children may not be fenced.
     pub async fn run(mut self, mut feeds: Feeds) -> Result<(), RunnerError> {
-        let mut beat_at = R::Instant::now();
+        let mut beat_at = Instant::now();
         loop {
             if self.has_left() {
                 if let Some(Err(error)) = self.left_under.map(|session| self.record.stop(session)) {
@@ -238,7 +238,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
                 event = feeds.children.recv() => RunnerInput::Child(event),
                 Some(heard) = feeds.heard.recv() => RunnerInput::Heard(heard),
                 Some(request) = self.requests.recv() => RunnerInput::Request(request),
-                () = R::sleep_until(wake) => RunnerInput::Time,
+                () = tokio::time::sleep_until(wake) => RunnerInput::Time,
             };
             // What the guard says counts before its silence is judged.
             if let RunnerInput::Child(Some(event)) = &input {
@@ -269,8 +269,8 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
             self.start_due();
             self.stop_alone();
             self.say_due();
-            if R::Instant::now() >= beat_at {
-                beat_at = R::Instant::now() + self.pace.beat;
+            if Instant::now() >= beat_at {
+                beat_at = Instant::now() + self.pace.beat;
                 self.beat();
                 self.tell_presence();
             }
@@ -284,19 +284,19 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     ///
     /// The leader answers right after a heartbeat. After a few steps, the beats of all runners therefore arrive together and just
     /// before a heartbeat. The leader then wakes up once for them, and its answers carry QUIC's acknowledgements.
-    fn in_step_with_the_leader(&self, beat_at: R::Instant) -> R::Instant {
-        (R::Instant::now() + self.pace.beat).min(beat_at + self.pace.beat / LARGEST_SHIFT)
+    fn in_step_with_the_leader(&self, beat_at: Instant) -> Instant {
+        (Instant::now() + self.pace.beat).min(beat_at + self.pace.beat / LARGEST_SHIFT)
     }
 
     /// When there is something to do though nothing is heard.
-    fn wake(&self, beat_at: R::Instant) -> R::Instant {
+    fn wake(&self, beat_at: Instant) -> Instant {
         let SessionState::Held(session) = &self.state else { return beat_at };
         let now = self.processes.now();
         let held = session.outbox.held_until();
-        let look = R::Instant::now() + held.into_iter().fold(session.lease.next_look(now), BootTime::min).since(now);
+        let look = Instant::now() + held.into_iter().fold(session.lease.next_look(now), BootTime::min).since(now);
         // What has not started is not started any more by one that goes.
         let starts = session.runs.next_start(session.is_known).filter(|_| session.leaving.is_none());
-        starts.into_iter().fold(beat_at.min(look), R::Instant::min)
+        starts.into_iter().fold(beat_at.min(look), Instant::min)
     }
 
     fn holds(&self, id: SessionId) -> bool {
@@ -304,7 +304,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     }
 
     /// The runs of the session that is held, or those that are kept while none is.
-    fn runs(&mut self) -> &mut SessionRuns<R> {
+    fn runs(&mut self) -> &mut SessionRuns {
         match &mut self.state {
             SessionState::Held(session) => &mut session.runs,
             SessionState::Asking(_) => &mut self.kept.runs,

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::impls::TokioRuntime;
 use pando_supervision::report::services::routes;
 use tokio::time::sleep;
 
@@ -15,7 +14,7 @@ const NANOS_PER_ITEM: u64 = 200;
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// Keeps [`Control::routes`] current until the control plane ends.
-pub async fn derive_routes(mut control: Control<TokioRuntime>) {
+pub async fn derive_routes(mut control: Control) {
     let mut last_round = None;
     while let Ok(round) = control.leadership.wait_for(|now| now.leads).await.map(|now| now.round) {
         // The nodes may have newer routes from another leader, so each leadership sends its own.
@@ -35,7 +34,7 @@ pub async fn derive_routes(mut control: Control<TokioRuntime>) {
 }
 
 /// Publishes the routes if they have changed. Returns a pause that keeps large services from occupying the leader.
-fn update(control: &mut Control<TokioRuntime>, is_new_round: bool) -> Duration {
+fn update(control: &mut Control, is_new_round: bool) -> Duration {
     let (cluster, index) = {
         let published = control.published.borrow_and_update();
         (published.cluster.clone(), published.applied.map_or(0, |applied| applied.index))

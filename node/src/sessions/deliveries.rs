@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::session::{LeaderWord, RunnerWord};
 use pando_supervision::cluster::{Cluster, Session};
@@ -21,11 +20,11 @@ const BYTES_AT_ONCE: u64 = 256 << 10;
 const RECOUNT: Duration = Duration::from_millis(10);
 
 /// Tells `node` of messages until one of its channels or the control plane ends.
-pub async fn attend<R: AsyncRuntime>(
+pub async fn attend(
     node: NodeName,
     mut words: mpsc::Receiver<RunnerWord>,
     say: mpsc::Sender<LeaderWord>,
-    control: Control<R>,
+    control: Control,
 ) {
     let (mut published, mut leadership) = (control.published.clone(), control.leadership.clone());
     let mut feed = DeliveryFeed { node, control, sent: None, window: u64::MAX, unsettled: u64::MAX };
@@ -42,7 +41,7 @@ pub async fn attend<R: AsyncRuntime>(
         }
         drop(room);
         if (feed.window..u64::MAX).contains(&feed.unsettled) {
-            R::sleep(RECOUNT).await;
+            tokio::time::sleep(RECOUNT).await;
         }
         let leads = feed.control.leads();
         tokio::select! {
@@ -58,9 +57,9 @@ pub async fn attend<R: AsyncRuntime>(
     }
 }
 
-struct DeliveryFeed<R: AsyncRuntime> {
+struct DeliveryFeed {
     node: NodeName,
-    control: Control<R>,
+    control: Control,
     /// The session that is held there, once it is known, and the last delivery that it has or was sent.
     sent: Option<(SessionId, u64)>,
     /// The bytes that the runner can hold.
@@ -69,7 +68,7 @@ struct DeliveryFeed<R: AsyncRuntime> {
     unsettled: u64,
 }
 
-impl<R: AsyncRuntime> DeliveryFeed<R> {
+impl DeliveryFeed {
     fn hear(&mut self, word: &RunnerWord) {
         let &RunnerWord::Holds { session, hand, window } = word else { return };
         self.window = window.unwrap_or(u64::MAX);

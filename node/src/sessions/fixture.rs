@@ -4,13 +4,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant};
-use openraft_rt_sim::{SimInstant, SimRuntime};
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{NodeRole, Observation, SessionRequest};
 use pando_supervision::{Cluster, Command, Done, Stamp, apply};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{KeeperHandle, LeaseKeeper};
@@ -25,8 +24,8 @@ type Proposed = (Option<u64>, Command);
 /// What the test switches while the plane runs.
 #[derive(Debug)]
 pub struct Plane {
-    pub control: Control<SimRuntime>,
-    pub keeper: KeeperHandle<SimRuntime>,
+    pub control: Control,
+    pub keeper: KeeperHandle,
     /// Whether commands are committed; else their outcome is unknown.
     pub commits: Arc<AtomicBool>,
     /// Whether a majority answers.
@@ -37,13 +36,13 @@ pub struct Plane {
     pub stalls: watch::Sender<bool>,
     /// All that was proposed, in order.
     pub proposed: Arc<Mutex<Vec<Proposed>>>,
-    led: watch::Sender<Leadership<SimRuntime>>,
+    led: watch::Sender<Leadership>,
 }
 
 impl Plane {
     /// A plane that leads, with its keeper. Only inside a simulated runtime.
     pub fn start() -> Self {
-        let began = SimInstant::now();
+        let began = Instant::now();
         let (proposals, mut waiting) = mpsc::channel::<Proposal>(64);
         let (proofs, mut asked) = mpsc::channel::<crate::control::ProofRequest>(64);
         let (questions, _) = mpsc::channel(1);
@@ -52,7 +51,7 @@ impl Plane {
             cluster: Cluster::default(),
             applied: None,
             membership: Arc::default(),
-            at: SimInstant::now(),
+            at: Instant::now(),
             panics: 0,
         };
         let (publish, published) = watch::channel(first);
@@ -80,7 +79,7 @@ impl Plane {
         };
         let (_, obituaries) = mpsc::channel(1);
         let (keeper, handle) = LeaseKeeper::new(control.clone(), LEASE, obituaries, CancellationToken::new());
-        drop(SimRuntime::spawn(keeper.run()));
+        drop(tokio::spawn(keeper.run()));
         let plane = Self {
             control,
             keeper: handle,
@@ -93,7 +92,7 @@ impl Plane {
         };
         let (commits, chokes, proposed) = (plane.commits.clone(), plane.chokes.clone(), plane.proposed.clone());
         let mut stalls = plane.stalls.subscribe();
-        drop(SimRuntime::spawn(async move {
+        drop(tokio::spawn(async move {
             loop {
                 let next = tokio::select! {
                     biased;
@@ -121,9 +120,9 @@ impl Plane {
             }
         }));
         let proves = plane.proves.clone();
-        drop(SimRuntime::spawn(async move {
+        drop(tokio::spawn(async move {
             while let Some(question) = asked.recv().await {
-                SimRuntime::sleep(Duration::from_millis(20)).await;
+                tokio::time::sleep(Duration::from_millis(20)).await;
                 _ = question.reply.send(proves.load(Ordering::Relaxed));
             }
         }));
@@ -203,5 +202,5 @@ pub fn request(nonce: u64) -> SessionRequest {
 
 /// Runs a test on virtual time.
 pub fn simulated(test: impl Future<Output = ()>) {
-    SimRuntime::with_seed(0).block_on(test);
+    crate::threads::on_paused_time(test);
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::{LeaderWord, Obituary, ObituaryReply};
 use pando_supervision::cluster::Node;
 use pando_supervision::command::EndProof;
 use pando_supervision::{Command, Done};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::leases::{Key, Leases};
@@ -20,37 +20,31 @@ use crate::control::{Control, Urgency};
 const WORDS_WAITING: usize = 4_096;
 
 /// A way to the keeper.
-#[derive(Debug)]
-pub struct KeeperHandle<R: AsyncRuntime> {
-    words: mpsc::Sender<KeeperRequest<R>>,
+#[derive(Debug, Clone)]
+pub struct KeeperHandle {
+    words: mpsc::Sender<KeeperRequest>,
     /// How long a lease is.
     pub lease: Duration,
 }
 
-impl<R: AsyncRuntime> Clone for KeeperHandle<R> {
-    fn clone(&self) -> Self {
-        Self { words: self.words.clone(), lease: self.lease }
-    }
-}
-
-enum KeeperRequest<R: AsyncRuntime> {
-    Beat(ReceivedBeat<R>),
+enum KeeperRequest {
+    Beat(ReceivedBeat),
     Granted(Key),
     Ages(oneshot::Sender<BTreeMap<Key, Duration>>),
 }
 
-struct ReceivedBeat<R: AsyncRuntime> {
+struct ReceivedBeat {
     key: Key,
     number: u64,
     answered_age: Duration,
-    arrived: R::Instant,
+    arrived: Instant,
     answer: mpsc::Sender<LeaderWord>,
 }
 
-impl<R: AsyncRuntime> KeeperHandle<R> {
+impl KeeperHandle {
     /// A beat arrived; its answer, if there is one, goes to `answer`.
     pub fn beat(&self, key: Key, number: u64, answered_age: Duration, answer: mpsc::Sender<LeaderWord>) {
-        let arrived = R::Instant::now();
+        let arrived = Instant::now();
         _ = self.words.try_send(KeeperRequest::Beat(ReceivedBeat { key, number, answered_age, arrived, answer }));
     }
 
@@ -68,22 +62,22 @@ impl<R: AsyncRuntime> KeeperHandle<R> {
 }
 
 /// The keeper itself: one task on each voter.
-pub struct LeaseKeeper<R: AsyncRuntime> {
-    control: Control<R>,
+pub struct LeaseKeeper {
+    control: Control,
     lease: Duration,
-    words: mpsc::Receiver<KeeperRequest<R>>,
+    words: mpsc::Receiver<KeeperRequest>,
     obituaries: mpsc::Receiver<(Obituary, oneshot::Sender<ObituaryReply>)>,
     stop: CancellationToken,
 }
 
-impl<R: AsyncRuntime> LeaseKeeper<R> {
+impl LeaseKeeper {
     /// A keeper, and the way to it. `obituaries` are those whose certificate was checked.
     pub fn new(
-        control: Control<R>,
+        control: Control,
         lease: Duration,
         obituaries: mpsc::Receiver<(Obituary, oneshot::Sender<ObituaryReply>)>,
         stop: CancellationToken,
-    ) -> (Self, KeeperHandle<R>) {
+    ) -> (Self, KeeperHandle) {
         let (handle, words) = mpsc::channel(WORDS_WAITING);
         (Self { control, lease, words, obituaries, stop }, KeeperHandle { words: handle, lease })
     }
@@ -110,15 +104,15 @@ impl<R: AsyncRuntime> LeaseKeeper<R> {
     }
 
     async fn lead(&mut self, round: u64) {
-        let mut leases = Leases::take_over(R::Instant::now(), self.lease, self.sessions());
-        let mut agree_at = R::Instant::now() + leases.longest_gap();
+        let mut leases = Leases::take_over(Instant::now(), self.lease, self.sessions());
+        let mut agree_at = Instant::now() + leases.longest_gap();
         let mut leadership = self.control.leadership.clone();
-        let (proofs, mut proven) = mpsc::channel::<(Vec<ReceivedBeat<R>>, bool)>(1);
+        let (proofs, mut proven) = mpsc::channel::<(Vec<ReceivedBeat>, bool)>(1);
         let (ends, mut ended) = mpsc::channel::<(Key, bool)>(WORDS_WAITING);
-        let mut waiting: Vec<ReceivedBeat<R>> = Vec::new();
+        let mut waiting: Vec<ReceivedBeat> = Vec::new();
         let mut is_proving = false;
         loop {
-            let now = R::Instant::now();
+            let now = Instant::now();
             leases.look(now);
             if agree_at <= now {
                 agree_at = now + leases.longest_gap();
@@ -142,20 +136,20 @@ impl<R: AsyncRuntime> LeaseKeeper<R> {
                 }
                 Some((beats, is_proven)) = proven.recv() => {
                     is_proving = false;
-                    leases.look(R::Instant::now());
+                    leases.look(Instant::now());
                     if is_proven { self.judge(&mut leases, beats); }
                 }
                 Some((key, is_over)) = ended.recv() => {
-                    if is_over { leases.over(&key) } else { leases.not_ended(R::Instant::now(), &key) }
+                    if is_over { leases.over(&key) } else { leases.not_ended(Instant::now(), &key) }
                 }
                 Some((obituary, reply)) = self.obituaries.recv() => self.record(obituary, reply, ends.clone()),
                 word = self.words.recv() => match word {
                     Some(KeeperRequest::Beat(beat)) => if waiting.len() < WORDS_WAITING { waiting.push(beat) },
-                    Some(KeeperRequest::Granted(key)) => leases.granted(R::Instant::now(), key),
-                    Some(KeeperRequest::Ages(reply)) => _ = reply.send(leases.ages(R::Instant::now())),
+                    Some(KeeperRequest::Granted(key)) => leases.granted(Instant::now(), key),
+                    Some(KeeperRequest::Ages(reply)) => _ = reply.send(leases.ages(Instant::now())),
                     None => return,
                 },
-                () = R::sleep_until(wake) => {}
+                () = tokio::time::sleep_until(wake) => {}
             }
         }
     }
@@ -170,17 +164,17 @@ impl<R: AsyncRuntime> LeaseKeeper<R> {
         nodes.iter().flat_map(of).collect()
     }
 
-    fn prove(&self, beats: Vec<ReceivedBeat<R>>, done: mpsc::Sender<(Vec<ReceivedBeat<R>>, bool)>) {
+    fn prove(&self, beats: Vec<ReceivedBeat>, done: mpsc::Sender<(Vec<ReceivedBeat>, bool)>) {
         let (control, limit) = (self.control.clone(), self.lease);
-        drop(R::spawn(async move {
-            let is_proven = R::timeout(limit, control.prove(Urgency::Regular)).await.unwrap_or(false);
+        drop(tokio::spawn(async move {
+            let is_proven = tokio::time::timeout(limit, control.prove(Urgency::Regular)).await.unwrap_or(false);
             _ = done.send((beats, is_proven)).await;
         }));
     }
 
     /// Answers beats that arrived before a proof of leadership began. Only now is it known that a session which the state does
     /// not name is over: one who leads no more knows nothing of what was granted since.
-    fn judge(&self, leases: &mut Leases<R::Instant>, beats: Vec<ReceivedBeat<R>>) {
+    fn judge(&self, leases: &mut Leases, beats: Vec<ReceivedBeat>) {
         // Not the whole state: this thread might be the last to hold it, and would have to free it.
         let nodes = self.control.published.borrow().cluster.nodes.clone();
         for ReceivedBeat { key, number, answered_age, arrived, answer } in beats {
@@ -198,7 +192,7 @@ impl<R: AsyncRuntime> LeaseKeeper<R> {
     /// Only in this leadership: what was found here says nothing after another one, which may have answered since.
     fn end_session(&self, round: u64, key: Key, done: mpsc::Sender<(Key, bool)>) {
         let control = self.control.clone();
-        drop(R::spawn(async move {
+        drop(tokio::spawn(async move {
             let (node, session) = key.clone();
             if control.cluster().session(&node, session).is_none_or(|session| session.silent) {
                 _ = done.send((key, true)).await;
@@ -213,7 +207,7 @@ impl<R: AsyncRuntime> LeaseKeeper<R> {
 
     fn record(&self, obituary: Obituary, reply: oneshot::Sender<ObituaryReply>, done: mpsc::Sender<(Key, bool)>) {
         let control = self.control.clone();
-        drop(R::spawn(async move {
+        drop(tokio::spawn(async move {
             let Obituary { node, session, how } = obituary;
             tracing::info!(%node, %session, how, "obituary");
             let (key, proof) = ((node.clone(), session), EndProof::Obituary(how));

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use openraft::Instant;
 use pando_protocol::ids::{NodeName, SessionId};
+use tokio::time::Instant;
 
 /// The time between the end of a lease for its runner and for the leader. It covers clock rates 0.1 % apart over a 20 s lease
 /// and the guard's wakeup; the guard kills another 150 ms before the lease ends.
@@ -22,23 +22,23 @@ pub type Key = (NodeName, SessionId);
 
 /// The sessions of a leadership.
 #[derive(Debug)]
-pub struct Leases<I> {
+pub struct Leases {
     lease: Duration,
-    states: BTreeMap<Key, LeaseState<I>>,
-    last_look: I,
+    states: BTreeMap<Key, LeaseState>,
+    last_look: Instant,
 }
 
 #[derive(Debug)]
-enum LeaseState<I> {
+enum LeaseState {
     /// Silent beyond this: over.
-    Until(I),
+    Until(Instant),
     /// It was found over, and is never answered again, whatever comes. Its end goes into the log, for the next time at `again`.
-    Ending { again: Option<I> },
+    Ending { again: Option<Instant> },
 }
 
-impl<I: Instant> Leases<I> {
+impl Leases {
     /// A leadership begins at `now`: every session gets a full lease.
-    pub fn take_over(now: I, lease: Duration, sessions: impl IntoIterator<Item = Key>) -> Self {
+    pub fn take_over(now: Instant, lease: Duration, sessions: impl IntoIterator<Item = Key>) -> Self {
         let until = now + lease + MARGIN;
         let states = sessions.into_iter().map(|key| (key, LeaseState::Until(until))).collect();
         Self { lease, states, last_look: now }
@@ -46,7 +46,7 @@ impl<I: Instant> Leases<I> {
 
     /// Takes note of the time. A leader that did not run for a fifth of a lease cannot know what it missed: all that still
     /// stand get a full lease.
-    pub fn look(&mut self, now: I) {
+    pub fn look(&mut self, now: Instant) {
         let paused = now.saturating_duration_since(self.last_look) > self.lease / 5;
         self.last_look = now;
         if paused {
@@ -65,14 +65,14 @@ impl<I: Instant> Leases<I> {
     }
 
     /// A session was granted.
-    pub fn granted(&mut self, now: I, key: Key) {
+    pub fn granted(&mut self, now: Instant, key: Key) {
         let until = now + self.lease + MARGIN;
         self.states.entry(key).or_insert(LeaseState::Until(until));
     }
 
     /// These sessions stand in the state: one that was not known (its grant was heard by nobody) gets a full lease, one that
     /// is known and stands no more is over.
-    pub fn agree(&mut self, now: I, sessions: impl IntoIterator<Item = Key>) {
+    pub fn agree(&mut self, now: Instant, sessions: impl IntoIterator<Item = Key>) {
         let sessions: BTreeSet<Key> = sessions.into_iter().collect();
         self.states.retain(|key, _| sessions.contains(key));
         for key in sessions {
@@ -92,7 +92,7 @@ impl<I: Instant> Leases<I> {
     }
 
     /// A beat that arrived at `arrived` is being answered, after a proof of leadership that began later.
-    pub fn answered(&mut self, key: &Key, arrived: I) {
+    pub fn answered(&mut self, key: &Key, arrived: Instant) {
         let renewed = arrived + self.lease + MARGIN;
         if let Some(LeaseState::Until(until)) = self.states.get_mut(key) {
             *until = renewed.max(*until);
@@ -101,9 +101,9 @@ impl<I: Instant> Leases<I> {
 
     /// How long ago each session was renewed last: since the arrival of the beat that was answered, or since it was given a full
     /// lease. Without those that are ending.
-    pub fn ages(&self, now: I) -> BTreeMap<Key, Duration> {
+    pub fn ages(&self, now: Instant) -> BTreeMap<Key, Duration> {
         let full = self.lease + MARGIN;
-        let age = |(key, state): (&Key, &LeaseState<I>)| match state {
+        let age = |(key, state): (&Key, &LeaseState)| match state {
             LeaseState::Until(until) => Some((key.clone(), full.saturating_sub(until.saturating_duration_since(now)))),
             LeaseState::Ending { .. } => None,
         };
@@ -112,7 +112,7 @@ impl<I: Instant> Leases<I> {
 
     /// The sessions whose end is to be put into the log at `now`: those that are over, and those whose end could not be put
     /// there before. None of them is ever answered again.
-    pub fn overdue(&mut self, now: I) -> Vec<Key> {
+    pub fn overdue(&mut self, now: Instant) -> Vec<Key> {
         let mut overdue = Vec::new();
         for (key, state) in &mut self.states {
             let (LeaseState::Until(at) | LeaseState::Ending { again: Some(at) }) = state else { continue };
@@ -125,14 +125,14 @@ impl<I: Instant> Leases<I> {
     }
 
     /// The end of that session could not be put into the log, or may yet appear there: it is tried again soon.
-    pub fn not_ended(&mut self, now: I, key: &Key) {
+    pub fn not_ended(&mut self, now: Instant, key: &Key) {
         if let Some(state) = self.states.get_mut(key) {
             *state = LeaseState::Ending { again: Some(now + RETRY) };
         }
     }
 
     /// When the next session is over if nothing comes, or the next end is tried again.
-    pub fn next_end(&self) -> Option<I> {
+    pub fn next_end(&self) -> Option<Instant> {
         let moments = self.states.values().filter_map(|state| match state {
             LeaseState::Until(at) | LeaseState::Ending { again: Some(at) } => Some(*at),
             LeaseState::Ending { again: None } => None,
@@ -144,9 +144,7 @@ impl<I: Instant> Leases<I> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use openraft::impls::TokioRuntime;
 
-    type Moment = <TokioRuntime as openraft::AsyncRuntime>::Instant;
     const LEASE: Duration = Duration::from_secs(2);
 
     fn key() -> Key {
@@ -154,7 +152,7 @@ mod tests {
     }
 
     /// Looks every 100 ms from `from` for `time`.
-    fn pass(leases: &mut Leases<Moment>, from: Moment, time: Duration) -> Moment {
+    fn pass(leases: &mut Leases, from: Instant, time: Duration) -> Instant {
         let mut now = from;
         while now < from + time {
             now += Duration::from_millis(100);
@@ -165,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_silent_session_is_over_after_lease_and_margin_and_is_told_once() {
-        let start = Moment::now();
+        let start = Instant::now();
         let mut leases = Leases::take_over(start, LEASE, [key()]);
         let now = pass(&mut leases, start, LEASE);
         assert_eq!(leases.overdue(now), vec![]);
@@ -178,7 +176,7 @@ mod tests {
 
     #[test]
     fn an_answer_counts_from_the_arrival_of_its_beat() {
-        let start = Moment::now();
+        let start = Instant::now();
         let mut leases = Leases::take_over(start, LEASE, [key()]);
         let now = pass(&mut leases, start, Duration::from_secs(1));
         leases.answered(&key(), start + Duration::from_millis(500));
@@ -190,7 +188,7 @@ mod tests {
 
     #[test]
     fn a_leader_that_did_not_run_gives_every_session_a_full_lease() {
-        let start = Moment::now();
+        let start = Instant::now();
         let mut leases = Leases::take_over(start, LEASE, [key()]);
         let late = start + LEASE + LEASE;
         leases.look(late);
@@ -201,7 +199,7 @@ mod tests {
 
     #[test]
     fn a_session_whose_end_may_be_in_the_log_is_never_answered_again_also_after_a_pause() {
-        let start = Moment::now();
+        let start = Instant::now();
         let mut leases = Leases::take_over(start, LEASE, [key()]);
         let now = pass(&mut leases, start, LEASE + MARGIN);
         assert_eq!(leases.overdue(now), vec![key()]);
@@ -218,7 +216,7 @@ mod tests {
 
     #[test]
     fn a_session_that_nobody_told_of_gets_a_lease_and_one_that_is_gone_is_forgotten() {
-        let start = Moment::now();
+        let start = Instant::now();
         let mut leases = Leases::take_over(start, LEASE, []);
         leases.agree(start, [key()]);
         assert!(leases.may_answer(&key(), Duration::ZERO));
@@ -229,7 +227,7 @@ mod tests {
 
     #[test]
     fn a_runner_that_hears_no_answers_is_not_answered_so_that_a_one_way_cut_ends() {
-        let leases = Leases::take_over(Moment::now(), LEASE, [key()]);
+        let leases = Leases::take_over(Instant::now(), LEASE, [key()]);
         assert!(leases.may_answer(&key(), LEASE));
         assert!(!leases.may_answer(&key(), LEASE + Duration::from_millis(1)));
     }

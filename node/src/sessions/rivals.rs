@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::session::SessionRequest;
 use pando_supervision::cluster::Session;
+use tokio::time::Instant;
 
 use super::KeeperHandle;
 use crate::control::Control;
@@ -22,12 +22,7 @@ pub enum Rival {
 
 /// Looks at the leases of the sessions that `request` does not prove over. `since`: when this leadership was first asked by the
 /// process that asks.
-pub async fn of<R: AsyncRuntime>(
-    control: &Control<R>,
-    keeper: &KeeperHandle<R>,
-    request: &SessionRequest,
-    since: R::Instant,
-) -> Rival {
+pub async fn of(control: &Control, keeper: &KeeperHandle, request: &SessionRequest, since: Instant) -> Rival {
     let cluster = control.cluster();
     let Some(node) = cluster.nodes.get(&request.node) else { return Rival::None };
     let may_live = |session: &Session| session.nonce != request.nonce && !session.silent && !session.leaving;

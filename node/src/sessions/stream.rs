@@ -14,7 +14,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::added::{LIMITS_KNOWN, NODE_KNOWS, SERVICES};
 use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::client::quic::Purpose;
@@ -27,6 +26,7 @@ use pando_protocol::session::{LeaderWord, Observation, RunnerWord, SessionReques
 use pando_protocol::spec::Enforcement;
 use pando_supervision::{Command, Done, Outcome};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::keeper::KeeperHandle;
@@ -46,12 +46,7 @@ const WRITE_LIMIT: Duration = Duration::from_secs(5);
 type ProposalReply = oneshot::Receiver<Result<Outcome, NotProposed>>;
 
 /// Serves one stream of a runner until it ends or `stop`.
-pub async fn serve<R: AsyncRuntime>(
-    stream: IncomingStream,
-    control: Control<R>,
-    keeper: KeeperHandle<R>,
-    stop: CancellationToken,
-) {
+pub async fn serve(stream: IncomingStream, control: Control, keeper: KeeperHandle, stop: CancellationToken) {
     let Some(node) = stream.peer.node().cloned() else {
         tracing::warn!(peer = %stream.peer, "only nodes have sessions");
         return;
@@ -76,7 +71,7 @@ pub async fn serve<R: AsyncRuntime>(
         () = stop.cancelled() => {}
         () = attending => {}
         error = read(reader, hear) => tracing::debug!(%node, error, "a runner's stream ended"),
-        error = write::<R>(writer, said) => tracing::warn!(%node, error, "cannot send an update to a runner"),
+        error = write(writer, said) => tracing::warn!(%node, error, "cannot send an update to a runner"),
     }
 }
 
@@ -91,7 +86,7 @@ async fn read(mut reader: FrameReader, hear: mpsc::Sender<RunnerWord>) -> String
 }
 
 /// Says one word after the other, those that wait together in one datagram; what should run in parts where one frame does not take it.
-pub(crate) async fn write<R: AsyncRuntime>(mut writer: FrameWriter, mut said: mpsc::Receiver<LeaderWord>) -> String {
+pub(crate) async fn write(mut writer: FrameWriter, mut said: mpsc::Receiver<LeaderWord>) -> String {
     let (mut waiting, mut frames) = (VecDeque::new(), Vec::new());
     loop {
         let has_room = frames.len() < SENT_TOGETHER;
@@ -102,7 +97,7 @@ pub(crate) async fn write<R: AsyncRuntime>(mut writer: FrameWriter, mut said: mp
                 Some(word) => word,
                 None => return "the sending task has ended".into(),
             },
-            None => match R::timeout(WRITE_LIMIT, writer.send_frames(&std::mem::take(&mut frames))).await {
+            None => match tokio::time::timeout(WRITE_LIMIT, writer.send_frames(&std::mem::take(&mut frames))).await {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => return io::Error::from(error).to_string(),
                 Err(_) => return format!("the runner read nothing for {WRITE_LIMIT:?}"),
@@ -126,13 +121,13 @@ pub(crate) async fn write<R: AsyncRuntime>(mut writer: FrameWriter, mut said: mp
 
 /// Attends to the runner of `node` until one of its channels or the control plane ends. `takes_changes` is false for a runner of
 /// the first release, which needs the whole desired state each time.
-pub async fn attend<R: AsyncRuntime>(
+pub async fn attend(
     node: NodeName,
     takes_changes: bool,
     words: mpsc::Receiver<RunnerWord>,
     say: mpsc::Sender<LeaderWord>,
-    control: Control<R>,
-    keeper: KeeperHandle<R>,
+    control: Control,
+    keeper: KeeperHandle,
 ) {
     let attendant = SessionStream {
         node,
@@ -157,10 +152,10 @@ pub async fn attend<R: AsyncRuntime>(
     attendant.run(words).await;
 }
 
-struct SessionStream<R: AsyncRuntime> {
+struct SessionStream {
     node: NodeName,
-    control: Control<R>,
-    keeper: KeeperHandle<R>,
+    control: Control,
+    keeper: KeeperHandle,
     say: mpsc::Sender<LeaderWord>,
     /// The session that this stream is for, once it is known.
     session: Option<SessionId>,
@@ -180,7 +175,7 @@ struct SessionStream<R: AsyncRuntime> {
     /// A request for a session that waits for the proof that this node leads.
     asking: Option<PendingGrant>,
     /// The leadership that is asked for a session, and since when.
-    first_asked: Option<(u64, R::Instant)>,
+    first_asked: Option<(u64, Instant)>,
     /// Proposals in the order of their words, so that their outcomes are read in order.
     under_way: VecDeque<(ProposedWord, ProposalReply)>,
     /// What was said of messages and has no room yet: no word is taken before, since they go in order.
@@ -230,7 +225,7 @@ enum ProposedWord {
     },
 }
 
-impl<R: AsyncRuntime> SessionStream<R> {
+impl SessionStream {
     async fn run(mut self, mut words: mpsc::Receiver<RunnerWord>) {
         let mut published = self.control.published.clone();
         let mut leadership = self.control.leadership.clone();
@@ -334,7 +329,7 @@ impl<R: AsyncRuntime> SessionStream<R> {
         }
         let round = self.control.leadership.borrow().round;
         if self.first_asked.is_none_or(|(asked, _)| asked != round) {
-            self.first_asked = Some((round, R::Instant::now()));
+            self.first_asked = Some((round, Instant::now()));
         }
         match &mut self.asking {
             Some(asking) if asking.round == round => asking.request = request,
@@ -349,7 +344,7 @@ impl<R: AsyncRuntime> SessionStream<R> {
     async fn grant(&mut self, is_proven: bool) -> Option<LeaderWord> {
         let PendingGrant { request, round, proof: _ } = self.asking.take().filter(|_| is_proven)?;
         let nonce = request.nonce;
-        let since = self.first_asked.map_or_else(R::Instant::now, |(_, since)| since);
+        let since = self.first_asked.map_or_else(Instant::now, |(_, since)| since);
         match rivals::of(&self.control, &self.keeper, &request, since).await {
             Rival::None => {}
             Rival::Perhaps => return None,

@@ -38,11 +38,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::Stream;
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{AsyncRuntime, EntryPayload, Instant, LogState, OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use pando_protocol::codec::CodecError;
 use pando_supervision::Command;
 use raft_log::RaftLog;
 use raft_log::api::raft_log_writer::RaftLogWriter;
+use tokio::time::Instant;
 
 use super::damage;
 pub use super::damage::Cut;
@@ -466,7 +467,7 @@ fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {
     (from, to)
 }
 
-impl<R: AsyncRuntime> RaftLogReader<Types<R>> for LogStore {
+impl RaftLogReader<Types> for LogStore {
     // Reads as the entries are applied: the whole range may be all of the log.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
@@ -506,10 +507,10 @@ impl<R: AsyncRuntime> RaftLogReader<Types<R>> for LogStore {
     }
 }
 
-impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStore {
+impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> io::Result<LogState<Types<R>>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let log = self.lock()?;
         let state = log.log_state();
         Ok(LogState {
@@ -548,7 +549,7 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStore {
         Ok(self.lock()?.log_state().committed().map(|id| LogId::from(*id)))
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types<R>>) -> io::Result<()>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -557,7 +558,7 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStore {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let records = entries.iter().map(record).collect::<io::Result<Vec<_>>>()?;
         self.taken_in.lock().unwrap_or_else(PoisonError::into_inner).add(entries);
-        let (took, began) = (self.took.clone(), R::Instant::now());
+        let (took, began) = (self.took.clone(), Instant::now());
         let answer = self.answer(move |result| {
             took.note(began.elapsed());
             callback.io_completed(result);

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Raft, RaftMetrics};
+use openraft::{Raft, RaftMetrics};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -180,16 +180,12 @@ impl Retention {
     ///
     /// # Errors
     /// [`StorageError::Io`] where the log cannot be looked at.
-    pub async fn run<R: AsyncRuntime>(
-        self,
-        raft: Raft<Types<R>, StateMachine<R>>,
-        stop: CancellationToken,
-    ) -> Result<(), StorageError> {
+    pub async fn run(self, raft: Raft<Types, StateMachine>, stop: CancellationToken) -> Result<(), StorageError> {
         loop {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return Ok(()),
-                () = chore_after::<R>(self.limits.interval) => {}
+                () = chore_after(self.limits.interval) => {}
             }
             let reading = self.look(&raft)?;
             let log = reading.log.files.iter().map(|file| file.bytes).sum();
@@ -202,7 +198,7 @@ impl Retention {
         }
     }
 
-    fn look<R: AsyncRuntime>(&self, raft: &Raft<Types<R>, StateMachine<R>>) -> Result<DiskReading, StorageError> {
+    fn look(&self, raft: &Raft<Types, StateMachine>) -> Result<DiskReading, StorageError> {
         use openraft::async_runtime::watch::WatchReceiver;
         let log = self.log.extent()?;
         let current = self.snapshots.current();
@@ -219,23 +215,23 @@ impl Retention {
     }
 }
 
-fn followers<R: AsyncRuntime>(metrics: &RaftMetrics<Types<R>>) -> Vec<Option<u64>> {
+fn followers(metrics: &RaftMetrics<Types>) -> Vec<Option<u64>> {
     let replication = metrics.replication.iter().flatten();
     let others = replication.filter(|(id, _)| **id != metrics.id);
     others.map(|(_, matched)| matched.as_ref().map(|id| id.index)).collect()
 }
 
 /// A learner is due with the first voter.
-fn place_among_voters<R: AsyncRuntime>(metrics: &RaftMetrics<Types<R>>) -> (u64, u64) {
+fn place_among_voters(metrics: &RaftMetrics<Types>) -> (u64, u64) {
     let voters: BTreeSet<_> = metrics.membership_config.membership().voter_ids().collect();
     let before = voters.range(..metrics.id).count();
     (voters.len() as u64, if voters.contains(&metrics.id) { before as u64 } else { 0 })
 }
 
-async fn carry_out<R: AsyncRuntime>(
-    raft: &Raft<Types<R>, StateMachine<R>>,
+async fn carry_out(
+    raft: &Raft<Types, StateMachine>,
     decision: RetentionPlan,
-) -> Result<(), openraft::errors::Fatal<Types<R>>> {
+) -> Result<(), openraft::errors::Fatal<Types>> {
     if decision.take_snapshot {
         // Repeated while one is being built it changes nothing.
         raft.trigger().snapshot().await?;

@@ -1,13 +1,12 @@
 //! What this voter measures of its own work, and what waits for it.
 
-use openraft::AsyncRuntime;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::control::Control;
 
 /// Registers how long its work takes, what waits for it, and what it keeps on disk.
-pub(super) fn of_work<R: AsyncRuntime>(registry: &mut Registry, control: &Control<R>) {
+pub(super) fn of_work(registry: &mut Registry, control: &Control) {
     let instruments = &control.instruments;
     let durations = [
         (

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant};
 use pando_supervision::EventKind;
 use tokio::sync::broadcast::error::RecvError;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::applies::Applies;
@@ -14,12 +14,12 @@ use super::{Span, Traces};
 use crate::control::{Control, until};
 
 /// Follows what happens in the cluster of this name until `stop`.
-pub async fn follow<R: AsyncRuntime>(control: Control<R>, traces: Traces, cluster: String, stop: CancellationToken) {
+pub async fn follow(control: Control, traces: Traces, cluster: String, stop: CancellationToken) {
     let mut feed = control.events.subscribe();
     let mut applies = Applies::new(cluster);
     let mut letters = TracedDeadLetters::of(&control.published.borrow().cluster);
     // Cluster time, as it was when the newest event came.
-    let (mut heard, mut at) = (Duration::ZERO, R::Instant::now());
+    let (mut heard, mut at) = (Duration::ZERO, Instant::now());
     let tell = |ended: Vec<Span>| {
         if control.leads() {
             ended.into_iter().for_each(|span| traces.end(span));
@@ -33,7 +33,7 @@ pub async fn follow<R: AsyncRuntime>(control: Control<R>, traces: Traces, cluste
             () = stop.cancelled() => return,
             received = feed.recv() => received,
             // What waits for room in a quiet cluster makes no event that would end its trace.
-            () = until::<R>(due) => {
+            () = until(due) => {
                 tell(late.map(|late| applies.late(late)).unwrap_or_default());
                 continue;
             }
@@ -53,7 +53,7 @@ pub async fn follow<R: AsyncRuntime>(control: Control<R>, traces: Traces, cluste
         let mut ended = Vec::new();
         for event in events.iter() {
             ended.extend(applies.hear(event, &state));
-            (heard, at) = (event.at, R::Instant::now());
+            (heard, at) = (event.at, Instant::now());
         }
         let is_of_letters = |kind| {
             matches!(

@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
 use pando_protocol::ids::{ClientId, Incarnation};
 use pando_protocol::mail::{Hand, MAX_HEADERS, NewMessage, Settlement, Word};
 use pando_protocol::message::{Change, Write};
@@ -332,16 +330,16 @@ fn what_is_not_ready_after_ten_minutes_is_told_though_nothing_else_happens() {
         let plane = Plane::start();
         let (kept, stop) = (Kept::default(), CancellationToken::new());
         let following = follow(plane.control.clone(), kept.traces(1.0), "c".into(), stop.clone());
-        let following = SimRuntime::spawn(following);
+        let following = tokio::spawn(following);
         plane.control.propose(Command::RaiseRules(pando_supervision::RULES)).await.unwrap().unwrap();
         let write =
             Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change: tree(&["a"], ""), by: None };
         plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
         let events = plane.control.cluster().events.values().map(|event| event.as_ref().clone()).collect();
         plane.control.events.tell(events);
-        SimRuntime::sleep(Duration::from_secs(599)).await;
+        tokio::time::sleep(Duration::from_secs(599)).await;
         assert_eq!(names(&kept.0.lock().unwrap()), []);
-        SimRuntime::sleep(Duration::from_secs(2)).await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
         let spans = kept.0.lock().unwrap().clone();
         assert_eq!(names(&spans), [("place", 600_000), ("child /t/a", 600_000), ("apply t", 600_000)]);
         let why = spans[2].error.as_deref().unwrap();

@@ -13,7 +13,6 @@
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use openraft::impls::TokioRuntime;
 use pando_protocol::client::identity::{Identity, IdentityError, IdentityFiles, PeerName};
 use pando_protocol::client::quic::{self, Tuning};
 use quinn::Endpoint;
@@ -108,7 +107,7 @@ impl Renewal {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = chore_after::<TokioRuntime>(BETWEEN_LOOKS) => {}
+                () = chore_after(BETWEEN_LOOKS) => {}
             }
             let folder = self.folder.clone();
             // It fails only where the runtime is going down.

@@ -1,5 +1,5 @@
 use futures_util::FutureExt;
-use openraft::impls::TokioRuntime;
+use tokio::time::Instant;
 
 use super::*;
 
@@ -20,7 +20,7 @@ async fn a_chore_runs_with_the_first_heartbeat_after_its_time_or_without_one() {
     let mut timer = HeartbeatTimer::new().unwrap();
     let chore = |wait| {
         CHORES.with_borrow_mut(|chores| chores.last_heartbeat = Some(Instant::now()));
-        let mut chore = Box::pin(chore_after::<TokioRuntime>(wait));
+        let mut chore = Box::pin(chore_after(wait));
         assert!(chore.as_mut().now_or_never().is_none());
         chore
     };

@@ -5,7 +5,6 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use openraft::impls::TokioRuntime;
 use pando_protocol::client::frames::FrameReader;
 use pando_protocol::ids::NodeName;
 use pando_protocol::logs::{LogProgress, LogRequest};
@@ -36,7 +35,7 @@ pub struct LogNodes {
     pub children: LocalChildren,
     pub peers: Peers,
     /// Without the state of the cluster, only this node is known.
-    pub control: Option<Control<TokioRuntime>>,
+    pub control: Option<Control>,
 }
 
 impl LogNodes {

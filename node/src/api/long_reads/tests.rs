@@ -1,6 +1,7 @@
 //! The limits on long reads and large answers.
 
 use std::future::pending;
+use tokio::time::Instant;
 
 use super::*;
 use crate::raft::types::{LeaderId, LogId};
@@ -33,7 +34,7 @@ async fn a_voter_that_is_behind_waits_a_moment_and_one_that_is_far_behind_refuse
         cluster: Default::default(),
         applied: Some(LogId::new(LeaderId { term: 1, node_id: 1 }, index)),
         membership: Arc::default(),
-        at: openraft::Instant::now(),
+        at: Instant::now(),
         panics: 0,
     };
     let ((publish, published), began) = (watch::channel(state_at(5)), Instant::now());

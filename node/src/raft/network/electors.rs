@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 
-use crate::raft::types::{LeaderId, LogId, NodeTypes, RaftId};
+use crate::raft::types::{LeaderId, LogId, RaftId, Types};
 
 /// What is known of the others' logs. A handle.
 #[derive(Debug, Clone, Default)]
@@ -30,7 +30,7 @@ impl Electors {
     ///
     /// Where both logs end with entries of the same former leader, the shorter one is the beginning of the other. Of any other nothing is
     /// noted: the new leader may not have its last entry.
-    pub(super) fn note(&self, voter: RaftId, asked: &VoteRequest<NodeTypes>, answer: &VoteResponse<NodeTypes>) {
+    pub(super) fn note(&self, voter: RaftId, asked: &VoteRequest<Types>, answer: &VoteResponse<Types>) {
         let last = answer.last_log_id.filter(|theirs| {
             let same = asked.last_log_id.filter(|own| own.leader_id == theirs.leader_id);
             answer.vote_granted && same.is_some_and(|own| theirs.index <= own.index)
@@ -52,7 +52,7 @@ impl Electors {
     /// Whether the entry before those of `request` is known to be in the log of `voter`, and this is news.
     ///
     /// Else the voter has to be asked, and what it says from then on counts alone: nothing more is known.
-    pub(super) fn have_what_precedes(&self, voter: RaftId, request: &AppendEntriesRequest<NodeTypes>) -> bool {
+    pub(super) fn have_what_precedes(&self, voter: RaftId, request: &AppendEntriesRequest<Types>) -> bool {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(elector) = known.get_mut(&voter) else { return false };
         let previous = request.prev_log_id.map(|previous| previous.index);
@@ -93,7 +93,7 @@ mod tests {
         electors
     }
 
-    fn probe(term: u64, previous: LogId) -> AppendEntriesRequest<NodeTypes> {
+    fn probe(term: u64, previous: LogId) -> AppendEntriesRequest<Types> {
         let entries =
             vec![Entry { log_id: entry(previous.leader_id.term, previous.index + 1), payload: EntryPayload::Blank }];
         AppendEntriesRequest { vote: vote(term, true), prev_log_id: Some(previous), entries, leader_commit: None }

@@ -87,11 +87,11 @@ fn at(index: u64) -> LogId {
 }
 
 /// An append of this entry alone.
-fn with(index: u64) -> AppendEntriesRequest<NodeTypes> {
+fn with(index: u64) -> AppendEntriesRequest<Types> {
     AppendEntriesRequest { entries: vec![Entry { log_id: at(index), payload: EntryPayload::Blank }], ..heartbeat() }
 }
 
-fn heartbeat() -> AppendEntriesRequest<NodeTypes> {
+fn heartbeat() -> AppendEntriesRequest<Types> {
     let leader_id = LeaderId { term: 1, node_id: 1 };
     let vote = Vote { leader_id, committed: true };
     AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }

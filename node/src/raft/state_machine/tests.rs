@@ -5,19 +5,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::impls::TokioRuntime;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{AnyError, Raft, ServerState, StorageError as RaftStorageError};
-use openraft_rt_sim::SimRuntime;
 use pando_supervision::{Done, apply};
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::raft::config::{RaftTimes, raft_config};
-use crate::raft::types::{NodeTypes, Vote};
+use crate::raft::types::{Types, Vote};
 use crate::storage::log::{LogOptions, LogStore};
 use crate::storage::retention::{Limits, OnDisk, Retention};
 
@@ -25,7 +23,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 /// Panics in [`PANICKING_RULES`].
 const POISON: Command = Command::RaiseRules(u32::MAX);
 
-type Machine = StateMachine<TokioRuntime>;
+type Machine = StateMachine;
 
 /// As the real ones, but one command changes the state and then panics.
 fn apply_or_panic(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
@@ -71,8 +69,8 @@ fn a_panicking_command_leaves_the_state_and_the_others_as_if_it_had_not_been_the
 
 struct Disk;
 
-impl StoreBuilder<NodeTypes, LogStore, Machine, TempDir> for Disk {
-    async fn build(&self) -> Result<(TempDir, LogStore, Machine), RaftStorageError<NodeTypes>> {
+impl StoreBuilder<Types, LogStore, Machine, TempDir> for Disk {
+    async fn build(&self) -> Result<(TempDir, LogStore, Machine), RaftStorageError<Types>> {
         let folder = tempfile::tempdir().unwrap();
         let log = LogStore::open(&folder.path().join("log"), &LogOptions::default()).unwrap();
         let (machine, _, _) = Machine::open(SnapshotStore::open(folder.path()).unwrap(), RULES).unwrap();
@@ -88,31 +86,27 @@ async fn openrafts_own_suite_for_storage_passes() {
 /// A network without other nodes.
 struct Alone;
 
-fn nobody() -> Unreachable<NodeTypes> {
+fn nobody() -> Unreachable<Types> {
     Unreachable::new(&AnyError::error("there is no other node"))
 }
 
-impl RaftNetworkFactory<NodeTypes> for Alone {
+impl RaftNetworkFactory<Types> for Alone {
     type Network = Alone;
     async fn new_client(&mut self, _: RaftId, _: &Voter) -> Alone {
         Alone
     }
 }
 
-impl RaftNetworkV2<NodeTypes> for Alone {
+impl RaftNetworkV2<Types> for Alone {
     type SnapshotData = Snapshot;
     async fn append_entries(
         &mut self,
-        _: AppendEntriesRequest<NodeTypes>,
+        _: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<NodeTypes>, RPCError<NodeTypes>> {
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         Err(RPCError::Unreachable(nobody()))
     }
-    async fn vote(
-        &mut self,
-        _: VoteRequest<NodeTypes>,
-        _: RPCOption,
-    ) -> Result<VoteResponse<NodeTypes>, RPCError<NodeTypes>> {
+    async fn vote(&mut self, _: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
         Err(RPCError::Unreachable(nobody()))
     }
     async fn full_snapshot(
@@ -121,17 +115,17 @@ impl RaftNetworkV2<NodeTypes> for Alone {
         _: RaftSnapshot,
         _: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<NodeTypes>, StreamingError<NodeTypes>> {
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         Err(StreamingError::Unreachable(nobody()))
     }
 }
 
 /// One voter on one folder.
 struct Node {
-    raft: Raft<NodeTypes, Machine>,
+    raft: Raft<Types, Machine>,
     log: LogStore,
     snapshots: SnapshotStore,
-    published: watch::Receiver<Published<TokioRuntime>>,
+    published: watch::Receiver<Published>,
 }
 
 impl Node {
@@ -299,12 +293,12 @@ fn contents(folder: &Path) -> BTreeMap<std::ffi::OsString, Vec<u8>> {
 
 #[test]
 fn on_a_simulated_runtime_snapshots_stay_in_memory() {
-    SimRuntime::run(async {
+    threads::on_paused_time(async {
         let store = SnapshotStore::in_memory();
-        let (mut machine, _, _) = StateMachine::<SimRuntime>::open(store.clone(), RULES).unwrap();
+        let (mut machine, _, _) = StateMachine::open(store.clone(), RULES).unwrap();
         apply(&mut machine.cluster, Stamp { at: LIMIT, wall: 0 }, Command::Tick);
         let built = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
-        let (mut other, published, _) = StateMachine::<SimRuntime>::open(SnapshotStore::in_memory(), RULES).unwrap();
+        let (mut other, published, _) = StateMachine::open(SnapshotStore::in_memory(), RULES).unwrap();
         other.install_snapshot(&built.meta, built.snapshot).await.unwrap();
         assert_eq!(published.borrow().cluster, machine.cluster);
     });
@@ -346,9 +340,9 @@ fn entry(index: u64, payload: EntryPayload<Sealed, RaftId, Voter>) -> Entry {
 
 #[test]
 fn cluster_time_goes_on_from_the_newest_stamp_whatever_is_applied_after_it() {
-    SimRuntime::run(async {
+    threads::on_paused_time(async {
         let second = Duration::from_secs(1);
-        let (mut machine, published, _) = StateMachine::<SimRuntime>::open(SnapshotStore::in_memory(), RULES).unwrap();
+        let (mut machine, published, _) = StateMachine::open(SnapshotStore::in_memory(), RULES).unwrap();
         let now = || {
             let published = published.borrow();
             published.cluster.head.now + published.at.elapsed()
@@ -359,7 +353,7 @@ fn cluster_time_goes_on_from_the_newest_stamp_whatever_is_applied_after_it() {
         for (index, payload) in entries {
             machine.apply(futures_util::stream::iter([Ok((entry(index, payload), None))])).await.unwrap();
             assert_eq!(now(), second * 100 + second * 7 * u32::try_from(index - 1).unwrap(), "entry {index}");
-            SimRuntime::sleep(second * 7).await;
+            tokio::time::sleep(second * 7).await;
         }
         let mut built = machine.get_snapshot_builder().await;
         for (taken, expected) in [(101, 128), (200, 200)] {

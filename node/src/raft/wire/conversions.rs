@@ -6,7 +6,7 @@ use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{AsyncRuntime, EntryPayload, StoredMembership};
+use openraft::{EntryPayload, StoredMembership};
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 
 use super::super::sealed::Sealed;
@@ -110,42 +110,42 @@ impl TryFrom<Membership> for types::Membership {
     }
 }
 
-impl<R: AsyncRuntime> From<VoteRequest<Types<R>>> for Ballot {
-    fn from(VoteRequest { vote, last_log_id, leadership_transfer }: VoteRequest<Types<R>>) -> Self {
+impl From<VoteRequest<Types>> for Ballot {
+    fn from(VoteRequest { vote, last_log_id, leadership_transfer }: VoteRequest<Types>) -> Self {
         Self { vote: vote.into(), last: last_log_id.map(LogId::from), transfer: leadership_transfer }
     }
 }
-impl<R: AsyncRuntime> From<Ballot> for VoteRequest<Types<R>> {
+impl From<Ballot> for VoteRequest<Types> {
     fn from(Ballot { vote, last, transfer }: Ballot) -> Self {
         Self { vote: vote.into(), last_log_id: last.map(Into::into), leadership_transfer: transfer }
     }
 }
 
-impl<R: AsyncRuntime> From<VoteResponse<Types<R>>> for VoteAnswer {
-    fn from(VoteResponse { vote, vote_granted, last_log_id }: VoteResponse<Types<R>>) -> Self {
+impl From<VoteResponse<Types>> for VoteAnswer {
+    fn from(VoteResponse { vote, vote_granted, last_log_id }: VoteResponse<Types>) -> Self {
         Self { vote: vote.into(), granted: vote_granted, last: last_log_id.map(LogId::from) }
     }
 }
-impl<R: AsyncRuntime> From<VoteAnswer> for VoteResponse<Types<R>> {
+impl From<VoteAnswer> for VoteResponse<Types> {
     fn from(VoteAnswer { vote, granted, last }: VoteAnswer) -> Self {
         Self { vote: vote.into(), vote_granted: granted, last_log_id: last.map(Into::into) }
     }
 }
 
-impl<R: AsyncRuntime> From<&TransferLeaderRequest<Types<R>>> for Transfer {
-    fn from(request: &TransferLeaderRequest<Types<R>>) -> Self {
+impl From<&TransferLeaderRequest<Types>> for Transfer {
+    fn from(request: &TransferLeaderRequest<Types>) -> Self {
         let last = request.last_log_id().copied().map(LogId::from);
         Self { from: (*request.from_leader()).into(), to: *request.to_node_id(), last }
     }
 }
-impl<R: AsyncRuntime> From<Transfer> for TransferLeaderRequest<Types<R>> {
+impl From<Transfer> for TransferLeaderRequest<Types> {
     fn from(Transfer { from, to, last }: Transfer) -> Self {
         Self::new(from.into(), to, last.map(Into::into))
     }
 }
 
 /// A transfer's outcome for the wire.
-pub fn transfer_answer<R: AsyncRuntime>(response: TransferLeaderResponse<Types<R>>) -> TransferAnswer {
+pub fn transfer_answer(response: TransferLeaderResponse<Types>) -> TransferAnswer {
     match response {
         Ok(()) => TransferAnswer::Accepted,
         Err(TransferLeaderError::VoteChanged { expected, actual }) => {
@@ -158,7 +158,7 @@ pub fn transfer_answer<R: AsyncRuntime>(response: TransferLeaderResponse<Types<R
 }
 
 /// A transfer's outcome from the wire.
-pub fn transfer_response<R: AsyncRuntime>(answer: TransferAnswer) -> TransferLeaderResponse<Types<R>> {
+pub fn transfer_response(answer: TransferAnswer) -> TransferLeaderResponse<Types> {
     Err(match answer {
         TransferAnswer::Accepted => return Ok(()),
         TransferAnswer::VoteChanged { expected, actual } => {
@@ -171,7 +171,7 @@ pub fn transfer_response<R: AsyncRuntime>(answer: TransferAnswer) -> TransferLea
 }
 
 /// An append's outcome for the wire.
-pub fn append_answer<R: AsyncRuntime>(result: StreamAppendResult<Types<R>>) -> AppendAnswer {
+pub fn append_answer(result: StreamAppendResult<Types>) -> AppendAnswer {
     match result {
         Ok(matching) => AppendAnswer::Matches(matching.map(LogId::from)),
         Err(StreamAppendError::Conflict(at)) => AppendAnswer::Conflict(at.into()),
@@ -183,7 +183,7 @@ pub fn append_answer<R: AsyncRuntime>(result: StreamAppendResult<Types<R>>) -> A
 ///
 /// # Errors
 /// Why the follower refused to look at it.
-pub fn append_result<R: AsyncRuntime>(answer: AppendAnswer) -> Result<StreamAppendResult<Types<R>>, String> {
+pub fn append_result(answer: AppendAnswer) -> Result<StreamAppendResult<Types>, String> {
     Ok(match answer {
         AppendAnswer::Matches(matching) => Ok(matching.map(Into::into)),
         AppendAnswer::Conflict(at) => Err(StreamAppendError::Conflict(at.into())),
@@ -196,10 +196,7 @@ pub fn append_result<R: AsyncRuntime>(answer: AppendAnswer) -> Result<StreamAppe
 ///
 /// # Errors
 /// [`Senseless`] where there are more entries than a header can count.
-pub fn append_header<R: AsyncRuntime>(
-    to: RaftId,
-    request: &AppendEntriesRequest<Types<R>>,
-) -> Result<AppendHeader, Senseless> {
+pub fn append_header(to: RaftId, request: &AppendEntriesRequest<Types>) -> Result<AppendHeader, Senseless> {
     let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
     let count = u32::try_from(entries.len()).map_err(|_| Senseless(format!("{} entries at once", entries.len())))?;
     Ok(AppendHeader {
@@ -212,10 +209,7 @@ pub fn append_header<R: AsyncRuntime>(
 }
 
 /// An append from its header and entries.
-pub fn append_request<R: AsyncRuntime>(
-    header: AppendHeader,
-    entries: Vec<types::Entry>,
-) -> AppendEntriesRequest<Types<R>> {
+pub fn append_request(header: AppendHeader, entries: Vec<types::Entry>) -> AppendEntriesRequest<Types> {
     let AppendHeader { to: _, vote, previous, committed, entries: _ } = header;
     AppendEntriesRequest {
         vote: vote.into(),
@@ -253,14 +247,11 @@ mod tests {
     use std::collections::BTreeSet;
     use std::time::Duration;
 
-    use openraft::impls::TokioRuntime;
     use pando_protocol::codec;
     use pando_supervision::{Batch, Command, Stamp};
     use serde::Serialize;
 
     use super::*;
-
-    type Tokio = TokioRuntime;
 
     fn log_id(index: u64) -> types::LogId {
         types::LogId { leader_id: types::LeaderId { term: 3, node_id: 9 }, index }
@@ -289,7 +280,7 @@ mod tests {
         ];
         let entries: Vec<types::Entry> =
             (1..).zip(payloads).map(|(index, payload)| types::Entry { log_id: log_id(index), payload }).collect();
-        let request = AppendEntriesRequest::<Types<Tokio>> {
+        let request = AppendEntriesRequest::<Types> {
             vote: types::Vote { leader_id: types::LeaderId { term: 3, node_id: 9 }, committed: true },
             prev_log_id: Some(log_id(0)),
             entries: entries.clone(),
@@ -298,7 +289,7 @@ mod tests {
         let header = append_header(10, &request).unwrap();
         let bodies = entries.iter().map(|entry| entry_frame(entry).unwrap().split_off(codec::LENGTH_BYTES));
         let received: Vec<types::Entry> = bodies.map(|body| entry_in(&body).unwrap()).collect();
-        let back = append_request::<Tokio>(over_the_wire(&header), received);
+        let back = append_request(over_the_wire(&header), received);
         assert_eq!((back.prev_log_id, back.leader_commit, back.vote.committed), (Some(log_id(0)), None, true));
         assert_eq!(back.entries, entries);
     }
@@ -349,21 +340,21 @@ mod tests {
     #[test]
     fn answers_come_back_equal() {
         let vote = types::Vote { leader_id: types::LeaderId { term: 3, node_id: 9 }, committed: false };
-        let results: [StreamAppendResult<Types<Tokio>>; 4] = [
+        let results: [StreamAppendResult<Types>; 4] = [
             Ok(None),
             Ok(Some(log_id(4))),
             Err(StreamAppendError::Conflict(log_id(4))),
             Err(StreamAppendError::HigherVote(vote)),
         ];
         for result in results {
-            assert_eq!(append_result::<Tokio>(over_the_wire(&append_answer(result.clone()))), Ok(result));
+            assert_eq!(append_result(over_the_wire(&append_answer(result.clone()))), Ok(result));
         }
-        let responses: [TransferLeaderResponse<Types<Tokio>>; 2] =
+        let responses: [TransferLeaderResponse<Types>; 2] =
             [Ok(()), Err(TransferLeaderError::LogNotFlushed { expected: Some(log_id(1)), actual: None })];
         for response in responses {
-            assert_eq!(transfer_response::<Tokio>(over_the_wire(&transfer_answer(response.clone()))), response);
+            assert_eq!(transfer_response(over_the_wire(&transfer_answer(response.clone()))), response);
         }
-        let ballot = VoteRequest::<Types<Tokio>> { vote, last_log_id: None, leadership_transfer: true };
+        let ballot = VoteRequest::<Types> { vote, last_log_id: None, leadership_transfer: true };
         assert_eq!(VoteRequest::from(over_the_wire(&Ballot::from(ballot.clone()))), ballot);
     }
 }

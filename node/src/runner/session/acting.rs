@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, Instant};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::{Desired, DesiredChanges, Observation, Wanted};
 use pando_protocol::spec::OnDisconnect;
 use pando_supervision::desired::{Action, plan};
+use tokio::time::Instant;
 
 use super::surviving::{never_started, plan_with};
 use super::{Runner, SessionState};
@@ -19,7 +19,7 @@ const START_REPORTED_WITHIN: u32 = 4;
 /// and never later than this.
 const START_REPORTED_AT_LATEST: Duration = Duration::from_millis(100);
 
-impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
+impl<P: Processes> Runner<P> {
     /// Makes what runs what should run.
     pub(super) fn act(&mut self, desired: &Desired) {
         let SessionState::Held(session) = &mut self.state else { return };
@@ -59,7 +59,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
                         let begun = Observation::Kept { sessions: Vec::new(), runs: Vec::new() };
                         session.observe(&self.voters, now, begun);
                     }
-                    session.runs.take_up(wanted, R::Instant::now());
+                    session.runs.take_up(wanted, Instant::now());
                 }
                 Action::Stop(ending) => {
                     if let Some(spec) = session.runs.spec_for_stop(&ending) {
@@ -95,7 +95,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         if session.leaving.is_some() {
             return;
         }
-        for Wanted { path, incarnation, spec, .. } in session.runs.take_due(R::Instant::now(), session.is_known) {
+        for Wanted { path, incarnation, spec, .. } in session.runs.take_due(Instant::now(), session.is_known) {
             self.processes.order(ChildOrder::Start(RunStart { path, incarnation, session: session.id, spec }));
         }
     }
@@ -124,7 +124,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
                 if may_be_service_stop {
                     self.count_as_stopped(&path, incarnation);
                 }
-                if self.runs().exited(&path, incarnation, R::Instant::now() - age, Some(&mut exit)) {
+                if self.runs().exited(&path, incarnation, Instant::now() - age, Some(&mut exit)) {
                     // What its worker settled counts only before its end.
                     self.say_all_settled();
                     self.observe(Observation::Exited { path, incarnation, exit, started });
@@ -158,7 +158,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
 
     fn never_started(&mut self, path: Path, incarnation: Incarnation) {
         let stood = self.runs().state_of(incarnation);
-        if self.runs().exited(&path, incarnation, R::Instant::now(), None) {
+        if self.runs().exited(&path, incarnation, Instant::now(), None) {
             self.observe(never_started(path, incarnation, stood));
         }
     }

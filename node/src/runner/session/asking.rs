@@ -1,6 +1,5 @@
 //! How a session is got: asked for, granted in time and begun, or declined.
 
-use openraft::AsyncRuntime;
 use pando_protocol::ids::SessionId;
 use pando_protocol::session::{Observation, RunnerWord, SessionRequest};
 
@@ -34,7 +33,7 @@ impl PendingSession {
     }
 }
 
-impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
+impl<P: Processes> Runner<P> {
     /// Asks, unless this node goes, or something of the last session may still run.
     pub(super) fn ask(&mut self, now: BootTime) {
         let left = self.left();

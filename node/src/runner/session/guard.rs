@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use pando_protocol::session::Observation;
 use tokio::sync::mpsc;
 
@@ -14,7 +13,7 @@ use crate::runner::messages::{ChildEvent, ChildOrder, Processes};
 /// A guard that does not do its duty is killed, and what it ran has this long to be gone before the node ends.
 const CLEAN_UP_LIMIT: Duration = Duration::from_secs(10);
 
-impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
+impl<P: Processes> Runner<P> {
     /// What the guard says of itself and of whole sessions.
     pub(super) fn hear_guard(&mut self, event: &ChildEvent) {
         match event {
@@ -57,7 +56,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     ) -> RunnerError {
         tracing::error!(%silence, "the guard is killed with everything that runs here");
         self.processes.order(ChildOrder::KillGuard);
-        let lost = R::timeout(CLEAN_UP_LIMIT, async {
+        let lost = tokio::time::timeout(CLEAN_UP_LIMIT, async {
             loop {
                 match children.recv().await {
                     Some(ChildEvent::GuardLost { nothing_left }) => return nothing_left,

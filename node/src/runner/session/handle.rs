@@ -3,7 +3,6 @@
 use std::io;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use pando_protocol::ids::{Path, SessionId};
 use pando_protocol::spec::Signal;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -73,7 +72,7 @@ impl RunnerHandle {
     }
 }
 
-impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
+impl<P: Processes> Runner<P> {
     pub(super) fn session(&self) -> Option<SessionId> {
         match &self.state {
             SessionState::Held(session) => Some(session.id),

@@ -9,7 +9,6 @@
 
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::Observation;
 use pando_supervision::desired::Local;
@@ -39,7 +38,7 @@ pub(super) struct ShutdownProgress {
     lost_patience: bool,
 }
 
-impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
+impl<P: Processes> Runner<P> {
     /// Begins to go: says so, and starts nothing more. What runs is stopped as the cluster says, in its order.
     pub(super) fn leave(&mut self) {
         let now = self.processes.now();

@@ -6,7 +6,6 @@
 
 use std::collections::VecDeque;
 
-use openraft::AsyncRuntime;
 use pando_protocol::ids::Incarnation;
 use pando_protocol::mail::{Hand, Settlement};
 use pando_protocol::session::Observation;
@@ -102,7 +101,7 @@ impl SessionMail {
     }
 }
 
-impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
+impl<P: Processes> Runner<P> {
     /// A worker settled messages. Those of a session that is over are nobody's any more.
     pub(super) fn settled(&mut self, incarnation: Incarnation, settlements: Vec<Settlement>) {
         let now = self.processes.now();
@@ -126,7 +125,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     }
 }
 
-impl<R: AsyncRuntime> HeldSession<R> {
+impl HeldSession {
     /// Says what was settled, where nothing of that is on its way, or where it is enough.
     pub(super) fn say_settled(&mut self, voters: &Voters, now: BootTime) {
         while !self.mail.gathered.is_empty() && (self.mail.is_full() || !self.outbox.holds(self.mail.said)) {

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use pando_protocol::ids::SessionId;
 use pando_protocol::session::{Observation, RunnerWord};
 
@@ -18,7 +17,7 @@ use crate::runner::messages::{ChildOrder, Processes};
 /// kernel can hold them up then, since the guard has answered.
 pub(super) const LINGER_LIMIT: Duration = Duration::from_secs(2);
 
-impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
+impl<P: Processes> Runner<P> {
     /// Ends a session whose lease has ended.
     pub(super) fn end_lease(&mut self) {
         let SessionState::Held(session) = &self.state else { return };
@@ -51,7 +50,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
         }
     }
 
-    fn note_loss(&mut self, session: &HeldSession<R>) {
+    fn note_loss(&mut self, session: &HeldSession) {
         let now = self.processes.now();
         let (unreachable, voters) = self.voters.unreachable();
         let (pause, ran_out) = (session.lease.longest_pause(now), now >= session.lease.kill_at());

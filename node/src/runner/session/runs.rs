@@ -4,37 +4,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use pando_protocol::cause::Exit;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::{Desired, DesiredChanges, Ending, Wanted};
 use pando_protocol::spec::{OnDisconnect, ProcessSpec};
 use pando_supervision::desired::Local;
+use tokio::time::Instant;
 
 /// The runs of a session.
-#[derive(Debug)]
-pub struct SessionRuns<R: AsyncRuntime> {
-    runs: BTreeMap<Incarnation, SessionRun<R>>,
+#[derive(Debug, Default)]
+pub struct SessionRuns {
+    runs: BTreeMap<Incarnation, SessionRun>,
     /// The runs that may still wait out their delay, so that the others need no look.
     delayed: BTreeSet<Incarnation>,
     /// How the last run of each path ended.
-    exits: BTreeMap<Path, LastExit<R>>,
+    exits: BTreeMap<Path, LastExit>,
     /// The index of the newest state that was acted on.
     acted_on: u64,
 }
 
 /// How the last run of a path ended, as read here.
 #[derive(Debug)]
-struct LastExit<R: AsyncRuntime> {
+struct LastExit {
     incarnation: Incarnation,
     /// The delay before the next run counts from here.
-    at: R::Instant,
+    at: Instant,
     /// Its last lines: equal ones of the next run are not sent again.
     stderr: Option<String>,
 }
 
 #[derive(Debug)]
-struct SessionRun<R: AsyncRuntime> {
+struct SessionRun {
     path: Path,
     /// The run before it, where that one ran here too.
     after: Option<Incarnation>,
@@ -46,20 +46,14 @@ struct SessionRun<R: AsyncRuntime> {
     /// Whether it outlives its session.
     keep: bool,
     /// While it waits out its delay: when that ends, and what to start.
-    start: Option<(R::Instant, Wanted)>,
+    start: Option<(Instant, Wanted)>,
 }
 
 /// A start is begun so much before its delay is over: its reaper and its process are made first, which takes at least as long, and the
 /// exit was read as late. So the program never runs sooner than the delay after the end of the one before.
 const STARTS_TAKE: Duration = Duration::from_millis(1);
 
-impl<R: AsyncRuntime> Default for SessionRuns<R> {
-    fn default() -> Self {
-        Self { runs: BTreeMap::new(), delayed: BTreeSet::new(), exits: BTreeMap::new(), acted_on: 0 }
-    }
-}
-
-impl<R: AsyncRuntime> SessionRuns<R> {
+impl SessionRuns {
     /// Whether a state is newer than the one acted on, or the same one again; older ones are ignored.
     pub fn admit(&mut self, desired: &Desired) -> bool {
         let admitted = desired.index >= self.acted_on;
@@ -110,7 +104,7 @@ impl<R: AsyncRuntime> SessionRuns<R> {
     }
 
     /// Takes up a run that is to start when its delay has passed since the exit before it, or since `now`.
-    pub fn take_up(&mut self, wanted: Wanted, now: R::Instant) {
+    pub fn take_up(&mut self, wanted: Wanted, now: Instant) {
         let due = match (&wanted.after, self.exits.get(&wanted.path)) {
             (Some(after), Some(last)) if last.incarnation == *after => {
                 last.at + wanted.delay.saturating_sub(STARTS_TAKE)
@@ -151,14 +145,14 @@ impl<R: AsyncRuntime> SessionRuns<R> {
     }
 
     /// When the next start is due; with or without those that are kept.
-    pub fn next_start(&self, with_kept: bool) -> Option<R::Instant> {
+    pub fn next_start(&self, with_kept: bool) -> Option<Instant> {
         let may_start =
             self.delayed.iter().filter_map(|number| self.runs.get(number)).filter(|held| with_kept || !held.keep);
         may_start.filter_map(|held| held.start.as_ref().map(|(at, _)| *at)).min()
     }
 
     /// Takes the runs whose start is due, with or without those that are kept; they count as running from here on.
-    pub fn take_due(&mut self, now: R::Instant, with_kept: bool) -> Vec<Wanted> {
+    pub fn take_due(&mut self, now: Instant, with_kept: bool) -> Vec<Wanted> {
         let mut due = Vec::new();
         self.delayed.retain(|number| {
             let Some(held) = self.runs.get_mut(number) else { return false };
@@ -188,7 +182,7 @@ impl<R: AsyncRuntime> SessionRuns<R> {
 
     /// The whole tree of a run is gone. *False* where it is none of this session. Last lines that equal those of the run before
     /// it here are taken out of `exit`: the cluster has them.
-    pub fn exited(&mut self, path: &Path, number: Incarnation, at: R::Instant, exit: Option<&mut Exit>) -> bool {
+    pub fn exited(&mut self, path: &Path, number: Incarnation, at: Instant, exit: Option<&mut Exit>) -> bool {
         let Some(held) = self.runs.get_mut(&number) else { return false };
         held.state = Local::Over;
         held.start = None;
@@ -254,8 +248,7 @@ impl<R: AsyncRuntime> SessionRuns<R> {
 
     /// The run of a path whose process should be there.
     pub fn running(&self, path: &Path) -> Option<Incarnation> {
-        let is_there =
-            |held: &SessionRun<R>| held.path == *path && matches!(held.state, Local::Running | Local::Stopping);
+        let is_there = |held: &SessionRun| held.path == *path && matches!(held.state, Local::Running | Local::Stopping);
         self.runs.iter().find(|(_, held)| is_there(held)).map(|(number, _)| *number)
     }
 
@@ -271,14 +264,10 @@ mod tests {
 
     use std::time::Duration;
 
-    use openraft::Instant;
-    use openraft::impls::TokioRuntime;
     use pando_protocol::ids::SessionId;
     use pando_protocol::spec::{Command, MailboxSpec};
 
     use super::*;
-
-    type Moment = <TokioRuntime as AsyncRuntime>::Instant;
 
     fn wanted(number: u64, after: Option<u64>, delay: u64) -> Wanted {
         let command = Command { program: "true".into(), args: vec![] };
@@ -293,8 +282,8 @@ mod tests {
 
     #[test]
     fn a_delay_counts_from_the_exit_that_was_read_here() {
-        let mut runs = SessionRuns::<TokioRuntime>::default();
-        let start = Moment::now();
+        let mut runs = SessionRuns::default();
+        let start = Instant::now();
         runs.take_up(wanted(1, None, 0), start);
         assert_eq!(runs.take_due(start, false).len(), 1);
         runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), start + Duration::from_millis(40), None);
@@ -304,9 +293,9 @@ mod tests {
 
     #[test]
     fn a_run_that_is_over_stays_known_until_no_state_names_it() {
-        let mut runs = SessionRuns::<TokioRuntime>::default();
-        runs.take_up(wanted(1, None, 0), Moment::now());
-        runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), Moment::now(), None);
+        let mut runs = SessionRuns::default();
+        runs.take_up(wanted(1, None, 0), Instant::now());
+        runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), Instant::now(), None);
         let mut desired = Desired { session: SessionId(1), index: 5, run: vec![wanted(1, None, 0)], end: vec![] };
         runs.forget(&desired);
         assert_eq!(runs.states().len(), 1);
@@ -317,16 +306,16 @@ mod tests {
 
     #[test]
     fn a_run_that_waits_starts_by_the_newest_mailbox_and_one_that_runs_is_told_of_it_once() {
-        let mut runs = SessionRuns::<TokioRuntime>::default();
+        let mut runs = SessionRuns::default();
         let told = |prefetch| {
             let mut one = wanted(1, None, 0);
             let mailbox = MailboxSpec { prefetch, ..MailboxSpec::default() };
             one.spec = Arc::new(ProcessSpec { mailbox: Some(mailbox), ..one.spec.as_ref().clone() });
             Desired { session: SessionId(1), index: 5, run: vec![one], end: vec![] }
         };
-        runs.take_up(told(1).run.remove(0), Moment::now());
+        runs.take_up(told(1).run.remove(0), Instant::now());
         assert!(runs.adapt(&told(2)).is_empty());
-        assert_eq!(runs.take_due(Moment::now(), false), told(2).run);
+        assert_eq!(runs.take_due(Instant::now(), false), told(2).run);
         assert!(runs.adapt(&told(2)).is_empty());
         assert_eq!(runs.adapt(&told(3)), told(3).run.iter().collect::<Vec<_>>());
         assert!(runs.adapt(&told(3)).is_empty());
@@ -334,16 +323,16 @@ mod tests {
 
     #[test]
     fn older_states_are_ignored() {
-        let mut runs = SessionRuns::<TokioRuntime>::default();
+        let mut runs = SessionRuns::default();
         let desired = |index| Desired { session: SessionId(1), index, run: vec![], end: vec![] };
         assert!(runs.admit(&desired(7)) && runs.admit(&desired(7)) && !runs.admit(&desired(6)));
     }
 
     #[test]
     fn how_a_path_ended_is_forgotten_once_no_run_follows_here() {
-        let mut runs = SessionRuns::<TokioRuntime>::default();
-        runs.take_up(wanted(1, None, 0), Moment::now());
-        runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), Moment::now(), None);
+        let mut runs = SessionRuns::default();
+        runs.take_up(wanted(1, None, 0), Instant::now());
+        runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), Instant::now(), None);
         let mut desired = Desired { session: SessionId(1), index: 5, run: vec![wanted(2, Some(1), 0)], end: vec![] };
         runs.forget(&desired);
         assert_eq!(runs.exits.len(), 1);

@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::session::{Desired, Ending, Observation};
@@ -19,27 +18,21 @@ use pando_supervision::desired::{Action, Local, plan};
 use super::runs::SessionRuns;
 
 /// What is kept while no session is held.
-#[derive(Debug)]
-pub struct SurvivingRuns<R: AsyncRuntime> {
+#[derive(Debug, Default)]
+pub struct SurvivingRuns {
     /// The runs, and those that have ended of which the cluster may not know it.
-    pub runs: SessionRuns<R>,
+    pub runs: SessionRuns,
     /// What happened to them that the cluster may not know, in order.
     unreported: Vec<Observation>,
     /// The sessions that are over under which the cluster may count them.
     sessions: BTreeSet<SessionId>,
 }
 
-impl<R: AsyncRuntime> Default for SurvivingRuns<R> {
-    fn default() -> Self {
-        Self { runs: SessionRuns::default(), unreported: Vec::new(), sessions: BTreeSet::new() }
-    }
-}
-
-impl<R: AsyncRuntime> SurvivingRuns<R> {
+impl SurvivingRuns {
     /// What is left of a session that is over. `unconfirmed` is what the cluster may not know of it.
     pub fn of(
         session: SessionId,
-        mut runs: SessionRuns<R>,
+        mut runs: SessionRuns,
         adoption: Option<Adoption>,
         unconfirmed: impl Iterator<Item = Observation>,
     ) -> Self {
@@ -67,7 +60,7 @@ impl<R: AsyncRuntime> SurvivingRuns<R> {
     }
 
     /// A new session takes all of it over; the cluster is to be told.
-    pub fn hand_over(self) -> (SessionRuns<R>, Option<Adoption>) {
+    pub fn hand_over(self) -> (SessionRuns, Option<Adoption>) {
         if self.sessions.is_empty() {
             return (self.runs, None);
         }
@@ -132,11 +125,7 @@ impl Adoption {
 }
 
 /// What a runner does, as [`plan`] says; but what the cluster may not know of yet is not stopped for being named nowhere.
-pub fn plan_with<R: AsyncRuntime>(
-    desired: &Desired,
-    runs: &SessionRuns<R>,
-    adoption: Option<&Adoption>,
-) -> Vec<Action> {
+pub fn plan_with(desired: &Desired, runs: &SessionRuns, adoption: Option<&Adoption>) -> Vec<Action> {
     let mut actions = plan(desired, &runs.states());
     if let Some(adoption) = adoption {
         let asked_for: BTreeSet<Incarnation> = desired.end.iter().map(|asked| asked.incarnation).collect();

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use openraft_rt_sim::{SimInstant, SimJoinHandle, SimRuntime};
 use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::mail::{Hand, Readiness, Settlement, Word};
 use pando_protocol::session::{Ending, LeaderWord, Observation, RunnerWord, SessionRequest, Wanted};
 use pando_protocol::spec::{Command, OnDisconnect, ProcessSpec};
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 use super::leaving::STOP_TOGETHER;
 use super::over::LINGER_LIMIT;
@@ -48,7 +48,7 @@ struct Played {
     events: mpsc::Sender<ChildEvent>,
     guard: Arc<Mutex<Guard>>,
     kill_at: Arc<Mutex<Option<(SessionId, BootTime)>>>,
-    began: SimInstant,
+    began: Instant,
 }
 
 /// What the guard does. Nothing is ever gone but by the word of the test.
@@ -73,8 +73,8 @@ impl Played {
         *self.kill_at.lock().unwrap() = Some((session, kill_at));
         let (guard, current, events) = (self.guard.clone(), self.kill_at.clone(), self.events.clone());
         let wait = kill_at.since(self.now());
-        drop(SimRuntime::spawn(async move {
-            SimRuntime::sleep(wait).await;
+        drop(tokio::spawn(async move {
+            tokio::time::sleep(wait).await;
             let is_due = *current.lock().unwrap() == Some((session, kill_at));
             if is_due && *guard.lock().unwrap() == Guard::Works {
                 _ = events.try_send(ChildEvent::Guard(FromGuard::Fenced { session }));
@@ -124,7 +124,7 @@ struct World {
     orders: Arc<Mutex<Vec<Order>>>,
     guard: Arc<Mutex<Guard>>,
     stop: CancellationToken,
-    running: Option<SimJoinHandle<Result<(), RunnerError>>>,
+    running: Option<tokio::task::JoinHandle<Result<(), RunnerError>>>,
     /// Whether beats are answered.
     answers: bool,
     _folder: TempDir,
@@ -135,7 +135,7 @@ fn play(guard: Guard, test: impl AsyncFnOnce(&mut World)) {
 }
 
 fn play_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut World)) {
-    SimRuntime::with_seed(0).block_on(async {
+    crate::threads::on_paused_time(async {
         let folder = tempfile::tempdir().unwrap();
         let (say, words) = mpsc::channel(1_000);
         let (heard, hearing) = mpsc::channel(1_000);
@@ -147,7 +147,7 @@ fn play_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut Worl
             events: events.clone(),
             guard: guard.clone(),
             kill_at: Arc::default(),
-            began: SimInstant::now(),
+            began: Instant::now(),
         };
         let facts = Facts {
             node: "n1".parse().unwrap(),
@@ -161,10 +161,10 @@ fn play_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut Worl
         let voters = Voters::new(BTreeMap::from([(leader(), say), ("n8".parse().unwrap(), say_beside)]));
         let record = SessionRecord::open(folder.path(), scope::tests::place()).unwrap();
         let pace = LeaseTimes { beat, lease: LEASE };
-        let (runner, _handle) = Runner::<SimRuntime, _>::new(facts, pace, voters, played, record, another);
+        let (runner, _handle) = Runner::new(facts, pace, voters, played, record, another);
         let stop = CancellationToken::new();
         let feeds = Feeds { heard: hearing, children, stop_requested: stop.clone(), stop: stop.clone() };
-        let running = Some(SimRuntime::spawn(runner.run(feeds)));
+        let running = Some(tokio::spawn(runner.run(feeds)));
         let answers = true;
         test(&mut World { words, beside, heard, events, orders, guard, stop, running, answers, _folder: folder }).await;
     });
@@ -312,9 +312,9 @@ impl World {
 
     /// Plays for this long; what is said but beats comes back.
     async fn pass(&mut self, time: Duration) -> Vec<RunnerWord> {
-        let until = SimInstant::now() + time;
+        let until = Instant::now() + time;
         let mut words = Vec::new();
-        while let Ok(word) = SimRuntime::timeout_at(until, self.word()).await {
+        while let Ok(word) = tokio::time::timeout_at(until, self.word()).await {
             words.push(word);
         }
         words
@@ -326,7 +326,7 @@ impl World {
 
     async fn ended(&mut self) -> Result<(), RunnerError> {
         let running = self.running.take().unwrap();
-        SimRuntime::timeout(Duration::from_secs(60), running).await.expect("it does not end").unwrap()
+        tokio::time::timeout(Duration::from_secs(60), running).await.expect("it does not end").unwrap()
     }
 
     /// Nothing is left of what its guard ran: what it says of the guard.

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::{LeaderWord, Observation, RunnerWord};
 
@@ -13,7 +12,7 @@ use crate::runner::lease::SentBeat;
 use crate::runner::messages::{ChildOrder, Processes};
 use crate::runner::voters::{Heard, Voters};
 
-impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
+impl<P: Processes> Runner<P> {
     /// Asks, or beats and says again what is not confirmed.
     pub(super) fn beat(&mut self) {
         let now = self.processes.now();
@@ -145,7 +144,7 @@ impl<R: AsyncRuntime, P: Processes> Runner<R, P> {
     }
 }
 
-impl<R: AsyncRuntime> HeldSession<R> {
+impl HeldSession {
     /// Notes which voter leads. If it is a new one, whatever was on its way to the last one may be lost.
     fn follow(&mut self, voters: &Voters, leader: &NodeName) {
         if self.leader.as_ref() != Some(leader) {

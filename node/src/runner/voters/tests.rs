@@ -1,6 +1,5 @@
 //! Streams to a voter that the test plays, over QUIC.
 
-use openraft::impls::TokioRuntime;
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::mail::{Settlement, Word};
 use pando_protocol::session::{Desired, Ending, Observation, Wanted};
@@ -129,7 +128,7 @@ async fn what_should_run_arrives_whole_where_no_frame_takes_all_of_it() {
     let end = (25..30).map(|number| Ending { path: path(number), incarnation: Incarnation(number), stop: None });
     let word = LeaderWord::Desired(Desired { session: SESSION, index: 7, run: run.collect(), end: end.collect() });
     let (say, said) = mpsc::channel(1);
-    tokio::spawn(stream::write::<TokioRuntime>(session.writer, said));
+    tokio::spawn(stream::write(session.writer, said));
     for _ in 0..2 {
         say.send(word.clone()).await.unwrap();
         let next = async {

@@ -1,5 +1,3 @@
-use openraft::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
 use pando_protocol::ids::ClientId;
 use pando_protocol::mail::{NewMessage, Readiness, Settlement, Word};
 use pando_protocol::message::{Change, Write};
@@ -58,9 +56,9 @@ fn a_runner_is_told_of_what_it_has_not_in_words_of_all_that_came_meanwhile_and_o
         }
         let (say, words) = mpsc::channel(8);
         let (answer, mut hear) = mpsc::channel(1);
-        drop(SimRuntime::spawn(attend(node(), words, answer, plane.control.clone())));
+        drop(tokio::spawn(attend(node(), words, answer, plane.control.clone())));
         let mut next = async || {
-            let word = SimRuntime::timeout(Duration::from_secs(60), hear.recv()).await.expect("silent");
+            let word = tokio::time::timeout(Duration::from_secs(60), hear.recv()).await.expect("silent");
             match word {
                 Some(LeaderWord::Hands { session: of, hands }) if of == session => {
                     hands.into_iter().map(|hand| hand.number).collect::<Vec<_>>()
@@ -69,14 +67,14 @@ fn a_runner_is_told_of_what_it_has_not_in_words_of_all_that_came_meanwhile_and_o
             }
         };
         say.send(RunnerWord::Holds { session, hand: 1, window: None }).await.unwrap();
-        SimRuntime::sleep(Duration::from_secs(1)).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
         send(&plane, 5).await;
         send(&plane, 6).await;
         assert_eq!(next().await, [2, 3], "the first it has");
         assert_eq!(next().await, [4, 5], "what came while that was not taken goes together");
         plane.lead_again();
         say.send(RunnerWord::Holds { session, hand: 1, window: None }).await.unwrap();
-        SimRuntime::sleep(Duration::from_secs(1)).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
         send(&plane, 7).await;
         assert_eq!(next().await, [6], "whoever leads, what was told is told");
     });
@@ -91,11 +89,11 @@ fn a_full_window_holds_messages_back_until_one_is_settled() {
         write(&plane, 2, Change::Send { to: "/t/a".parse().unwrap(), messages, asks: None }).await;
         let (say, words) = mpsc::channel(8);
         let (answer, mut hear) = mpsc::channel(1);
-        drop(SimRuntime::spawn(attend(node(), words, answer, plane.control.clone())));
+        drop(tokio::spawn(attend(node(), words, answer, plane.control.clone())));
         let mut sent = async || {
             let mut numbers = Vec::new();
             while let Ok(Some(LeaderWord::Hands { hands, .. })) =
-                SimRuntime::timeout(Duration::from_secs(1), hear.recv()).await
+                tokio::time::timeout(Duration::from_secs(1), hear.recv()).await
             {
                 numbers.extend(hands.iter().map(|hand| hand.number));
             }

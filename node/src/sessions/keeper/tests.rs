@@ -1,6 +1,5 @@
 use std::sync::atomic::Ordering;
 
-use openraft_rt_sim::SimRuntime;
 use pando_protocol::ids::SessionId;
 
 use super::super::fixture::{LEASE, Plane, node, simulated};
@@ -14,7 +13,7 @@ async fn beat(plane: &Plane, session: SessionId, time: Duration) -> Vec<LeaderWo
     let (answer, mut answers) = mpsc::channel(1_000);
     for number in 0..u64::try_from(time.as_millis() / BEAT.as_millis()).unwrap() {
         plane.keeper.beat((node(), session), number, Duration::ZERO, answer.clone());
-        SimRuntime::sleep(BEAT).await;
+        tokio::time::sleep(BEAT).await;
     }
     let mut heard = Vec::new();
     while let Ok(word) = answers.try_recv() {
@@ -31,9 +30,9 @@ fn a_session_that_beats_stands_and_one_that_is_silent_ends_after_lease_and_margi
         plane.keeper.granted((node(), session)).await;
         let answers = beat(&plane, session, LEASE * 3).await;
         assert_eq!(answers.len(), 30);
-        SimRuntime::sleep(LEASE - BEAT).await;
+        tokio::time::sleep(LEASE - BEAT).await;
         assert!(plane.stands(session));
-        SimRuntime::sleep(MARGIN + BEAT).await;
+        tokio::time::sleep(MARGIN + BEAT).await;
         assert!(!plane.stands(session));
         assert_eq!(plane.ends_proposed(), 1);
     });
@@ -43,11 +42,11 @@ fn a_session_that_beats_stands_and_one_that_is_silent_ends_after_lease_and_margi
 fn a_session_whose_grant_nobody_heard_of_ends_like_any_other() {
     simulated(async {
         let plane = Plane::start();
-        SimRuntime::sleep(BEAT).await;
+        tokio::time::sleep(BEAT).await;
         let session = plane.grant(1).await;
-        SimRuntime::sleep(LEASE).await;
+        tokio::time::sleep(LEASE).await;
         assert!(plane.stands(session));
-        SimRuntime::sleep(MARGIN + BEAT * 2).await;
+        tokio::time::sleep(MARGIN + BEAT * 2).await;
         assert!(!plane.stands(session));
     });
 }
@@ -71,10 +70,10 @@ fn the_age_of_a_lease_is_told_while_it_stands_and_this_node_leads() {
         let session = plane.grant(1).await;
         plane.keeper.granted((node(), session)).await;
         _ = beat(&plane, session, LEASE).await;
-        SimRuntime::sleep(BEAT * 2).await;
+        tokio::time::sleep(BEAT * 2).await;
         let age = plane.keeper.ages().await[&(node(), session)];
         assert!((BEAT * 3..BEAT * 4).contains(&age), "{age:?}");
-        SimRuntime::sleep(LEASE + MARGIN).await;
+        tokio::time::sleep(LEASE + MARGIN).await;
         assert_eq!(plane.keeper.ages().await, BTreeMap::new());
     });
 }
@@ -85,12 +84,12 @@ fn a_session_whose_end_may_be_in_the_log_is_not_answered_and_its_end_is_tried_ag
         let plane = Plane::start();
         let session = plane.grant(1).await;
         plane.commits.store(false, Ordering::Relaxed);
-        SimRuntime::sleep(LEASE + MARGIN + BEAT * 2).await;
+        tokio::time::sleep(LEASE + MARGIN + BEAT * 2).await;
         assert!(plane.ends_proposed() > 0);
         assert_eq!(beat(&plane, session, LEASE).await, []);
         assert!((10..40).contains(&plane.ends_proposed()), "{}", plane.ends_proposed());
         plane.commits.store(true, Ordering::Relaxed);
-        SimRuntime::sleep(BEAT).await;
+        tokio::time::sleep(BEAT).await;
         assert!(!plane.stands(session));
     });
 }
@@ -100,11 +99,11 @@ fn a_new_leadership_gives_every_session_a_full_lease() {
     simulated(async {
         let plane = Plane::start();
         let session = plane.grant(1).await;
-        SimRuntime::sleep(LEASE).await;
+        tokio::time::sleep(LEASE).await;
         plane.lead_again();
-        SimRuntime::sleep(LEASE).await;
+        tokio::time::sleep(LEASE).await;
         assert!(plane.stands(session));
-        SimRuntime::sleep(MARGIN + BEAT).await;
+        tokio::time::sleep(MARGIN + BEAT).await;
         assert!(!plane.stands(session));
     });
 }

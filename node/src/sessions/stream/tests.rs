@@ -1,6 +1,5 @@
 use std::sync::atomic::Ordering;
 
-use openraft_rt_sim::SimRuntime;
 use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Change, Write};
@@ -23,7 +22,7 @@ impl Runner {
     async fn start(plane: &Plane) -> (Self, Desired) {
         let (say, words) = mpsc::channel(64);
         let (answer, hear) = mpsc::channel(64);
-        drop(SimRuntime::spawn(attend(node(), false, words, answer, plane.control.clone(), plane.keeper.clone())));
+        drop(tokio::spawn(attend(node(), false, words, answer, plane.control.clone(), plane.keeper.clone())));
         let mut runner = Self { say, hear, session: SessionId(0) };
         runner.say.send(RunnerWord::Ask(request(1))).await.unwrap();
         let LeaderWord::Granted { nonce: 1, session } = runner.heard().await else { panic!("not granted") };
@@ -38,7 +37,7 @@ impl Runner {
     }
 
     async fn heard(&mut self) -> LeaderWord {
-        SimRuntime::timeout(Duration::from_secs(60), self.hear.recv()).await.expect("silent").expect("ended")
+        tokio::time::timeout(Duration::from_secs(60), self.hear.recv()).await.expect("silent").expect("ended")
     }
 
     async fn observe(&self, number: u64, observation: Observation) {
@@ -96,17 +95,17 @@ fn a_leader_without_a_majority_hoards_no_grants_and_grants_the_newest_request_wh
         plane.proves.store(false, Ordering::Relaxed);
         let (say, words) = mpsc::channel(64);
         let (answer, mut hear) = mpsc::channel(64);
-        drop(SimRuntime::spawn(attend(node(), false, words, answer, plane.control.clone(), plane.keeper.clone())));
+        drop(tokio::spawn(attend(node(), false, words, answer, plane.control.clone(), plane.keeper.clone())));
         for nonce in 1..=20 {
             say.send(RunnerWord::Ask(request(nonce))).await.unwrap();
-            SimRuntime::sleep(Duration::from_secs(1)).await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
         }
         assert_eq!(plane.grants_proposed(), [0; 0]);
         plane.proves.store(true, Ordering::Relaxed);
         // Two before the proof: the first one is given up.
         say.send(RunnerWord::Ask(request(21))).await.unwrap();
         say.send(RunnerWord::Ask(request(22))).await.unwrap();
-        let heard = SimRuntime::timeout(Duration::from_secs(60), hear.recv()).await.expect("silent");
+        let heard = tokio::time::timeout(Duration::from_secs(60), hear.recv()).await.expect("silent");
         assert!(matches!(heard, Some(LeaderWord::Granted { nonce: 22, .. })), "{heard:?}");
         assert_eq!(plane.grants_proposed(), [22]);
     });
@@ -118,11 +117,11 @@ fn a_request_that_is_asked_in_one_leadership_is_not_granted_in_another() {
         let plane = Plane::start();
         let (say, words) = mpsc::channel(64);
         let (answer, _hear) = mpsc::channel(64);
-        drop(SimRuntime::spawn(attend(node(), false, words, answer, plane.control.clone(), plane.keeper.clone())));
+        drop(tokio::spawn(attend(node(), false, words, answer, plane.control.clone(), plane.keeper.clone())));
         say.send(RunnerWord::Ask(request(1))).await.unwrap();
-        SimRuntime::sleep(Duration::from_millis(10)).await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
         plane.lead_again();
-        SimRuntime::sleep(Duration::from_secs(1)).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(plane.rounds_of_grants(), [Some(1)], "which the proposer of the second leadership refuses");
     });
 }
@@ -154,7 +153,7 @@ fn what_is_said_again_while_it_is_under_way_is_proposed_once_and_again_after_it_
             for number in 1..=3 {
                 runner.observe(number, started.clone()).await;
             }
-            SimRuntime::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
         plane.stalls.send_replace(false);
         runner.observe(4, started.clone()).await;
@@ -166,10 +165,10 @@ fn what_is_said_again_while_it_is_under_way_is_proposed_once_and_again_after_it_
         plane.commits.store(false, Ordering::Relaxed);
         runner.observe(5, started.clone()).await;
         runner.observe(6, started.clone()).await;
-        SimRuntime::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
         plane.commits.store(true, Ordering::Relaxed);
         runner.observe(7, started.clone()).await; // Out of order.
-        SimRuntime::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
         for number in 5..=7 {
             runner.observe(number, started.clone()).await;
         }
@@ -205,13 +204,13 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_o
         let (first, _) = Runner::start(&plane).await;
         let (say, words) = mpsc::channel(64);
         let (answer, mut hear) = mpsc::channel(64);
-        drop(SimRuntime::spawn(attend(node(), false, words, answer, plane.control.clone(), plane.keeper.clone())));
+        drop(tokio::spawn(attend(node(), false, words, answer, plane.control.clone(), plane.keeper.clone())));
         let (answers, _answered) = mpsc::channel(1_000);
         let mut refused = 0;
         for number in 0..30 {
             plane.keeper.beat((node(), first.session), number, Duration::ZERO, answers.clone());
             say.send(RunnerWord::Ask(request(100 + number / 5))).await.unwrap();
-            SimRuntime::sleep(BEAT).await;
+            tokio::time::sleep(BEAT).await;
             while let Ok(word) = hear.try_recv() {
                 assert!(
                     matches!(&word, LeaderWord::Refused { why, .. } if why.contains("another process runs as n1")),
@@ -224,7 +223,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_o
         assert_eq!(plane.grants_proposed(), [1]);
         for _ in 0..4 {
             say.send(RunnerWord::Ask(request(200))).await.unwrap();
-            SimRuntime::sleep(BEAT).await;
+            tokio::time::sleep(BEAT).await;
         }
         let granted = plane.grants_proposed();
         assert_eq!(granted[..2], [1, 200], "the first one has been silent for longer than anybody who lives");

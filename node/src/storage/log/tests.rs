@@ -10,7 +10,7 @@ use pando_supervision::{Batch, Stamp};
 use tempfile::TempDir;
 
 use super::*;
-use crate::raft::types::{LeaderId, NodeTypes};
+use crate::raft::types::{LeaderId, Types};
 
 fn id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId { term, node_id: 7 }, index)
@@ -36,25 +36,25 @@ fn open(folder: &Path) -> Result<LogStore, StorageError> {
 }
 
 async fn append(log: &mut LogStore, entries: Vec<Entry>) {
-    RaftLogStorageExt::<NodeTypes>::blocking_append(log, entries).await.unwrap();
+    RaftLogStorageExt::<Types>::blocking_append(log, entries).await.unwrap();
 }
 
 async fn all(log: &mut LogStore) -> Vec<Entry> {
-    RaftLogReader::<NodeTypes>::try_get_log_entries(log, 0..).await.unwrap()
+    RaftLogReader::<Types>::try_get_log_entries(log, 0..).await.unwrap()
 }
 
 async fn purge(log: &mut LogStore, through: LogId) {
-    RaftLogStorage::<NodeTypes>::purge(log, through).await.unwrap();
+    RaftLogStorage::<Types>::purge(log, through).await.unwrap();
 }
 
 /// A log of one file that holds every kind of record.
 async fn small_log(folder: &Path) -> PathBuf {
     let mut log = open(folder).unwrap();
     let vote = Vote { leader_id: LeaderId { term: 1, node_id: 7 }, committed: true };
-    RaftLogStorage::<NodeTypes>::save_vote(&mut log, &vote).await.unwrap();
+    RaftLogStorage::<Types>::save_vote(&mut log, &vote).await.unwrap();
     append(&mut log, (0..3).map(|index| entry(1, index, 1)).collect()).await;
-    RaftLogStorage::<NodeTypes>::save_committed(&mut log, Some(id(1, 1))).await.unwrap();
-    RaftLogStorage::<NodeTypes>::truncate_after(&mut log, Some(id(1, 1))).await.unwrap();
+    RaftLogStorage::<Types>::save_committed(&mut log, Some(id(1, 1))).await.unwrap();
+    RaftLogStorage::<Types>::truncate_after(&mut log, Some(id(1, 1))).await.unwrap();
     append(&mut log, vec![entry(2, 2, 1)]).await;
     purge(&mut log, id(1, 0)).await;
     append(&mut log, vec![entry(2, 3, 1)]).await;
@@ -217,11 +217,11 @@ async fn entries_stream_through_all_files_and_say_where_one_is_missing() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = long_log(folder.path()).await;
     let expected: Vec<_> = (5..400).map(|index| entry(1, index, 3)).collect();
-    let stream = RaftLogReader::<NodeTypes>::entries_stream(&mut log, 5..).await;
+    let stream = RaftLogReader::<Types>::entries_stream(&mut log, 5..).await;
     let streamed: Vec<_> = std::pin::pin!(stream).map(Result::unwrap).collect().await;
     assert_eq!(streamed, expected);
     purge(&mut log, id(1, 300)).await;
-    let gone = RaftLogReader::<NodeTypes>::entries_stream(&mut log, 299..303).await;
+    let gone = RaftLogReader::<Types>::entries_stream(&mut log, 299..303).await;
     let items: Vec<_> = std::pin::pin!(gone).collect().await;
     assert_eq!(items.len(), 1);
     assert_eq!(items[0].as_ref().unwrap_err().to_string(), "log entry 299 is missing");
@@ -237,7 +237,7 @@ async fn a_read_for_replication_is_bounded_in_bytes_and_never_empty() {
     let mut next = 0;
     let mut reads = vec![];
     while next < weights.len() as u64 {
-        let read = RaftLogReader::<NodeTypes>::limited_get_log_entries(&mut log, next, 7).await.unwrap();
+        let read = RaftLogReader::<Types>::limited_get_log_entries(&mut log, next, 7).await.unwrap();
         next += read.len() as u64;
         reads.push(read.len());
     }
@@ -272,7 +272,7 @@ async fn an_empty_log_beside_a_snapshot_is_refused() {
     assert!(refused.contains("the log that belongs to it is gone"), "{refused}");
     // One that catches up by its first snapshot kept its vote before.
     let vote = Vote { leader_id: LeaderId { term: 1, node_id: 8 }, committed: true };
-    RaftLogStorage::<NodeTypes>::save_vote(&mut log, &vote).await.unwrap();
+    RaftLogStorage::<Types>::save_vote(&mut log, &vote).await.unwrap();
     assert!(log.ensure_follows(Some(7)).is_ok());
 }
 
@@ -293,10 +293,10 @@ async fn what_is_committed_beyond_the_log_is_not_written() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = open(folder.path()).unwrap();
     append(&mut log, vec![entry(1, 0, 1)]).await;
-    RaftLogStorage::<NodeTypes>::save_committed(&mut log, Some(id(1, 9))).await.unwrap();
-    assert_eq!(RaftLogStorage::<NodeTypes>::read_committed(&mut log).await.unwrap(), None);
-    RaftLogStorage::<NodeTypes>::save_committed(&mut log, Some(id(1, 0))).await.unwrap();
-    assert_eq!(RaftLogStorage::<NodeTypes>::read_committed(&mut log).await.unwrap(), Some(id(1, 0)));
+    RaftLogStorage::<Types>::save_committed(&mut log, Some(id(1, 9))).await.unwrap();
+    assert_eq!(RaftLogStorage::<Types>::read_committed(&mut log).await.unwrap(), None);
+    RaftLogStorage::<Types>::save_committed(&mut log, Some(id(1, 0))).await.unwrap();
+    assert_eq!(RaftLogStorage::<Types>::read_committed(&mut log).await.unwrap(), Some(id(1, 0)));
 }
 
 #[tokio::test]

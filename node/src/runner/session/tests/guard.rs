@@ -9,7 +9,7 @@ fn a_guard_that_confirms_no_kill_time_is_killed_and_the_node_ends_once_all_is_go
         world.grant(FIRST).await;
         assert_eq!(world.pass(LEASE / 2 + BEAT).await, []);
         assert_eq!(world.orders(), [Order::KillGuard]);
-        let beats = SimRuntime::timeout(LEASE, world.words.recv()).await;
+        let beats = tokio::time::timeout(LEASE, world.words.recv()).await;
         assert!(beats.is_err(), "nothing is said any more: {beats:?}");
         world.happens(exited(1)).await;
         assert!(matches!(world.ends_without_guard().await, Silence::Unanswered(_)));

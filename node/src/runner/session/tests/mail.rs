@@ -265,7 +265,7 @@ fn what_still_waits_for_a_voter_is_not_said_again_behind_it() {
     play(Guard::Works, async |world| {
         world.runs(&[1]).await;
         world.happens(settles(1, &[1])).await;
-        SimRuntime::sleep(BEAT * 5).await;
+        tokio::time::sleep(BEAT * 5).await;
         let mut said = 0;
         while let Ok(word) = world.words.try_recv() {
             said += usize::from(matches!(word, RunnerWord::Observe { .. }));

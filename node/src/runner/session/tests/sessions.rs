@@ -1,6 +1,7 @@
 //! How a session is got, held and lost.
 
 use super::*;
+use tokio::time::Instant;
 
 #[test]
 fn a_fenced_session_is_over_at_once_and_the_next_request_proves_it() {
@@ -135,15 +136,15 @@ fn beats_move_in_small_steps_until_they_come_just_before_the_heartbeat_that_answ
     const HEARTBEAT: Duration = Duration::from_millis(51);
     play(Guard::Works, async |world| {
         world.grant(FIRST).await;
-        let mut heartbeat = SimInstant::now() + Duration::from_millis(45);
+        let mut heartbeat = Instant::now() + Duration::from_millis(45);
         let (mut sent, mut waited) = (Vec::new(), Vec::new());
         while sent.len() < 20 {
             let (session, number) = world.next_beat().await;
-            let now = SimInstant::now();
+            let now = Instant::now();
             while heartbeat <= now {
                 heartbeat += HEARTBEAT;
             }
-            SimRuntime::sleep_until(heartbeat).await;
+            tokio::time::sleep_until(heartbeat).await;
             world.tell(LeaderWord::Answer { session, number }).await;
             sent.push(now);
             waited.push(heartbeat - now);
