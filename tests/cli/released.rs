@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use openraft::{EntryPayload, RaftLogReader};
-use pando_node::raft::types::NodeTypes;
+use pando_node::raft::types::Types;
 use pando_node::storage::log::{LogOptions, LogStore};
 use pando_node::storage::snapshot::SnapshotStore;
 use pando_protocol::mail::Letters;
@@ -86,7 +86,7 @@ async fn states_from(folder: &TempDir, node: &str, event: u64) -> Vec<Cluster> {
     let data = folder.path().join("data").join(node).join("data");
     let (header, mut state) = SnapshotStore::open(&data).unwrap().current().unwrap().read().unwrap();
     let mut log = LogStore::open(&data.join("log"), &LogOptions::default()).unwrap();
-    let entries = RaftLogReader::<NodeTypes>::try_get_log_entries(&mut log, header.applied.unwrap().index + 1..);
+    let entries = RaftLogReader::<Types>::try_get_log_entries(&mut log, header.applied.unwrap().index + 1..);
     for entry in entries.await.unwrap() {
         let EntryPayload::Normal(sealed) = entry.payload else { continue };
         let batch = sealed.open().unwrap();

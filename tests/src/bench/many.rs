@@ -8,7 +8,6 @@ use std::fmt::Write as _;
 use std::path::Path as FilePath;
 use std::time::{Duration, Instant};
 
-use openraft::impls::TokioRuntime;
 use pando_node::directory::Directory;
 use pando_node::guard::words::FromGuard;
 use pando_node::guard::{BootTime, GuardLock};
@@ -141,8 +140,7 @@ async fn take_part(
     let slots = u32::try_from(CHILDREN).expect("a number of slots");
     let facts = Facts { node, address, role: NodeRole::Agent, labels, slots, pid: std::process::id() };
     let pace = LeaseTimes { beat: LEASE / 10, lease: LEASE };
-    let (runner, _handle) =
-        Runner::<TokioRuntime, _>::new(facts, pace, voters, processes, record(&data), || rand::rng().next_u64());
+    let (runner, _handle) = Runner::new(facts, pace, voters, processes, record(&data), || rand::rng().next_u64());
     let feeds = Feeds { heard, children, stop_requested: stop.clone(), stop };
     runner.run(feeds).await.unwrap_or_else(|error| panic!("an agent: {error}"));
 }

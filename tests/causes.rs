@@ -1,0 +1,1 @@
+//! Partial faults, and how Pando names their causes.

@@ -1,0 +1,1 @@
+//! Second clusters, lost majorities and changed addresses.

@@ -1,0 +1,1 @@
+//! Nodes whose file system is frozen.

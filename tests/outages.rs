@@ -1,0 +1,1 @@
+//! Children that keep running while their node is cut off.

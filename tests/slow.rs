@@ -1,0 +1,1 @@
+//! Clusters on slow disks and thin links.
