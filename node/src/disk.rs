@@ -1,7 +1,36 @@
-//! What a person does where a disk refuses. Errors that name a file end with it, so that all of them say the same.
+//! The disk of a node's data folder: how slow and how full it is, and what to advise if it refuses a write.
+//!
+//! Any file operation can hang for minutes. It therefore runs on [`DiskThreads`] or on a thread of its own, and never on a
+//! thread that serves anything else. `node/clippy.toml` enforces that.
+
+mod delays;
+mod replace;
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+
+use self::delays::Delays;
+pub use self::delays::DiskOperation;
+pub use self::replace::replace_file;
+use crate::threads::DiskThreads;
+use crate::wakeups::chore_after;
+
+/// The pause between two probes. A node that writes nothing notices a frozen disk at most this late.
+const PROBE_EVERY: Duration = Duration::from_secs(2);
+/// The probe removes this file, which never exists. That writes nothing, but it waits if the file system is frozen.
+const PROBE_FILE: &str = ".probe";
+
+/// The disk of a data folder. Clones share the measurements. No method blocks the calling thread.
+#[derive(Debug, Clone)]
+pub struct Disk {
+    folder: Arc<Path>,
+    delays: Delays,
+    room: Arc<Mutex<Option<DiskSpace>>>,
+}
 
 /// The room on a disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,8 +41,64 @@ pub struct DiskSpace {
     pub size: u64,
 }
 
-/// The room on the disk that a folder lies on; `None` where the kernel does not tell.
-pub fn room(folder: &Path) -> Option<DiskSpace> {
+impl Disk {
+    /// The disk of this folder, with no measurements yet.
+    pub fn new(folder: impl Into<PathBuf>) -> Self {
+        Self { folder: folder.into().into(), delays: Delays::default(), room: Arc::default() }
+    }
+
+    /// The data folder.
+    pub fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// The longest time that one sync or small file operation took within the last ten seconds, or has taken so far.
+    pub fn delay(&self) -> Duration {
+        self.delays.longest()
+    }
+
+    /// The room on the disk at the last probe. It is `None` if the kernel did not tell.
+    pub fn room(&self) -> Option<DiskSpace> {
+        *self.room.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Begins to time one sync or small file operation for [`Self::delay`]. It ends when the result is dropped.
+    pub fn operation(&self) -> DiskOperation {
+        self.delays.begin()
+    }
+
+    /// Does one small file operation on another thread, and times it.
+    pub async fn run<T: Send + 'static>(&self, step: impl FnOnce() -> T + Send + 'static) -> T {
+        let delays = self.delays.clone();
+        DiskThreads::Small.run(move || delays.time(step)).await
+    }
+
+    /// Works like [`replace_file`] for a file in the data folder. Two calls for one file must not overlap.
+    ///
+    /// # Errors
+    /// The disk refuses a step.
+    pub async fn replace(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
+        let (path, delays) = (self.folder.join(name), self.delays.clone());
+        DiskThreads::Small.run(move || replace::timed(&path, &bytes, &delays)).await
+    }
+
+    /// Keeps [`Self::room`] and [`Self::delay`] current until `stop`, even if nothing else uses the disk.
+    pub async fn watch(self, stop: CancellationToken) {
+        let probes = async {
+            loop {
+                let folder = self.folder.clone();
+                let room = self.run(move || probe(&folder)).await;
+                *self.room.lock().unwrap_or_else(PoisonError::into_inner) = room;
+                chore_after(PROBE_EVERY).await;
+            }
+        };
+        stop.run_until_cancelled(probes).await;
+    }
+}
+
+#[allow(clippy::disallowed_methods, reason = "runs on the disk threads")]
+fn probe(folder: &Path) -> Option<DiskSpace> {
+    _ = std::fs::remove_file(folder.join(PROBE_FILE));
     let told = rustix::fs::statvfs(folder).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(told.f_frsize);
     Some(DiskSpace { free: bytes(told.f_bavail), size: bytes(told.f_blocks) })

@@ -52,7 +52,7 @@ async fn golden_bytes_of_what_nodes_send_and_keep_are_written_and_read_as_they_w
     log_file(&mut golden).await;
     snapshot_file(&mut golden);
     identity_file(&mut golden);
-    session_file(&mut golden);
+    session_file(&mut golden).await;
     members_file(&mut golden);
     golden.surveyed_elsewhere(&["Call", "Rejection", "Command"]);
     golden.finish();
@@ -268,12 +268,13 @@ fn identity_file(golden: &mut Golden) {
     }
 }
 
-fn session_file(golden: &mut Golden) {
+async fn session_file(golden: &mut Golden) {
     let here = || "b,8,77,4026531836,1000,0123456789abcdef0123456789abcdef".parse::<ProcessScope>().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let mut record = SessionRecord::open(folder.path(), here()).unwrap();
-    record.begin(SessionId(3), &BTreeSet::new()).unwrap();
-    record.begin(SessionId(300), &BTreeSet::from([SessionId(3)])).unwrap();
+    record.begin(SessionId(3), &BTreeSet::new());
+    record.begin(SessionId(300), &BTreeSet::from([SessionId(3)]));
+    record.save().await.unwrap();
     let written = [("sessions 3 and 300".into(), fs::read(record.path()).unwrap())];
     for bytes in golden.bytes("sessions", &written) {
         let former = tempfile::tempdir().unwrap();

@@ -16,7 +16,7 @@ pub mod cgroups;
 pub mod config;
 pub mod control;
 pub mod directory;
-mod disk;
+pub mod disk;
 mod doors;
 pub mod files;
 pub mod freshness;

@@ -1,18 +1,17 @@
 //! What this node can be asked about what runs on it: signals and logs.
 
 use std::io;
-use std::path::PathBuf;
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::logs::LogRequest;
 use pando_protocol::spec::Signal;
 
-use crate::disk::{self, DiskSpace};
+use crate::disk::{Disk, DiskSpace};
 use crate::peer::PeerItem;
 use crate::runner::children::RunBoard;
 pub use crate::runner::{Presence, Signalled};
 use crate::runner::{RunnerHandle, logs};
-use crate::threads::Pool;
+use crate::threads::{DiskThreads, DropAside};
 
 /// Why [`LocalChildren::reload`] sends no signal.
 pub const CANNOT_RELOAD: &str =
@@ -22,15 +21,15 @@ pub const CANNOT_RELOAD: &str =
 #[derive(Debug, Clone)]
 pub struct LocalChildren {
     node: NodeName,
-    data: PathBuf,
+    disk: Disk,
     runner: RunnerHandle,
     board: RunBoard,
 }
 
 impl LocalChildren {
-    /// Those of `node`, with logs in the folder `data`.
-    pub fn new(node: NodeName, data: PathBuf, runner: RunnerHandle, board: RunBoard) -> Self {
-        Self { node, data, runner, board }
+    /// Those of `node`, with logs in the data folder on `disk`.
+    pub fn new(node: NodeName, disk: Disk, runner: RunnerHandle, board: RunBoard) -> Self {
+        Self { node, disk, runner, board }
     }
 
     /// The name of this node.
@@ -45,7 +44,7 @@ impl LocalChildren {
 
     /// The room on the disk of the data folder; `None` where the kernel does not tell.
     pub fn room(&self) -> Option<DiskSpace> {
-        disk::room(&self.data)
+        self.disk.room()
     }
 
     /// Sends a signal to what runs here at `path`.
@@ -78,16 +77,16 @@ impl LocalChildren {
     /// # Errors
     /// The folders of the logs cannot be listed.
     pub async fn lines(&self, request: LogRequest) -> io::Result<LocalLines> {
-        let Self { node, data, .. } = self.clone();
-        let reader = Pool::Read.blocking(move || logs::LogReader::open(&data, node, request)).await?;
-        Ok(LocalLines { reader: Some(reader) })
+        let Self { node, disk, .. } = self.clone();
+        let reader = DiskThreads::Read.run(move || logs::LogReader::open(disk.folder(), node, request)).await?;
+        Ok(LocalLines { reader: Some(DropAside::new(reader)) })
     }
 }
 
 /// Log lines that are read from disk as they are asked for.
 #[derive(Debug)]
 pub struct LocalLines {
-    reader: Option<logs::LogReader>,
+    reader: Option<DropAside<logs::LogReader>>,
 }
 
 impl LocalLines {
@@ -97,7 +96,7 @@ impl LocalLines {
     /// The folders of the logs cannot be listed.
     pub async fn next(&mut self) -> io::Result<Option<Vec<PeerItem>>> {
         while let Some(mut reader) = self.reader.take() {
-            let (block, reader) = Pool::Read.blocking(move || (reader.next_block(), reader)).await;
+            let (block, reader) = DiskThreads::Read.run(move || (reader.next_block(), reader)).await;
             let pause = reader.poll_interval();
             self.reader = Some(reader);
             match (block?, pause) {

@@ -96,7 +96,7 @@ impl StartedNode {
         let runner = RunnerParts::start(claim, sessions.clone(), &resources, &mut tasks).await?;
         let local = LocalChildren::new(
             config.name.clone(),
-            config.data.clone(),
+            resources.disk.clone(),
             runner.handle.clone(),
             runner.children.board(),
         );

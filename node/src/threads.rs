@@ -7,7 +7,9 @@
 //! | `pando-rules` | +1 | applies the log, so that a crowd of clients cannot make a voter fall behind |
 //! | `pando-work` | +2 | clients, sessions, workers and the output of children |
 //! | `pando-forward` | +2 | the connections of services; it starts with the first service |
-//! | `pando-read` | +3 | large reports, metrics, and the reading of logs |
+//! | `pando-read` | +3 | large reports and metrics |
+//! | `pando-storage` | as started | all calls of the Raft log's library |
+//! | `pando-disk` | +2 | other file operations: see [`DiskThreads`] |
 //! | `pando-snapshot` | +10 | writes snapshots |
 //!
 //! Threads lower their own priority, because a container may not raise one. The steps are small on purpose: a thread that loses the
@@ -17,6 +19,7 @@
 //! Unit tests and simulations do not call [`start`]. Every function here then uses the caller's own runtime.
 
 use std::io;
+use std::ops::{Deref, DerefMut};
 use std::panic::resume_unwind;
 use std::sync::OnceLock;
 
@@ -39,11 +42,25 @@ pub enum Pool {
     Read,
 }
 
+/// Threads that only do file operations, so that a hanging disk takes no thread from anything else. Each kind has its own
+/// threads: a small write must not wait behind large ones, and a frozen file system can still be read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiskThreads {
+    /// For operations of a fixed size.
+    Small,
+    /// For writes and removals of any size.
+    Bulk,
+    /// For steps that write nothing.
+    Read,
+}
+
 struct Pools {
     lease: Handle,
     rules: Handle,
     work: Runtime,
     read: Runtime,
+    /// In the order of [`DiskThreads`]. Only their blocking threads are used.
+    disk: [Runtime; 3],
 }
 
 static POOLS: OnceLock<Pools> = OnceLock::new();
@@ -61,7 +78,8 @@ pub fn start() -> io::Result<Runtime> {
     let urgent = || runtime(&mut Builder::new_current_thread(), "pando-work", WORK);
     let lease = on_own_thread(urgent()?, "pando-lease", 0)?;
     let rules = on_own_thread(Builder::new_current_thread().build()?, "pando-rules", RULES)?;
-    _ = POOLS.set(Pools { lease, rules, work, read });
+    let disk = |nice| threads(&mut Builder::new_current_thread(), "pando-disk", nice).build();
+    _ = POOLS.set(Pools { lease, rules, work, read, disk: [disk(WORK)?, disk(WORK)?, disk(READ)?] });
     urgent()
 }
 
@@ -86,8 +104,11 @@ pub fn forwarding() -> Handle {
 }
 
 fn runtime(builder: &mut Builder, name: &str, nice: i32) -> io::Result<Runtime> {
-    builder.thread_name(name).on_thread_start(move || lower_priority(nice));
-    builder.max_blocking_threads(MOST_BLOCKING).enable_all().build()
+    threads(builder, name, nice).enable_all().build()
+}
+
+fn threads<'b>(builder: &'b mut Builder, name: &str, nice: i32) -> &'b mut Builder {
+    builder.thread_name(name).on_thread_start(move || lower_priority(nice)).max_blocking_threads(MOST_BLOCKING)
 }
 
 impl Pool {
@@ -107,9 +128,67 @@ impl Pool {
         if POOLS.get().is_none() { future.await } else { joined(self.handle().spawn(future)).await }
     }
 
-    /// Does a step that blocks or takes long on a spare thread of this pool. A panic is passed on.
+    /// Does a step that takes long on a spare thread of this pool. It must not touch a disk. A panic is passed on.
+    #[allow(clippy::disallowed_methods, reason = "the way to these threads")]
     pub async fn blocking<T: Send + 'static>(self, step: impl FnOnce() -> T + Send + 'static) -> T {
         joined(self.handle().spawn_blocking(step)).await
+    }
+}
+
+#[allow(clippy::disallowed_methods, reason = "the way to these threads")]
+impl DiskThreads {
+    /// Does a step on one of these threads. A step that has begun continues if the caller gives up. A panic is passed on.
+    pub async fn run<T: Send + 'static>(self, step: impl FnOnce() -> T + Send + 'static) -> T {
+        let runtime = POOLS.get().map_or_else(Handle::current, |pools| pools.disk[self as usize].handle().clone());
+        joined(runtime.spawn_blocking(step)).await
+    }
+
+    /// Does a step that nobody waits for. Without pools, it is done at once.
+    pub fn detach(self, step: impl FnOnce() + Send + 'static) {
+        match POOLS.get() {
+            Some(pools) => drop(pools.disk[self as usize].spawn_blocking(step)),
+            None => step(),
+        }
+    }
+}
+
+/// A value that is dropped on the disk threads. Closing the last descriptor of a removed file frees its blocks, and that
+/// waits for the disk like a write.
+#[derive(Debug)]
+pub struct DropAside<T: Send + 'static>(Option<T>);
+
+impl<T: Send + 'static> DropAside<T> {
+    /// Takes the value.
+    pub fn new(value: T) -> Self {
+        Self(Some(value))
+    }
+
+    /// Gives the value back, to a thread that may wait for the disk.
+    #[allow(dead_code)]
+    pub fn into_inner(mut self) -> T {
+        self.0.take().expect("only the end of the wrapper takes the value")
+    }
+}
+
+impl<T: Send + 'static> Deref for DropAside<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.0.as_ref().expect("only the end of the wrapper takes the value")
+    }
+}
+
+impl<T: Send + 'static> DerefMut for DropAside<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        self.0.as_mut().expect("only the end of the wrapper takes the value")
+    }
+}
+
+impl<T: Send + 'static> Drop for DropAside<T> {
+    fn drop(&mut self) {
+        if let Some(value) = self.0.take() {
+            DiskThreads::Bulk.detach(move || drop(value));
+        }
     }
 }
 
@@ -123,6 +202,7 @@ async fn joined<T>(task: JoinHandle<T>) -> T {
 }
 
 /// Does a long step on this thread while another thread of the pool takes over its other tasks. That costs some microseconds.
+/// The step must not touch a disk.
 pub fn stand_aside<T>(step: impl FnOnce() -> T) -> T {
     let has_threads = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
     if has_threads { tokio::task::block_in_place(step) } else { step() }

@@ -147,7 +147,12 @@ impl Grove {
             files: NodeFiles::new(&PathBuf::new()),
             peers: self.network.clone(),
             directory: Directory::new(BTreeMap::new()),
-            children: LocalChildren::new(own.clone(), PathBuf::new(), RunnerHandle::to_nobody(), Default::default()),
+            children: LocalChildren::new(
+                own.clone(),
+                crate::disk::Disk::new(PathBuf::new()),
+                RunnerHandle::to_nobody(),
+                Default::default(),
+            ),
             traces: Traces::off(),
             leases: None,
         });

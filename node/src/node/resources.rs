@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::{Config, NetworkProfile};
 use crate::directory::Directory;
-use crate::disk::remedy;
+use crate::disk::{Disk, remedy};
 use crate::files::NodeFiles;
 use crate::guard::{GuardLock, mark, sweep};
 use crate::http::HttpPorts;
@@ -34,6 +34,8 @@ pub struct Resources {
     pub cluster: String,
     /// Its data folder.
     pub folder: DataFolder,
+    /// The disk of that folder.
+    pub disk: Disk,
     /// Its QUIC endpoint.
     pub endpoint: quinn::Endpoint,
     /// The timeouts of its connections.
@@ -61,7 +63,8 @@ impl Resources {
     /// If the identity, the data folder or the address cannot be used.
     pub async fn open(config: Config, tasks: &mut JoinSet<()>) -> Result<(Self, FolderClaim)> {
         let (files, identity) = own_identity(&config)?;
-        let claim = FolderClaim::take(&config).await?;
+        let disk = Disk::new(&config.data);
+        let claim = FolderClaim::take(&config, &disk).await?;
         let cluster = identity.cluster().to_owned();
         let folder = DataFolder::open(&config.data, &cluster, &config.name, || rand::rng().next_u64())
             .context("cannot use the data folder")?;
@@ -81,6 +84,7 @@ impl Resources {
         let traces = traces_of(&config, &cluster).await?;
         let stop = CancellationToken::new();
         tasks.spawn(renewal.run(stop.clone()));
+        tasks.spawn(disk.clone().watch(stop.clone()));
         let directory = Directory::open(&config.data, config.voters.clone());
         tasks.spawn(directory.clone().keep(config.data.clone(), stop.clone()));
         let memory = Memory::new(config.memory_limit);
@@ -92,6 +96,7 @@ impl Resources {
                 config,
                 cluster,
                 folder,
+                disk,
                 endpoint,
                 tuning,
                 credentials,
@@ -118,12 +123,12 @@ pub struct FolderClaim {
 }
 
 impl FolderClaim {
-    async fn take(config: &Config) -> Result<Self> {
+    async fn take(config: &Config, disk: &Disk) -> Result<Self> {
         let (lock, mark) = take_folder(config).await?;
         let here = ProcessScope::here(&lock).context("cannot tell where this node runs")?;
         let record = SessionRecord::open(&config.data, here)
             .with_context(|| format!("cannot read the sessions of this node in {}", config.data.display()))?;
-        Ok(Self { lock, mark, record })
+        Ok(Self { lock, mark, record: record.on(disk.clone()) })
     }
 }
 

@@ -7,26 +7,30 @@
 pub mod scope;
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use pando_protocol::ids::SessionId;
+use tokio::task::JoinHandle;
 
 use self::scope::ProcessScope;
+use crate::disk::Disk;
 
 /// The file in the data folder.
 const FILE: &str = "sessions";
 /// The last word of a session under which all was stopped.
 const STOPPED: &str = "stopped";
 
-/// The sessions, as they stand on disk.
+/// The sessions. The runner changes them in memory, and keeps its lease alive while they are saved.
 #[derive(Debug)]
 pub struct SessionRecord {
-    folder: PathBuf,
+    disk: Disk,
     here: ProcessScope,
     /// With whether all was stopped under them.
     sessions: Vec<(SessionId, bool)>,
+    /// Whether they have changed since the last write began.
+    is_changed: bool,
+    writing: Option<JoinHandle<io::Result<()>>>,
 }
 
 impl SessionRecord {
@@ -52,7 +56,18 @@ impl SessionRecord {
             here.proves_over(&former).then_some((SessionId(session.parse().ok()?), is_stopped))
         };
         let sessions = text.lines().filter_map(proven).collect();
-        Ok(Self { folder: folder.to_owned(), here, sessions })
+        Ok(Self { disk: Disk::new(folder), here, sessions, is_changed: false, writing: None })
+    }
+
+    /// The same record, whose writes count for the measurements of the node's disk.
+    #[must_use]
+    pub fn on(self, disk: Disk) -> Self {
+        Self { disk, ..self }
+    }
+
+    /// The disk that the record is on.
+    pub fn disk(&self) -> &Disk {
+        &self.disk
     }
 
     /// The sessions, the oldest first.
@@ -67,50 +82,55 @@ impl SessionRecord {
 
     /// Where it stands.
     pub fn path(&self) -> PathBuf {
-        self.folder.join(FILE)
+        self.disk.folder().join(FILE)
     }
 
-    /// Writes down a session before anything starts under it. Of the older ones those are forgotten that are not among `left`:
-    /// nothing that may count under them is left.
+    /// Adds a session. Nothing may count under it until the record [is saved](Self::is_saved). Older sessions are forgotten
+    /// unless they are among `left`.
+    pub fn begin(&mut self, session: SessionId, left: &BTreeSet<SessionId>) {
+        self.sessions.retain(|(older, _)| left.contains(older));
+        self.sessions.push((session, false));
+        self.is_changed = true;
+    }
+
+    /// Notes that all children were stopped under the session that the node held when it was asked to shut down. If no leader
+    /// hears that, as when a whole cluster stops, the next process reports it.
+    pub fn stop(&mut self, held: SessionId) {
+        self.sessions.iter_mut().for_each(|(session, is_stopped)| *is_stopped |= *session == held);
+        self.is_changed = true;
+    }
+
+    /// Whether all changes are on disk.
+    pub fn is_saved(&self) -> bool {
+        !self.is_changed && self.writing.is_none()
+    }
+
+    /// Writes all changes to disk. This is cancel-safe: the next call waits for the write that is under way.
     ///
     /// # Errors
-    /// What the disk says: nothing may be started then.
-    pub fn begin(&mut self, session: SessionId, left: &BTreeSet<SessionId>) -> io::Result<()> {
-        let mut sessions = self.sessions.clone();
-        sessions.retain(|(older, _)| left.contains(older));
-        sessions.push((session, false));
-        self.write(sessions)
+    /// The disk refuses the write.
+    pub async fn save(&mut self) -> io::Result<()> {
+        loop {
+            if let Some(writing) = &mut self.writing {
+                let written = writing.await;
+                self.writing = None;
+                written.map_err(io::Error::other).flatten().inspect_err(|_| self.is_changed = true)?;
+            }
+            if !std::mem::take(&mut self.is_changed) {
+                return Ok(());
+            }
+            let (disk, text) = (self.disk.clone(), self.text());
+            self.writing = Some(tokio::spawn(async move { disk.replace(FILE, text.into_bytes()).await }));
+        }
     }
 
-    /// Writes down that all was stopped under a session that was held when the node was told to go: where nobody hears that, as where a
-    /// whole cluster is stopped, the next process tells it. Of others it is not known how they ended.
-    ///
-    /// # Errors
-    /// What the disk says: then they count as lost.
-    pub fn stop(&mut self, held: SessionId) -> io::Result<()> {
-        let note = |(session, is_stopped): &(SessionId, bool)| (*session, *is_stopped || *session == held);
-        self.write(self.sessions.iter().map(note).collect())
-    }
-
-    fn write(&mut self, sessions: Vec<(SessionId, bool)>) -> io::Result<()> {
+    fn text(&self) -> String {
         let place = self.here.to_word();
         let line = |(session, is_stopped): &(SessionId, bool)| {
             let stopped = if *is_stopped { format!(" {STOPPED}") } else { String::new() };
             format!("{} {place}{stopped}\n", session.0)
         };
-        let text: String = sessions.iter().map(line).collect();
-        self.put(&text)?;
-        self.sessions = sessions;
-        Ok(())
-    }
-
-    fn put(&self, text: &str) -> io::Result<()> {
-        let aside = self.folder.join(format!("{FILE}.new"));
-        let mut file = File::create(&aside)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&aside, self.path())?;
-        File::open(&self.folder)?.sync_all()
+        self.sessions.iter().map(line).collect()
     }
 }
 
@@ -133,38 +153,48 @@ mod tests {
         (lock, SessionRecord::open(folder, here).unwrap())
     }
 
-    #[test]
-    fn sessions_are_kept_until_nothing_of_them_is_left() {
+    #[tokio::test]
+    async fn sessions_are_kept_until_nothing_of_them_is_left() {
         let folder = tempfile::tempdir().unwrap();
         let mut record = SessionRecord::open(folder.path(), place()).unwrap();
-        record.begin(SessionId(3), &BTreeSet::new()).unwrap();
-        record.begin(SessionId(5), &BTreeSet::from([SessionId(3)])).unwrap();
+        record.begin(SessionId(3), &BTreeSet::new());
+        record.save().await.unwrap();
+        record.begin(SessionId(5), &BTreeSet::from([SessionId(3)]));
+        record.save().await.unwrap();
         let again = || SessionRecord::open(folder.path(), place()).unwrap().sessions();
         assert_eq!(again(), [SessionId(3), SessionId(5)]);
-        record.begin(SessionId(9), &BTreeSet::new()).unwrap();
+        record.begin(SessionId(9), &BTreeSet::new());
+        record.save().await.unwrap();
         assert_eq!(again(), [SessionId(9)]);
     }
 
-    #[test]
-    fn the_next_process_finds_under_which_sessions_all_was_stopped() {
+    #[tokio::test]
+    async fn the_next_process_finds_under_which_sessions_all_was_stopped() {
         let folder = tempfile::tempdir().unwrap();
         let mut record = SessionRecord::open(folder.path(), place()).unwrap();
-        record.begin(SessionId(3), &BTreeSet::new()).unwrap();
+        record.begin(SessionId(3), &BTreeSet::new());
+        record.save().await.unwrap();
         let again = || SessionRecord::open(folder.path(), place()).unwrap();
         assert_eq!((again().sessions(), again().stopped()), (vec![SessionId(3)], vec![]));
-        again().stop(SessionId(7)).unwrap();
+        let mut next = again();
+        next.stop(SessionId(7));
+        next.save().await.unwrap();
         assert_eq!(again().stopped(), [], "it was not held: it may have died");
-        record.stop(SessionId(3)).unwrap();
+        record.stop(SessionId(3));
+        record.save().await.unwrap();
         assert_eq!((again().sessions(), again().stopped()), (vec![SessionId(3)], vec![SessionId(3)]));
-        again().begin(SessionId(4), &BTreeSet::from([SessionId(3)])).unwrap();
+        next = again();
+        next.begin(SessionId(4), &BTreeSet::from([SessionId(3)]));
+        next.save().await.unwrap();
         assert_eq!(again().stopped(), [SessionId(3)]);
     }
 
-    #[test]
-    fn a_copy_of_the_folder_proves_nothing_while_the_folder_itself_does() {
+    #[tokio::test]
+    async fn a_copy_of_the_folder_proves_nothing_while_the_folder_itself_does() {
         let (folder, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (lock, mut record) = taken(folder.path());
-        record.begin(SessionId(3), &BTreeSet::new()).unwrap();
+        record.begin(SessionId(3), &BTreeSet::new());
+        record.save().await.unwrap();
         for file in [FILE, LOCK_FILE] {
             fs::copy(folder.path().join(file), copy.path().join(file)).unwrap();
         }
@@ -173,13 +203,26 @@ mod tests {
         assert_eq!(found(folder.path()), [SessionId(3)]);
     }
 
-    #[test]
-    fn a_folder_whose_lock_file_was_replaced_proves_nothing() {
+    #[tokio::test]
+    async fn a_folder_whose_lock_file_was_replaced_proves_nothing() {
         let folder = tempfile::tempdir().unwrap();
         let (_held, mut record) = taken(folder.path());
-        record.begin(SessionId(3), &BTreeSet::new()).unwrap();
+        record.begin(SessionId(3), &BTreeSet::new());
+        record.save().await.unwrap();
         fs::remove_file(folder.path().join(LOCK_FILE)).unwrap();
         assert_eq!(found(folder.path()), []);
+    }
+
+    #[tokio::test]
+    async fn a_change_during_a_write_is_saved_after_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut record = SessionRecord::open(folder.path(), place()).unwrap();
+        record.begin(SessionId(3), &BTreeSet::new());
+        assert!(futures_util::FutureExt::now_or_never(record.save()).is_none() && !record.is_saved());
+        record.begin(SessionId(5), &BTreeSet::new());
+        record.save().await.unwrap();
+        assert!(record.is_saved());
+        assert_eq!(SessionRecord::open(folder.path(), place()).unwrap().sessions(), [SessionId(5)]);
     }
 
     #[test]

@@ -165,6 +165,7 @@ enum RunnerInput {
     Child(Option<ChildEvent>),
     Heard(Heard),
     Request(SignalRequest),
+    Recorded(std::io::Result<()>),
     Time,
 }
 
@@ -226,15 +227,14 @@ impl<P: Processes> Runner<P> {
         let mut beat_at = Instant::now();
         loop {
             if self.has_left() {
-                if let Some(Err(error)) = self.left_under.map(|session| self.record.stop(session)) {
-                    tracing::warn!(%error, "cannot record that all children were stopped: the cluster may count this node as lost");
-                }
+                self.record_stop().await;
                 return Ok(());
             }
             let wake = self.wake(beat_at);
             let input = tokio::select! {
                 biased;
                 () = feeds.stop.cancelled(), if self.leaves_since.is_none() => RunnerInput::StopRequested,
+                saved = self.record.save(), if !self.record.is_saved() => RunnerInput::Recorded(saved),
                 event = feeds.children.recv() => RunnerInput::Child(event),
                 Some(heard) = feeds.heard.recv() => RunnerInput::Heard(heard),
                 Some(request) = self.requests.recv() => RunnerInput::Request(request),
@@ -261,6 +261,7 @@ impl<P: Processes> Runner<P> {
                 RunnerInput::Child(None) => return Err(RunnerError::NotCleanedUp(Silence::Dead)),
                 RunnerInput::Heard(heard) => self.hear(heard)?,
                 RunnerInput::Request(request) => self.request(request),
+                RunnerInput::Recorded(saved) => self.recorded(saved)?,
                 RunnerInput::Time => {}
             }
             if self.was_renewed && !was_renewed {
@@ -296,6 +297,7 @@ impl<P: Processes> Runner<P> {
         let look = Instant::now() + held.into_iter().fold(session.lease.next_look(now), BootTime::min).since(now);
         // What has not started is not started any more by one that goes.
         let starts = session.runs.next_start(session.is_known).filter(|_| session.leaving.is_none());
+        let starts = starts.filter(|_| self.record.is_saved());
         starts.into_iter().fold(beat_at.min(look), Instant::min)
     }
 

@@ -92,7 +92,7 @@ impl<P: Processes> Runner<P> {
     pub(super) fn start_due(&mut self) {
         let SessionState::Held(session) = &mut self.state else { return };
         // What was assigned before the cluster knew that this node goes waits until it is told to end.
-        if session.leaving.is_some() {
+        if session.leaving.is_some() || !self.record.is_saved() {
             return;
         }
         for Wanted { path, incarnation, spec, .. } in session.runs.take_due(Instant::now(), session.is_known) {

@@ -57,7 +57,7 @@ impl<P: Processes> Runner<P> {
     }
 
     /// Begins a session that was granted in time, unless this node was told to go meanwhile; declines any other.
-    pub(super) fn granted(&mut self, nonce: u64, id: SessionId) -> Result<(), RunnerError> {
+    pub(super) fn granted(&mut self, nonce: u64, id: SessionId) {
         let now = self.processes.now();
         let asked = match &self.state {
             SessionState::Asking(asking) => {
@@ -68,12 +68,10 @@ impl<P: Processes> Runner<P> {
         let lease = asked.map(|asked| Lease::granted(self.pace.lease, asked)).filter(|lease| !lease.is_over(now));
         let Some(lease) = lease else {
             self.decline(nonce, id);
-            return Ok(());
+            return;
         };
-        // Before anything starts under it: the next node process proves it over by this file.
-        self.record
-            .begin(id, &self.left())
-            .map_err(|source| RunnerError::Record { path: self.record.path(), source })?;
+        // The next node process proves it over by this file. Starts and adoptions wait until it is saved, but beats do not.
+        self.record.begin(id, &self.left());
         self.newest_begun = Some(id);
         self.guard.sent_kill_time(self.processes.now());
         self.processes.order(ChildOrder::Renew(id, lease.kill_at()));
@@ -83,7 +81,22 @@ impl<P: Processes> Runner<P> {
         self.state = SessionState::Held(Box::new(HeldSession::begun(id, self.pace, lease, runs, adoption)));
         self.say_kept();
         self.beat();
+    }
+
+    /// The write of the record has ended. Adoptions and starts may follow.
+    pub(super) fn recorded(&mut self, saved: std::io::Result<()>) -> Result<(), RunnerError> {
+        saved.map_err(|source| RunnerError::Record { path: self.record.path(), source })?;
+        self.say_kept();
         Ok(())
+    }
+
+    /// Records that all children were stopped in order.
+    pub(super) async fn record_stop(&mut self) {
+        let Some(session) = self.left_under else { return };
+        self.record.stop(session);
+        if let Err(error) = self.record.save().await {
+            tracing::warn!(%error, "cannot record that all children were stopped: the cluster may count this node as lost");
+        }
     }
 
     /// Says of a session that was granted too late, or to a node that goes, that nothing runs under it, and nothing ever will: what was assigned to it

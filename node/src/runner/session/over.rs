@@ -63,7 +63,7 @@ impl<P: Processes> Runner<P> {
     pub(super) fn say_kept(&mut self) {
         let now = self.processes.now();
         let SessionState::Held(session) = &mut self.state else { return };
-        let Some(adoption) = &mut session.adoption else { return };
+        let Some(adoption) = session.adoption.as_mut().filter(|_| self.record.is_saved()) else { return };
         for (at, observation) in adoption.take_words(&self.lingering).into_iter().enumerate() {
             let (number, observation) = session.outbox.push(observation, now);
             if at == 0 {

@@ -62,7 +62,8 @@ impl<P: Processes> Runner<P> {
 
     fn word(&mut self, voter: NodeName, word: LeaderWord) -> Result<(), RunnerError> {
         if let LeaderWord::Granted { nonce, session } = word {
-            return self.granted(nonce, session);
+            self.granted(nonce, session);
+            return Ok(());
         }
         if let LeaderWord::Members(members) = word {
             self.voters.learn(members);

@@ -1,0 +1,101 @@
+//! Measures how long the operations on a disk take.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// A finished operation counts for this long, so that a status or a scrape of the metrics sees it.
+const REMEMBERED_FOR: Duration = Duration::from_secs(10);
+
+/// The durations of recent operations. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Delays(Arc<Mutex<Operations>>);
+
+#[derive(Debug, Default)]
+struct Operations {
+    begun: u64,
+    /// When each running operation began, by its number.
+    running: BTreeMap<u64, Instant>,
+    /// The end and the duration of each finished operation that took longer than all later ones.
+    finished: VecDeque<(Instant, Duration)>,
+}
+
+/// A file operation that is being timed. Drop it when the operation has ended.
+#[derive(Debug)]
+#[must_use]
+pub struct DiskOperation {
+    delays: Delays,
+    number: u64,
+}
+
+impl Delays {
+    pub(super) fn begin(&self) -> DiskOperation {
+        let mut operations = self.lock();
+        operations.begun += 1;
+        let number = operations.begun;
+        operations.running.insert(number, Instant::now());
+        DiskOperation { delays: self.clone(), number }
+    }
+
+    pub(super) fn time<T>(&self, step: impl FnOnce() -> T) -> T {
+        let _operation = self.begin();
+        step()
+    }
+
+    pub(super) fn longest(&self) -> Duration {
+        let mut operations = self.lock();
+        operations.forget_old();
+        let running = operations.running.first_key_value().map(|(_, began)| began.elapsed());
+        running.max(operations.finished.front().map(|(_, took)| *took)).unwrap_or_default()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Operations> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Operations {
+    fn forget_old(&mut self) {
+        while self.finished.pop_front_if(|(ended, _)| ended.elapsed() > REMEMBERED_FOR).is_some() {}
+    }
+}
+
+impl Drop for DiskOperation {
+    fn drop(&mut self) {
+        let mut operations = self.delays.lock();
+        let Some(took) = operations.running.remove(&self.number).map(|began| began.elapsed()) else { return };
+        while operations.finished.pop_back_if(|(_, earlier)| *earlier <= took).is_some() {}
+        operations.finished.push_back((Instant::now(), took));
+        operations.forget_old();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn an_operation_counts_while_it_runs_and_for_ten_seconds_after() {
+        let delays = Delays::default();
+        let hanging = delays.begin();
+        advance(SECOND * 30).await;
+        delays.time(|| ());
+        assert_eq!(delays.longest(), SECOND * 30);
+        drop(hanging);
+        let slow = delays.begin();
+        advance(SECOND * 2).await;
+        drop(slow);
+        advance(SECOND * 7).await;
+        assert_eq!(delays.longest(), SECOND * 30);
+        advance(SECOND * 2).await;
+        assert_eq!(delays.longest(), SECOND * 2);
+        advance(SECOND * 2).await;
+        assert_eq!(delays.longest(), Duration::ZERO);
+    }
+}
