@@ -24,7 +24,11 @@ pub mod overload;
 #[cfg(feature = "fixtures")]
 pub mod programs;
 #[cfg(feature = "fixtures")]
+pub mod slow_disk;
+#[cfg(feature = "fixtures")]
 pub mod terminal;
+#[cfg(feature = "fixtures")]
+pub mod thin_link;
 #[cfg(feature = "fixtures")]
 pub mod wait;
 
