@@ -34,6 +34,8 @@ pub use self::mail::SomeLetters;
 
 /// How long a call may take, an election and the search for the leader included.
 pub const CALL_LIMIT: Duration = Duration::from_secs(10);
+/// A call that makes progress may take this long, on slow disks or thin links.
+pub const LONGEST_CALL: Duration = Duration::from_secs(600);
 /// A call has at least this long, whatever limit the user set: a limit of zero asks how it is now.
 const SHORTEST_CALL: Duration = Duration::from_secs(1);
 /// A change that takes longer than this says so, on a terminal.
@@ -289,23 +291,25 @@ impl Connection {
     /// # Errors
     /// The cluster cannot be reached, or refuses.
     pub async fn change(&self, change: Change) -> Result<Changed, Failure> {
-        self.change_within(change, CALL_LIMIT).await
+        self.change_within(change, LONGEST_CALL).await
     }
 
-    /// The same within `limit`, or within what any call may take where that is less. A line of progress says what takes so long.
+    /// The same within `limit`. Without progress, it ends after [`CALL_LIMIT`]. A line of progress says what takes so long.
     ///
     /// # Errors
     /// The cluster cannot be reached, or refuses.
     pub async fn change_within(&self, change: Change, limit: Duration) -> Result<Changed, Failure> {
-        let limit = limit.clamp(SHORTEST_CALL, CALL_LIMIT);
+        let (limit, at_most) = (limit.clamp(SHORTEST_CALL, CALL_LIMIT), limit.min(LONGEST_CALL));
         let begun = Instant::now();
-        let mut changed = std::pin::pin!(self.client.change(change, limit));
+        let mut changed = std::pin::pin!(self.client.change_patiently(change, limit, at_most));
         let mut progress = ProgressLine::new();
         let reply = loop {
             if let Ok(reply) = timeout(PROGRESS_EVERY, &mut changed).await {
                 break reply?;
             }
-            if begun.elapsed() >= PROGRESS_AFTER {
+            if begun.elapsed() >= limit {
+                progress.show(&format!("waiting for slow disks or links ({})", human::duration(begun.elapsed())));
+            } else if begun.elapsed() >= PROGRESS_AFTER {
                 let (waited, limit) = (human::duration(begun.elapsed()), human::duration(limit));
                 progress.show(&format!("waiting for a leader ({waited} of at most {limit})"));
             }
@@ -321,7 +325,7 @@ impl Connection {
     /// # Errors
     /// The cluster cannot be reached, or refuses.
     pub async fn change_silently(&self, change: Change) -> Result<Changed, Failure> {
-        match self.client.change(change, CALL_LIMIT).await? {
+        match self.client.change_patiently(change, CALL_LIMIT, LONGEST_CALL).await? {
             Reply::Changed(changed) => Ok(changed),
             other => Err(unexpected(&other)),
         }
@@ -386,7 +390,7 @@ impl Connection {
     /// # Errors
     /// The cluster cannot be reached, or refuses.
     pub async fn change_members(&self, change: MemberChange) -> Result<MembersChanged, Failure> {
-        match self.client.call(Call::Members(change), CALL_LIMIT).await? {
+        match self.client.call_patiently(Call::Members(change), CALL_LIMIT, LONGEST_CALL).await? {
             Reply::MembersChanged(changed) => Ok(changed),
             other => Err(unexpected(&other)),
         }
@@ -406,7 +410,7 @@ impl Connection {
         freshness: Freshness,
         take: impl FnOnce(Found) -> Option<T>,
     ) -> Result<Read<T>, Failure> {
-        match self.client.call(Call::Read { query, freshness }, CALL_LIMIT).await? {
+        match self.client.call_patiently(Call::Read { query, freshness }, CALL_LIMIT, LONGEST_CALL).await? {
             Reply::Found { found, view } => match take(found) {
                 Some(value) => Ok(Read { value, view }),
                 None => Err(another_question()),

@@ -72,7 +72,7 @@ pub struct Proposal {
     pub round: Option<u64>,
     /// Where its outcome goes, once it is applied here.
     pub reply: oneshot::Sender<Result<Outcome, NotProposed>>,
-    /// What it takes of the room for messages, or for what is said of them, until it is answered.
+    /// Its share of the room for messages, results or other writes. The proposal holds it until it is answered or dropped.
     pub room: Option<OwnedSemaphorePermit>,
 }
 
@@ -80,6 +80,11 @@ impl Proposal {
     /// Whether it puts messages into a mailbox: it goes behind all that does not.
     pub fn is_message(&self) -> bool {
         mail_bytes(&self.command).is_some()
+    }
+
+    /// Whether it is a write whose caller has given up. Nobody needs to wait for other commands.
+    pub fn is_abandoned(&self) -> bool {
+        matches!(self.command, Command::Write(_)) && self.reply.is_closed()
     }
 }
 
@@ -93,6 +98,7 @@ pub struct MailLane {
     sender: mpsc::Sender<Proposal>,
     room: Arc<Semaphore>,
     settled_room: Arc<Semaphore>,
+    change_room: Arc<Semaphore>,
 }
 
 impl MailLane {
@@ -100,7 +106,7 @@ impl MailLane {
     pub fn new() -> (Self, mpsc::Receiver<Proposal>) {
         let (sender, receiver) = mpsc::channel(PROPOSALS_WAITING);
         let (room, settled_room) = (Arc::new(Semaphore::new(MAIL_ROOM)), Arc::new(Semaphore::new(SETTLED_ROOM)));
-        (Self { sender, room, settled_room }, receiver)
+        (Self { sender, room, settled_room, change_room: Arc::new(Semaphore::new(CHANGE_ROOM)) }, receiver)
     }
 
     /// The bytes that are on their way, to a KiB.
@@ -136,6 +142,9 @@ const MAIL_PIECE: u64 = 1 << 10;
 const MAIL_ROOM: usize = 5 << 10;
 /// Room for what is said of messages: 3 MiB, three of a runner's largest words.
 const SETTLED_ROOM: usize = 3 << 10;
+/// Room for all other writes of clients: 8 MiB. Further ones wait in their callers, where they count against the memory limit,
+/// and they vanish if their callers give up.
+const CHANGE_ROOM: usize = 8 << 10;
 
 /// A question whether this node leads now.
 #[derive(Debug)]
@@ -368,7 +377,14 @@ impl Control {
     async fn send(&self, command: Command, round: Option<u64>) -> oneshot::Receiver<Result<Outcome, NotProposed>> {
         let (reply, outcome) = oneshot::channel();
         let mail = mail_bytes(&command);
-        let proposal = Proposal { command, round, reply, room: None };
+        let room = match &command {
+            Command::Write(write) if mail.is_none() => {
+                let bytes = pando_protocol::codec::encoded_length(write).unwrap_or(usize::MAX);
+                room_in(&self.mail.change_room, bytes as u64, CHANGE_ROOM).await
+            }
+            _ => None,
+        };
+        let proposal = Proposal { command, round, reply, room };
         // A proposer that is gone drops the reply, and the receiver says so.
         match mail {
             Some(bytes) => self.mail.send(proposal, bytes).await,

@@ -2,6 +2,8 @@
 //!
 //! Handles: clones count in the same place.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -21,12 +23,36 @@ pub struct Instruments {
     pub apply: Durations,
     /// Of each snapshot: writing and verifying it, beside all other work.
     pub snapshot: Durations,
+    /// Moves while this leader is sending entries that take long to arrive.
+    pub replication: Progress,
 }
 
 impl Default for Instruments {
     fn default() -> Self {
         let durations = || Durations(Histogram::new(exponential_buckets(FIRST_BUCKET, 2.0, BUCKETS)));
-        Self { commit: durations(), sync: durations(), apply: durations(), snapshot: durations() }
+        Self {
+            commit: durations(),
+            sync: durations(),
+            apply: durations(),
+            snapshot: durations(),
+            replication: Progress::default(),
+        }
+    }
+}
+
+/// A counter that shows whether slow work still moves.
+#[derive(Debug, Clone, Default)]
+pub struct Progress(Arc<AtomicU64>);
+
+impl Progress {
+    /// Notes that the work has moved.
+    pub fn note(&self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How often that was noted.
+    pub fn count(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
     }
 }
 

@@ -25,6 +25,7 @@ use crate::raft::network::{Deadlines, Network};
 use crate::raft::proposer::Proposer;
 use crate::raft::service::{Evidence, Service};
 use crate::raft::state_machine::{EventFeed, Published, Rules, StateMachine};
+use crate::raft::votes::{Election, VotingLog};
 use crate::raft::{Raft, bootstrap, campaign, leadership, members, pace, questions, raising, standing};
 use crate::sessions::MARGIN;
 use crate::storage::identity::DataFolder;
@@ -73,13 +74,13 @@ impl ControlPlane {
         let (control, ends) = make_control(config, &storage, &raft);
         let mut parts = VoterTasks { raft: &raft, control: &control, config, peers, stop, tasks: JoinSet::new() };
         parts.propose(ends.proposed, ends.mailed, memory);
-        parts.lead(ends.asked, credentials, directory);
+        parts.lead(ends.asked, credentials, directory, &storage.election);
         parts.manage_members(ends.wanted);
         parts.raise_rules();
         let mut tasks = parts.tasks;
         tasks.spawn(questions::answer(raft.clone(), folder.raft_id(), ends.about_raft, TRANSFER_LIMIT, stop.clone()));
 
-        let VoterStorage { log, snapshots, published, .. } = storage;
+        let VoterStorage { log, snapshots, published, election, .. } = storage;
         let (fail, failed) = watch::channel(None);
         let retention = Retention {
             log,
@@ -104,6 +105,7 @@ impl ControlPlane {
         tasks.spawn(watch_over(raft.clone(), peers.clone(), beginning, retention, follow, fail, stop.clone()));
         let name = config.name.clone();
         let service = Service::new(raft.clone(), snapshots, name, directory.clone(), evidence, rules.known);
+        let service = service.sharing(election);
         Ok(Self { control, service, raft, failed, tasks })
     }
 
@@ -150,6 +152,8 @@ pub struct VoterStorage {
     pub events: EventFeed,
     /// The measurements of log and state machine.
     pub instruments: Instruments,
+    /// Whether a vote is being written.
+    pub election: Election,
 }
 
 impl VoterStorage {
@@ -175,7 +179,7 @@ impl VoterStorage {
         let snapshot = published.borrow().applied.map(|applied| applied.index);
         log.ensure_follows(snapshot).context("cannot use the log")?;
         log.ensure_known_rules(snapshot, rules.known).context("cannot use the log")?;
-        Ok((Self { log, snapshots, published, events, instruments }, machine))
+        Ok((Self { log, snapshots, published, events, instruments, election: Election::default() }, machine))
     }
 }
 
@@ -187,7 +191,7 @@ async fn start_raft(
     credentials: &Credentials,
     peers: &Peers,
 ) -> Result<NodeRaft> {
-    let VoterStorage { log, instruments, .. } = storage;
+    let VoterStorage { log, instruments, election, .. } = storage;
     let times = config.times;
     let raft_times =
         RaftTimes { heartbeat: times.heartbeat, election_min: times.election_min, election_max: times.election_max };
@@ -195,7 +199,9 @@ async fn start_raft(
         .validate()
         .context("the Raft timeouts are inconsistent")?;
     let network = Network::<Snapshot>::new(peers.clone(), Deadlines::of(times.heartbeat, times.election_max));
-    NodeRaft::new(folder.raft_id(), Arc::new(raft_config), network, log.clone(), machine.noting(instruments.clone()))
+    let network = network.sharing(election.clone(), instruments.replication.clone());
+    let log = VotingLog::new(log.clone(), folder.raft_id(), election.clone(), times.election_max);
+    NodeRaft::new(folder.raft_id(), Arc::new(raft_config), network, log, machine.noting(instruments.clone()))
         .await
         .map_err(|fatal| anyhow!("raft does not start: {}", reason(&fatal)))
 }
@@ -273,14 +279,27 @@ impl VoterTasks<'_> {
     }
 
     /// Confirms this voter's leadership, paces its heartbeats, and starts an election if the leader dies.
-    fn lead(&mut self, asked: mpsc::Receiver<ProofRequest>, credentials: &Credentials, directory: &Directory) {
+    fn lead(
+        &mut self,
+        asked: mpsc::Receiver<ProofRequest>,
+        credentials: &Credentials,
+        directory: &Directory,
+        election: &Election,
+    ) {
         let Self { raft, control, config: Config { times, .. }, stop, ref mut tasks, .. } = *self;
         tasks.spawn(leadership::prove(raft.clone(), asked, times.election_max, stop.clone()));
         let timer = HeartbeatTimer::new().ok();
         tasks.spawn(pace::keep(raft.clone(), times.heartbeat, times.election_min, timer, stop.clone()));
         tasks.spawn(standing::tell(raft.clone(), control.clone(), directory.clone(), stop.clone()));
         let (held, _) = watch::channel(None);
-        tasks.spawn(campaign::watch_leader(raft.clone(), credentials.clone(), times.election_max, held, stop.clone()));
+        tasks.spawn(campaign::watch_leader(
+            raft.clone(),
+            credentials.clone(),
+            times.election_max,
+            election.clone(),
+            held,
+            stop.clone(),
+        ));
     }
 
     /// Adds and removes voters.

@@ -16,6 +16,7 @@ pub mod identity;
 mod items;
 mod numbering;
 mod pages;
+mod patience;
 mod producer;
 pub mod quic;
 pub mod tls;
@@ -34,6 +35,7 @@ use self::frames::FrameError;
 use self::identity::{Identity, any_node};
 pub use self::items::Items;
 use self::numbering::Numbering;
+use self::patience::Patience;
 pub use self::producer::{Pending, Producer, Receipt};
 use self::quic::{CloseCode, DialError, Tuning};
 use self::together::WriteBatcher;
@@ -139,14 +141,23 @@ impl Client {
     /// # Errors
     /// [`ClientError`]; [`Rejection::Unknown`] where the reply to a request that must not be repeated was lost.
     pub async fn call(&self, call: Call, limit: Duration) -> Result<Reply, ClientError> {
+        self.call_patiently(call, limit, limit).await
+    }
+
+    /// Works like [`Self::call`], but an attempt that makes progress may go on beyond `limit`, for `at_most` in all.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub async fn call_patiently(&self, call: Call, limit: Duration, at_most: Duration) -> Result<Reply, ClientError> {
         let until = Instant::now() + limit;
+        let patience = Patience { until, latest: until + at_most.saturating_sub(limit) };
         let may_repeat = matches!(call, Call::Read { .. } | Call::Write(_) | Call::Members(_) | Call::Files(_));
         let begun = Instant::now();
         let mut tried = Vec::new();
         let (mut asked, mut best) = (BTreeSet::new(), None);
         let mut is_unknown = false;
         while tried.is_empty() || (tried.len() <= self.endpoints.len() && Instant::now() < until) {
-            let failure = match self.attempt(&call, until, &asked).await {
+            let failure = match self.attempt(&call, patience, &asked).await {
                 Ok((index, answer)) if call.may_be_answered_better(&answer) => {
                     asked.insert(index);
                     best = Some(match best {
@@ -203,9 +214,23 @@ impl Client {
     /// # Errors
     /// [`ClientError`]; [`Rejection::Unknown`] where the time is over and it may have been applied.
     pub async fn change(&self, change: Change, limit: Duration) -> Result<Reply, ClientError> {
+        self.change_patiently(change, limit, limit).await
+    }
+
+    /// Works like [`Self::change`], but an attempt that makes progress may go on beyond `limit`, for `at_most` in all. Slow
+    /// disks and thin links then delay the change without failing it.
+    ///
+    /// # Errors
+    /// As [`Self::change`].
+    pub async fn change_patiently(
+        &self,
+        change: Change,
+        limit: Duration,
+        at_most: Duration,
+    ) -> Result<Reply, ClientError> {
         let begun = Instant::now();
-        let until = begun + limit;
-        let Ok(mut numbered) = timeout_at(until, self.numbering.next(random)).await else {
+        let (until, latest) = (begun + limit, begun + at_most.max(limit));
+        let Ok(mut numbered) = timeout_at(latest, self.numbering.next(random)).await else {
             let why = "the first change of this client has had no answer yet".to_owned();
             return Err(Rejection::NoLeader { waited: begun.elapsed(), why }.into());
         };
@@ -213,7 +238,7 @@ impl Client {
         let mut may_be_applied = false;
         loop {
             let asked = Instant::now();
-            let each = until.min(asked + ATTEMPT);
+            let each = Patience { until: until.min(asked + ATTEMPT), latest };
             let failure = match self.attempt_write(&call, each).await {
                 Ok(Err(Rejection::Unknown)) => {
                     may_be_applied = true;
@@ -308,26 +333,26 @@ impl Client {
     async fn attempt(
         &self,
         call: &Call,
-        until: Instant,
+        patience: Patience,
         asked: &BTreeSet<usize>,
     ) -> Result<(usize, Answer), AttemptFailure> {
-        let (index, connection) = self.connection_for(call, until, asked).await?;
+        let (index, connection) = self.connection_for(call, patience.until, asked).await?;
         if let Some(refusal) = too_old(&connection, call) {
             return Ok((index, Err(refusal)));
         }
         let endpoint = self.endpoints[index].clone();
-        let answered = timeout_at(until, async {
+        let answered = patience.wait(&connection, call, async {
             let mut reader = frames::ask(&connection, Channel::Client, call).await?;
             reader.expect_answer::<Answer>().await
         });
         let failure = match answered.await {
-            Ok(Ok(answer)) => return Ok((index, answer)),
-            Ok(Err(FrameError::Codec(error))) => AttemptFailure::Protocol { endpoint, why: error.to_string() },
-            Ok(Err(lost)) => {
+            Some(Ok(answer)) => return Ok((index, answer)),
+            Some(Err(FrameError::Codec(error))) => AttemptFailure::Protocol { endpoint, why: error.to_string() },
+            Some(Err(lost)) => {
                 let may_be_done = !connection.close_reason().is_some_and(|reason| quic::is_refusal(&reason));
                 AttemptFailure::Lost { endpoint, why: lost.to_string(), may_be_done }
             }
-            Err(_) => AttemptFailure::Late { endpoint },
+            None => AttemptFailure::Late { endpoint },
         };
         self.look_elsewhere();
         Err(failure)
@@ -461,7 +486,7 @@ const SECOND_OPINIONS: Duration = Duration::from_secs(5);
 const ELSEWHERE_IF_BUSY: Duration = Duration::from_millis(100);
 /// An endpoint has this long to answer a dial where another one has given an answer, though a poor one.
 const SECOND_DIAL: Duration = Duration::from_secs(1);
-/// Most time for one attempt of a change: it may be repeated, so a node that hangs must not eat the whole limit.
+/// After this time, an attempt of a change goes on only if its node shows signs of life. A node that hangs must not eat the whole limit.
 const ATTEMPT: Duration = Duration::from_secs(5);
 /// Between two attempts of a change: a leader is elected within some hundred milliseconds.
 const PAUSE: Duration = Duration::from_millis(50);

@@ -20,7 +20,7 @@ use pando_protocol::schedule::{SendTime, describe_due};
 
 use self::lines::LineReader;
 use self::what::Labels;
-use crate::connection::{CALL_LIMIT, SendMode, with};
+use crate::connection::{LONGEST_CALL, SendMode, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, OutputFormat};
@@ -99,7 +99,7 @@ async fn send_one(
     format: OutputFormat,
 ) -> Result<(), Failure> {
     let given = message.id.clone();
-    let sent = with(target, async |connection| connection.send_one(path, message, mode, CALL_LIMIT).await).await?;
+    let sent = with(target, async |connection| connection.send_one(path, message, mode, LONGEST_CALL).await).await?;
     let Sent { first, accepted, duplicates, .. } = sent;
     let id = given.map_or_else(|| format!("#{first}"), |id| id.to_string());
     match format {

@@ -38,7 +38,7 @@ impl Connection {
     /// # Errors
     /// The cluster cannot be reached, or refuses.
     pub async fn file_call(&self, call: FileCall) -> Result<FileReply, Failure> {
-        match self.client.call(Call::Files(call), FILE_LIMIT).await? {
+        match self.client.call_patiently(Call::Files(call), FILE_LIMIT, super::LONGEST_CALL).await? {
             Reply::Files(reply) => Ok(reply),
             other => Err(unexpected(&other)),
         }

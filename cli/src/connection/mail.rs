@@ -161,7 +161,11 @@ impl Connection {
             SendMode::Ask => Change::Send { to: to.clone(), messages, asks: Some(self.client.name().clone()) },
             SendMode::Tell(when) => Change::send(to.clone(), messages, when),
         };
-        match self.client.change(change, limit.clamp(SHORTEST_CALL, CALL_LIMIT)).await? {
+        match self
+            .client
+            .change_patiently(change, limit.clamp(SHORTEST_CALL, CALL_LIMIT), limit.min(super::LONGEST_CALL))
+            .await?
+        {
             Reply::Changed(changed) => match changed.mail {
                 Some(MailChanged::Sent(sent)) => Ok(sent),
                 Some(MailChanged::Moved(_)) | None => Err(another_question()),

@@ -20,7 +20,7 @@ use crate::peer::OtherNodes;
 use crate::read_queue::Busy;
 use crate::threads::Pool;
 
-/// A request has this long to arrive.
+/// A request that is arriving may stand still for this long.
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(10);
 /// Requests and answers of more bytes count as large.
 pub const LARGE: usize = 64 << 10;

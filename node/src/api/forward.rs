@@ -12,8 +12,10 @@ use super::{Api, transfer, versions};
 use crate::control::{Control, Leader, Urgency};
 use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
 
-/// A write has this long to reach a leader and a majority. A client waits 5 s, so it still hears why a write failed.
+/// A write is tried again with other leaders for this long. A try that a leader works on may take [`LONGEST_CHANGE`].
 pub(super) const WRITE_LIMIT: Duration = Duration::from_secs(4);
+/// The longest time for a change on slow disks or thin links. The leader gives up much sooner if the log stalls.
+pub(super) const LONGEST_CHANGE: Duration = Duration::from_secs(600);
 /// Between two tries where nothing else is to be waited for.
 const PAUSE: Duration = Duration::from_millis(10);
 /// What is asked of the cluster itself (a transfer, a change of members) has this long, leadership that moves on the way
@@ -59,7 +61,7 @@ impl<N: OtherNodes> Api<N> {
         limit: Duration,
     ) -> Forwarded {
         let begun = Instant::now();
-        let end = begun + limit;
+        let end = begun + try_limit(call, limit);
         let (mut was_sent, mut last_seen) = (false, "no leader is known here".to_owned());
         let mut unanswered = BTreeMap::new();
         loop {
@@ -139,7 +141,7 @@ impl<N: OtherNodes> Api<N> {
 
     /// Answers another node that takes this one for the leader. Whoever asked has given up after the limit, and tries again.
     pub(super) async fn lead_for_another(&self, call: Call) -> PeerAnswer {
-        match tokio::time::timeout(WRITE_LIMIT, self.lead(call)).await {
+        match tokio::time::timeout(try_limit(&call, WRITE_LIMIT), self.lead(call)).await {
             Ok(Led::Answered(answer)) => PeerAnswer::Led(answer),
             Ok(Led::NotLeader) => PeerAnswer::NotLeader,
             Ok(Led::Lost) | Err(_) => PeerAnswer::Lost,
@@ -168,6 +170,11 @@ impl<N: OtherNodes> Api<N> {
             Call::Backup | Call::Upgrade { .. } => Led::NotLeader,
         }
     }
+}
+
+/// The time for one try. A change waits for disks and links, so its leader decides when to give up.
+fn try_limit(call: &Call, otherwise: Duration) -> Duration {
+    if matches!(call, Call::Write(_) | Call::Members(_)) { LONGEST_CHANGE } else { otherwise }
 }
 
 /// Reads need a proof that begins after they came. A write without any would be kept by a leader that lost its majority, and

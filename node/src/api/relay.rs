@@ -9,7 +9,7 @@ use pando_protocol::codec::{self, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Answer, Call, Channel, Item, better};
 use pando_protocol::rejection::Rejection;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::items::{ItemSink, StreamStop, lost_voter};
 use super::write::no_leader;
@@ -23,8 +23,8 @@ const DIAL_LIMIT: Duration = Duration::from_secs(1);
 /// A voter has this long to begin to answer a read; it answers without a leader after 2 s.
 const READ_LIMIT: Duration = Duration::from_secs(4);
 
-/// A voter has this long to answer a change. Its own limits are shorter.
-const CHANGE_LIMIT: Duration = Duration::from_secs(60);
+/// A voter has this long to answer a change. It gives up much sooner by itself if the log stalls.
+const CHANGE_LIMIT: Duration = super::forward::LONGEST_CHANGE;
 
 /// After this no further voter is asked where one has answered that it finds no leader: the client waits.
 const SEARCH_LIMIT: Duration = Duration::from_secs(5);
@@ -164,11 +164,13 @@ impl NodeApi {
             _ if call.is_stream() => Duration::MAX,
             _ => CHANGE_LIMIT,
         };
-        let first = match timeout(limit, reader.next_body()).await {
+        reader.limit_silence(Some(limit));
+        let first = match reader.next_body().await {
             // A stream may have no items at all.
-            Ok(Ok(first)) if first.is_some() || call.is_stream() => first,
+            Ok(first) if first.is_some() || call.is_stream() => first,
             _ => return Passed::Lost,
         };
+        reader.limit_silence(None);
         let poor = first.as_ref().and_then(|body| known_better(call, body));
         poor.unwrap_or(Passed::On(RelayedAnswer { first, reader, _reserved: None }))
     }

@@ -59,24 +59,24 @@ impl NodeApi {
         &self,
         stream: &mut IncomingStream,
     ) -> Result<(T, Result<Reserved, Rejection>), Rejection> {
+        stream.reader.limit_silence(Some(REQUEST_LIMIT));
         let bad = |error: FrameError| {
+            if let FrameError::Silent(limit) = error {
+                return self.busy(Busy(format!("the request made no progress for {limit:?}")));
+            }
             tracing::debug!(peer = %stream.peer, %error, "no request");
             Rejection::BadRequest(error.to_string())
         };
-        let receiving = async {
-            let length = stream.reader.next_length().await.map_err(bad)?;
-            let reserved = self.reserve_request(length);
-            if let Err(busy) = &reserved
-                && length > LARGE
-            {
-                // A client reads the answer only after it has sent everything.
-                stream.reader.discard().await.map_err(bad)?;
-                return Err(busy.clone());
-            }
-            Ok((stream.reader.expect().await.map_err(bad)?, reserved))
-        };
-        let late = |_| Err(self.busy(Busy(format!("the request did not arrive within {REQUEST_LIMIT:?}"))));
-        timeout(REQUEST_LIMIT, receiving).await.unwrap_or_else(late)
+        let length = stream.reader.next_length().await.map_err(bad)?;
+        let reserved = self.reserve_request(length);
+        if let Err(busy) = &reserved
+            && length > LARGE
+        {
+            // A client reads the answer only after it has sent everything.
+            stream.reader.discard().await.map_err(bad)?;
+            return Err(busy.clone());
+        }
+        Ok((stream.reader.expect().await.map_err(bad)?, reserved))
     }
 
     /// Serves one stream of another node.

@@ -18,7 +18,7 @@ use pando_supervision::{Cluster, Command, Done, Outcome, Stamp, apply};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use super::forward::WRITE_LIMIT;
+use super::forward::LONGEST_CHANGE;
 use super::forward::{OPERATION_LIMIT, OPERATION_SEARCH};
 use super::write::SEARCH_LIMIT;
 use super::*;
@@ -275,8 +275,29 @@ fn a_client_hears_whether_its_write_may_have_been_applied_and_waits_only_where_i
         grove.loses_answers_of("n2");
         let (answer, took) = grove.write().await;
         assert_eq!(answer, Err(Rejection::Unknown));
-        assert!((WRITE_LIMIT..WRITE_LIMIT + SLACK).contains(&took), "{took:?}");
+        assert!((LONGEST_CHANGE..LONGEST_CHANGE + SLACK).contains(&took), "{took:?}");
         assert_eq!(grove.proposed(), ["n2"]);
+    });
+}
+
+#[test]
+fn writes_that_are_given_up_before_a_stalled_log_take_bounded_memory() {
+    simulated(async |grove: Grove| {
+        let (proposals, mut waiting) = mpsc::channel(crate::control::PROPOSALS_WAITING);
+        let control = Control { proposals, ..grove.apis.values().next().unwrap().control.clone().unwrap() };
+        let mut large = write();
+        let Change::Apply(spec) = &mut large.change else { panic!("{large:?}") };
+        let program = Program { program: "x".repeat(1 << 20), args: vec![] };
+        spec.root.children[0].work = Work::Process(ProcessSpec::new(program).into());
+        for _ in 0..50 {
+            let outcome = tokio::time::timeout(SLACK, control.propose(Command::Write(large.clone()))).await;
+            assert!(outcome.is_err(), "{outcome:?}");
+        }
+        let queued: Vec<_> = std::iter::from_fn(|| waiting.try_recv().ok()).collect();
+        assert!(queued.len() == 7 && queued.iter().all(Proposal::is_abandoned), "{}", queued.len());
+        drop(queued);
+        drop(control.submit_write(large).await);
+        assert_eq!(waiting.len(), 1, "the room is free again");
     });
 }
 

@@ -15,6 +15,10 @@ use crate::peer::OtherNodes;
 
 /// A leader has this long to be found. The client asks again, here or elsewhere, for as long as *its* user will wait.
 pub(super) const SEARCH_LIMIT: Duration = Duration::from_millis(500);
+/// A leader with a majority gives a write up if its log stands still for this long. An fsync may take a few seconds.
+const STALL_LIMIT: Duration = Duration::from_secs(10);
+/// A waiting write looks this often whether the log moves.
+const LOOK: Duration = Duration::from_millis(500);
 
 impl<N: OtherNodes> Api<N> {
     /// Has the leader apply a write. It carries the client's id and number, so that it may be tried again with each leader.
@@ -54,16 +58,20 @@ impl<N: OtherNodes> Api<N> {
     /// Applies several writes as the leader: all of them are on their way before the first is answered, so that one entry has them.
     async fn write_at_once(&self, control: &Control, mut writes: Vec<Write>) -> Vec<Answer> {
         let sending: Vec<_> = writes.iter_mut().map(|write| self.traces.send(write)).collect();
-        let mut proposed = Vec::with_capacity(writes.len());
-        for write in writes {
-            proposed.push(control.submit_write(write).await);
-        }
-        let end = Instant::now() + WRITE_LIMIT;
-        let mut answers = Vec::with_capacity(proposed.len());
-        for (sending, outcome) in sending.into_iter().zip(proposed) {
-            let outcome = tokio::time::timeout_at(end, outcome)
-                .await
-                .map_or(Err(NotProposed::Unknown), |told| told.unwrap_or(Err(NotProposed::Unknown)));
+        let mut outcomes = Vec::with_capacity(writes.len());
+        let writing = async {
+            let mut proposed = Vec::with_capacity(writes.len());
+            for write in writes {
+                proposed.push(control.submit_write(write).await);
+            }
+            for outcome in proposed {
+                outcomes.push(outcome.await.unwrap_or(Err(NotProposed::Unknown)));
+            }
+        };
+        unless_log_stalls(control, writing).await;
+        let mut answers = Vec::with_capacity(sending.len());
+        let outcomes = outcomes.into_iter().chain(std::iter::repeat_with(|| Err(NotProposed::Unknown)));
+        for (sending, outcome) in sending.into_iter().zip(outcomes) {
             // Whoever sent it tries again with the same number, and it is applied once.
             let answer = answer_to(outcome).unwrap_or(Err(Rejection::Unknown));
             self.traces.sent(sending, &answer);
@@ -74,10 +82,30 @@ impl<N: OtherNodes> Api<N> {
 
     /// Applies a write as the leader.
     pub(super) async fn write_here(&self, control: &Control, write: Write) -> Led {
-        match answer_to(control.propose(Command::Write(write)).await) {
+        let outcome = unless_log_stalls(control, control.propose(Command::Write(write))).await;
+        match answer_to(outcome.unwrap_or(Err(NotProposed::Unknown))) {
             Ok(answer) => Led::Answered(answer),
             Err(NotProposed::NotLeader) => Led::NotLeader,
             Err(NotProposed::Unknown) => Led::Lost,
+        }
+    }
+}
+
+/// Runs `writing` for as long as this leader applies entries or sends them to others. Returns `None` if it is given up.
+async fn unless_log_stalls<T>(control: &Control, writing: impl Future<Output = T>) -> Option<T> {
+    let mut writing = std::pin::pin!(writing);
+    let position = || (control.published.borrow().applied, control.instruments.replication.count());
+    let (mut seen, mut moved) = (position(), Instant::now());
+    loop {
+        if let Ok(written) = tokio::time::timeout(LOOK, &mut writing).await {
+            return Some(written);
+        }
+        if std::mem::replace(&mut seen, position()) != seen {
+            moved = Instant::now();
+        }
+        let has_majority = control.leadership.borrow().leader.is_some();
+        if moved.elapsed() >= if has_majority { STALL_LIMIT } else { WRITE_LIMIT } {
+            return None;
         }
     }
 }

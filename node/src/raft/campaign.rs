@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::types::{RaftId, Types, Vote};
+use super::votes::Election;
 use crate::transport::Credentials;
 use crate::transport::liveness::Held;
 
@@ -52,6 +53,7 @@ pub async fn watch_leader<L: Liveness, SM: RaftStateMachine<Types>>(
     raft: Raft<Types, SM>,
     liveness: L,
     election: Duration,
+    under_way: Election,
     held: watch::Sender<Option<NodeName>>,
     stop: CancellationToken,
 ) {
@@ -79,7 +81,7 @@ pub async fn watch_leader<L: Liveness, SM: RaftStateMachine<Types>>(
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = insist(&raft, election) => {}
+                () = insist(&raft, election, &under_way) => {}
             }
         }
     }
@@ -156,10 +158,11 @@ async fn take_over<SM: RaftStateMachine<Types>>(raft: &Raft<Types, SM>, closed: 
 
 /// Campaigns again, twice at most, while nobody leads. The first candidate may lack the dead leader's last entry: it loses, and
 /// has spent the vote that the next one needs in this term. Asking first (pre-vote) deposes nobody who was elected meanwhile.
-async fn insist<SM: RaftStateMachine<Types>>(raft: &Raft<Types, SM>, election: Duration) {
+async fn insist<SM: RaftStateMachine<Types>>(raft: &Raft<Types, SM>, election: Duration, under_way: &Election) {
     for _ in 0..2 {
         // Between the turns of the others.
         tokio::time::sleep(spacing(election) / 2).await;
+        under_way.settled().await;
         if raft.server_metrics().borrow_watched().current_leader.is_some() || raft.trigger().elect(true).await.is_err()
         {
             return;
@@ -255,7 +258,14 @@ mod tests {
             raft.append_entries(memory::first_word()).await.unwrap();
             let (dies, stop, (held, _)) = (CancellationToken::new(), CancellationToken::new(), watch::channel(None));
             let election = Duration::from_secs(12);
-            let watching = tokio::spawn(watch_leader(raft.clone(), Played(dies.clone()), election, held, stop.clone()));
+            let watching = tokio::spawn(watch_leader(
+                raft.clone(),
+                Played(dies.clone()),
+                election,
+                Election::default(),
+                held,
+                stop.clone(),
+            ));
             let term = || raft.server_metrics().borrow_watched().vote.leader_id.term;
             tokio::time::sleep(Duration::from_secs(600)).await;
             assert_eq!(term(), 1);

@@ -29,6 +29,7 @@ use super::raising;
 use super::sealed::Sealed;
 use super::service::{Evidence, Service};
 use super::types::{Membership, RaftId, Types, Voter as VoterNode};
+use super::votes::{Election, VotingLog};
 use crate::control::{ChangeRequest, NotChanged};
 use crate::directory::Directory;
 pub(crate) use crate::transport::fixture::LIMIT;
@@ -188,8 +189,11 @@ impl TestGroup {
         let heartbeat = Duration::from_millis(self.timing.heartbeat);
         let election = Duration::from_millis(self.timing.election.1);
         let network = Network::new(peers.clone(), Deadlines::of(heartbeat, election));
+        let under_way = Election::default();
+        let network = network.sharing(under_way.clone(), Default::default());
+        let log = VotingLog::new(voter.log.clone(), voter.raft_id, under_way.clone(), election);
         let config = Arc::new(self.config().validate().unwrap());
-        let raft = MemoryRaft::new(voter.raft_id, config, network, voter.log.clone(), voter.machine.clone());
+        let raft = MemoryRaft::new(voter.raft_id, config, network, log, voter.machine.clone());
         let raft = raft.await.unwrap();
 
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
@@ -200,10 +204,18 @@ impl TestGroup {
         let election_min = Duration::from_millis(self.timing.election.0);
         tasks.spawn(pace::keep(raft.clone(), heartbeat, election_min, HeartbeatTimer::new().ok(), stop.clone()));
         let (sender, held) = watch::channel(None);
-        tasks.spawn(campaign::watch_leader(raft.clone(), credentials, election, sender, stop.clone()));
+        tasks.spawn(campaign::watch_leader(
+            raft.clone(),
+            credentials,
+            election,
+            under_way.clone(),
+            sender,
+            stop.clone(),
+        ));
         let evidence = Evidence::default();
         let directory = Directory::new(self.configured.clone());
         let service = Service::new(raft.clone(), Store, voter.name.clone(), directory, evidence.clone(), voter.known);
+        let service = service.sharing(under_way);
         let (changes, wanted) = mpsc::channel(16);
         let ruled = voter.machine.clone();
         let keeper = members::Keeper {

@@ -20,6 +20,8 @@ const STATE_ENDED: &str = "the state machine has ended";
 const CORE_ENDED: &str = "raft's core has ended";
 /// Questions that one round answers.
 const QUESTIONS: usize = 4_096;
+/// The longest wait for a change of members. Disks that hang must not hold up all later changes.
+const LONGEST_WRITE: Duration = Duration::from_secs(30);
 
 /// Follows Raft's metrics and the applied state, and publishes who leads. A leader to which no majority answered for `silence`
 /// is not named: another one may lead. Ends with the reason when Raft's core or the state machine is dead: the process must end
@@ -218,7 +220,8 @@ pub async fn prove(raft: Raft, mut questions: mpsc::Receiver<ProofRequest>, limi
             if questions.is_empty() {
                 continue;
             }
-            let raft = raft.clone();
+            // A beat may have to wait for the heartbeat under way and for the next one. Nobody gains if it gives up early.
+            let (raft, limit) = (raft.clone(), if urgency == Urgency::Regular { limit * 3 } else { limit });
             drop(tokio::spawn(async move {
                 // Waiting until all is applied has no limit of its own.
                 let proven = tokio::time::timeout(limit * 2, is_proven(&raft, urgency, limit)).await.unwrap_or(false);
@@ -238,6 +241,27 @@ pub fn is_followed(raft: &Raft, of_late: Duration) -> IsFollowed {
         let followed = metrics.last_quorum_acked.map(|followed| moment(*followed));
         metrics.state.is_leader() && followed.is_some_and(|followed| followed.elapsed() < of_late)
     })
+}
+
+/// Runs `writing` while a majority answers this leader, because slow disks or links may hold it up.
+///
+/// # Errors
+/// The time waited, if no majority has answered for `silence` or the write has taken [`LONGEST_WRITE`].
+pub(super) async fn while_followed<T, SM: openraft::storage::RaftStateMachine<Types>>(
+    raft: &openraft::Raft<Types, SM>,
+    silence: Duration,
+    writing: impl Future<Output = T>,
+) -> Result<T, Duration> {
+    let (mut writing, begun) = (std::pin::pin!(writing), Instant::now());
+    loop {
+        if let Ok(written) = tokio::time::timeout(silence, &mut writing).await {
+            return Ok(written);
+        }
+        let followed = raft.metrics().borrow_watched().last_quorum_acked.map(|at| moment(at.into_inner()));
+        if followed.is_none_or(|followed| followed.elapsed() >= silence * 3 / 4) || begun.elapsed() >= LONGEST_WRITE {
+            return Err(begun.elapsed());
+        }
+    }
 }
 
 /// No read here may rely on a leader lease: the closed-leader signal deposes a leader inside it.

@@ -236,9 +236,11 @@ impl<N: Neighbours, SM: RaftStateMachine<Types>> Keeper<N, SM> {
         entry: Option<LogId>,
     ) -> Result<(), NotChanged> {
         let same = Precondition::LastMembershipLogId { last_membership_log_id: entry };
-        let written: Written = tokio::time::timeout(WRITE, self.raft.change_membership_if(change, retain, [same]))
-            .await
-            .map_err(|_| NotChanged::Unknown(format!("a majority has not stored the change after {WRITE:?}")))?;
+        let writing = self.raft.change_membership_if(change, retain, [same]);
+        let written: Written =
+            super::leadership::while_followed(&self.raft, WRITE, writing).await.map_err(|waited| {
+                NotChanged::Unknown(format!("a majority has not stored the change after {waited:.1?}"))
+            })?;
         match written {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(NotChanged::NotLeader),
@@ -387,7 +389,7 @@ const LOOK: Duration = Duration::from_millis(500);
 const PATIENCE: Duration = Duration::from_millis(1_500);
 /// Between two tries.
 const PAUSE: Duration = Duration::from_millis(50);
-/// One change has this long to be committed.
+/// A change that waits to be committed is given up if no majority has answered for this long.
 const WRITE: Duration = Duration::from_millis(1_200);
 
 #[cfg(test)]

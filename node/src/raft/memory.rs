@@ -34,6 +34,8 @@ struct LogParts {
     entries: BTreeMap<u64, Entry>,
     purged: Option<LogId>,
     vote: Option<Vote>,
+    /// How long it takes to write a vote.
+    vote_takes: std::time::Duration,
     /// While this is set, the disk hangs, and these appends wait for it.
     unflushed: Option<Vec<Box<dyn FnOnce() + Send>>>,
 }
@@ -42,6 +44,11 @@ impl Log {
     /// No further append reaches the disk.
     pub(crate) fn hang(&self) {
         self.0.lock().unwrap().unflushed = Some(Vec::new());
+    }
+
+    /// Each further vote takes this long to reach the disk.
+    pub(crate) fn slow_votes(&self, each: std::time::Duration) {
+        self.0.lock().unwrap().vote_takes = each;
     }
 
     /// Whether an append waits for the disk.
@@ -73,6 +80,10 @@ impl RaftLogStorage<Types> for Log {
         self.clone()
     }
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let takes = self.0.lock().unwrap().vote_takes;
+        if !takes.is_zero() {
+            tokio::time::sleep(takes).await;
+        }
         self.0.lock().unwrap().vote = Some(*vote);
         Ok(())
     }

@@ -13,12 +13,14 @@ pub mod pace;
 pub mod proposer;
 pub mod questions;
 pub mod raising;
+pub mod runtime;
 pub mod sealed;
 pub mod service;
 pub mod standing;
 pub mod state_machine;
 pub mod transfer;
 pub mod types;
+pub mod votes;
 pub mod wire;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Raft's side that asks: openraft's network over the pool of peers.
 //!
 //! ```text
-//!   append     one stream to a follower, requests and answers pipelined; the oldest unanswered has a deadline
+//!   append     one stream to a follower, requests and answers pipelined; it is given up only after a long silence
 //!   heartbeat  one stream for all of them, over a connection of its own, so that no append is before it
 //!   vote, pre-vote, transfer   a stream each
 //!   snapshot   a stream, chunks of at most 1 MiB; its deadline counts from the last sign of progress
@@ -29,17 +29,20 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend, Snapshot};
-use pando_protocol::client::frames::{FrameReader, FrameWriter};
+use pando_protocol::client::frames::{FrameReader, FrameWriter, Traffic};
 use pando_protocol::codec;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::electors::Electors;
+use super::runtime::with_own_limit;
 use super::types::{CommittedLeaderId, LogId, RaftId, Types, Vote, Voter};
+use super::votes::Election;
 use super::wire::{self, Answer, AppendAnswer, Chunk, Envelope, Request, SnapshotHeader, SnapshotProgress};
+use crate::instruments::Progress;
 use crate::threads::Pool;
 use crate::transport::peers::{Lane, Peers};
 
@@ -52,21 +55,24 @@ pub trait SnapshotSource: Send + 'static {
 /// The deadlines of Raft's network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deadlines {
-    /// For the oldest unanswered append, after which the stream is given up and begun anew; also for opening one.
-    pub append: Duration,
-    /// For the next sign of progress of a snapshot.
-    pub snapshot: Duration,
+    /// For opening a stream.
+    pub open: Duration,
+    /// For a heartbeat or a pre-vote, which touch no disk. Three round trips of the connection are added.
+    pub prompt: Duration,
+    /// For a voter that owes an answer while nothing moves. Its disk may be slow, and sending everything again would not help.
+    /// A dead voter is noticed much sooner, because its connection ends.
+    pub silence: Duration,
     /// Whether heartbeats come so often that they tell soon enough what is committed.
     pub beats_tell_commits: bool,
 }
 
 impl Deadlines {
-    /// Those that go with the time between two heartbeats, and with the longest election timeout: long enough for a slow disk, short
-    /// enough that a hung stream costs less than two elections.
+    /// Those that go with the time between two heartbeats, and with the longest election timeout.
     pub fn of(heartbeat: Duration, longest_election: Duration) -> Self {
         Self {
-            append: longest_election * 4 / 3,
-            snapshot: (longest_election * 7).max(Duration::from_secs(5)),
+            open: longest_election * 4 / 3,
+            prompt: heartbeat * 2,
+            silence: (longest_election * 7).max(SHORTEST_SILENCE),
             beats_tell_commits: heartbeat <= COMMIT_TOLD_WITHIN,
         }
     }
@@ -78,6 +84,8 @@ pub struct Network<S> {
     peers: Peers,
     deadlines: Deadlines,
     electors: Electors,
+    election: Election,
+    progress: Progress,
     snapshot: std::marker::PhantomData<fn() -> S>,
 }
 
@@ -92,6 +100,8 @@ pub struct Link<S> {
     name: Option<NodeName>,
     address: String,
     electors: Electors,
+    election: Election,
+    progress: Progress,
     /// Where the last heartbeat was answered, for the next one.
     beats: Option<(FrameWriter, FrameReader)>,
     snapshot: std::marker::PhantomData<fn() -> S>,
@@ -100,13 +110,20 @@ pub struct Link<S> {
 impl<S> Network<S> {
     /// A network over `peers`.
     pub fn new(peers: Peers, deadlines: Deadlines) -> Self {
-        Self { peers, deadlines, electors: Electors::default(), snapshot: std::marker::PhantomData }
+        let (electors, election, progress) = Default::default();
+        Self { peers, deadlines, electors, election, progress, snapshot: std::marker::PhantomData }
+    }
+
+    /// Lets campaigns wait for `election`, and notes in `progress` that a slow transfer of the log moves.
+    pub fn sharing(self, election: Election, progress: Progress) -> Self {
+        Self { election, progress, ..self }
     }
 
     fn link(&self, lane: Lane, to: RaftId, voter: &Voter) -> Link<S> {
         let Voter { name, address } = voter.clone();
         let (peers, deadlines, electors) = (self.peers.clone(), self.deadlines, self.electors.clone());
-        Link { peers, deadlines, lane, to, name, address, electors, beats: None, snapshot: std::marker::PhantomData }
+        let (election, progress, snapshot) = (self.election.clone(), self.progress.clone(), std::marker::PhantomData);
+        Link { peers, deadlines, lane, to, name, address, electors, election, progress, beats: None, snapshot }
     }
 }
 
@@ -134,6 +151,12 @@ impl<S> Link<S> {
         self.peers.open(self.lane, channel, self.name()?, &self.address, limit).await
     }
 
+    /// The time for an answer that needs no disk. It grows with the round trip, and so with the queues on the way.
+    async fn prompt_limit(&self) -> io::Result<Duration> {
+        let connection = self.peers.connection(self.lane, self.name()?, &self.address, self.deadlines.prompt).await?;
+        Ok(self.deadlines.prompt + connection.rtt() * 3)
+    }
+
     async fn call(&self, request: Request, limit: Duration) -> Result<Answer, RpcError> {
         let call = async {
             let name = self.name()?;
@@ -146,8 +169,8 @@ impl<S> Link<S> {
         call.await.map_err(|error| unreachable(&error))
     }
 
-    async fn vote_call(&self, request: Request, option: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
-        match self.call(request, option.soft_ttl()).await? {
+    async fn vote_call(&self, request: Request, limit: Duration) -> Result<VoteResponse<Types>, RpcError> {
+        match self.call(request, limit).await? {
             Answer::Vote(answer) => Ok(answer.into()),
             other => Err(misunderstood(&other)),
         }
@@ -155,6 +178,10 @@ impl<S> Link<S> {
 
     /// One heartbeat and its answer. Twenty a second go to each follower: a stream for each would cost packets and tasks for nothing.
     async fn beat(&mut self, request: &AppendEntriesRequest<Types>) -> io::Result<Appended> {
+        timeout(self.prompt_limit().await?, self.beat_without_limit(request)).await?
+    }
+
+    async fn beat_without_limit(&mut self, request: &AppendEntriesRequest<Types>) -> io::Result<Appended> {
         let frames = encode(self.to, request)?;
         // Taken while it is in use: where this is given up half-way, the next answer would be taken for that of another.
         if let Some(stream) = self.beats.take()
@@ -162,7 +189,7 @@ impl<S> Link<S> {
         {
             return Ok(result);
         }
-        let stream = self.open(Channel::RaftAppend, self.deadlines.append).await?;
+        let stream = self.open(Channel::RaftAppend, self.deadlines.open).await?;
         self.beat_on(stream, &frames).await
     }
 
@@ -195,13 +222,40 @@ impl<S> Link<S> {
     where
         I: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let (writer, reader) = self.open(Channel::RaftAppend, self.deadlines.append).await?;
-        let sent = Arc::new(AppendCounts::default());
+        let (writer, reader) = self.open(Channel::RaftAppend, self.deadlines.open).await?;
+        let (sent, watch) = (Arc::new(AppendCounts::default()), self.watch(&writer));
         let sending =
             AbortOnDropHandle::new(tokio::spawn(send_appends(self.to, requests, writer, sent.clone(), self.deadlines)));
-        let deadline = self.deadlines.append;
-        let answers = AppendAnswers { reader, sent, received: 0, withheld: None, deadline, _sending: sending };
+        let answers = AppendAnswers { reader, sent, received: 0, withheld: None, watch, _sending: sending };
         Ok(Box::pin(stream::unfold(Some(answers), |answers| async { answers?.next().await })))
+    }
+
+    fn watch(&self, writer: &FrameWriter) -> TransferWatch {
+        TransferWatch { traffic: writer.traffic(), progress: self.progress.clone(), limit: self.deadlines.silence }
+    }
+}
+
+/// Waits for the answers to appends or to a snapshot, for as long as the transfer moves.
+struct TransferWatch {
+    traffic: Traffic,
+    progress: Progress,
+    limit: Duration,
+}
+
+impl TransferWatch {
+    async fn unless_silent<T>(&mut self, answer: impl Future<Output = T>) -> io::Result<T> {
+        let mut answer = std::pin::pin!(answer);
+        let mut moved = Instant::now();
+        while moved.elapsed() < self.limit {
+            if let Ok(answer) = timeout(LOOK.min(self.limit), &mut answer).await {
+                return Ok(answer);
+            }
+            if self.traffic.has_moved() {
+                self.progress.note();
+                moved = Instant::now();
+            }
+        }
+        Err(io::Error::new(io::ErrorKind::TimedOut, format!("no progress within {:?}", self.limit)))
     }
 }
 
@@ -225,7 +279,7 @@ async fn send_appends(
         let owes = sent.answered.load(Ordering::SeqCst) < before;
         // Nothing that is not committed waits for an earlier answer; but one that is owed for so long may be of a time before another one
         // led, where this process was stopped meanwhile.
-        let is_old = sent_last.elapsed() >= deadlines.append / 4;
+        let is_old = sent_last.elapsed() >= deadlines.open / 4;
         if request.entries.is_empty() && (request.leader_commit >= request.prev_log_id || is_old) {
             sent.outdated.store(before, Ordering::SeqCst);
         }
@@ -245,14 +299,15 @@ async fn send_appends(
         sent.requests.fetch_add(1, Ordering::SeqCst);
         sent.another.notify_one();
         let written = match encode(to, &request) {
-            Ok(frames) => timeout(deadlines.append, writer.send_unchanged(&frames)).await.map_err(io::Error::from),
+            // This needs no limit: the append is counted, so the reader of the answers ends this task after a silence.
+            Ok(frames) => writer.send_unchanged(&frames).await.map_err(io::Error::from),
             Err(error) => {
                 // An entry beyond the limit of a frame can never be replicated: the proposer must not write one.
                 tracing::error!(%error, "an append cannot be sent");
                 Err(error)
             }
         };
-        if !matches!(written, Ok(Ok(()))) {
+        if written.is_err() {
             return writer.abandon();
         }
         next = requests.next().await;
@@ -290,7 +345,7 @@ struct AppendAnswers {
     received: u64,
     /// What an answer named that was not passed on. Once one names another entry, the follower is known to follow after Raft asked for this.
     withheld: Option<Option<LogId>>,
-    deadline: Duration,
+    watch: TransferWatch,
     _sending: AbortOnDropHandle<()>,
 }
 
@@ -301,7 +356,7 @@ impl AppendAnswers {
             let answer = self.reader.next::<AppendAnswer>();
             // A timer would wake an idle leader for nothing.
             let answer = match due {
-                true => timeout(self.deadline, answer).await,
+                true => self.watch.unless_silent(answer).await,
                 false => tokio::select! {
                     biased;
                     answer = answer => Ok(answer),
@@ -334,7 +389,7 @@ impl AppendAnswers {
                 }
                 Ok(Ok(None)) => return None,
                 Ok(Err(error)) => return Some((Err(unreachable(&error.into())), None)),
-                Err(_) => return Some((Err(unreachable(&stalled(self.deadline))), None)),
+                Err(error) => return Some((Err(unreachable(&error)), None)),
             }
         }
     }
@@ -353,7 +408,7 @@ impl<S: SnapshotSource> NetStreamAppend<Types> for Link<S> {
             let answers: BoxStream<'s, _> = match self.lane {
                 Lane::Heartbeat => Box::pin(stream::unfold((self, input), |(link, mut input)| async {
                     let request = input.next().await?;
-                    let answer = link.beat(&request).await.map_err(|error| unreachable(&error));
+                    let answer = with_own_limit(link.beat(&request)).await.map_err(|error| unreachable(&error));
                     Some((answer, (link, input)))
                 })),
                 Lane::Raft | Lane::Session | Lane::Call | Lane::Bulk => {
@@ -368,18 +423,27 @@ impl<S: SnapshotSource> NetStreamAppend<Types> for Link<S> {
 }
 
 impl<S: SnapshotSource> NetVote<Types> for Link<S> {
-    async fn vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
-        let answer = self.vote_call(Request::Vote(request.clone().into()), option).await?;
+    async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
+        let answer = with_own_limit(async {
+            let answer = self.vote_call(Request::Vote(request.clone().into()), self.deadlines.silence).await;
+            // A winner would wait for its own vote anyway, and openraft would count that time as lost contact with its majority.
+            self.election.written().await;
+            answer
+        })
+        .await?;
         self.electors.note(self.to, &request, &answer);
         Ok(answer)
     }
 
-    async fn pre_vote(
-        &mut self,
-        request: VoteRequest<Types>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RpcError> {
-        self.vote_call(Request::PreVote(request.into()), option).await
+    async fn pre_vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
+        if !self.election.may_campaign() {
+            return Err(unreachable(&io::Error::other("the last election has not had its time yet")));
+        }
+        with_own_limit(async {
+            let limit = self.prompt_limit().await.map_err(|error| unreachable(&error))?;
+            self.vote_call(Request::PreVote(request.into()), limit).await
+        })
+        .await
     }
 }
 
@@ -387,9 +451,9 @@ impl<S: SnapshotSource> NetTransferLeader<Types> for Link<S> {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RpcError> {
-        match self.call(Request::Transfer((&request).into()), option.soft_ttl()).await? {
+        match with_own_limit(self.call(Request::Transfer((&request).into()), self.deadlines.open)).await? {
             Answer::Transfer(answer) => Ok(wire::transfer_response(answer)),
             other => Err(misunderstood(&other)),
         }
@@ -428,10 +492,8 @@ impl<S: SnapshotSource> NetSnapshot<Types> for Link<S> {
 
 impl<S: SnapshotSource> Link<S> {
     async fn send_snapshot(&self, header: SnapshotHeader, snapshot: S) -> io::Result<Vote> {
-        let limit = self.deadlines.snapshot;
-        let (writer, reader) = self.open(Channel::RaftCall, limit).await?;
-        // The receiver speaks after each chunk, so its words alone tell whether anything moves, in either direction.
-        let receiving = receive_progress(reader, limit);
+        let (writer, reader) = self.open(Channel::RaftCall, self.deadlines.silence).await?;
+        let receiving = receive_progress(reader, self.watch(&writer));
         let reading = async {
             let envelope = Envelope { to: Some(self.to), request: Request::Snapshot(header) };
             send_chunks(envelope, snapshot, writer).await?;
@@ -465,11 +527,9 @@ async fn send_chunks<S: SnapshotSource>(envelope: Envelope, snapshot: S, mut wri
     Ok(())
 }
 
-async fn receive_progress(mut reader: FrameReader, limit: Duration) -> io::Result<Vote> {
+async fn receive_progress(mut reader: FrameReader, mut watch: TransferWatch) -> io::Result<Vote> {
     loop {
-        let until = Instant::now() + limit;
-        let word = timeout_at(until, reader.expect::<SnapshotProgress>()).await.map_err(|_| stalled(limit))??;
-        match word {
+        match watch.unless_silent(reader.expect::<SnapshotProgress>()).await?? {
             SnapshotProgress::Taken | SnapshotProgress::Installing => {}
             SnapshotProgress::Installed(vote) => return Ok(vote.into()),
             SnapshotProgress::Failed(why) => return Err(io::Error::other(why)),
@@ -485,10 +545,10 @@ fn misunderstood(answer: &Answer) -> RpcError {
     RPCError::Network(NetworkError::new(&AnyError::error(format!("the answer does not match the request: {answer:?}"))))
 }
 
-fn stalled(limit: Duration) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, format!("no progress within {limit:?}"))
-}
-
+/// The shortest limit on silence. It is far longer than an fsync of any disk that still works.
+const SHORTEST_SILENCE: Duration = Duration::from_secs(60);
+/// While an answer is overdue, the leader looks this often whether the transfer moves.
+const LOOK: Duration = Duration::from_secs(1);
 /// A follower hears this soon what is committed: what it serves itself is no older. Heartbeats that come as often tell it.
 const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(50);
 /// Where they are rarer, it waits so long for something else that is to be said.

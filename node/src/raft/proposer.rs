@@ -155,6 +155,7 @@ impl Proposer {
             // What was left over from the last entry goes on at once, with what came meanwhile.
             take_up(&mut self.proposals, &mut self.mail, &mut waiting);
             refuse_too_large(left_over, &mut waiting);
+            waiting.retain(|proposal| !proposal.is_abandoned());
             refuse_others(round, &mut waiting);
             refuse_unreadable(self.published.borrow().cluster.head.rules, &mut waiting);
             self.refuse_without_memory(&mut waiting);

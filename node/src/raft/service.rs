@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse};
 use openraft::storage::RaftStateMachine;
 use openraft::{OptionalSend, Raft, RaftState, Snapshot};
 use pando_protocol::client::frames::{FrameReader, FrameWriter};
@@ -28,6 +28,7 @@ use pando_protocol::session::Members;
 use tokio::time::{interval, timeout};
 
 use super::types::{LogId, Membership, RaftId, Types, Vote};
+use super::votes::Election;
 use super::wire::{
     self, Answer, AppendAnswer, AppendHeader, Chunk, Envelope, Introduction, Request, SnapshotHeader, SnapshotMeta,
     SnapshotProgress,
@@ -67,6 +68,7 @@ pub struct Service<SM: RaftStateMachine<Types>, St> {
     directory: Directory,
     evidence: Evidence,
     rules: u32,
+    election: Election,
 }
 
 /// Whether anything that came to this process shows that a cluster exists. Cheap to clone; once it is so, it stays so.
@@ -88,9 +90,17 @@ impl Evidence {
 // By hand, because a derive would ask `SM` for it.
 impl<SM: RaftStateMachine<Types>, St: Clone> Clone for Service<SM, St> {
     fn clone(&self) -> Self {
-        let Self { raft, store, own, directory, evidence, rules } = self;
+        let Self { raft, store, own, directory, evidence, rules, election } = self;
         let (raft, store, own) = (raft.clone(), store.clone(), own.clone());
-        Self { raft, store, own, directory: directory.clone(), evidence: evidence.clone(), rules: *rules }
+        Self {
+            raft,
+            store,
+            own,
+            directory: directory.clone(),
+            evidence: evidence.clone(),
+            rules: *rules,
+            election: election.clone(),
+        }
     }
 }
 
@@ -109,7 +119,12 @@ where
         evidence: Evidence,
         rules: u32,
     ) -> Self {
-        Self { raft, store, own, directory, evidence, rules }
+        Self { raft, store, own, directory, evidence, rules, election: Election::default() }
+    }
+
+    /// Refuses pre-votes while `election` is under way.
+    pub fn sharing(self, election: Election) -> Self {
+        Self { election, ..self }
     }
 
     /// Serves one stream of [`pando_protocol::message::Channel::RaftAppend`] until its leader ends it or leads no more.
@@ -212,7 +227,9 @@ where
         let mut entries = Vec::new();
         let mut bytes = 0;
         for _ in 0..header.entries {
-            let body = in_time(reader.next_body()).await??.ok_or(io::ErrorKind::UnexpectedEof)?;
+            reader.limit_silence(Some(STEP));
+            let body = reader.next_body().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+            reader.limit_silence(None);
             bytes += body.len();
             if bytes > APPEND {
                 return Err(senseless(format!("an append of more than {APPEND} bytes")));
@@ -235,12 +252,15 @@ where
             }
             Request::PreVote(ballot) => {
                 self.check(peer, ballot.vote.leader.node, to)?;
+                if self.election.is_under_way() {
+                    return Err(refused("an election is under way".to_owned()));
+                }
                 let response = self.raft.pre_vote(ballot.into()).await.map_err(io::Error::other)?;
                 Ok(Answer::Vote(response.into()))
             }
             Request::Transfer(transfer) => {
                 self.check(peer, transfer.from.leader.node, to)?;
-                let response = self.raft.handle_transfer_leader(transfer.into()).await.map_err(io::Error::other)?;
+                let response = self.take_transfer(transfer.into()).await?;
                 Ok(Answer::Transfer(wire::transfer_answer(response)))
             }
             Request::WhoAreYou => self.introduce(peer).await.map(Answer::IAm),
@@ -248,6 +268,15 @@ where
             Request::HaveYouTakenPart => self.has_taken_part(peer).map(Answer::TakenPart),
             Request::Snapshot(_) => Err(senseless("expected a request, got a snapshot".to_owned())),
         }
+    }
+
+    /// Openraft drops a transfer unless the leader's last entry is on disk here within an election timeout. It is enough to have
+    /// that entry in memory, because the vote of this candidate is synced behind it.
+    async fn take_transfer(&self, request: TransferLeaderRequest<Types>) -> io::Result<TransferLeaderResponse<Types>> {
+        let last = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await.map_err(io::Error::other)?;
+        let missing = request.last_log_id().copied().filter(|needed| Some(*needed) > last);
+        let request = TransferLeaderRequest::new(*request.from_leader(), *request.to_node_id(), missing);
+        self.raft.handle_transfer_leader(request).await.map_err(io::Error::other)
     }
 
     async fn introduce(&self, peer: &PeerName) -> io::Result<Introduction> {
@@ -315,7 +344,8 @@ where
         let (vote, meta) = header.into_parts().map_err(|error| senseless(error.to_string()))?;
         let mut sink = self.store.begin(&meta).await?;
         loop {
-            let Chunk { bytes, last } = in_time(reader.expect::<Chunk>()).await??;
+            reader.limit_silence(Some(STEP));
+            let Chunk { bytes, last } = reader.expect::<Chunk>().await?;
             if last {
                 break;
             }
@@ -390,7 +420,7 @@ fn senseless(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// Time for one step of a conversation that the other side has begun.
+/// The longest silence in a conversation that the other side has begun.
 const STEP: Duration = Duration::from_secs(10);
 /// Between signs of life while a snapshot is installed.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use openraft::impls::{OneshotResponder, TokioRuntime, leader_id_adv};
+use openraft::impls::{OneshotResponder, leader_id_adv};
 use openraft::vote::RaftLeaderId;
 use pando_protocol::ids::NodeName;
 use pando_supervision::Outcome;
@@ -54,7 +54,7 @@ impl openraft::RaftTypeConfig for Types {
     type Vote = Vote;
     type Payload = Payload;
     type Entry = Entry;
-    type AsyncRuntime = TokioRuntime;
+    type AsyncRuntime = super::runtime::Runtime;
     type Responder<T>
         = OneshotResponder<Self, T>
     where

@@ -97,7 +97,11 @@ pub(crate) async fn write(mut writer: FrameWriter, mut said: mpsc::Receiver<Lead
                 Some(word) => word,
                 None => return "the sending task has ended".into(),
             },
-            None => match tokio::time::timeout(WRITE_LIMIT, writer.send_frames(&std::mem::take(&mut frames))).await {
+            None => match writer
+                .traffic()
+                .unless_stalled(WRITE_LIMIT, writer.send_frames(&std::mem::take(&mut frames)))
+                .await
+            {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => return io::Error::from(error).to_string(),
                 Err(_) => return format!("the runner read nothing for {WRITE_LIMIT:?}"),

@@ -163,7 +163,7 @@ impl Peers {
         Ok(opened.map_err(|_| late(name, address, limit))??)
     }
 
-    /// One request and its one answer, on a stream of their own.
+    /// One request and its one answer, on a stream of their own. `limit` bounds each silence, not the whole transfer.
     ///
     /// # Errors
     /// As [`Self::open`]; also [`io::ErrorKind::InvalidData`] where the answer cannot be read. After
@@ -177,11 +177,11 @@ impl Peers {
         question: &Q,
         limit: Duration,
     ) -> io::Result<A> {
-        let end = Instant::now() + limit;
         let connection = self.connection(lane, name, address, limit).await?;
-        let asked =
-            timeout_at(end, async { frames::ask(&connection, channel, question).await?.expect_answer::<A>().await });
-        Ok(asked.await.map_err(|_| late(name, address, limit))??)
+        match frames::call(&connection, channel, question, limit).await {
+            Err(frames::FrameError::Silent(_)) => Err(late(name, address, limit)),
+            answer => Ok(answer?),
+        }
     }
 
     /// Closes every connection; later requests dial anew.

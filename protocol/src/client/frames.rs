@@ -1,15 +1,19 @@
 //! Frames on byte streams: pieces come in, whole bodies come out.
 
 mod parts;
+mod progress;
 
 use std::borrow::Cow;
 use std::io;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use quinn::{ReadError, RecvStream, SendStream, VarInt, WriteError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::progress::Silence;
+pub use self::progress::{PROGRESS_BYTES, Traffic, call};
 use super::quic::{describe, speaks_previous_version};
 use crate::codec::{self, CodecError, EXTENDED_VERSION, FRAME_LIMIT, LENGTH_BYTES};
 use crate::message::Channel;
@@ -36,6 +40,9 @@ pub enum FrameError {
     /// The first byte of the stream names no channel that this version knows.
     #[error("channel {0} is unknown: the other side runs another version of pando")]
     UnknownChannel(u8),
+    /// The transfer stood still for this long.
+    #[error("no progress within {0:?}")]
+    Silent(Duration),
 }
 
 impl From<ReadError> for FrameError {
@@ -62,6 +69,7 @@ impl From<FrameError> for io::Error {
             FrameError::Codec(_) | FrameError::UnknownChannel(_) => io::ErrorKind::InvalidData,
             FrameError::Ended => io::ErrorKind::UnexpectedEof,
             FrameError::Lost(_) => io::ErrorKind::ConnectionReset,
+            FrameError::Silent(_) => io::ErrorKind::TimedOut,
         };
         io::Error::new(kind, error)
     }
@@ -108,12 +116,13 @@ impl FrameBuffer {
 pub struct FrameReader {
     stream: RecvStream,
     buffer: FrameBuffer,
+    silence: Option<Silence>,
 }
 
 impl FrameReader {
     /// A reader of a stream from its present place on.
     pub fn new(stream: RecvStream) -> Self {
-        Self { stream, buffer: FrameBuffer::default() }
+        Self { stream, buffer: FrameBuffer::default(), silence: None }
     }
 
     /// The next value; `None` where the stream was finished between frames. Waits as long as the connection lives: put it
@@ -170,7 +179,7 @@ impl FrameReader {
     /// [`FrameError::Lost`].
     pub async fn discard(&mut self) -> Result<(), FrameError> {
         self.buffer = FrameBuffer::default();
-        while self.stream.read_chunk(CHUNK, true).await?.is_some() {}
+        while self.next_piece().await?.is_some() {}
         Ok(())
     }
 
@@ -190,9 +199,18 @@ impl FrameReader {
     }
 
     async fn fill(&mut self) -> Result<bool, FrameError> {
-        let Some(chunk) = self.stream.read_chunk(CHUNK, true).await? else { return Ok(false) };
-        self.buffer.push(&chunk.bytes);
+        let Some(piece) = self.next_piece().await? else { return Ok(false) };
+        self.buffer.push(&piece);
         Ok(true)
+    }
+
+    async fn next_piece(&mut self) -> Result<Option<Bytes>, FrameError> {
+        let reading = self.stream.read_chunk(CHUNK, true);
+        let Some(silence) = self.silence else { return Ok(reading.await?.map(|chunk| chunk.bytes)) };
+        let read = tokio::time::timeout_at(silence.until, reading).await;
+        let piece = read.map_err(|_| FrameError::Silent(silence.limit))??.map(|chunk| chunk.bytes);
+        self.silence = silence.after(piece.as_ref().map_or(0, Bytes::len));
+        Ok(piece)
     }
 }
 
@@ -202,17 +220,18 @@ pub struct FrameWriter {
     stream: SendStream,
     /// Whether the reader knows only bodies of version 1.
     is_for_version_1: bool,
+    connection: Option<quinn::Connection>,
 }
 
 impl FrameWriter {
     /// A writer to a stream from its present place on.
     pub fn new(stream: SendStream) -> Self {
-        Self { stream, is_for_version_1: false }
+        Self { stream, is_for_version_1: false, connection: None }
     }
 
     /// A writer that leaves added fields out if the other side of the connection is too old for them.
     pub fn on(connection: &quinn::Connection, stream: SendStream) -> Self {
-        Self { stream, is_for_version_1: speaks_previous_version(connection) }
+        Self { stream, is_for_version_1: speaks_previous_version(connection), connection: Some(connection.clone()) }
     }
 
     /// Whether the other side speaks only the previous version of the protocol.
@@ -320,16 +339,26 @@ pub async fn ask(
     channel: Channel,
     question: &impl Serialize,
 ) -> Result<FrameReader, FrameError> {
-    let mut question = codec::frame(question)?;
-    if question[LENGTH_BYTES] == EXTENDED_VERSION && speaks_previous_version(connection) {
-        question = to_version_1(&question)?;
-    }
+    Ok(send_question(connection, channel, encode_question(connection, question)?).await?.1)
+}
+
+fn encode_question(connection: &quinn::Connection, question: &impl Serialize) -> Result<Vec<u8>, CodecError> {
+    let question = codec::frame(question)?;
+    let is_too_new = question[LENGTH_BYTES] == EXTENDED_VERSION && speaks_previous_version(connection);
+    if is_too_new { to_version_1(&question) } else { Ok(question) }
+}
+
+async fn send_question(
+    connection: &quinn::Connection,
+    channel: Channel,
+    question: Vec<u8>,
+) -> Result<(FrameWriter, FrameReader), FrameError> {
     let (send, receive) = connection.open_bi().await.map_err(|lost| FrameError::Lost(describe(&lost)))?;
     let mut writer = FrameWriter::new(send);
     writer.rank(channel);
     writer.stream.write_all_chunks(&mut [vec![channel as u8].into(), question.into()]).await?;
     writer.finish();
-    Ok(FrameReader::new(receive))
+    Ok((writer, FrameReader::new(receive)))
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use super::identity::Identity;
 use super::tls;
 
 mod purpose;
+mod queueing;
 mod socket;
 mod timer;
 
@@ -88,7 +89,7 @@ impl Tuning {
         config.datagram_receive_buffer_size(None);
         let mut congestion = CubicConfig::default();
         congestion.initial_window(INITIAL_WINDOW);
-        config.congestion_controller_factory(Arc::new(congestion));
+        config.congestion_controller_factory(Arc::new(queueing::ShortQueues(Arc::new(congestion))));
         let mut discovery = MtuDiscoveryConfig::default();
         discovery.upper_bound(LARGEST_PACKET);
         if search == PacketSearch::Brief {

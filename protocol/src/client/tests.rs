@@ -574,3 +574,61 @@ async fn an_answer_comes_in_parts_up_to_its_limit() {
     let (_, read) = tokio::join!(writer.send_answer(too_large.into()), reader.expect_answer::<String>());
     assert!(matches!(read, Err(FrameError::Codec(CodecError::TooLarge { .. }))));
 }
+
+#[tokio::test]
+async fn a_reader_waits_for_a_frame_that_keeps_coming_but_not_for_one_that_stops() {
+    let folder = TempDir::new().unwrap();
+    let (mut writer, mut reader, _, _open) = stream_pair(folder.path()).await;
+    let (silence, text) = (Duration::from_secs(1), "x".repeat(40 * frames::PROGRESS_BYTES));
+    let frame = codec::frame(&text).unwrap();
+    reader.limit_silence(Some(silence));
+    let sending = async {
+        for piece in frame.chunks(frames::PROGRESS_BYTES) {
+            writer.send_unchanged(piece).await.unwrap();
+            sleep(silence / 20).await;
+        }
+        writer.send_unchanged(&frame[..100]).await.unwrap();
+    };
+    assert_eq!(tokio::join!(reader.expect::<String>(), sending).0.unwrap(), text);
+    assert!(matches!(timeout(LIMIT, reader.expect::<String>()).await.unwrap(), Err(FrameError::Silent(_))));
+}
+
+/// A node that answers a write after `takes`. If it `hangs`, it answers nothing else meanwhile.
+fn slow_node(folder: &Path, takes: Duration, hangs: bool) -> FakeNode {
+    let endpoint = bound(folder, "n1");
+    let address = endpoint.local_addr().unwrap().to_string();
+    let accepting = tokio::spawn(async move {
+        let (connection, mut calls) = (endpoint.accept().await.unwrap().await.unwrap(), JoinSet::new());
+        while let Ok((send, receive)) = connection.accept_bi().await {
+            calls.spawn(async move {
+                let mut reader = FrameReader::new(receive);
+                reader.channel().await.unwrap();
+                if matches!(reader.expect().await.unwrap(), Call::Write(_)) || hangs {
+                    sleep(takes).await;
+                }
+                _ = FrameWriter::new(send).send(&leader("n1")).await;
+            });
+        }
+    });
+    FakeNode { address, accepting }
+}
+
+#[tokio::test]
+async fn a_patient_change_outlasts_its_limit_only_while_its_node_is_alive_and_never_its_hard_limit() {
+    let folder = TempDir::new().unwrap();
+    let (limit, takes, path) = (Duration::from_secs(2), Duration::from_secs(9), folder.path());
+    let change = |hangs, at_most| {
+        let node = slow_node(path, takes, hangs);
+        let client = client(path, &[&node.address]);
+        async move {
+            let _node = node;
+            client.change_patiently(Change::Stop("/shop".parse().unwrap()), limit, at_most).await
+        }
+    };
+    let (alive, hung, cut_short) =
+        tokio::join!(change(false, takes * 9), change(true, takes * 9), change(false, limit * 2));
+    assert_eq!(alive.unwrap(), leader("n1").unwrap());
+    for failed in [hung, cut_short] {
+        assert!(matches!(failed, Err(ClientError::Refused(Rejection::Unknown))), "{failed:?}");
+    }
+}

@@ -14,8 +14,9 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
+use super::patience::Patience;
 use super::{AttemptFailure, Client, lock};
 use crate::mail::{MAX_BATCH, MAX_BATCH_BYTES, NewMessage};
 use crate::message::{Answer, Call, Change, Reply, Write};
@@ -143,15 +144,15 @@ impl Drop for SendPermit {
 
 impl Client {
     /// Asks for a write once, with others that wait where it brings messages.
-    pub(super) async fn attempt_write(&self, call: &Call, until: Instant) -> Result<Answer, AttemptFailure> {
-        let Some(write) = self.may_go_with_others(call) else { return self.alone(call, until).await };
+    pub(super) async fn attempt_write(&self, call: &Call, patience: Patience) -> Result<Answer, AttemptFailure> {
+        let Some(write) = self.may_go_with_others(call) else { return self.alone(call, patience).await };
         let told = match self.outbox.turn_or_wait(write) {
-            Ok(turn) => return self.carry(turn, call, write, until).await,
+            Ok(turn) => return self.carry(turn, call, write, patience).await,
             Err(told) => told,
         };
-        match timeout_at(until, told).await {
+        match timeout_at(patience.latest, told).await {
             Ok(Ok(BatchNotice::Answered(answer))) => answer,
-            Ok(Ok(BatchNotice::Turn(turn))) => self.carry(turn, call, write, until).await,
+            Ok(Ok(BatchNotice::Turn(turn))) => self.carry(turn, call, write, patience).await,
             // Whoever carried it was given up on the way.
             Ok(Err(_)) => Err(self.given_up()),
             Err(_) => Err(AttemptFailure::Late { endpoint: self.next_endpoint().to_owned() }),
@@ -164,8 +165,8 @@ impl Client {
         (is_mail && !self.outbox.0.singly.load(Ordering::Relaxed)).then_some(write)
     }
 
-    async fn alone(&self, call: &Call, until: Instant) -> Result<Answer, AttemptFailure> {
-        self.attempt(call, until, &BTreeSet::new()).await.map(|(_, answer)| answer)
+    async fn alone(&self, call: &Call, patience: Patience) -> Result<Answer, AttemptFailure> {
+        self.attempt(call, patience, &BTreeSet::new()).await.map(|(_, answer)| answer)
     }
 
     /// Takes along what waits, as much as a request may have, and tells each its own answer.
@@ -174,20 +175,20 @@ impl Client {
         mut turn: SendPermit,
         call: &Call,
         own: &Write,
-        until: Instant,
+        patience: Patience,
     ) -> Result<Answer, AttemptFailure> {
         // An answer to many wakes them all: those who are about to send the next message come along.
         yield_now().await;
         let others = turn.take_along(own);
         if others.is_empty() {
-            return self.alone(call, until).await;
+            return self.alone(call, patience).await;
         }
         let (mut writes, mut replies) = (vec![own.clone()], Vec::with_capacity(others.len()));
         for WaitingWrite { write, reply } in others {
             writes.push(write);
             replies.push(reply);
         }
-        let failure = match self.alone(&Call::Writes(writes), until).await {
+        let failure = match self.alone(&Call::Writes(writes), patience).await {
             Ok(Ok(Reply::Written(answers))) if answers.len() == replies.len() + 1 => {
                 let mut answers = answers.into_iter().map(|answer| Ok(answer.map(Reply::Changed)));
                 let first = answers.next().unwrap_or_else(|| Err(self.given_up()));

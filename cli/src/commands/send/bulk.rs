@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::lines::{LineBatch, LineReader};
 use super::messages;
 use super::taken::Taken;
-use crate::connection::{CALL_LIMIT, Connection, SendMode};
+use crate::connection::{Connection, LONGEST_CALL, SendMode};
 use crate::exit::Failure;
 use crate::terminal::ProgressLine;
 
@@ -165,6 +165,6 @@ impl<'c> BulkSender<'c> {
 }
 
 async fn ask(connection: &Connection, path: &Path, mode: SendMode, batch: LineBatch) -> Answered {
-    let answer = connection.send(path, batch.messages.clone(), mode, CALL_LIMIT).await;
+    let answer = connection.send(path, batch.messages.clone(), mode, LONGEST_CALL).await;
     (batch, answer)
 }

@@ -18,7 +18,7 @@ use pando_protocol::token::TokenRefusal;
 use pando_protocol::{human, input};
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{Instant, error::Elapsed, timeout_at};
 
 use super::{ApiResult, document};
 use crate::api::{Caller, NodeApi, REQUEST_LIMIT};
@@ -114,13 +114,11 @@ impl ApiRequest {
             return Err(too_large());
         }
         let reserved = self.api.reserve_request(length as usize)?;
-        match timeout(REQUEST_LIMIT, Limited::new(body, limit).collect()).await {
-            Ok(Ok(collected)) => Ok((collected.to_bytes(), reserved)),
+        match collect(Limited::new(body, limit)).await {
+            Ok(Ok(collected)) => Ok((collected, reserved)),
             Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
             Ok(Err(error)) => Err(malformed(format!("the body cannot be read: {error}"))),
-            Err(_) => {
-                Err(ProblemKind::SlowRequest.because(format!("the body did not arrive within {REQUEST_LIMIT:?}")))
-            }
+            Err(_) => Err(ProblemKind::SlowRequest.because(format!("the body made no progress for {REQUEST_LIMIT:?}"))),
         }
     }
 
@@ -196,4 +194,19 @@ fn documented_parameters(parts: &Parts, route: &str) -> ApiResult<Vec<(String, S
         }
     }
     Ok(given)
+}
+
+/// Reads a body for as long as it makes progress.
+async fn collect(mut body: Limited<Body>) -> Result<Result<Bytes, axum::BoxError>, Elapsed> {
+    let (mut whole, mut counted, mut until) = (Vec::new(), 0, Instant::now() + REQUEST_LIMIT);
+    while let Some(frame) = timeout_at(until, body.frame()).await? {
+        match frame {
+            Ok(frame) => whole.extend_from_slice(&frame.into_data().unwrap_or_default()),
+            Err(error) => return Ok(Err(error)),
+        }
+        if whole.len() - counted >= pando_protocol::client::frames::PROGRESS_BYTES {
+            (counted, until) = (whole.len(), Instant::now() + REQUEST_LIMIT);
+        }
+    }
+    Ok(Ok(whole.into()))
 }

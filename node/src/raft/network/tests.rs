@@ -76,7 +76,7 @@ async fn a_wiped_voter_makes_no_majority_in_place_of_its_former_self() {
 fn link_to_silence(cluster: &Cluster, lane: Lane) -> (Node, Node, Link<MemorySnapshot>) {
     let (near, far) = (cluster.node("n1"), cluster.node("n2"));
     let limit = Duration::from_millis(300);
-    let deadlines = Deadlines { append: limit, snapshot: limit, beats_tell_commits: false };
+    let deadlines = Deadlines { open: limit, prompt: LIMIT, silence: limit, beats_tell_commits: false };
     let voter = Voter { name: "n2".parse().ok(), address: far.address.clone() };
     let link = Network::new(near.peers.clone(), deadlines).link(lane, 2, &voter);
     (near, far, link)

@@ -1,0 +1,122 @@
+//! Limits on silence. A transfer may take as long as it needs, but it must keep moving.
+
+use std::time::Duration;
+
+use quinn::Connection;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, timeout};
+
+use super::{FrameError, FrameReader, FrameWriter, encode_question, send_question};
+use crate::message::Channel;
+
+/// A transfer makes progress each time that so many bytes have moved. Keep-alives and beats stay below that.
+pub const PROGRESS_BYTES: usize = 4 << 10;
+/// Progress also takes more than so many frames of streams, because QUIC probes for the packet size with large empty packets.
+const PROGRESS_FRAMES: u64 = 1;
+
+/// Watches whether a connection moves data.
+///
+/// A sender needs this, because a write returns as soon as QUIC has buffered the bytes.
+#[derive(Debug)]
+pub struct Traffic {
+    connection: Option<Connection>,
+    /// The bytes and the frames of streams at the last look.
+    seen: (u64, u64),
+}
+
+impl Traffic {
+    /// Begins to watch a connection.
+    pub fn of(connection: &Connection) -> Self {
+        Self { connection: Some(connection.clone()), seen: counts(connection) }
+    }
+
+    /// Whether the connection has made progress, in either direction, since the last call.
+    pub fn has_moved(&mut self) -> bool {
+        let Some(now) = self.connection.as_ref().map(counts) else { return false };
+        let (bytes, frames) = std::mem::replace(&mut self.seen, now);
+        now.0 - bytes >= PROGRESS_BYTES as u64 && now.1 - frames > PROGRESS_FRAMES
+    }
+
+    /// Runs `work`, and gives it up after a period of `limit` in which the connection has made no progress.
+    ///
+    /// # Errors
+    /// [`FrameError::Silent`].
+    pub async fn unless_stalled<T>(mut self, limit: Duration, work: impl Future<Output = T>) -> Result<T, FrameError> {
+        let mut work = std::pin::pin!(work);
+        loop {
+            match timeout(limit, &mut work).await {
+                Ok(done) => return Ok(done),
+                Err(_) if self.has_moved() => {}
+                Err(_) => return Err(FrameError::Silent(limit)),
+            }
+        }
+    }
+}
+
+fn counts(connection: &Connection) -> (u64, u64) {
+    let stats = connection.stats();
+    (stats.udp_tx.bytes + stats.udp_rx.bytes, stats.frame_tx.stream + stats.frame_rx.stream)
+}
+
+impl FrameWriter {
+    /// Watches the connection of this stream. It never moves if the writer was made by [`Self::new`].
+    pub fn traffic(&self) -> Traffic {
+        self.connection.as_ref().map_or(Traffic { connection: None, seen: (0, 0) }, Traffic::of)
+    }
+}
+
+impl FrameReader {
+    /// From now on, a read fails with [`FrameError::Silent`] if the stream makes no progress for `limit`. `None` lifts the limit.
+    pub fn limit_silence(&mut self, limit: Option<Duration>) {
+        self.silence = limit.and_then(Silence::begin);
+    }
+}
+
+/// A reader's limit on silence.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Silence {
+    pub(super) limit: Duration,
+    pub(super) until: Instant,
+    /// The bytes that have arrived since `until` was set.
+    arrived: usize,
+}
+
+impl Silence {
+    /// Returns `None` for a limit that never ends.
+    fn begin(limit: Duration) -> Option<Self> {
+        Some(Self { limit, until: Instant::now().checked_add(limit)?, arrived: 0 })
+    }
+
+    pub(super) fn after(self, bytes: usize) -> Option<Self> {
+        let arrived = self.arrived + bytes;
+        if arrived >= PROGRESS_BYTES { Self::begin(self.limit) } else { Some(Self { arrived, ..self }) }
+    }
+}
+
+/// Asks one question and reads its answer. Both may take any time, as long as they never stand still for `silence`.
+///
+/// # Errors
+/// [`FrameError`].
+pub async fn call<A: DeserializeOwned>(
+    connection: &Connection,
+    channel: Channel,
+    question: &impl Serialize,
+    silence: Duration,
+) -> Result<A, FrameError> {
+    let question = encode_question(connection, question)?;
+    let is_large = question.len() > PROGRESS_BYTES;
+    let sending = send_question(connection, channel, question);
+    let mut reader = if is_large {
+        let delivering = async {
+            let (writer, reader) = sending.await?;
+            writer.stopped().await;
+            Ok::<_, FrameError>(reader)
+        };
+        Traffic::of(connection).unless_stalled(silence, delivering).await??
+    } else {
+        timeout(silence, sending).await.map_err(|_| FrameError::Silent(silence))??.1
+    };
+    reader.limit_silence(Some(silence));
+    reader.expect_answer().await
+}

@@ -1,0 +1,168 @@
+//! Keeps the queue of a thin link short, so that heartbeats and beats do not wait behind bulk data.
+//!
+//! Cubic sends more until packets are lost, so it fills whatever queue the link has. This controller puts a ceiling on Cubic's
+//! window, and lowers it if packets take more than [`QUEUE_TARGET`] longer than they do on the idle path.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quinn::congestion::{Controller, ControllerFactory, CubicConfig};
+use quinn_proto::RttEstimator;
+
+/// The longest wait in queues that a connection accepts. It exceeds the 25 ms for which a peer may delay an acknowledgement.
+const QUEUE_TARGET: Duration = Duration::from_millis(40);
+/// The ceiling always allows so many packets. A peer acknowledges every second one at once.
+const FEWEST_PACKETS: u64 = 4;
+/// If packets are late for so long although hardly any are sent, the path itself has become longer.
+const NEW_PATH_AFTER: Duration = Duration::from_secs(2);
+
+/// Makes the congestion controller of each connection.
+pub(super) struct ShortQueues(pub(super) Arc<CubicConfig>);
+
+impl ControllerFactory for ShortQueues {
+    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
+        let cubic = self.0.clone().build(now, mtu);
+        let ceiling = Ceiling::new(cubic.initial_window(), mtu, now);
+        Box::new(CappedCubic { cubic, ceiling, acknowledged: None })
+    }
+}
+
+struct CappedCubic {
+    cubic: Box<dyn Controller>,
+    ceiling: Ceiling,
+    /// The bytes of the acknowledgement that is being read, and when the newest of them were sent.
+    acknowledged: Option<(u64, Instant)>,
+}
+
+impl Controller for CappedCubic {
+    fn on_sent(&mut self, now: Instant, bytes: u64, last_packet: u64) {
+        self.cubic.on_sent(now, bytes, last_packet);
+    }
+
+    fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
+        // Cubic must not grow a window that the ceiling keeps it from trying.
+        let is_capped = self.cubic.window() > self.ceiling.bytes.saturating_mul(2);
+        self.cubic.on_ack(now, sent, bytes, app_limited || is_capped, rtt);
+        let (before, newest) = self.acknowledged.unwrap_or((0, sent));
+        self.acknowledged = Some((before + bytes, newest.max(sent)));
+    }
+
+    fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest: Option<u64>) {
+        self.cubic.on_end_acks(now, in_flight, app_limited, largest);
+        if let Some((bytes, sent)) = self.acknowledged.take() {
+            self.ceiling.note(now, sent, bytes, in_flight + bytes);
+        }
+    }
+
+    fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost: u64) {
+        self.cubic.on_congestion_event(now, sent, is_persistent, lost);
+    }
+
+    fn on_mtu_update(&mut self, mtu: u16) {
+        self.cubic.on_mtu_update(mtu);
+        self.ceiling.floor = FEWEST_PACKETS * u64::from(mtu);
+    }
+
+    fn window(&self) -> u64 {
+        self.cubic.window().min(self.ceiling.bytes.max(self.ceiling.floor))
+    }
+
+    fn clone_box(&self) -> Box<dyn Controller> {
+        Box::new(Self { cubic: self.cubic.clone_box(), ..*self })
+    }
+
+    fn initial_window(&self) -> u64 {
+        self.cubic.initial_window()
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}
+
+/// The most bytes that may be in flight.
+#[derive(Debug, Clone, Copy)]
+struct Ceiling {
+    bytes: u64,
+    floor: u64,
+    /// The round trip of the idle path.
+    idle: Duration,
+    /// When the ceiling was last lowered. Packets from before that say nothing about the new one.
+    lowered: Instant,
+    /// Since when every packet has been late, although no more than the floor was in flight.
+    late_since: Option<Instant>,
+}
+
+impl Ceiling {
+    fn new(bytes: u64, mtu: u16, now: Instant) -> Self {
+        Self { bytes, floor: FEWEST_PACKETS * u64::from(mtu), idle: Duration::MAX, lowered: now, late_since: None }
+    }
+
+    /// Notes that `acknowledged` of the `in_flight` bytes have arrived. The newest of them was sent at `sent`.
+    fn note(&mut self, now: Instant, sent: Instant, acknowledged: u64, in_flight: u64) {
+        let round_trip = now.saturating_duration_since(sent);
+        self.idle = self.idle.min(round_trip);
+        let queued = round_trip - self.idle;
+        if queued <= QUEUE_TARGET {
+            self.late_since = None;
+            // The ceiling doubles with each round trip while the queue is nearly empty, but only if it is in use.
+            let growth = if queued <= QUEUE_TARGET / 4 { acknowledged } else { acknowledged / 8 };
+            if in_flight >= self.bytes / 2 {
+                self.bytes += growth;
+            }
+        } else if in_flight <= self.floor {
+            if now.saturating_duration_since(*self.late_since.get_or_insert(now)) >= NEW_PATH_AFTER {
+                self.idle = round_trip;
+            }
+        } else if sent >= self.lowered {
+            let share = (self.idle + QUEUE_TARGET).div_duration_f64(round_trip);
+            self.bytes = ((in_flight.min(self.bytes) as f64 * share) as u64).max(self.floor);
+            self.lowered = now;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends a full window for so many round trips over a link with an endless queue. Returns the last wait in that queue.
+    fn send(ceiling: &mut Ceiling, now: &mut Instant, path: Duration, bytes_a_second: f64, rounds: u32) -> Duration {
+        let mut round_trip = path;
+        for _ in 0..rounds {
+            round_trip = path.max(Duration::from_secs_f64(ceiling.bytes as f64 / bytes_a_second));
+            let sent = *now;
+            *now += round_trip;
+            ceiling.note(*now, sent, ceiling.bytes, ceiling.bytes);
+        }
+        round_trip - path
+    }
+
+    fn after_handshake(path: Duration) -> (Ceiling, Instant) {
+        let now = Instant::now();
+        let mut ceiling = Ceiling::new(65_000, 1_200, now);
+        ceiling.note(now + path, now, 100, 100);
+        (ceiling, now + path)
+    }
+
+    #[test]
+    fn a_link_is_kept_busy_and_its_queue_short() {
+        for (path, rate) in [(1, 250e3), (1, 1.25e6), (1, 1.25e9), (200, 12.5e6)] {
+            let path = Duration::from_millis(path);
+            let (mut ceiling, mut now) = after_handshake(path);
+            send(&mut ceiling, &mut now, path, rate, 50);
+            for _ in 0..20 {
+                let queued = send(&mut ceiling, &mut now, path, rate, 1);
+                assert!(!queued.is_zero() && queued < QUEUE_TARGET * 2, "{queued:?} at {rate} over {path:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_path_that_becomes_longer_is_used_fully_again() {
+        let (mut ceiling, mut now) = after_handshake(Duration::from_millis(1));
+        let queued = send(&mut ceiling, &mut now, Duration::from_millis(100), 12.5e6, 60);
+        assert!(!queued.is_zero(), "{ceiling:?}");
+    }
+}
