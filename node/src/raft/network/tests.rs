@@ -329,7 +329,7 @@ async fn a_snapshot_ends_without_progress_and_when_it_is_cancelled() {
 fn deadlines_follow_the_longest_election_and_heartbeats_that_come_often_tell_what_is_committed() {
     let [lan, wan] = [(50, 300), (500, 3_000)]
         .map(|(heartbeat, election)| Deadlines::of(Duration::from_millis(heartbeat), Duration::from_millis(election)));
-    assert_eq!((lan.append, lan.snapshot), (Duration::from_millis(400), Duration::from_secs(5)));
+    assert_eq!((lan.open, lan.silence), (Duration::from_millis(400), SHORTEST_SILENCE));
     assert_eq!((lan.beats_tell_commits, wan.beats_tell_commits), (true, false));
 }
 

@@ -1,13 +1,23 @@
-//! How a session is got: asked for, granted in time and begun, or declined.
+//! How a session is got: asked for, granted and begun, or declined.
+//!
+//! A lease counts from the request. On slow disks, little or nothing of it is left when the grant arrives. The runner then beats
+//! first, and begins the session with the lease of the first answered beat.
+
+use std::collections::VecDeque;
+use std::time::Duration;
 
 use pando_protocol::ids::SessionId;
-use pando_protocol::session::{Observation, RunnerWord, SessionRequest};
+use pando_protocol::session::{LeaderWord, Observation, RunnerWord, SessionRequest};
 
 use super::{Facts, HeldSession, Runner, SessionState};
 use crate::guard::BootTime;
 use crate::runner::error::RunnerError;
-use crate::runner::lease::Lease;
+use crate::runner::lease::{Lease, SentBeat};
 use crate::runner::messages::{ChildOrder, Processes};
+use crate::runner::voters::Heard;
+
+/// The runner accepts a late grant for so many earlier nonces. Each of them lasts half a lease.
+const EARLIER_NONCES: usize = 256;
 
 /// A session is asked for.
 pub(super) struct PendingSession {
@@ -18,24 +28,40 @@ pub(super) struct PendingSession {
     not_before: BootTime,
     /// While something lingers, not before the guard has answered a call after this one, and so has killed it.
     after_call: u64,
+    /// The nonces that were replaced before anything was granted for them.
+    earlier: VecDeque<u64>,
+    late: Option<Box<LateGrant>>,
+}
+
+/// A session that was granted late. It is not begun until the leader has answered one of its beats.
+struct LateGrant {
+    nonce: u64,
+    id: SessionId,
+    /// Numbers the beats. It allows nothing until one is answered, and the grant is declined if it ends before that.
+    lease: Lease,
+    /// The orders that have arrived meanwhile. The leader does not repeat them.
+    orders: Vec<Heard>,
 }
 
 impl PendingSession {
     /// Asks from `now` on.
     pub(super) fn at_once(nonce: u64, now: BootTime) -> Self {
-        Self { nonce, first: None, not_before: now, after_call: 0 }
+        Self::after_session(nonce, now, 0)
     }
 
     /// Asks after a session, as soon as nothing of it is left; or, without that proof, from `not_before` on, once the guard has
     /// answered a call after `after_call`.
     pub(super) fn after_session(nonce: u64, not_before: BootTime, after_call: u64) -> Self {
-        Self { nonce, first: None, not_before, after_call }
+        Self { nonce, first: None, not_before, after_call, earlier: VecDeque::new(), late: None }
     }
 }
 
 impl<P: Processes> Runner<P> {
     /// Asks, unless this node goes, or something of the last session may still run.
     pub(super) fn ask(&mut self, now: BootTime) {
+        if self.beat_for_late_grant(now) {
+            return;
+        }
         let left = self.left();
         let SessionState::Asking(asking) = &mut self.state else { return };
         let is_killed = now >= asking.not_before && self.guard.has_answered_after(asking.after_call);
@@ -45,6 +71,8 @@ impl<P: Processes> Runner<P> {
         // A nonce that waited for half a lease would be granted a session that is nearly over: a lease counts from when its
         // nonce was first sent, since the leader may count it from there too.
         if asking.first.is_some_and(|first| now.since(first) > self.pace.lease / 2) {
+            asking.earlier.truncate(EARLIER_NONCES - 1);
+            asking.earlier.push_front(asking.nonce);
             (asking.nonce, asking.first) = ((self.dice)(), None);
         }
         asking.first.get_or_insert(now);
@@ -56,9 +84,55 @@ impl<P: Processes> Runner<P> {
         self.voters.say(&RunnerWord::Ask(request));
     }
 
-    /// Begins a session that was granted in time, unless this node was told to go meanwhile; declines any other.
+    /// Beats for a late grant, or declines it if no answer has come for a lease. Returns whether it has sent a beat.
+    fn beat_for_late_grant(&mut self, now: BootTime) -> bool {
+        let SessionState::Asking(asking) = &mut self.state else { return false };
+        if let Some(late) = asking.late.take_if(|late| late.lease.is_over(now) || self.leaves_since.is_some()) {
+            self.decline(late.nonce, late.id);
+            return false;
+        }
+        let Some(late) = &mut asking.late else { return false };
+        let SentBeat { number, answered, answered_age } = late.lease.beat(now);
+        self.voters.say(&RunnerWord::Beat { session: late.id, number, answered, answered_age });
+        true
+    }
+
+    /// Handles a message about a late grant, and returns any other message.
+    pub(super) fn hear_of_late_grant(&mut self, heard: Heard) -> Result<Option<Heard>, RunnerError> {
+        let now = self.processes.now();
+        let SessionState::Asking(PendingSession { late: slot, .. }) = &mut self.state else { return Ok(Some(heard)) };
+        let Some(late) = slot else { return Ok(Some(heard)) };
+        match heard {
+            Heard::Word(_, LeaderWord::Granted { session, .. }) if session == late.id => {}
+            Heard::Word(_, LeaderWord::Over { session }) if session == late.id => *slot = None,
+            Heard::Word(_, LeaderWord::Desired(_)) | Heard::Changed(..) => late.orders.push(heard),
+            Heard::Word(_, LeaderWord::Answer { session, number }) if session == late.id => {
+                let has_time = late.lease.answered(number).is_some() && now < late.lease.kill_at();
+                if let Some(late) = slot.take_if(|_| has_time && self.leaves_since.is_none()) {
+                    self.begin(late.id, late.lease);
+                    late.orders.into_iter().try_for_each(|order| self.hear(order))?;
+                }
+            }
+            other => return Ok(Some(other)),
+        }
+        Ok(None)
+    }
+
+    /// Begins a session that was granted in time, and beats for one that was granted late. A node that goes declines both.
     pub(super) fn granted(&mut self, nonce: u64, id: SessionId) {
         let now = self.processes.now();
+        if let SessionState::Asking(asking) = &mut self.state
+            && let Some(position) = asking.earlier.iter().position(|earlier| *earlier == nonce)
+            && asking.late.is_none()
+            && self.newest_begun < Some(id)
+        {
+            asking.earlier.remove(position);
+            // Only an answer to a beat that was sent after this moment renews a lease.
+            let lease = Lease::granted(self.pace.lease, now.minus(Duration::from_millis(1)));
+            asking.late = Some(Box::new(LateGrant { nonce, id, lease, orders: Vec::new() }));
+            self.beat_for_late_grant(now);
+            return;
+        }
         let asked = match &self.state {
             SessionState::Asking(asking) => {
                 asking.first.filter(|_| asking.nonce == nonce && self.leaves_since.is_none())
@@ -66,10 +140,13 @@ impl<P: Processes> Runner<P> {
             SessionState::Held(_) => None,
         };
         let lease = asked.map(|asked| Lease::granted(self.pace.lease, asked)).filter(|lease| !lease.is_over(now));
-        let Some(lease) = lease else {
-            self.decline(nonce, id);
-            return;
-        };
+        match lease {
+            Some(lease) => self.begin(id, lease),
+            None => self.decline(nonce, id),
+        }
+    }
+
+    fn begin(&mut self, id: SessionId, lease: Lease) {
         // The next node process proves it over by this file. Starts and adoptions wait until it is saved, but beats do not.
         self.record.begin(id, &self.left());
         self.newest_begun = Some(id);

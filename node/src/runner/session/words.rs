@@ -39,6 +39,7 @@ impl<P: Processes> Runner<P> {
     }
 
     pub(super) fn hear(&mut self, heard: Heard) -> Result<(), RunnerError> {
+        let Some(heard) = self.hear_of_late_grant(heard)? else { return Ok(()) };
         match heard {
             Heard::Connected(voter) => {
                 match &mut self.state {

@@ -49,14 +49,32 @@ fn a_new_session_is_asked_for_without_proof_where_the_old_ones_processes_do_not_
 }
 
 #[test]
-fn a_session_that_is_granted_too_late_is_left_at_once_and_one_that_was_begun_never_is() {
+fn a_session_that_is_granted_late_begins_with_its_first_answered_beat() {
+    play(Guard::Works, async |world| {
+        let request = world.asked().await;
+        world.pass(LEASE * 3).await;
+        world.answers = false;
+        world.granted(&request, FIRST).await;
+        world.desire(FIRST, 5, vec![wanted(1)], vec![]).await;
+        world.pass(LEASE / 2).await;
+        assert_eq!(world.orders(), []);
+        world.answers = true;
+        world.pass(LEASE * 2).await;
+        assert_eq!(world.orders(), [Order::Start(1)]);
+    });
+}
+
+#[test]
+fn a_late_session_whose_beats_get_no_answer_is_left_and_one_that_was_begun_never_is() {
     play(Guard::Works, async |world| {
         let first = world.asked().await;
         let asked = world.pass(LEASE * 3).await;
         let is_newer = |word: &RunnerWord| matches!(word, RunnerWord::Ask(later) if later.nonce != first.nonce);
         assert!(asked.iter().any(is_newer), "{asked:?}");
+        world.answers = false;
         world.granted(&first, FIRST).await;
-        let words = world.pass(BEAT).await;
+        let words = world.pass(LEASE + BEAT * 2).await;
+        world.answers = true;
         let left = RunnerWord::Observe { session: FIRST, number: 1, observation: Observation::Left };
         assert_eq!(words.iter().filter(|word| **word == left).count(), 1, "{words:?}");
         // Not begun, whatever it is told to run.
