@@ -63,6 +63,8 @@ mod number_maps;
 mod on_demand;
 #[path = "supervision/operators.rs"]
 mod operators;
+#[path = "supervision/outages.rs"]
+mod outages;
 #[path = "supervision/placement.rs"]
 mod placement;
 #[path = "supervision/properties.rs"]

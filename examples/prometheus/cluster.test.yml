@@ -247,7 +247,7 @@ tests:
         exp_alerts:
           - exp_labels: { tree: shop, severity: warning }
             exp_annotations:
-              summary: "1 children of tree shop may still run on an unreachable node (on_disconnect = keep) and are not replaced"
+              summary: "1 children of tree shop may still run on an unreachable node (see on_disconnect) and are not replaced yet"
               todo: "bring the node back; only if you know that its machine is gone, run pando node remove NODE --dead"
       - eval_time: 4m
         alertname: PandoUnreachableChildren

@@ -79,7 +79,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} children of tree {{ $labels.tree }} may still run on an unreachable node (on_disconnect = keep) and are not replaced"
+          summary: "{{ $value }} children of tree {{ $labels.tree }} may still run on an unreachable node (see on_disconnect) and are not replaced yet"
           todo: "bring the node back; only if you know that its machine is gone, run pando node remove NODE --dead"
   - name: pando-nodes
     rules:

@@ -128,7 +128,7 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
     );
     registry.register(
         "children_unreachable",
-        "Children of a tree with on_disconnect = keep whose node is unreachable. Each waits for its node or for an \
+        "Children of a tree that may still run on a silent node. Each waits for its node, for its stop_after or for an \
          operator",
         unreachable.clone(),
     );
@@ -250,8 +250,8 @@ fn of_node(registry: &mut Registry, Here { presence, lease, room, certificate_en
     };
     seconds(
         "lease_length",
-        "How long children run on this node without contact to a leader. After that they are killed, unless they have \
-         on_disconnect = keep",
+        "How long children run on this node without contact to a leader. After that they are killed, if they have \
+         on_disconnect = stop",
         *lease,
     );
     if let Some(age) = presence.lease_age {

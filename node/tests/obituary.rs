@@ -10,7 +10,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use pando_node::guard::socket::{self, Parcel};
-use pando_node::guard::words::{Configuration, FromGuard, RunId, StartOrder, ToGuard, VoterAddress, WORD_LIMIT};
+use pando_node::guard::words::{
+    Configuration, FromGuard, Outlives, RunId, StartOrder, ToGuard, VoterAddress, WORD_LIMIT,
+};
 use pando_node::guard::{BootTime, GuardLock, ObituaryContext, find_marked, mark};
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::session::ObituaryReply;
@@ -120,7 +122,7 @@ impl Guard {
             folder: Path::new("/").to_str().expect("a text").into(),
             make_folder: false,
             confinement: Box::default(),
-            keep: false,
+            outlives: Outlives::Never,
         };
         self.say(&ToGuard::Start(order), Vec::new());
         loop {

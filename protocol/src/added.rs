@@ -123,6 +123,14 @@ fields! {
     274 RowSchedules: Detail since 5, "the cron schedules of a mailbox";
     275 MessageDue: Detail since 5, "the time for which a message is scheduled";
     276 PlanFailedAt: Detail since 6, "the time at which a schedule could not be planned";
+
+    // Children during an outage: 290 to 309.
+    290 ContinueKey: Demand since 7, "on_disconnect = \"continue\"";
+    291 StopAfterKey: Demand since 7, "the spec key on_disconnect.stop_after";
+    292 LocalRestarts: Detail since 7, "how a node restarts a child while it is cut off";
+    293 RunOutage: Detail since 7, "what an outage means for a run";
+    294 PendingCopy: Detail since 7, "the copy of a waiting child that may still run";
+    295 SessionSilence: Detail since 7, "how long a session was silent when its lease ended";
 }
 
 /// The command with which the leader records the version of a node.
@@ -146,6 +154,9 @@ pub const LIMITS_KNOWN: Feature = Feature { since: 5, name: "recording the limit
 
 /// The routes that the leader sends to the nodes, and the questions about ports.
 pub const SERVICES: Feature = Feature { since: 5, name: "showing the ports of children" };
+
+/// The end of a session that says for how long its lease was not renewed.
+pub const TIMED_SILENCE: Feature = Feature { since: 7, name: "recording how long a node was silent" };
 
 /// The call behind `pando reload`.
 pub const RELOAD: Feature = Feature { since: 5, name: "reloading a child" };
@@ -195,6 +206,7 @@ pub fn of_observation(observation: &Observation) -> Option<Feature> {
         | Observation::Stopping { .. } => return None,
         Observation::WorkerReady { .. } | Observation::Settled(_) => (2, "a report about workers"),
         Observation::Checked { .. } => (5, "a report about a liveness check"),
+        Observation::Restarted(_) => (7, "a report about a restart during an outage"),
     };
     Some(Feature { since, name })
 }

@@ -155,7 +155,8 @@ pub enum Observation {
     /// Nothing runs here any more and nothing ever will under this session: it is over.
     Left,
     /// Of older sessions of this node, these runs are all that is left or has an ending to report; they go on under this
-    /// session. Only runs with `on_disconnect = keep` outlive the lease that they were started under. Without any, it says that
+    /// session. The key `on_disconnect` says which runs outlive the lease that they were started under.
+    /// Without any, it says that
     /// this session was begun, and that runs which are kept may start under it once this is applied.
     Kept {
         /// The older sessions. They are over.
@@ -175,7 +176,7 @@ pub enum Observation {
     /// Workers settled what they hold.
     Settled(Vec<Settlement>),
     /// A node that goes stops this run by itself, since nobody leads the stopping or time is short. What ends there without this
-    /// word, or an order of the cluster, has ended by itself.
+    /// word, or an order of the cluster, has ended by itself. A node also says this if its guard stops a run for `stop_after`.
     Stopping {
         /// The child.
         path: Path,
@@ -191,6 +192,29 @@ pub enum Observation {
         /// What the check did, as the rest of a sentence that begins with "the check". `None` if it passed.
         failure: Option<String>,
     },
+    /// The process of a run with `on_disconnect = "continue"` ended while its node was cut off, and the node starts it again.
+    Restarted(Box<LocalRestart>),
+}
+
+/// One or more restarts that a node decided on by itself. The run keeps its incarnation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalRestart {
+    /// The child.
+    pub path: Path,
+    /// The run.
+    pub incarnation: Incarnation,
+    /// How the last of the processes ended.
+    pub exit: Exit,
+    /// What the liveness check did, if the node stopped the process for that reason.
+    pub failure: Option<String>,
+    /// The delay before the next start.
+    pub delay: Duration,
+    /// How many restarts this report stands for.
+    pub count: u32,
+    /// When the first process ended, in milliseconds since the Unix epoch by the node's clock.
+    pub first: u64,
+    /// When the last one ended.
+    pub last: u64,
 }
 
 /// From the confirmed leader to a runner.

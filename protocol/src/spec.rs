@@ -18,6 +18,7 @@ use crate::on_demand::OnDemand;
 mod budget;
 mod check;
 mod cycles;
+mod disconnect;
 mod files;
 mod flat;
 mod health;
@@ -32,6 +33,7 @@ mod warnings;
 
 pub use check::SpecMistake;
 pub use cycles::find_cycle;
+pub use disconnect::{MIN_STOP_AFTER, OnDisconnect};
 pub use health::{LivenessCheck, LivenessSpec, NetworkCheck};
 pub use label::Label;
 pub use limits::{Enforcement, NodeAbilities, ResourceLimits, RunAs};
@@ -225,6 +227,10 @@ pub struct ProcessSpec {
     /// The node losses in a row after which it can be quarantined. `None` means 7.
     #[serde(default, with = "added::MaxNodeLosses")]
     pub max_node_losses: Option<Attempts>,
+    /// The child's `restart` and `backoff`, by which a node that is cut off restarts it. The cluster fills this in when it sends
+    /// a run with `on_disconnect = "continue"` to its node. It has no meaning in a tree.
+    #[serde(default, with = "added::LocalRestarts")]
+    pub local_restarts: Option<Box<(Restart, Backoff)>>,
 }
 
 /// A program and its arguments.
@@ -401,16 +407,6 @@ pub enum ExitAction {
     Escalate,
 }
 
-/// What becomes of a run whose node does not reach the cluster within its lease.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OnDisconnect {
-    /// Its node kills it at the end of the lease, and it is started elsewhere.
-    #[default]
-    Stop,
-    /// It runs on, and nothing is started elsewhere: it is *unreachable* until its node is back, or is known to be gone.
-    Keep,
-}
-
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.program)?;
@@ -479,6 +475,7 @@ impl ProcessSpec {
             mailbox: None,
             files: Box::default(),
             max_node_losses: None,
+            local_restarts: None,
             alive: None,
             port: None,
             ports: Box::default(),

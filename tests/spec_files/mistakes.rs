@@ -309,6 +309,37 @@ fn what_is_kept_stands_in_no_group_and_on_no_node_of_others() {
 }
 
 #[test]
+fn workers_tasks_groups_and_colocated_children_neither_continue_nor_stop_later() {
+    for (value, word) in [("\"continue\"", "continue"), ("{ stop_after = \"30s\" }", "{ stop_after = \"30s\" }")] {
+        let key = format!("on_disconnect = {value}");
+        assert!(toml(&format!("{CHILD}{key}")).is_ok() && toml(&format!("{CHILD}count = 2\n{key}")).is_ok());
+        for (head, why) in [
+            (format!("{CHILD}mailbox = {{}}\n"), "is not possible for a worker"),
+            (CHILD.replace("[[", "strategy = \"one_for_all\"\n[["), "/shop restarts its children together"),
+            (CHILD.replace("[[", "colocate = true\n[["), "/shop keeps everything below it on one node"),
+        ] {
+            case((&head, ""), &key, (6, 17), word, why, None);
+        }
+    }
+    let keys = serde_json::json!({ "command": ["true"], "on_disconnect": "continue" }).as_object().unwrap().clone();
+    let task =
+        pando_protocol::spec_file::read_task(&"t".parse().unwrap(), keys, std::time::Duration::from_secs(60), None);
+    assert!(task.unwrap().spec.check().unwrap_err()[0].what.contains("is not possible for a task"));
+}
+
+#[test]
+fn stop_after_needs_a_time_and_a_finite_shutdown() {
+    let mistake = |keys: &str| only_mistake(&format!("{CHILD}on_disconnect = {keys}"));
+    assert!(mistake("{}").what.contains("stop_after needs a time"));
+    assert!(mistake("\"stop_after\"").what.contains("stop_after needs a time"));
+    assert!(mistake("{ stop_after = \"0s\" }").what.contains("too short: at least 1s"));
+    assert_eq!(mistake("{ stop_afer = \"9s\" }").nearest.as_deref(), Some("stop_after"));
+    assert_eq!(mistake("\"contine\"").nearest.as_deref(), Some("continue"));
+    let infinite = mistake("{ stop_after = \"30s\" }\nshutdown = \"infinity\"");
+    assert!(infinite.line == 6 && infinite.what.contains("is not possible with stop_after"), "{infinite}");
+}
+
+#[test]
 fn bad_names_are_refused() {
     for bad in ["", "Web", "web_1", "ä", &"x".repeat(64)] {
         let text = format!("name = \"shop\"\n[[children]]\nid = \"{bad}\"\ncommand = [\"web\"]\n");

@@ -106,6 +106,7 @@ fn web() -> ChildSpec {
         umask: None,
         env_files: Default::default(),
         on_disconnect: OnDisconnect::Stop,
+        local_restarts: None,
         mailbox: None,
         files: Box::default(),
         max_node_losses: None,

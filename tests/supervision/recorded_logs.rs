@@ -31,7 +31,7 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 12] = [
+const STORIES: [(&str, Story); 13] = [
     ("trees", trees),
     ("groups", groups),
     ("losses", losses),
@@ -42,6 +42,7 @@ const STORIES: [(&str, Story); 12] = [
     ("policies", policies),
     ("liveness", super::liveness::story),
     ("on_demand", crate::on_demand::story),
+    ("outages", crate::outages::story),
     ("tokens", crate::access::story),
     ("restore", super::backups::story),
 ];

@@ -124,6 +124,7 @@ fn node(deliveries: u32) -> Node {
         used: u32::MAX,
         revision: u64::MAX,
         silent: false,
+        silent_for: Duration::MAX,
         deliveries: (0..u64::from(deliveries)).map(|hand| (hand, at(hand))).collect(),
         last_delivery: deliveries.into(),
     };

@@ -79,9 +79,11 @@ pub fn compare(golden: &mut Golden) {
         line(182, |of: Member| of.fatal_runs, Some(Arc::new(evidence))),
         line(183, |of: Head| of.loss_watch, Arc::new(watch)),
     ];
+    let outages = of_outages(golden);
     golden.bytes(
         "added",
-        &[&lines[..], &of_schedules(), &of_policies(), &on_demand(), &health_and_limits(), &of_services()].concat(),
+        &[&lines[..], &of_schedules(), &of_policies(), &on_demand(), &health_and_limits(), &of_services(), &outages]
+            .concat(),
     );
 }
 
@@ -98,6 +100,32 @@ fn of_schedules() -> Vec<(String, Vec<u8>)> {
         line(274, |of: MailboxRow| of.schedules, vec![row()]),
         line(275, |of: MessageRow| of.due, Some(300)),
         line(276, |of: pando_supervision::state::schedules::SchedulePosition| of.failed_at, 300),
+    ]
+}
+
+fn of_outages(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::cause::ExitHow;
+    use pando_protocol::ids::Incarnation;
+    use pando_protocol::session::{LocalRestart, Observation};
+    use pando_protocol::spec::{OnDisconnect, Restart};
+    use pando_supervision::EndProof;
+    use pando_supervision::cluster::{CutOffCopy, Pending, RunOutage, Session, Stage, StopReason};
+
+    let (time, incarnation) = (Duration::from_millis(1_500), Incarnation(5));
+    let copy = CutOffCopy { incarnation, node: "n1".parse().unwrap(), since: time, stage: Stage::Assigned };
+    let outage = RunOutage { stop_after: Some((time, time * 2)), lost_at: Some(time), replaces: Some(copy.clone()) };
+    let (path, exit, failure) = ("/t/a".parse().unwrap(), Exit::new(ExitHow::Code(1), time), Some("text".into()));
+    let restart = LocalRestart { path, incarnation, exit, failure, delay: time, count: 2, first: 3, last: 4 };
+    let restarted = Observation::Restarted(Box::new(restart));
+    golden.values("Outages", &[(restarted, EndProof::Silence(time), StopReason::Disconnect)]);
+    // The survey of variants cannot read these two, because they always have an added field.
+    golden.values("OnDisconnect", &[OnDisconnect::Continue, OnDisconnect::StopAfter(time)]);
+    golden.surveyed_elsewhere(&["OnDisconnect"]);
+    vec![
+        line(292, |of: ProcessSpec| of.local_restarts, Some(Box::new((Restart::Transient, Default::default())))),
+        line(293, |of: Run| of.outage, Some(Box::new(outage))),
+        line(294, |of: Pending| of.cut_off, Some(Box::new(copy))),
+        line(295, |of: Session| of.silent_for, time),
     ]
 }
 

@@ -18,7 +18,7 @@ use super::rules::{GuardAction, GuardInput, GuardRules};
 use super::socket::{self, Parcel};
 use super::sys::{self, Fork};
 use super::tree;
-use super::words::{Configuration, FromGuard, FromReaper, RunId, StartOrder, ToGuard, ToReaper, WORD_LIMIT};
+use super::words::{Configuration, FromGuard, FromReaper, Outlives, RunId, StartOrder, ToGuard, ToReaper, WORD_LIMIT};
 use crate::cgroups::RunCgroup;
 
 /// Words of the node heard in one round, so that a flood of them cannot hold up a fence.
@@ -42,6 +42,8 @@ pub struct Driver {
     signals: OwnedFd,
     timer: OwnedFd,
     reapers: BTreeMap<RunId, ReaperHandle>,
+    /// The run of each reaper that was not waited for yet, by its process id.
+    unreaped: BTreeMap<i32, RunId>,
     /// Watches the sockets of all reapers, so that a round costs the same however many there are.
     sockets: OwnedFd,
     /// The run of each watched socket, by its descriptor.
@@ -95,6 +97,7 @@ impl Driver {
             signals: sys::signal_descriptor(&[libc::SIGCHLD])?,
             timer,
             reapers: BTreeMap::new(),
+            unreaped: BTreeMap::new(),
             sockets: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             watched: BTreeMap::new(),
             outputs: BTreeMap::new(),
@@ -114,9 +117,9 @@ impl Driver {
     /// The text for people where the death could not be reported.
     pub fn run(mut self, report: &mut SendObituary<'_>) -> Result<(), String> {
         loop {
-            let spoke = self.wait();
-            self.reap();
-            self.hear_reapers(&spoke);
+            let mut changed = self.wait();
+            changed.extend(self.reap());
+            self.hear_reapers(&changed);
             self.hear_node();
             self.look_after_orphans();
             self.step(GuardInput::Tick);
@@ -158,14 +161,19 @@ impl Driver {
         let _ = timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &setting);
     }
 
-    fn reap(&mut self) {
+    /// Waits for the processes that have ended, and returns the runs of the reapers among them.
+    fn reap(&mut self) -> Vec<RunId> {
         sys::take_signals(&self.signals);
-        let reapers = &mut self.reapers;
+        let mut reaped = Vec::new();
         tree::reap(|pid, _| {
-            if let Some(reaper) = reapers.values_mut().find(|reaper| reaper.pid == pid && !reaper.reaped) {
+            if let Some(run) = self.unreaped.remove(&pid.as_raw_nonzero().get())
+                && let Some(reaper) = self.reapers.get_mut(&run)
+            {
                 reaper.reaped = true;
+                reaped.push(run);
             }
         });
+        reaped
     }
 
     /// Hears all words of these reapers. A reaper counts as gone when its socket has ended *and* it was waited for: only then
@@ -193,8 +201,10 @@ impl Driver {
         for (run, word) in heard {
             self.step(GuardInput::Reaper(run, word));
         }
-        let gone = self.reapers.iter().filter(|(_, reaper)| reaper.reaped && reaper.socket.is_none());
-        for run in gone.map(|(run, _)| *run).collect::<Vec<_>>() {
+        for run in spoke.iter().copied() {
+            if !self.reapers.get(&run).is_some_and(|reaper| reaper.reaped && reaper.socket.is_none()) {
+                continue;
+            }
             let cgroup = self.reapers.remove(&run).and_then(|reaper| reaper.cgroup);
             self.abandoned.extend(cgroup.filter(|cgroup| !cgroup.try_remove()));
             self.step(GuardInput::ReaperGone(run));
@@ -235,8 +245,7 @@ impl Driver {
     fn look_after_orphans(&mut self) {
         let Some(rounds) = &mut self.orphans else { return };
         *rounds = rounds.saturating_add(1);
-        let spared: BTreeSet<i32> =
-            self.reapers.values().filter(|reaper| !reaper.reaped).map(|r| r.pid.as_raw_nonzero().get()).collect();
+        let spared: BTreeSet<i32> = self.unreaped.keys().copied().collect();
         self.abandoned.retain(|cgroup| !cgroup.try_remove());
         // Killed ones are children still until they are reaped, so nothing is missed between two looks.
         if !tree::kill_children(&spared) && self.abandoned.is_empty() {
@@ -281,9 +290,27 @@ impl Driver {
 
     fn fork(&mut self, order: &StartOrder) {
         let output = self.outputs.remove(&order.run).unwrap_or_default();
+        // A run that restarts may still have a reaper that has said its last word, and is about to exit.
+        if let Some(former) = self.reapers.remove(&order.run) {
+            if !former.reaped {
+                self.unreaped.remove(&former.pid.as_raw_nonzero().get());
+            }
+            if let Some(socket) = &former.socket {
+                let _ = epoll::delete(&self.sockets, socket);
+                self.watched.remove(&key_of(socket));
+            }
+        }
+        if let Some(cgroup) = &order.confinement.cgroup
+            && order.outlives == Outlives::AndRestarts
+        {
+            // Its cgroup has the name of the one before.
+            self.abandoned.retain(|abandoned| abandoned != cgroup);
+            cgroup.try_remove();
+        }
         match self.try_fork(order, &output) {
             Ok(reaper) => {
                 self.watched.extend(reaper.socket.iter().map(|socket| (key_of(socket), order.run)));
+                self.unreaped.insert(reaper.pid.as_raw_nonzero().get(), order.run);
                 self.reapers.insert(order.run, reaper);
             }
             Err(error) => self.step(GuardInput::NoReaper(order.run, format!("cannot make its reaper: {error}"))),

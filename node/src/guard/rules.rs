@@ -2,7 +2,10 @@
 //!
 //! A session may start runs while it is the newest and its kill time has not come; what is over stays over. A run is over
 //! when its whole tree is. A run that is kept goes on when its session is over, and only ends by itself, by an order of its
-//! own, or with the node: its probes may still start then.
+//! own, or with the node: its probes may still start then. A kept run with a limit is also stopped that long after the last
+//! renewal of the session under which the log holds it.
+//!
+//! No step visits runs that it does not change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -11,8 +14,11 @@ use std::time::Duration;
 use pando_protocol::ids::SessionId;
 use pando_protocol::spec::Signal;
 
+use super::FENCE_MARGIN;
 use super::clock::BootTime;
-use super::words::{EndedHow, FromGuard, FromReaper, RunEnding, RunId, StartOrder, ToGuard, ToReaper};
+use super::words::{
+    EndedHow, FromGuard, FromReaper, Outlives, RunEnding, RunId, StartOrder, StopLimit, ToGuard, ToReaper,
+};
 
 /// How long a reaper may take to end its tree after SIGKILL was ordered. Then it is killed itself: its child dies with it,
 /// and the rest falls to the guard. A stopped or starved reaper must not hold up a fence.
@@ -22,6 +28,9 @@ pub const REAPER_PATIENCE: Duration = Duration::from_millis(40);
 /// each new session which run goes on under it, so that older ones matter only where none of those was ever heard; the next
 /// node process proves them over.
 const SESSIONS_NAMED: usize = 16;
+
+/// A limit is at least so many beats long. A shorter one would stop a run between two regular renewals.
+const SHORTEST_LIMIT: u32 = 2;
 
 /// What happens to the guard.
 #[derive(Debug)]
@@ -69,8 +78,16 @@ pub struct GuardRules {
     /// Sessions with something left to do or to run.
     sessions: BTreeMap<SessionId, GuardedSession>,
     runs: BTreeMap<RunId, GuardedRun>,
+    /// The [`GuardedRun::deadline`] of each run that has one.
+    deadlines: BTreeSet<(BootTime, RunId)>,
+    /// The runs whose reaper is gone without a last word.
+    lost: BTreeSet<RunId>,
+    /// How many runs outlive their session.
+    kept_runs: usize,
     /// Sessions that ended while something was kept: an obituary names them too, since what was kept may count under any.
     kept: BTreeSet<SessionId>,
+    /// The length of a lease, and the shortest limit.
+    pace: Option<(Duration, Duration)>,
     end: Option<GuardEnd>,
     actions: Vec<GuardAction>,
 }
@@ -79,17 +96,49 @@ pub struct GuardRules {
 struct GuardedSession {
     kill_at: BootTime,
     over: bool,
+    /// Whether the node was told that nothing of it is left. It stays known while it has limited runs.
+    is_gone: bool,
+    /// The runs that end with it.
+    runs: BTreeSet<RunId>,
+    /// The runs whose limit counts from its last renewal, by that limit.
+    limited: BTreeSet<(Duration, RunId)>,
 }
 
 #[derive(Debug)]
 struct GuardedRun {
+    /// The session that it started under, or the one from which its limit counts.
     session: SessionId,
     keep: bool,
+    /// Its limit, until that is reached.
+    limit: Option<StopLimit>,
     reaper: ReaperState,
     /// Its program runs.
     started: bool,
+    /// Its reaper was told to stop it.
+    is_stopping: bool,
     /// When a stop is over that came before: the reaper hears of it only once the program runs, and that may hang.
     kill_at: Option<BootTime>,
+    /// When the grace period after its limit ends. Nothing postpones this, because the cluster relies on it.
+    last_moment: Option<BootTime>,
+}
+
+impl GuardedSession {
+    /// When the first of its limited runs must be stopped, and which.
+    fn next_limit(&self, lease: Duration) -> Option<(BootTime, RunId)> {
+        let (after, run) = self.limited.first()?;
+        Some((self.kill_at.plus(FENCE_MARGIN + *after).minus(lease), *run))
+    }
+}
+
+impl GuardedRun {
+    /// When the run or its reaper is killed.
+    fn deadline(&self) -> Option<BootTime> {
+        match self.reaper {
+            ReaperState::Works => self.kill_at.into_iter().chain(self.last_moment).min(),
+            ReaperState::Kills(until) => Some(until),
+            ReaperState::Killed | ReaperState::Lost(_) => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,6 +165,7 @@ impl GuardRules {
     pub fn step(&mut self, now: BootTime, event: GuardInput) -> Vec<GuardAction> {
         // Before the event: a renewal that comes after the kill time must not undo it.
         self.fence(now);
+        self.enforce_limits(now);
         match event {
             GuardInput::Node(word) => self.hear_node(now, word),
             GuardInput::NodeGone => self.end_all(now, GuardEnd::NodeDied),
@@ -131,8 +181,8 @@ impl GuardRules {
             GuardInput::Tick => {}
         }
         self.fence(now);
-        self.end_late_starts(now);
-        self.lose_patience(now);
+        self.enforce_limits(now);
+        self.enforce_deadlines(now);
         self.forget_empty_sessions();
         self.end_if_done();
         mem::take(&mut self.actions)
@@ -141,12 +191,8 @@ impl GuardRules {
     /// When time alone is a reason for the next step.
     pub fn next_deadline(&self) -> Option<BootTime> {
         let fences = self.sessions.values().filter(|session| !session.over).map(|session| session.kill_at);
-        let patience = self.runs.values().filter_map(|run| match run.reaper {
-            ReaperState::Works => run.kill_at,
-            ReaperState::Kills(until) => Some(until),
-            ReaperState::Killed | ReaperState::Lost(_) => None,
-        });
-        fences.chain(patience).min()
+        let runs = self.deadlines.first().copied().into_iter().chain(self.next_limit());
+        fences.chain(runs.map(|(at, _)| at)).min()
     }
 
     fn hear_node(&mut self, now: BootTime, word: ToGuard) {
@@ -161,6 +207,8 @@ impl GuardRules {
             ToGuard::EndSession { session } => self.end_session(now, session),
             ToGuard::Leave => self.end_all(now, GuardEnd::NodeLeaves),
             ToGuard::Call { number } => self.tell(FromGuard::Here { number }),
+            ToGuard::Pace { lease, beat } => self.pace = Some((lease, (beat * SHORTEST_LIMIT).min(lease))),
+            ToGuard::Limit { run, session, limit } => self.replace_limit(run, session, limit),
         }
     }
 
@@ -173,7 +221,8 @@ impl GuardRules {
             None if self.newest.is_some() && session <= known => return,
             None => {
                 self.newest = Some((session, true));
-                self.sessions.insert(session, GuardedSession { kill_at, over: false });
+                let (runs, limited) = Default::default();
+                self.sessions.insert(session, GuardedSession { kill_at, over: false, is_gone: false, runs, limited });
             }
         }
         if let Some(current) = self.sessions.get(&session) {
@@ -185,21 +234,84 @@ impl GuardRules {
     fn start(&mut self, now: BootTime, order: StartOrder) {
         let is_newest = self.newest.is_some_and(|(newest, _)| newest == order.session);
         let lives = self.sessions.get(&order.session).is_some_and(|session| !session.over && now < session.kill_at);
-        let may_start = is_newest && lives || self.is_probe_of_kept(order.run);
+        let may_start = match order.outlives {
+            Outlives::AndRestarts if order.run.probe == 0 => true,
+            Outlives::Until(_) if self.pace.is_none() => false,
+            _ => is_newest && lives || self.is_probe_of_kept(order.run),
+        };
         if !may_start || self.end.is_some() || self.runs.contains_key(&order.run) {
             self.actions.push(GuardAction::Refuse(order.run));
             self.tell(FromGuard::NotStarted { run: order.run });
             return;
         }
+        let keep = order.outlives != Outlives::Never;
         let run = GuardedRun {
             session: order.session,
-            keep: order.keep,
+            keep,
+            limit: None,
             reaper: ReaperState::Works,
             started: false,
+            is_stopping: false,
             kill_at: None,
+            last_moment: None,
         };
         self.runs.insert(order.run, run);
+        self.kept_runs += usize::from(keep);
+        if let Some(session) = self.sessions.get_mut(&order.session).filter(|_| !keep) {
+            session.runs.insert(order.run);
+        }
+        if let (Outlives::Until(limit), 0) = (order.outlives, order.run.probe) {
+            self.set_limit(order.run, order.session, limit);
+        }
         self.actions.push(GuardAction::Fork(order));
+    }
+
+    fn replace_limit(&mut self, run: RunId, session: SessionId, limit: StopLimit) {
+        if self.sessions.get(&session).is_some_and(|session| !session.over) && self.take_limit(run).is_some() {
+            self.set_limit(run, session, limit);
+        }
+    }
+
+    fn set_limit(&mut self, run: RunId, id: SessionId, limit: StopLimit) {
+        let Some((known, session)) = self.runs.get_mut(&run).zip(self.sessions.get_mut(&id)) else { return };
+        let after = limit.after.max(self.pace.unwrap_or_default().1);
+        (known.session, known.limit) = (id, Some(StopLimit { after, ..limit }));
+        session.limited.insert((after, run));
+    }
+
+    fn take_limit(&mut self, run: RunId) -> Option<StopLimit> {
+        let known = self.runs.get_mut(&run)?;
+        let limit = known.limit.take()?;
+        self.sessions.get_mut(&known.session)?.limited.remove(&(limit.after, run));
+        Some(limit)
+    }
+
+    fn next_limit(&self) -> Option<(BootTime, RunId)> {
+        let (lease, _) = self.pace?;
+        self.sessions.values().filter_map(|session| session.next_limit(lease)).min()
+    }
+
+    /// The grace period counts from when the limit was reached, even if the guard wakes up late.
+    fn enforce_limits(&mut self, now: BootTime) {
+        while let Some((at, run)) = self.next_limit().filter(|(at, _)| *at <= now)
+            && let Some(StopLimit { signal, grace, .. }) = self.take_limit(run)
+        {
+            self.tell(FromGuard::Overdue { run });
+            if !grace.is_zero() && self.runs.get(&run).is_some_and(|known| !known.is_stopping) {
+                self.order(run, ToReaper::Stop { signal, grace: Some(grace) });
+            }
+            self.change(run, |known| known.last_moment = Some(at.plus(grace)));
+        }
+    }
+
+    /// Changes a run, and keeps its entry among the deadlines true.
+    fn change(&mut self, run: RunId, change: impl FnOnce(&mut GuardedRun)) {
+        let Some(known) = self.runs.get_mut(&run) else { return };
+        if let Some(at) = known.deadline() {
+            self.deadlines.remove(&(at, run));
+        }
+        change(known);
+        self.deadlines.extend(known.deadline().map(|at| (at, run)));
     }
 
     fn is_probe_of_kept(&self, run: RunId) -> bool {
@@ -208,40 +320,50 @@ impl GuardRules {
     }
 
     fn started(&mut self, run: RunId, pid: u32) {
-        if let Some(known) = self.runs.get_mut(&run) {
-            (known.started, known.kill_at) = (true, None);
-        }
+        self.change(run, |known| (known.started, known.kill_at) = (true, None));
         // The caller knows the reaper's number and puts it in.
         self.tell(FromGuard::Started { run, pid, reaper: 0 });
     }
 
     fn stop(&mut self, now: BootTime, run: RunId, signal: Signal, grace: Option<Duration>) {
-        if let Some(known) = self.runs.get_mut(&run).filter(|known| !known.started) {
-            known.kill_at = grace.map(|grace| now.plus(grace));
-        }
+        self.change(run, |known| {
+            known.is_stopping = true;
+            known.kill_at = grace.filter(|_| !known.started).map(|grace| now.plus(grace));
+        });
         self.order(run, ToReaper::Stop { signal, grace });
     }
 
-    fn end_late_starts(&mut self, now: BootTime) {
-        self.kill_where(now, |run| run.kill_at.is_some_and(|at| at <= now));
+    fn enforce_deadlines(&mut self, now: BootTime) {
+        while let Some((_, run)) = self.deadlines.first().copied().filter(|(at, _)| *at <= now) {
+            if self.works(run) {
+                // Its probes must not outlive it if the node hangs.
+                let last = if run.probe == 0 { RunId { probe: u32::MAX, ..run } } else { run };
+                self.kill_all(now, self.runs.range(run..=last).map(|(id, _)| *id).collect());
+            } else {
+                self.change(run, |known| known.reaper = ReaperState::Killed);
+                self.actions.push(GuardAction::KillReaper(run));
+            }
+        }
+    }
+
+    fn works(&self, run: RunId) -> bool {
+        self.runs.get(&run).is_some_and(|known| known.reaper == ReaperState::Works)
     }
 
     fn order(&mut self, run: RunId, order: ToReaper) {
-        if self.runs.get(&run).is_some_and(|known| known.reaper == ReaperState::Works) {
+        if self.works(run) {
             self.actions.push(GuardAction::Order(run, order));
         }
     }
 
     fn kill(&mut self, now: BootTime, run: RunId) {
-        let Some(known) = self.runs.get_mut(&run) else { return };
-        if known.reaper == ReaperState::Works {
-            known.reaper = ReaperState::Kills(now.plus(REAPER_PATIENCE));
+        if self.works(run) {
+            self.change(run, |known| known.reaper = ReaperState::Kills(now.plus(REAPER_PATIENCE)));
             self.actions.push(GuardAction::Order(run, ToReaper::Kill));
         }
     }
 
-    fn kill_where(&mut self, now: BootTime, doomed: impl Fn(&GuardedRun) -> bool) {
-        let runs: Vec<RunId> = self.runs.iter().filter(|(_, run)| doomed(run)).map(|(id, _)| *id).collect();
+    fn kill_all(&mut self, now: BootTime, runs: Vec<RunId>) {
         for run in runs {
             self.kill(now, run);
         }
@@ -250,13 +372,16 @@ impl GuardRules {
     /// Kills what runs under a session that is over, but for what is kept.
     fn kill_unkept(&mut self, now: BootTime, session: SessionId) {
         // Whatever session it began under: the cluster counts it under the newest that took it over.
-        if self.runs.values().any(|run| run.keep) {
+        if self.kept_runs > 0 {
             self.kept.insert(session);
             if self.kept.len() > SESSIONS_NAMED {
                 self.kept.pop_first();
             }
         }
-        self.kill_where(now, |run| run.session == session && !run.keep);
+        self.kill_all(
+            now,
+            self.sessions.get(&session).into_iter().flat_map(|session| &session.runs).copied().collect(),
+        );
     }
 
     fn end_session(&mut self, now: BootTime, session: SessionId) {
@@ -265,7 +390,7 @@ impl GuardRules {
         {
             *named = false;
         }
-        if let Some(current) = self.sessions.get_mut(&session) {
+        if let Some(current) = self.sessions.get_mut(&session).filter(|current| !current.is_gone) {
             current.over = true;
             self.kill_unkept(now, session);
         }
@@ -277,7 +402,7 @@ impl GuardRules {
         for session in self.sessions.values_mut() {
             session.over = true;
         }
-        self.kill_where(now, |_| true);
+        self.kill_all(now, self.runs.keys().copied().collect());
     }
 
     fn fence(&mut self, now: BootTime) {
@@ -294,57 +419,46 @@ impl GuardRules {
         }
     }
 
-    fn lose_patience(&mut self, now: BootTime) {
-        for (id, run) in &mut self.runs {
-            if matches!(run.reaper, ReaperState::Kills(until) if until <= now) {
-                run.reaper = ReaperState::Killed;
-                self.actions.push(GuardAction::KillReaper(*id));
-            }
-        }
-    }
-
     fn ended(&mut self, run: RunId, mut ending: RunEnding) {
-        if let Some(known) = self.runs.remove(&run) {
-            // The guard's own SIGKILL may come before the order to the reaper.
-            ending.killed |= known.reaper != ReaperState::Works && ending.how == EndedHow::Signal(Signal::KILL);
-            self.tell(FromGuard::Ended { run, ending });
+        self.take_limit(run);
+        let Some(known) = self.runs.remove(&run) else { return };
+        if let Some(at) = known.deadline() {
+            self.deadlines.remove(&(at, run));
         }
+        if let Some(session) = self.sessions.get_mut(&known.session) {
+            session.runs.remove(&run);
+        }
+        self.lost.remove(&run);
+        self.kept_runs -= usize::from(known.keep);
+        // The guard's own SIGKILL may come before the order to the reaper.
+        ending.killed |= known.reaper != ReaperState::Works && ending.how == EndedHow::Signal(Signal::KILL);
+        self.tell(FromGuard::Ended { run, ending });
     }
 
     fn reaper_gone(&mut self, run: RunId) {
-        let Some(known) = self.runs.get_mut(&run) else { return };
-        known.reaper = ReaperState::Lost(known.reaper != ReaperState::Works);
-        self.actions.push(GuardAction::EndOrphans);
+        if self.runs.contains_key(&run) {
+            self.change(run, |known| known.reaper = ReaperState::Lost(known.reaper != ReaperState::Works));
+            self.lost.insert(run);
+            self.actions.push(GuardAction::EndOrphans);
+        }
     }
 
     /// Nothing is left of any lost run. Where we had ordered its end, it ended by our SIGKILL.
     fn bury_lost(&mut self) {
-        let lost: Vec<(RunId, bool)> = self
-            .runs
-            .iter()
-            .filter_map(|(id, run)| match run.reaper {
-                ReaperState::Lost(killed) => Some((*id, killed)),
-                ReaperState::Works | ReaperState::Kills(_) | ReaperState::Killed => None,
-            })
-            .collect();
-        for (run, killed) in lost {
+        for run in mem::take(&mut self.lost) {
+            let killed = self.runs.get(&run).is_some_and(|known| known.reaper == ReaperState::Lost(true));
             let how = if killed { EndedHow::Signal(Signal::KILL) } else { EndedHow::ReaperLost };
             self.ended(run, RunEnding::without_details(how, killed));
         }
     }
 
     fn forget_empty_sessions(&mut self) {
-        let runs = &self.runs;
-        let gone: Vec<SessionId> = self
-            .sessions
-            .iter()
-            .filter(|(id, session)| session.over && !runs.values().any(|run| run.session == **id && !run.keep))
-            .map(|(id, _)| *id)
-            .collect();
-        for session in gone {
-            self.sessions.remove(&session);
-            self.tell(FromGuard::Gone { session });
-        }
+        self.sessions.retain(|id, session| {
+            if session.over && session.runs.is_empty() && !mem::replace(&mut session.is_gone, true) {
+                self.actions.push(GuardAction::Tell(FromGuard::Gone { session: *id }));
+            }
+            !session.is_gone || !session.limited.is_empty()
+        });
     }
 
     fn end_if_done(&mut self) {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use pando_protocol::cause::ReachedLimit;
 use pando_protocol::ids::{Incarnation, NodeName, SessionId};
-use pando_protocol::spec::{ResourceLimits, RunAs, Signal};
+use pando_protocol::spec::{OnDisconnect, ProcessSpec, ResourceLimits, RunAs, Signal};
 use serde::{Deserialize, Serialize};
 
 use super::clock::BootTime;
@@ -94,6 +94,63 @@ pub enum ToGuard {
         /// The time that it gets from now on.
         time: Duration,
     },
+    /// The times of the node's leases. No run with a [`StopLimit`] starts before this.
+    Pace {
+        /// The length of a lease.
+        lease: Duration,
+        /// The time between two renewals.
+        beat: Duration,
+    },
+    /// Replaces the limit of a run, and counts it from the renewals of this session. The log must hold the run under that
+    /// session. This has no effect if the session is over, or if the guard is already stopping the run.
+    Limit {
+        /// The run.
+        run: RunId,
+        /// The session.
+        session: SessionId,
+        /// The limit.
+        limit: StopLimit,
+    },
+}
+
+/// What happens to a run when its session is over. Only [`Self::Never`] is killed then.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outlives {
+    /// It is killed.
+    Never,
+    /// It runs until it is stopped, or until the node ends.
+    Always,
+    /// The same, and it may also start without a session, because the child may run twice.
+    AndRestarts,
+    /// It runs until this limit.
+    Until(StopLimit),
+}
+
+/// How the guard ends a run whose lease is not renewed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopLimit {
+    /// The time from the last renewal to the signal.
+    pub after: Duration,
+    /// The signal.
+    pub signal: Signal,
+    /// The time from the signal to SIGKILL. If it is zero, no other signal is sent.
+    pub grace: Duration,
+}
+
+impl Outlives {
+    /// The value for a run of this spec.
+    pub fn of(spec: &ProcessSpec) -> Self {
+        match spec.on_disconnect {
+            OnDisconnect::Stop => Self::Never,
+            OnDisconnect::Keep => Self::Always,
+            OnDisconnect::Continue => Self::AndRestarts,
+            OnDisconnect::StopAfter(after) => Self::Until(StopLimit {
+                after,
+                signal: spec.stop_signal,
+                grace: spec.shutdown.limit().unwrap_or_default(),
+            }),
+        }
+    }
 }
 
 /// Whom to tell of the node's death.
@@ -121,7 +178,7 @@ pub struct VoterAddress {
 /// What to run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartOrder {
-    /// The run. Started at most once.
+    /// The run. It starts a second time only with [`Outlives::AndRestarts`], and after its end.
     pub run: RunId,
     /// The session it belongs to.
     pub session: SessionId,
@@ -134,8 +191,8 @@ pub struct StartOrder {
     /// Whether to make the folder where it is missing: a folder of the child's own. The new process does it, so that a disk
     /// that hangs holds up nobody else.
     pub make_folder: bool,
-    /// Whether it outlives its session. Only a stop or kill of its own, and the end of the node, end it then.
-    pub keep: bool,
+    /// Whether it outlives its session.
+    pub outlives: Outlives,
     /// Its user, limits and secrets.
     pub confinement: Box<Confinement>,
 }
@@ -213,6 +270,11 @@ pub enum FromGuard {
     Here {
         /// The number of the call.
         number: u64,
+    },
+    /// The run has reached its [`StopLimit`], and the guard stops it. No renewal takes that back.
+    Overdue {
+        /// The run.
+        run: RunId,
     },
 }
 

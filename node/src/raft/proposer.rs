@@ -334,7 +334,7 @@ fn weight(command: &Command) -> usize {
             Observation::Settled(settlements) => {
                 settlements.iter().map(Settlement::weight).sum::<usize>() + USUAL_BYTES
             }
-            Observation::Exited { .. } | Observation::Checked { .. } => {
+            Observation::Exited { .. } | Observation::Checked { .. } | Observation::Restarted(_) => {
                 USUAL_BYTES + codec::encoded_length(observation).unwrap_or(FRAME_LIMIT)
             }
             Observation::Kept { sessions, runs } => {

@@ -17,7 +17,7 @@ use pando_protocol::spec::{Command, ProcessSpec, Signal};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::guard::BootTime;
-use crate::guard::words::{FromGuard, VoterAddress};
+use crate::guard::words::{FromGuard, ToGuard, VoterAddress};
 use crate::runner::worker::state::{KillReason, Remains};
 
 /// Starts and stops processes. A node uses [`crate::runner::children::ChildProcesses`]; tests and simulators bring their own.
@@ -51,10 +51,12 @@ pub enum ChildOrder {
     /// Lets a session run until this kill time. A session that is over stays over. The guard confirms with
     /// [`FromGuard::Renewed`], but may skip a renewal that a later one has replaced.
     Renew(SessionId, BootTime),
-    /// Kills the runs of a session, except those with `on_disconnect = "keep"`. [`FromGuard::Gone`] follows.
+    /// Kills the runs of a session, except those that outlive it. [`FromGuard::Gone`] follows.
     EndSession(SessionId),
     /// Sets the voters that the guard tells of this node's death.
     SetVoters(Vec<VoterAddress>),
+    /// Passes [`ToGuard::Pace`] or [`ToGuard::Limit`] on to the guard.
+    TellGuard(ToGuard),
     /// Asks whether the guard is alive. [`FromGuard::Here`] follows, with this number or a later one.
     CallGuard(u64),
     /// Kills a guard that does not answer. [`ChildEvent::GuardLost`] follows.
@@ -73,7 +75,8 @@ pub enum ChildOrder {
 pub struct RunStart {
     /// The child.
     pub path: Path,
-    /// The run. Started at most once, and only if its number is above all that ran at this path before.
+    /// The run. It starts only if its number is above all that ran at this path before. With `on_disconnect = "continue"`, the
+    /// newest run may start again after its end.
     pub incarnation: Incarnation,
     /// The session it belongs to; it must have been renewed before.
     pub session: SessionId,

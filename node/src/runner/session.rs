@@ -43,10 +43,11 @@ use self::outbox::Outbox;
 use self::runs::SessionRuns;
 use self::surviving::{Adoption, SurvivingRuns};
 use crate::guard::BootTime;
+use crate::guard::words::ToGuard;
 use crate::runner::error::{RunnerError, Silence};
 use crate::runner::lease::Lease;
 use crate::runner::lease::loss::LeaseLosses;
-use crate::runner::messages::{ChildEvent, Processes};
+use crate::runner::messages::{ChildEvent, ChildOrder, Processes};
 use crate::runner::record::SessionRecord;
 use crate::runner::voters::{Heard, Voters};
 
@@ -224,6 +225,8 @@ impl<P: Processes> Runner<P> {
     /// # Errors
     /// [`RunnerError`]: the node must end, since its children may not be fenced.
     pub async fn run(mut self, mut feeds: Feeds) -> Result<(), RunnerError> {
+        let LeaseTimes { beat, lease } = self.pace;
+        self.processes.order(ChildOrder::TellGuard(ToGuard::Pace { lease, beat }));
         let mut beat_at = Instant::now();
         loop {
             if self.has_left() {
@@ -291,7 +294,10 @@ impl<P: Processes> Runner<P> {
 
     /// When there is something to do though nothing is heard.
     fn wake(&self, beat_at: Instant) -> Instant {
-        let SessionState::Held(session) = &self.state else { return beat_at };
+        let SessionState::Held(session) = &self.state else {
+            let restarts = self.kept.runs.next_start(false).filter(|_| self.leaves_since.is_none());
+            return restarts.into_iter().fold(beat_at, Instant::min);
+        };
         let now = self.processes.now();
         let held = session.outbox.held_until();
         let look = Instant::now() + held.into_iter().fold(session.lease.next_look(now), BootTime::min).since(now);

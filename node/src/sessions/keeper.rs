@@ -191,7 +191,7 @@ impl LeaseKeeper {
 
     /// Only in this leadership: what was found here says nothing after another one, which may have answered since.
     fn end_session(&self, round: u64, key: Key, done: mpsc::Sender<(Key, bool)>) {
-        let control = self.control.clone();
+        let (control, lease) = (self.control.clone(), self.lease);
         drop(tokio::spawn(async move {
             let (node, session) = key.clone();
             if control.cluster().session(&node, session).is_none_or(|session| session.silent) {
@@ -199,7 +199,8 @@ impl LeaseKeeper {
                 return;
             }
             tracing::warn!(%node, %session, "silent beyond its lease: its session ends");
-            let command = Command::EndSession { node, session, proof: EndProof::Lease };
+            let proof = EndProof::of_lease(lease, control.cluster().head.rules);
+            let command = Command::EndSession { node, session, proof };
             let outcome = control.propose_in(round, command).await;
             _ = done.send((key, matches!(outcome, Ok(Ok(Done::Ended))))).await;
         }));

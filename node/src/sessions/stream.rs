@@ -514,7 +514,7 @@ fn in_place_of(observation: &Observation) -> Observation {
         Observation::Exited { path, incarnation, .. } | Observation::NeverStarted { path, incarnation } => {
             Observation::NeverStarted { path: path.clone(), incarnation: *incarnation }
         }
-        Observation::Settled(_) => Observation::Settled(Vec::new()),
+        Observation::Settled(_) | Observation::Restarted(_) => Observation::Settled(Vec::new()),
         Observation::Started { path, .. }
         | Observation::Ready { path, .. }
         | Observation::WorkerReady { path, .. }

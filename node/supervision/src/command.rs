@@ -93,6 +93,15 @@ pub enum EndProof {
     Obituary(String),
     /// Its lease and the margin have passed, and the guard kills at the lease.
     Lease,
+    /// The same, and the lease was not renewed for at least this long. Since version 7 of the rules.
+    Silence(Duration),
+}
+
+impl EndProof {
+    /// The proof of a leader that has waited out this lease, in the form that the rules of this version can read.
+    pub fn of_lease(lease: Duration, rules: u32) -> Self {
+        if rules >= added::TIMED_SILENCE.since { Self::Silence(lease) } else { Self::Lease }
+    }
 }
 
 /// What applying one command did.

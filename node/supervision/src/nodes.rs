@@ -1,5 +1,6 @@
 //! Nodes: how they join, report, shut down, get drained and get lost.
 
+pub mod cut_off;
 pub mod desired;
 mod dismissal;
 pub(crate) mod drain;
@@ -8,5 +9,6 @@ mod loss;
 pub(crate) mod moves;
 pub mod sessions;
 mod shutdown;
+mod stop_after;
 mod suspects;
 pub(crate) mod unreachable;

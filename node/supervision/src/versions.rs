@@ -5,7 +5,7 @@ use pando_protocol::codec;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::ProcessSpec;
 
-use crate::command::Command;
+use crate::command::{Command, EndProof};
 use crate::state::cluster::{Cluster, Node};
 
 /// The version that holds every rule which changed after the first release (that one had version 2).
@@ -44,6 +44,7 @@ impl Command {
             return Ok(());
         }
         let kind = match self {
+            Self::EndSession { proof: EndProof::Silence(_), .. } => Some(added::TIMED_SILENCE),
             Self::Tick | Self::GrantSession(_) | Self::EndSession { .. } | Self::RaiseRules(_) | Self::Stand(_) => None,
             Self::NodeKnows { .. } => Some(added::NODE_KNOWS),
             Self::SendDue { .. } => Some(added::SCHEDULING),

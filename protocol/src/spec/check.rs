@@ -8,13 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Attempts, AutoShutdown, Backoff, ChildSpec, Intensity, MAX_ATTEMPTS, MAX_BACKOFF, MAX_FACTOR, MAX_JITTER,
-    MAX_MAX_RESTARTS, MAX_MEMBERS, MAX_MESSAGES, MAX_PREFETCH, MAX_TIME, MIN_BACKOFF, MailboxSpec, OnDisconnect, Pool,
-    ProcessSpec, Restart, SupervisorSpec, TreeSpec, Work, budget,
+    MAX_MAX_RESTARTS, MAX_MEMBERS, MAX_MESSAGES, MAX_PREFETCH, MAX_TIME, MIN_BACKOFF, MailboxSpec, Pool, Restart,
+    SupervisorSpec, TreeSpec, Work, budget,
 };
 use crate::ids::{MAX_DEPTH, Path};
 use crate::mail::MAX_MAIL_BYTES;
 
 mod confinement;
+mod disconnect;
 mod health;
 mod on_demand;
 mod ports;
@@ -161,7 +162,7 @@ impl Check {
         }
     }
 
-    fn mailbox(&mut self, at: &Path, mailbox: &MailboxSpec, spec: &ProcessSpec) {
+    fn mailbox(&mut self, at: &Path, mailbox: &MailboxSpec) {
         let MailboxSpec {
             max_attempts,
             retry_delay,
@@ -172,10 +173,6 @@ impl Check {
             suspect_after,
             max_node_losses,
         } = mailbox;
-        if spec.on_disconnect == OnDisconnect::Keep {
-            let what = "\"keep\" is not possible for a worker: what it holds is handed out again once its node is silent; use \"stop\"";
-            self.refuse(at, "on_disconnect", what);
-        }
         match max_attempts {
             Attempts::Unlimited if retry_delay.is_zero() => {
                 let what = "\"unlimited\" without a retry_delay: a message that kills workers would kill one after the other \

@@ -12,8 +12,8 @@ use crate::ids::Path;
 use crate::on_demand::MAX_SPAWNED;
 use crate::spec::{
     AutoShutdown, Backoff, ChildSpec, Command, ExitAction, Intensity, MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER,
-    MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed, NetworkCheck, OnDisconnect, Otherwise, Place,
-    ProcessSpec, ResourceLimits, Restart, RunAs, ScheduleSpec, ServiceSpec, Signal, Strategy, UpdatePolicy, WhenSpent,
+    MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed, NetworkCheck, Otherwise, Place, ProcessSpec,
+    ResourceLimits, Restart, RunAs, ScheduleSpec, ServiceSpec, Signal, Strategy, UpdatePolicy, WhenSpent,
 };
 
 /// A key of a table that is read into a `T`.
@@ -52,7 +52,7 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("stop_signal" => process.stop_signal = signal())),
     (CHILDREN, key!("significant" => significant = boolean())),
     (PROCESSES, key!("normal_exit" => process.normal_exit = codes())),
-    (PROCESSES, key!("on_disconnect" => process.on_disconnect = choice(ON_DISCONNECT))),
+    (PROCESSES, key!("on_disconnect" => process.on_disconnect = on_disconnect())),
     (PROCESSES, key!("env" => environment = environment())),
     (PROCESSES, key!("cwd" => process.cwd = working_folder())),
     (PROCESSES, key!("files" => process.files = files())),
@@ -129,6 +129,8 @@ pub(super) const SERVICE: &[SpecKey<ServiceSpec>] = &[
     key!("drain" => drain = duration("5s")),
 ];
 
+pub(super) const ON_DISCONNECT: &[SpecKey<DisconnectKeys>] = &[key!("stop_after" => stop_after = duration("30s"))];
+
 pub(super) const VARIABLE: &[SpecKey<VariableKeys>] =
     &[key!("file" => file = string("a path such as \"/etc/shop/password\""))];
 
@@ -183,7 +185,6 @@ const AUTO_SHUTDOWNS: &[(&str, AutoShutdown)] = &[
 ];
 const RESTARTS: &[(&str, Restart)] =
     &[("permanent", Restart::Permanent), ("transient", Restart::Transient), ("temporary", Restart::Temporary)];
-const ON_DISCONNECT: &[(&str, OnDisconnect)] = &[("stop", OnDisconnect::Stop), ("keep", OnDisconnect::Keep)];
 const OTHERWISE: &[(&str, Otherwise)] = &[("halt", Otherwise::Halt), ("revert", Otherwise::Revert)];
 const WHEN_SPENT: &[(&str, WhenSpent)] = &[("escalate", WhenSpent::Escalate), ("hold", WhenSpent::Hold)];
 const ACTIONS: &[(&str, ExitAction)] = &[
@@ -313,6 +314,12 @@ pub(super) struct AliveKeys {
     pub every: Option<Duration>,
     pub timeout: Option<Duration>,
     pub failures: Option<u32>,
+}
+
+/// The values of [`ON_DISCONNECT`].
+#[derive(Default)]
+pub(super) struct DisconnectKeys {
+    pub stop_after: Option<Duration>,
 }
 
 /// The values of [`VARIABLE`].

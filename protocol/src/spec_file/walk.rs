@@ -14,6 +14,7 @@ use crate::ids::{ChildId, Path, TreeName};
 use crate::spec::{Backoff, ChildSpec, Intensity, Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
 
 mod confinement;
+mod disconnect;
 mod files;
 mod health;
 mod policies;

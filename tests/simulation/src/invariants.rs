@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pando_protocol::cause::{Cause, CauseClass};
 use pando_protocol::ids::{Incarnation, Path};
-use pando_protocol::spec::Intensity;
+use pando_protocol::spec::{Intensity, OnDisconnect, Restart};
 use pando_supervision::MAX_UNPAID;
 use pando_supervision::check::{choose, is_reserved};
 use pando_supervision::cluster::{Body, Cluster, Group, Member, Process, ProcessPhase, Supervisor, SupervisorPhase};
@@ -40,11 +40,12 @@ pub fn check(cluster: &Cluster) -> Result<(), Vec<Broken>> {
 type Invariant = fn(&Cluster) -> Result<(), Broken>;
 
 /// Every invariant of one state, by its name.
-const ALL: [(&str, Invariant); 42] = [
+const ALL: [(&str, Invariant); 43] = [
     ("the indexes match the state", pando_supervision::check::the_indexes_match_the_state),
     ("a session lists exactly the runs assigned under it", a_session_lists_exactly_the_runs_assigned_under_it),
     ("no run is assigned under a session that is over", no_run_is_assigned_under_a_session_that_is_over),
     ("a silent session holds only what is kept", a_silent_session_holds_only_what_is_kept),
+    ("an outage is survived as the spec says", an_outage_is_survived_as_the_spec_says),
     ("no node takes more than its slots", no_node_takes_more_than_its_slots),
     ("a run stands on a node with the labels it requires", a_run_stands_on_a_node_with_the_labels_it_requires),
     ("a child runs only below supervisors that are not down", a_child_runs_only_below_supervisors_that_are_not_down),
@@ -165,6 +166,33 @@ fn a_silent_session_holds_only_what_is_kept(cluster: &Cluster) -> Result<(), Bro
     Ok(())
 }
 
+fn an_outage_is_survived_as_the_spec_says(cluster: &Cluster) -> Result<(), Broken> {
+    for (path, member, process) in processes(cluster) {
+        let spec = &process.spec;
+        if cluster.copy_of(path).is_some() && spec.on_disconnect != OnDisconnect::Continue {
+            return Err(format!("{path} has a copy that may go on, but on_disconnect is {}", spec.on_disconnect));
+        }
+        let ProcessPhase::Assigned(run) = &process.phase else { continue };
+        let is_covered = match spec.on_disconnect {
+            OnDisconnect::Stop | OnDisconnect::Keep => run.outage.is_none(),
+            OnDisconnect::Continue => run.continues(),
+            OnDisconnect::StopAfter(time) => {
+                run.stop_after().is_some_and(|(after, grace)| after == time && Some(grace) >= spec.shutdown.limit())
+            }
+        };
+        if run.stopping.is_none() && !is_covered {
+            return Err(format!("{path} has {:?} for on_disconnect = {}", run.outage, spec.on_disconnect));
+        }
+        let may_stay =
+            run.outage.is_none() || run.continues() && run.stopping.is_none() && member.restart == Restart::Temporary;
+        let has_timer = run.lost_at().is_some_and(|at| cluster.timers.contains(&(at, path.clone())));
+        if has_timer != (cluster.is_unreachable(run) && !may_stay) {
+            return Err(format!("{path} has {:?}, and a timer: {has_timer}", run.outage));
+        }
+    }
+    Ok(())
+}
+
 fn no_node_takes_more_than_its_slots(cluster: &Cluster) -> Result<(), Broken> {
     for (name, node) in &cluster.nodes {
         // A node that came back with fewer slots may still hold what its older session was given.
@@ -277,6 +305,7 @@ fn queue_and_timers_name_only_what_waits(cluster: &Cluster) -> Result<(), Broken
             Some(Supervisor { phase: SupervisorPhase::Delayed { until }, .. }) => Some(*until),
             Some(_) | None => cluster.pending_at(path).map(|pending| pending.not_before),
         };
+        let waits_until = waits_until.or_else(|| cluster.run(path)?.lost_at());
         if waits_until != Some(*at) || *at <= cluster.head.now {
             return Err(format!("{path} has a timer at {at:?} and waits until {waits_until:?}"));
         }

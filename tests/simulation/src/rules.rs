@@ -20,6 +20,7 @@ pub mod ledger;
 pub mod load;
 pub mod names;
 pub mod on_demand;
+pub mod outages;
 pub mod payers;
 pub mod picture;
 pub mod places;

@@ -64,6 +64,7 @@ pub fn processes() -> Vec<ProcessSpec> {
     };
     let notifying = ProcessSpec {
         on_disconnect: OnDisconnect::Keep,
+        local_restarts: None,
         shutdown: Shutdown::Infinity,
         ready: Ready::Notify { within: Duration::from_secs(10) },
         ..plain.clone()

@@ -244,6 +244,7 @@ fn downs() -> [DownReason; 4] {
 fn process_phases() -> Vec<ProcessPhase> {
     let run = |stage, stopping| Run {
         stop: None,
+        outage: None,
         incarnation: Incarnation(5),
         node: super::node(),
         session: SessionId(3),
@@ -278,7 +279,12 @@ fn process_phases() -> Vec<ProcessPhase> {
 }
 
 fn pending() -> Pending {
-    Pending { order: 8, not_before: Duration::from_secs(2), waits_for: Some("a node with disk=ssd".into()) }
+    Pending {
+        order: 8,
+        not_before: Duration::from_secs(2),
+        waits_for: Some("a node with disk=ssd".into()),
+        cut_off: None,
+    }
 }
 
 fn supervisor(phase: SupervisorPhase) -> Supervisor {
@@ -324,6 +330,7 @@ fn nodes() -> Vec<(NodeName, Node)> {
         used: 3,
         revision: 12,
         silent: true,
+        silent_for: Duration::ZERO,
         deliveries: Default::default(),
         last_delivery: 300,
     };

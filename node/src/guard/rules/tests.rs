@@ -23,7 +23,7 @@ fn order(number: u64, session: SessionId) -> StartOrder {
         folder: b"/".to_vec(),
         make_folder: false,
         confinement: Box::default(),
-        keep: false,
+        outlives: Outlives::Never,
     }
 }
 
@@ -177,7 +177,7 @@ fn keeping() -> GuardRules {
 }
 
 fn kept(number: u64) -> StartOrder {
-    StartOrder { keep: true, ..order(number, SESSION) }
+    StartOrder { outlives: Outlives::Always, ..order(number, SESSION) }
 }
 
 #[test]
@@ -227,4 +227,84 @@ fn the_death_of_the_node_kills_what_is_kept_and_names_every_session_it_may_count
     assert_eq!(rules.step(at(2000), GuardInput::NodeGone), [GuardAction::Order(run(2), ToReaper::Kill)]);
     let end = GuardAction::End(vec![SessionId(5), SESSION]);
     assert_eq!(rules.step(at(2001), last_word(2)).last(), Some(&end), "the newest first");
+}
+
+const LIMIT: StopLimit =
+    StopLimit { after: Duration::from_secs(30), signal: Signal::TERM, grace: Duration::from_secs(5) };
+const NEXT: SessionId = SessionId(4);
+
+fn limited(limit: StopLimit) -> StartOrder {
+    StartOrder { outlives: Outlives::Until(limit), ..order(1, SESSION) }
+}
+
+/// Run 1 has this limit. The lease of 2 s was last renewed at 1000.
+fn with_limit(limit: StopLimit) -> GuardRules {
+    let mut rules = GuardRules::default();
+    let pace = ToGuard::Pace { lease: Duration::from_secs(2), beat: Duration::from_millis(200) };
+    rules.step(at(1000), GuardInput::Node(pace));
+    rules.step(at(1000), renew(SESSION, 2850));
+    rules.step(at(1000), GuardInput::Node(ToGuard::Start(limited(limit))));
+    rules
+}
+
+fn overdue() -> [GuardAction; 2] {
+    let stop = ToReaper::Stop { signal: Signal::TERM, grace: Some(LIMIT.grace) };
+    [GuardAction::Tell(FromGuard::Overdue { run: run(1) }), GuardAction::Order(run(1), stop)]
+}
+
+fn adopt() -> GuardInput {
+    GuardInput::Node(ToGuard::Limit { run: run(1), session: NEXT, limit: LIMIT })
+}
+
+#[test]
+fn a_limit_counts_from_the_last_renewal_and_nothing_postpones_the_kill_after_it() {
+    let mut rules = with_limit(LIMIT);
+    let gone = [FromGuard::Fenced { session: SESSION }, FromGuard::Gone { session: SESSION }];
+    assert_eq!(rules.step(at(2850), GuardInput::Tick), gone.map(GuardAction::Tell));
+    assert_eq!(rules.next_deadline(), Some(at(31_000)));
+    assert_eq!(rules.step(at(32_000), GuardInput::Tick), overdue(), "the guard wakes up late");
+    rules.step(at(33_000), renew(NEXT, 90_000));
+    rules.step(at(33_000), adopt());
+    rules.step(at(33_000), GuardInput::Node(ToGuard::Extend { run: run(1), time: Duration::from_secs(60) }));
+    rules.step(at(33_000), GuardInput::Node(ToGuard::Stop { run: run(1), signal: Signal::TERM, grace: None }));
+    assert_eq!(rules.next_deadline(), Some(at(36_000)));
+    assert_eq!(rules.step(at(36_000), GuardInput::Tick), [GuardAction::Order(run(1), ToReaper::Kill)]);
+    rules.step(at(36_001), last_word(1));
+    assert!(rules.deadlines.is_empty() && rules.sessions.len() == 1 && rules.kept_runs == 0);
+}
+
+#[test]
+fn a_new_session_extends_a_limited_run_only_once_it_has_adopted_it() {
+    for is_adopted in [false, true] {
+        let mut rules = with_limit(LIMIT);
+        rules.step(at(20_000), renew(NEXT, 21_850));
+        if is_adopted {
+            rules.step(at(20_000), adopt());
+        }
+        rules.step(at(21_000), renew(NEXT, 22_850));
+        rules.step(at(22_850), GuardInput::Tick);
+        assert_eq!(rules.next_deadline(), Some(at(if is_adopted { 51_000 } else { 31_000 })));
+    }
+}
+
+#[test]
+fn a_limit_may_be_shorter_than_the_lease_but_not_than_two_beats() {
+    for (after, due) in [(1_000, 2_000), (1, 1_400)] {
+        let mut rules = with_limit(StopLimit { after: Duration::from_millis(after), ..LIMIT });
+        assert_eq!(rules.next_deadline(), Some(at(due)));
+        assert_eq!(rules.step(at(due), GuardInput::Tick), overdue());
+    }
+}
+
+#[test]
+fn only_a_run_that_may_run_twice_starts_without_a_session() {
+    let mut rules = with_limit(LIMIT);
+    rules.step(at(3000), last_word(1));
+    assert_eq!(rules.step(at(3000), GuardInput::Node(ToGuard::Start(limited(LIMIT)))), refused(1));
+    let again = StartOrder { outlives: Outlives::AndRestarts, ..order(2, SESSION) };
+    for _ in 0..2 {
+        let actions = rules.step(at(3000), GuardInput::Node(ToGuard::Start(again.clone())));
+        assert_eq!(actions, [GuardAction::Fork(again.clone())]);
+        rules.step(at(3000), last_word(2));
+    }
 }

@@ -221,6 +221,7 @@ impl ChildDriver {
                 self.configuration.voters = voters;
                 self.outbox.say(&ToGuard::Configure(self.configuration.clone()));
             }
+            ChildOrder::TellGuard(word) => self.outbox.say(&word),
             ChildOrder::CallGuard(number) => self.outbox.say(&ToGuard::Call { number }),
             ChildOrder::KillGuard => {
                 // It does not go by itself, so what it leaves is to be swept.

@@ -107,7 +107,7 @@ mod tests {
     use pando_protocol::ids::Incarnation;
 
     use super::*;
-    use crate::guard::words::StartOrder;
+    use crate::guard::words::{Outlives, StartOrder};
 
     fn run(number: u64) -> RunId {
         RunId { incarnation: Incarnation(number), probe: 0 }
@@ -124,7 +124,7 @@ mod tests {
                 folder: Vec::new(),
                 make_folder: false,
                 confinement: Box::default(),
-                keep: false,
+                outlives: Outlives::Never,
             };
             outbox.push(&ToGuard::Start(order), Vec::new()).unwrap();
         }

@@ -5,6 +5,7 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self, UnixDatagram};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ pub struct RunPorts {
     served: Option<u16>,
     reservations: Vec<UnixDatagram>,
     connections: TaskTracker,
+    /// The routes of a node that is cut off still name a run that has restarted there and is not ready yet.
+    is_ready: AtomicBool,
 }
 
 impl RunPorts {
@@ -73,6 +76,11 @@ impl RunPorts {
         name.map_or(self.main, |name| self.numbers.get(name).copied())
     }
 
+    /// Takes connections from now on.
+    pub fn open(&self) {
+        self.is_ready.store(true, Ordering::Release);
+    }
+
     /// Refuses new connections from now on. Returns whether some are still open.
     pub fn close(&self) -> bool {
         self.connections.close();
@@ -105,7 +113,7 @@ impl PortBoard {
         let port = ports.number(Some(name)).or(ports.served)?;
         // The connection counts before the check, so a stop either waits for it or refuses it.
         let open = ports.connections.token();
-        if ports.connections.is_closed() || was_killed(main) {
+        if !ports.is_ready.load(Ordering::Acquire) || ports.connections.is_closed() || was_killed(main) {
             return None;
         }
         let loopback: [SocketAddr; 2] = [(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()];

@@ -162,6 +162,9 @@ impl LocalRun {
 
     /// Starts the checks that apply now, in place of any earlier ones: readiness first, and then liveness.
     pub fn start_checks(&mut self, incarnation: Incarnation, reporter: &Reporter) {
+        if self.ready_at.is_some() {
+            self.ports.open();
+        }
         let (prober, notices) = (self.prober(incarnation, reporter), self.notices.clone());
         self.checks = match (self.ready_at, &self.spec.ready) {
             _ if self.process.is_none() || self.stopping || self.end.is_some() => None,
@@ -171,6 +174,12 @@ impl LocalRun {
                 self.spec.alive.as_deref().map(|alive| spawn(watch_liveness(alive.clone(), prober, notices)))
             }
         };
+    }
+
+    /// The guard has sent the stop signal, because the run has reached its `stop_after`.
+    pub fn note_stop_by_guard(&mut self) {
+        (self.stopping, self.checks, self.draining) = (true, None, None);
+        self.ports.close();
     }
 
     /// Starts to wait for the open connections of its service, unless the spec gives them no time.

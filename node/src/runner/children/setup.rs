@@ -4,10 +4,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path as FilePath, PathBuf};
 
 use pando_protocol::ids::{Incarnation, SessionId};
-use pando_protocol::spec::{Command, OnDisconnect, ProcessSpec};
+use pando_protocol::spec::{Command, ProcessSpec};
 
 use super::environment::{BaseEnvironment, RunIdentity, Sockets};
-use crate::guard::words::{Confinement, RunId, StartOrder};
+use crate::guard::words::{Confinement, Outlives, RunId, StartOrder};
 use crate::runner::own_folder;
 
 /// What a run and its probes begin with.
@@ -18,7 +18,7 @@ pub struct RunSetup {
     environment: Vec<Vec<u8>>,
     folder: PathBuf,
     make_folder: bool,
-    keep: bool,
+    outlives: Outlives,
     confinement: Box<Confinement>,
 }
 
@@ -39,7 +39,7 @@ impl RunSetup {
             environment: base.of_run(run, spec, sockets),
             folder,
             make_folder,
-            keep: spec.on_disconnect == OnDisconnect::Keep,
+            outlives: Outlives::of(spec),
             confinement: Box::new(Confinement {
                 run_as: spec.run_as.as_deref().cloned(),
                 umask: spec.umask,
@@ -60,7 +60,7 @@ impl RunSetup {
 
     /// Whether it outlives that session.
     pub fn is_kept(&self) -> bool {
-        self.keep
+        self.outlives != Outlives::Never
     }
 
     /// The order for the child itself, or for a probe of it, which begins where the child begins.
@@ -77,7 +77,7 @@ impl RunSetup {
             environment: self.environment.clone(),
             folder: self.folder.as_os_str().as_bytes().to_vec(),
             make_folder: self.make_folder,
-            keep: self.keep,
+            outlives: self.outlives,
             confinement,
         }
     }

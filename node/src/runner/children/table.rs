@@ -10,7 +10,7 @@ use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::mail::Hand;
 use pando_protocol::session::Observation;
-use pando_protocol::spec::{Command, MailboxSpec, ProcessSpec, Ready, Shutdown, Signal};
+use pando_protocol::spec::{Command, MailboxSpec, OnDisconnect, ProcessSpec, Ready, Shutdown, Signal};
 use tokio::sync::{oneshot, watch};
 
 use super::environment::{BaseEnvironment, RunIdentity, Sockets};
@@ -123,7 +123,8 @@ impl RunTable {
         if self.runs.contains_key(&incarnation) {
             return;
         }
-        if self.stopping || incarnation <= memory.newest {
+        let restarts = incarnation == memory.newest && spec.on_disconnect == OnDisconnect::Continue;
+        if self.stopping || (incarnation <= memory.newest && !restarts) {
             own_folder::discard(&self.work, incarnation, &spec);
             self.events.push_back(ChildEvent::Observed(Observation::NeverStarted { path, incarnation }));
             return;
@@ -358,6 +359,10 @@ impl RunTable {
         match word {
             FromGuard::Configured => {}
             FromGuard::Renewed { .. } | FromGuard::Here { .. } | FromGuard::Fenced { .. } => {
+                self.events.push_back(ChildEvent::Guard(word));
+            }
+            FromGuard::Overdue { run } => {
+                self.runs.entry(run.incarnation).and_modify(LocalRun::note_stop_by_guard);
                 self.events.push_back(ChildEvent::Guard(word));
             }
             FromGuard::Gone { session } => {

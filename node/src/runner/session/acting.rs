@@ -1,15 +1,16 @@
 //! Makes what runs here what should run, and tells the cluster what becomes of it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::{Desired, DesiredChanges, Observation, Wanted};
-use pando_protocol::spec::OnDisconnect;
-use pando_supervision::desired::{Action, plan};
+use pando_supervision::desired::{Action, Local, plan};
 use tokio::time::Instant;
 
 use super::surviving::{never_started, plan_with};
 use super::{Runner, SessionState};
+use crate::guard::words::{FromGuard, RunId, ToGuard};
 use crate::runner::error::{RunnerError, Silence};
 use crate::runner::messages::{ChildEvent, ChildOrder, Processes, RunStart};
 use crate::runner::voters::assignments::Assignments;
@@ -51,11 +52,17 @@ impl<P: Processes> Runner<P> {
     fn carry_out(&mut self, actions: Vec<Action>, desired: &Desired) {
         let SessionState::Held(session) = &mut self.state else { return };
         let now = self.processes.now();
+        session.runs.set_slots(self.facts.slots);
+        for (incarnation, limit) in session.runs.confirm(desired) {
+            let run = RunId { incarnation, probe: 0 };
+            self.processes.order(ChildOrder::TellGuard(ToGuard::Limit { run, session: session.id, limit }));
+        }
+        let asked_for: BTreeSet<Incarnation> = desired.end.iter().map(|ending| ending.incarnation).collect();
         for action in actions {
             match action {
                 Action::Start(wanted) => {
                     // A first word, for the sake of the one that it waits for.
-                    if wanted.spec.on_disconnect == OnDisconnect::Keep && !session.outbox.has_spoken() {
+                    if wanted.spec.on_disconnect.delays_replacement() && !session.outbox.has_spoken() {
                         let begun = Observation::Kept { sessions: Vec::new(), runs: Vec::new() };
                         session.observe(&self.voters, now, begun);
                     }
@@ -64,6 +71,9 @@ impl<P: Processes> Runner<P> {
                 Action::Stop(ending) => {
                     if let Some(spec) = session.runs.spec_for_stop(&ending) {
                         self.processes.order(ChildOrder::Adapt(ending.incarnation, spec));
+                    }
+                    if !asked_for.contains(&ending.incarnation) {
+                        session.runs.give_up(ending.incarnation);
                     }
                     session.runs.stopping(ending.incarnation);
                     self.processes.order(ChildOrder::Stop(ending.incarnation));
@@ -90,13 +100,38 @@ impl<P: Processes> Runner<P> {
 
     /// Starts what has waited out its delay.
     pub(super) fn start_due(&mut self) {
-        let SessionState::Held(session) = &mut self.state else { return };
+        let SessionState::Held(session) = &mut self.state else { return self.supervise_alone() };
         // What was assigned before the cluster knew that this node goes waits until it is told to end.
         if session.leaving.is_some() || !self.record.is_saved() {
             return;
         }
         for Wanted { path, incarnation, spec, .. } in session.runs.take_due(Instant::now(), session.is_known) {
             self.processes.order(ChildOrder::Start(RunStart { path, incarnation, session: session.id, spec }));
+        }
+    }
+
+    /// Without a session, this restarts the runs with `on_disconnect = "continue"` that have ended or are unhealthy.
+    fn supervise_alone(&mut self) {
+        let Some(session) = self.kept.sessions().last().copied().filter(|_| self.leaves_since.is_none()) else {
+            return;
+        };
+        for incarnation in self.kept.runs.take_unhealthy() {
+            tracing::warn!(%incarnation, "stopping a child that fails its liveness check while this node is cut off");
+            self.processes.order(ChildOrder::Stop(incarnation));
+        }
+        for Wanted { path, incarnation, spec, .. } in self.kept.runs.take_due(Instant::now(), false) {
+            tracing::warn!(%path, %incarnation, "restarting a child while this node is cut off");
+            self.processes.order(ChildOrder::Start(RunStart { path, incarnation, session, spec }));
+        }
+    }
+
+    /// The guard stops a run for its `stop_after`. The cluster must hear of that before the exit, which is no crash.
+    fn overdue(&mut self, incarnation: Incarnation) {
+        let Some(path) = self.runs().path_of(incarnation).cloned() else { return };
+        tracing::warn!(%path, %incarnation, "the lease was not renewed within stop_after: the guard stops this child");
+        if self.runs().state_of(incarnation) == Some(Local::Running) {
+            self.runs().stopping(incarnation);
+            self.observe(Observation::Stopping { path, incarnation });
         }
     }
 
@@ -107,14 +142,17 @@ impl<P: Processes> Runner<P> {
                 return Err(RunnerError::GuardLost { over: self.own_sessions() });
             }
             ChildEvent::GuardLost { nothing_left: false } => return Err(RunnerError::NotCleanedUp(Silence::Dead)),
+            ChildEvent::Guard(FromGuard::Overdue { run }) => self.overdue(run.incarnation),
             // Heard already.
             ChildEvent::Guard(_) => {}
             ChildEvent::Observed(observation) => match observation {
                 Observation::Started { incarnation, .. } => self.started(incarnation, observation),
                 Observation::NeverStarted { path, incarnation } => self.never_started(path, incarnation),
-                Observation::Ready { incarnation, .. }
-                | Observation::Checked { incarnation, .. }
-                | Observation::WorkerReady { incarnation, .. } => {
+                Observation::Checked { incarnation, ref failure, .. } => {
+                    self.runs().checked(incarnation, failure.as_ref());
+                    self.observe_alive(incarnation, observation);
+                }
+                Observation::Ready { incarnation, .. } | Observation::WorkerReady { incarnation, .. } => {
                     self.observe_alive(incarnation, observation);
                 }
                 _ => self.observe(observation),
@@ -127,7 +165,11 @@ impl<P: Processes> Runner<P> {
                 if self.runs().exited(&path, incarnation, Instant::now() - age, Some(&mut exit)) {
                     // What its worker settled counts only before its end.
                     self.say_all_settled();
-                    self.observe(Observation::Exited { path, incarnation, exit, started });
+                    let mut observation = Observation::Exited { path, incarnation, exit, started };
+                    if matches!(self.state, SessionState::Asking(_)) || self.runs().was_unhealthy(incarnation) {
+                        observation = self.runs().restart_after(observation);
+                    }
+                    self.observe(observation);
                 }
             }
         }

@@ -134,7 +134,8 @@ impl<P: Processes> Runner<P> {
     fn has_left_unheard(&mut self, now: BootTime) -> bool {
         let Some(since) = self.leaves_since else { return false };
         self.processes.hurry();
-        let alive = self.kept.runs.alive();
+        let mut alive = self.kept.runs.alive();
+        alive.retain(|(_, _, state)| *state != Local::Waiting);
         for (_, incarnation, state) in &alive {
             if *state == Local::Running {
                 self.kept.runs.stopping(*incarnation);

@@ -1,5 +1,7 @@
 //! What runs on this node under one session.
 
+mod cut_off;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,9 +9,12 @@ use std::time::Duration;
 use pando_protocol::cause::Exit;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::{Desired, DesiredChanges, Ending, Wanted};
-use pando_protocol::spec::{OnDisconnect, ProcessSpec};
+use pando_protocol::spec::ProcessSpec;
 use pando_supervision::desired::Local;
 use tokio::time::Instant;
+
+use self::cut_off::{LocalHealth, RestartMemory};
+use crate::guard::words::Outlives;
 
 /// The runs of a session.
 #[derive(Debug, Default)]
@@ -21,6 +26,11 @@ pub struct SessionRuns {
     exits: BTreeMap<Path, LastExit>,
     /// The index of the newest state that was acted on.
     acted_on: u64,
+    /// The runs that the cluster may have given up. Their paths, ports and slots are taken until they have ended.
+    strays: BTreeSet<Incarnation>,
+    health: LocalHealth,
+    /// The capacity of the node.
+    slots: u32,
 }
 
 /// How the last run of a path ended, as read here.
@@ -44,7 +54,8 @@ struct SessionRun {
     /// Its newest spec; `None` if the run never starts.
     spec: Option<Arc<ProcessSpec>>,
     /// Whether it outlives its session.
-    keep: bool,
+    outlives: Outlives,
+    restarts: RestartMemory,
     /// While it waits out its delay: when that ends, and what to start.
     start: Option<(Instant, Wanted)>,
 }
@@ -52,6 +63,18 @@ struct SessionRun {
 /// A start is begun so much before its delay is over: its reaper and its process are made first, which takes at least as long, and the
 /// exit was read as late. So the program never runs sooner than the delay after the end of the one before.
 const STARTS_TAKE: Duration = Duration::from_millis(1);
+
+impl SessionRun {
+    fn new(path: Path, state: Local) -> Self {
+        let (delay, outlives, restarts) = (Duration::ZERO, Outlives::Never, RestartMemory::default());
+        Self { path, after: None, delay, state, spec: None, outlives, restarts, start: None }
+    }
+
+    /// Whether it may start only once the cluster knows that the session was begun.
+    fn needs_known_session(&self) -> bool {
+        matches!(self.outlives, Outlives::Always | Outlives::Until(_))
+    }
+}
 
 impl SessionRuns {
     /// Whether a state is newer than the one acted on, or the same one again; older ones are ignored.
@@ -112,11 +135,14 @@ impl SessionRuns {
             _ => now + wanted.delay,
         };
         let (number, path, after, delay) = (wanted.incarnation, wanted.path.clone(), wanted.after, wanted.delay);
-        let keep = wanted.spec.on_disconnect == OnDisconnect::Keep;
+        let outlives = Outlives::of(&wanted.spec);
         let spec = Some(wanted.spec.clone());
         let start = Some((due, wanted));
         self.delayed.insert(number);
-        self.runs.insert(number, SessionRun { path, after, delay, state: Local::Waiting, spec, keep, start });
+        self.runs.insert(
+            number,
+            SessionRun { after, delay, spec, outlives, start, ..SessionRun::new(path, Local::Waiting) },
+        );
     }
 
     /// The spec by which a run is to be stopped, if the order to stop it names a signal and a grace period.
@@ -146,18 +172,22 @@ impl SessionRuns {
 
     /// When the next start is due; with or without those that are kept.
     pub fn next_start(&self, with_kept: bool) -> Option<Instant> {
-        let may_start =
-            self.delayed.iter().filter_map(|number| self.runs.get(number)).filter(|held| with_kept || !held.keep);
-        may_start.filter_map(|held| held.start.as_ref().map(|(at, _)| *at)).min()
+        let taken = self.taken_by_strays();
+        let waiting = self.delayed.iter().filter_map(|number| self.runs.get(number));
+        let starts =
+            waiting.filter(|held| with_kept || !held.needs_known_session()).filter_map(|held| held.start.as_ref());
+        starts.filter(|(_, wanted)| taken.as_ref().is_none_or(|taken| taken.admits(wanted))).map(|(at, _)| *at).min()
     }
 
     /// Takes the runs whose start is due, with or without those that are kept; they count as running from here on.
     pub fn take_due(&mut self, now: Instant, with_kept: bool) -> Vec<Wanted> {
-        let mut due = Vec::new();
+        let (mut due, mut taken) = (Vec::new(), self.taken_by_strays());
         self.delayed.retain(|number| {
             let Some(held) = self.runs.get_mut(number) else { return false };
-            if (with_kept || !held.keep)
-                && let Some((_, wanted)) = held.start.take_if(|(at, _)| *at <= now)
+            if (with_kept || !held.needs_known_session())
+                && let Some((_, wanted)) = held
+                    .start
+                    .take_if(|(at, wanted)| *at <= now && taken.as_mut().is_none_or(|taken| taken.admit(wanted)))
             {
                 held.state = Local::Running;
                 due.push(wanted);
@@ -169,8 +199,9 @@ impl SessionRuns {
 
     /// A run that has not started never will.
     pub fn promise(&mut self, path: &Path, number: Incarnation) {
-        let (path, state, delay) = (path.clone(), Local::Over, Duration::ZERO);
-        self.runs.insert(number, SessionRun { path, after: None, delay, state, spec: None, keep: false, start: None });
+        self.strays.remove(&number);
+        self.health.forget(number);
+        self.runs.insert(number, SessionRun::new(path.clone(), Local::Over));
     }
 
     /// A run was asked to end.
@@ -184,8 +215,11 @@ impl SessionRuns {
     /// it here are taken out of `exit`: the cluster has them.
     pub fn exited(&mut self, path: &Path, number: Incarnation, at: Instant, exit: Option<&mut Exit>) -> bool {
         let Some(held) = self.runs.get_mut(&number) else { return false };
+        held.restarts.is_wanted = held.state == Local::Running;
         held.state = Local::Over;
         held.start = None;
+        held.restarts.failure = self.health.ended(number);
+        self.strays.remove(&number);
         let stderr = exit.as_ref().and_then(|exit| exit.stderr.clone());
         let before = self.exits.insert(path.clone(), LastExit { incarnation: number, at, stderr: stderr.clone() });
         let is_same = before.is_some_and(|before| Some(before.incarnation) == held.after && before.stderr == stderr);
@@ -199,14 +233,19 @@ impl SessionRuns {
     /// of the next session are newer than any acted on.
     pub fn retain_kept(&mut self, unreported: &BTreeSet<Incarnation>) {
         self.acted_on = 0;
+        let taken = self.taken_by_strays();
+        let is_free = |(_, wanted): &(Instant, Wanted)| taken.as_ref().is_none_or(|taken| taken.admits(wanted));
         self.runs.retain(|number, held| {
-            held.keep
+            held.outlives != Outlives::Never
                 && match held.state {
                     Local::Running | Local::Stopping => true,
                     Local::Over => unreported.contains(number),
-                    Local::Waiting => false,
+                    Local::Waiting => {
+                        held.outlives == Outlives::AndRestarts && held.start.as_ref().is_some_and(is_free)
+                    }
                 }
         });
+        self.strays = self.alive().into_iter().map(|(_, number, _)| number).collect();
         let paths: BTreeSet<&Path> = self.runs.values().map(|held| &held.path).collect();
         self.exits.retain(|path, _| paths.contains(path));
     }
@@ -229,6 +268,11 @@ impl SessionRuns {
     /// How a run stands.
     pub fn state_of(&self, number: Incarnation) -> Option<Local> {
         self.runs.get(&number).map(|held| held.state)
+    }
+
+    /// The child of a run.
+    pub fn path_of(&self, number: Incarnation) -> Option<&Path> {
+        self.runs.get(&number).map(|held| &held.path)
     }
 
     /// How long a run waited before its start.

@@ -1,4 +1,4 @@
-//! Runs that outlive the session they were started under: `on_disconnect = keep`.
+//! Runs that outlive the session they were started under: every value of `on_disconnect` but `"stop"`.
 //!
 //! ```text
 //!   Held(s1) ── s1 is over ──► Kept ── s2 is granted ──► Held(s2) with an Adoption ── Kept{s1} is applied ──► Held(s2)
@@ -16,6 +16,10 @@ use pando_protocol::session::{Desired, Ending, Observation};
 use pando_supervision::desired::{Action, Local, plan};
 
 use super::runs::SessionRuns;
+
+/// The restarts of one run that are reported one by one. Further ones only raise the count of the newest report, so a crash
+/// loop needs no more memory in a longer outage.
+const RESTARTS_KEPT: usize = 16;
 
 /// What is kept while no session is held.
 #[derive(Debug, Default)]
@@ -45,6 +49,7 @@ impl SurvivingRuns {
             return Self::default();
         }
         unreported.retain(|observation| about(observation).is_some_and(|incarnation| runs.holds(incarnation)));
+        let unreported = unreported.into_iter().map(|observation| runs.restart_after(observation)).collect();
         let sessions = former.into_iter().chain([session]).collect();
         Self { runs, unreported, sessions }
     }
@@ -55,7 +60,27 @@ impl SurvivingRuns {
     }
 
     /// Something happened to a run that is kept: it is told under the next session.
-    pub fn note(&mut self, observation: Observation) {
+    pub fn note(&mut self, mut observation: Observation) {
+        let run = run_of(&observation).map(|(_, incarnation)| incarnation);
+        let is_about_it = |earlier: &Observation| run_of(earlier).map(|(_, incarnation)| incarnation) == run;
+        let is_restart = |earlier: &Observation| matches!(earlier, Observation::Restarted(_));
+        match &mut observation {
+            Observation::Checked { .. } => {
+                self.unreported
+                    .retain(|earlier| !(is_about_it(earlier) && matches!(earlier, Observation::Checked { .. })));
+            }
+            Observation::Restarted(restart) => {
+                // Everything else was about the process that has ended.
+                self.unreported.retain(|earlier| !is_about_it(earlier) || is_restart(earlier));
+                if self.unreported.iter().filter(|earlier| is_about_it(earlier)).count() >= RESTARTS_KEPT
+                    && let Some(newest) = self.unreported.iter().rposition(is_about_it)
+                    && let Observation::Restarted(former) = self.unreported.remove(newest)
+                {
+                    (restart.count, restart.first) = (former.count.saturating_add(1), former.first);
+                }
+            }
+            _ => {}
+        }
         self.unreported.push(observation);
     }
 
@@ -130,10 +155,10 @@ pub fn plan_with(desired: &Desired, runs: &SessionRuns, adoption: Option<&Adopti
     if let Some(adoption) = adoption {
         let asked_for: BTreeSet<Incarnation> = desired.end.iter().map(|asked| asked.incarnation).collect();
         actions.retain(|action| match action {
-            Action::Stop(Ending { incarnation, .. }) => {
+            Action::Stop(Ending { incarnation, .. }) | Action::Promise(Ending { incarnation, .. }) => {
                 asked_for.contains(incarnation) || !adoption.runs.contains_key(incarnation)
             }
-            Action::Start(_) | Action::Promise(_) => true,
+            Action::Start(_) => true,
         });
     }
     actions
@@ -148,6 +173,7 @@ fn run_of(observation: &Observation) -> Option<(&Path, Incarnation)> {
         | Observation::Checked { path, incarnation, .. }
         | Observation::Stopping { path, incarnation }
         | Observation::WorkerReady { path, incarnation, .. } => Some((path, *incarnation)),
+        Observation::Restarted(restart) => Some((&restart.path, restart.incarnation)),
         Observation::Leaving | Observation::Left | Observation::Kept { .. } | Observation::Settled(_) => None,
     }
 }

@@ -19,6 +19,7 @@ use crate::guard::words::FromGuard;
 use crate::runner::ChildOrder;
 use crate::runner::record::scope;
 
+mod cut_off;
 mod guard;
 mod kept;
 mod leaving;
@@ -40,6 +41,8 @@ enum Order {
     HoldWorkers(bool),
     EndSession(SessionId),
     KillGuard,
+    /// The run, the session from which its limit counts, and its grace period.
+    Limit(u64, SessionId, Duration),
 }
 
 /// The processes of a node, and their guard.
@@ -110,6 +113,10 @@ impl Processes for Played {
                 self.events.try_send(ChildEvent::Guard(FromGuard::Here { number })).unwrap();
             }
             ChildOrder::KillGuard => self.note(Order::KillGuard),
+            ChildOrder::TellGuard(ToGuard::Pace { .. }) => {}
+            ChildOrder::TellGuard(ToGuard::Limit { run, session, limit }) => {
+                self.note(Order::Limit(run.incarnation.0, session, limit.grace));
+            }
             other => panic!("no test expects {other:?}"),
         }
     }

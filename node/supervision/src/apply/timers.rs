@@ -153,6 +153,8 @@ impl Transition<'_> {
         } else if let Some(Supervisor { phase: SupervisorPhase::Delayed { .. }, .. }) = self.cluster.supervisor(path) {
             self.work += CHILD * self.cluster.walk(path).len();
             self.start(path);
+        } else if let Some(run) = self.cluster.run(path).filter(|run| run.lost_at().is_some()) {
+            self.end_countdown(path, run.clone());
         }
     }
 }

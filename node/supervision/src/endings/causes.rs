@@ -166,7 +166,7 @@ fn how(exit: &Exit) -> String {
     }
 }
 
-fn rule_for(how: &ExitHow, spec: &ProcessSpec) -> Option<ExitAction> {
+pub(crate) fn rule_for(how: &ExitHow, spec: &ProcessSpec) -> Option<ExitAction> {
     let applies = |when: &ExitMatch| match *when {
         ExitMatch::Code(code) => *how == ExitHow::Code(code),
         ExitMatch::Signal(signal) => *how == ExitHow::Signal(signal),

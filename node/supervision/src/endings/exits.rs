@@ -107,7 +107,10 @@ impl Transition<'_> {
     }
 
     /// Frees what the run took of its node.
-    fn take_off(&mut self, path: &Path, run: &Run) {
+    pub(crate) fn take_off(&mut self, path: &Path, run: &Run) {
+        if let Some(at) = run.lost_at() {
+            self.cluster.timers.remove(&(at, path.clone()));
+        }
         if let Some(session) = self.session(&run.node, run.session) {
             session.remove_run(path, run.slots);
             if session.silent && session.assigned.is_empty() {
@@ -224,7 +227,7 @@ impl Transition<'_> {
     fn stopped(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, brake: Duration) {
         match run.stopping {
             // One that has never run has nothing behind it that must not be done again.
-            Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move)
+            Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move | StopReason::Disconnect)
                 if is_temporary(self.cluster, path) && has_begun(run) =>
             {
                 self.cut_short(path, cause);

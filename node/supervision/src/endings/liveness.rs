@@ -69,7 +69,7 @@ impl Transition<'_> {
 
     /// Takes a run that has ended out of the queue of its pool. A worker that does not become ready loses its turn,
     /// unless a common dependency is the likely cause.
-    pub(super) fn forget_failing(&mut self, path: &Path, run: &Run) {
+    pub(crate) fn forget_failing(&mut self, path: &Path, run: &Run) {
         if let Some(failing) = &run.failing
             && let Some((pool, index)) = place_in_pool(self.cluster, path)
         {

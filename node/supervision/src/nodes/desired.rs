@@ -4,10 +4,12 @@
 //! runs, so that a new leader, a reconnecting runner and a restarted node need no path of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::session::{Desired, Ending, Wanted};
+use pando_protocol::spec::{OnDisconnect, ProcessSpec};
 
 use crate::state::cluster::Cluster;
 use crate::state::gates::GateStage;
@@ -44,13 +46,22 @@ pub fn assignment(cluster: &Cluster, path: &Path) -> Option<Assignment> {
     Some(match run.stopping.is_some() || run.is_stopped_as_unhealthy() {
         true => Assignment::End(Ending { path, incarnation, stop: run.stop }),
         false => Assignment::Run(Wanted {
-            spec: cluster.spawned.fill_in(&path, &process.spec),
+            spec: spec_for_node(cluster, &path, &process.spec),
             path,
             incarnation,
             after: run.after,
             delay: if run.gate == GateStage::Passed { Duration::ZERO } else { run.delay },
         }),
     })
+}
+
+/// The spec with all that the node needs to know beyond the keys of the process.
+fn spec_for_node(cluster: &Cluster, path: &Path, spec: &Arc<ProcessSpec>) -> Arc<ProcessSpec> {
+    let mut spec = cluster.spawned.fill_in(path, spec);
+    if spec.on_disconnect == OnDisconnect::Continue {
+        Arc::make_mut(&mut spec).local_restarts = cluster.member(path).map(|own| Box::new((own.restart, own.backoff)));
+    }
+    spec
 }
 
 /// Puts assignments together, in their order.

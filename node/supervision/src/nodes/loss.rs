@@ -3,21 +3,24 @@
 //! If a session has more runs than fit into one step, it is silent until later steps have ended them all.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::spec::Restart;
 
 use crate::command::{Done, EndProof, EventKind};
 use crate::endings::causes::{MAX_WHY, RunEnd};
+use crate::nodes::cut_off::cut_off_copy;
 use crate::placement::brake::{brakes, further_brakes};
-use crate::state::cluster::{Cluster, ProcessPhase, Stage, StopReason};
+use crate::state::cluster::{Cluster, ProcessPhase, Run, Stage, StopReason};
 use crate::state::deferred::{Departure, DepartureKind};
 use crate::state::gates::GateStage;
+use crate::state::queries::is_temporary;
 use crate::state::steps::children_per_step;
 use crate::state::text::{clipped, first_few};
 use crate::state::transition::Transition;
 
-const LEASE_EXPIRED: &str = "silent beyond its lease";
+pub(super) const LEASE_EXPIRED: &str = "silent beyond its lease";
 const OBITUARY: &str = "(obituary)";
 
 impl Transition<'_> {
@@ -25,7 +28,8 @@ impl Transition<'_> {
     pub fn session_over(&mut self, node: &NodeName, id: SessionId, proof: EndProof) -> Done {
         match proof {
             EndProof::Obituary(how) => self.end_session(node, id, &format!("{} {OBITUARY}", clipped(&how, MAX_WHY))),
-            EndProof::Lease => self.lease_expired(node, id),
+            EndProof::Lease => self.lease_expired(node, id, Duration::ZERO),
+            EndProof::Silence(time) => self.lease_expired(node, id, time),
         }
         Done::Ended
     }
@@ -46,8 +50,8 @@ impl Transition<'_> {
         }
     }
 
-    /// The runs of the session are lost, except those with `on_disconnect = keep`, which become unreachable.
-    fn lease_expired(&mut self, name: &NodeName, id: SessionId) {
+    /// The runs of the session are lost, except those with `"keep"` or `stop_after`, which become unreachable.
+    fn lease_expired(&mut self, name: &NodeName, id: SessionId, silent_for: Duration) {
         let Some(session) = self.cluster.session(name, id).filter(|session| !session.silent) else { return };
         // A runner starts no such child before its first observation is applied.
         if session.observed == 0 {
@@ -64,6 +68,9 @@ impl Transition<'_> {
             format!("{} · kept there: {}", what_ran(lost), what_ran(kept))
         };
         self.node(name).losses += 1;
+        if let Some(session) = self.session(name, id) {
+            session.silent_for = silent_for;
+        }
         self.event(EventKind::NodeLost, None, Some(name), format!("{name} lost: {LEASE_EXPIRED} · {runs}"));
         self.depart(name, id, DepartureKind::LeaseExpired);
     }
@@ -121,8 +128,7 @@ impl Transition<'_> {
         let (kept, ended): (Vec<_>, Vec<_>) =
             runs.iter().partition(|path| has_expired && outlives_lease(self.cluster, path));
         for path in kept {
-            let text = format!("{path} is unreachable: {name} is silent, and nothing is started in its place");
-            self.event(EventKind::ChildUnreachable, Some(path), Some(name), text);
+            self.becomes_unreachable(path, name);
         }
         let braked = if *kind == DepartureKind::NeverBegan { 0 } else { ended.len() };
         let delays = if after.is_none() { brakes } else { further_brakes };
@@ -142,7 +148,9 @@ impl Transition<'_> {
                 (_, None) => RunEnd::NeverStarted,
             };
             if let Some(run) = self.cluster.run(path).cloned() {
+                let copy = cut_off_copy(&run, how == Some(LEASE_EXPIRED));
                 self.run_over(path, run, over);
+                self.remember_copy(path, copy);
             }
         }
         if after.is_some() {
@@ -170,8 +178,10 @@ pub(super) fn is_ending(cluster: &Cluster, id: SessionId) -> bool {
     cluster.departures.iter().any(|departure| departure.session == id && !goes_on(&departure.kind))
 }
 
+/// Whether a run still counts as running after its lease. With `"continue"` it does only if nothing would replace it.
 fn outlives_lease(cluster: &Cluster, path: &Path) -> bool {
-    cluster.run(path).is_some_and(|run| run.keep && run.gate != GateStage::Waiting)
+    let is_given_up = |run: &Run| run.continues() && (run.stopping.is_some() || !is_temporary(cluster, path));
+    cluster.run(path).is_some_and(|run| run.keep && run.gate != GateStage::Waiting && !is_given_up(run))
 }
 
 /// The first few runs of a lost node, and how many more there were.

@@ -79,6 +79,7 @@ impl Transition<'_> {
         self.cluster.nodes.insert(name.clone(), Arc::new(node));
         self.room_changed = true;
         self.reserve_for_braked(&name, self.cluster.timers.clone().iter().map(|(_, path)| path));
+        self.reserve_for_copies(&name, id);
         if others_may_come {
             self.hold_back_what_waits(RETURN_TOGETHER);
         }
@@ -98,6 +99,9 @@ impl Transition<'_> {
         let node = Arc::make_mut(node.ok_or(Rejection::SessionOver(session))?);
         let is_new = (node.rules, &node.enforces) != (rules, &enforces);
         (node.rules, node.enforces) = (rules, enforces);
+        if is_new {
+            self.reserve_for_copies(name, session);
+        }
         self.room_changed |= is_new || !self.cluster.follows(RULES_6);
         Ok(Done::Rules(rules))
     }
@@ -141,8 +145,10 @@ impl Transition<'_> {
             }
             Observation::Stopping { path, incarnation } => {
                 let leaves = self.cluster.session(node, id).is_some_and(|session| session.leaving);
-                if leaves && run_of(self.cluster, &path, incarnation, node, id).is_some() {
-                    self.stop_run(&path, StopReason::Shutdown);
+                match run_of(self.cluster, &path, incarnation, node, id) {
+                    Some(_) if leaves => self.stop_run(&path, StopReason::Shutdown),
+                    Some(run) if run.stop_after().is_some() => self.stop_run(&path, StopReason::Disconnect),
+                    Some(_) | None => {}
                 }
             }
             Observation::Checked { path, incarnation, failure } => {
@@ -150,6 +156,7 @@ impl Transition<'_> {
                     self.checked(&path, &run, failure.as_deref());
                 }
             }
+            Observation::Restarted(restart) => self.restarted(node, id, *restart),
             Observation::Leaving => self.leaving(node, id),
             Observation::Left => self.left(node, id),
             Observation::Kept { sessions, runs } => self.take_over(node, id, &sessions, &runs),
@@ -176,6 +183,7 @@ impl Transition<'_> {
         }
         if let ProcessPhase::Assigned(run) = &mut self.process(path).phase {
             run.stage = Stage::Started { pid, at };
+            run.outage.iter_mut().for_each(|outage| outage.replaces = None);
         }
         // Its group needs no room for it any more to leave the node.
         self.room_changed |=

@@ -1,4 +1,5 @@
 //! Runs that outlive the lease of their node: `on_disconnect = keep`. See `docs/design.md#sessions-and-leases`.
+//! `stop_after.rs` adds a time limit to these rules, and `cut_off.rs` adds a replacement.
 //!
 //! ```text
 //!   s1 ── its lease ends ──► s1 is silent ── Kept, said under s2 ──► the same run, under s2
@@ -20,9 +21,20 @@ use crate::command::EventKind;
 
 use crate::nodes::loss::is_ending;
 use crate::state::cluster::{ProcessPhase, Run};
+use crate::state::text::human;
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
+    /// The lease of a run's node has ended, and the run still counts as running.
+    pub(super) fn becomes_unreachable(&mut self, path: &Path, name: &NodeName) {
+        let then = match self.begin_countdown(path) {
+            Some(left) => format!("the child is replaced in {} unless {name} returns", human(left)),
+            None => "nothing is started in its place".into(),
+        };
+        let text = format!("{path} is unreachable: {name} is silent, and {then}");
+        self.event(EventKind::ChildUnreachable, Some(path), Some(name), text);
+    }
+
     /// A runner says under its session what is left of its older ones: that goes on under this one, all else is over.
     pub fn take_over(&mut self, name: &NodeName, id: SessionId, former: &[SessionId], left: &[Ending]) {
         let left: BTreeSet<&Ending> = left.iter().collect();
@@ -43,11 +55,13 @@ impl Transition<'_> {
             }
             self.end_session(name, *older, "its node says that this is gone");
         }
+        left.iter().for_each(|run| self.take_back(run, name, id));
         self.room_changed = true; // What is to leave a drained node may do so now.
         self.stop_last_runs(name, id);
     }
 
     fn go_on_under(&mut self, path: &Path, id: SessionId, was_silent: bool) {
+        self.set_lost_at(path, None);
         let ProcessPhase::Assigned(run) = &mut self.process(path).phase else { return };
         let Run { node, session: older, slots, incarnation, .. } = run.clone();
         run.session = id;

@@ -4,13 +4,12 @@ use std::cell::LazyCell;
 use std::time::Duration;
 
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
-use pando_protocol::spec::OnDisconnect;
 
 use crate::command::EventKind;
 use crate::placement::choice::{choose, has_place};
 use crate::placement::drained::{beside_those_that_wait_for_it, has_way_back, keeps_way_back, ways_back};
 use crate::placement::reservations::no_place;
-use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, Stage};
+use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, RunOutage, Stage};
 use crate::state::gates::GateStage;
 use crate::state::groups::{Requirements, colocated_by, processes_to_start, stays_with};
 use crate::state::queries::is_drained;
@@ -55,8 +54,14 @@ impl Transition<'_> {
             },
         };
         self.room_changed |= is_drained(self.cluster, &node); // It may be free to leave already.
+        let cut_off = self.cluster.pending_at(path).and_then(|pending| pending.cut_off.clone());
         self.stop_waiting(path);
         self.assign(path, node, session, None, Duration::ZERO);
+        if let Some(copy) = cut_off
+            && let Some(outage) = self.outage(path)
+        {
+            outage.replaces = Some(*copy);
+        }
         if !self.without_room.is_empty()
             && let Some(by) = colocated_by(self.cluster, path)
         {
@@ -109,7 +114,7 @@ impl Transition<'_> {
         let since = self.now();
         self.take_place(path);
         let process = self.process(path);
-        let (slots, keep) = (process.spec.slots, process.spec.on_disconnect == OnDisconnect::Keep);
+        let (slots, keep) = (process.spec.slots, process.spec.on_disconnect.outlives_lease());
         let run = Run {
             incarnation,
             node: node.clone(),
@@ -124,6 +129,7 @@ impl Transition<'_> {
             keep,
             gate,
             stop: None,
+            outage: RunOutage::of(&process.spec),
         };
         process.phase = ProcessPhase::Assigned(run);
         self.cluster.update_spread(path);

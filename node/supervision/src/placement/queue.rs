@@ -34,7 +34,7 @@ impl Transition<'_> {
         } else {
             self.cluster.timers.insert((not_before, path.clone()));
         }
-        Pending { order, not_before, waits_for: None }
+        Pending { order, not_before, waits_for: None, cut_off: None }
     }
 
     /// Takes a child, or the next generation of a group, out of the queue for places.

@@ -12,8 +12,8 @@ use crate::report::views::{rows, state};
 use crate::report::waiting::{WaitReasons, awaited, is_back, waiting};
 use crate::report::{liveness, start_failures};
 use crate::state::cluster::{
-    Body, Cluster, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, StopReason, Supervisor, SupervisorPhase,
-    Then,
+    Body, Cluster, CutOffCopy, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, StopReason, Supervisor,
+    SupervisorPhase, Then,
 };
 use crate::state::intensity::Window;
 use crate::state::subtree::entries_within;
@@ -117,9 +117,11 @@ fn now_sentence(cluster: &Cluster, path: &Path, member: &Member) -> String {
     match &member.body {
         Body::Process(process) => match &process.phase {
             ProcessPhase::Down(reason) => down_sentence(cluster, path, *reason),
-            ProcessPhase::Pending(_) => "should run but is not placed on a node yet".into(),
+            ProcessPhase::Pending(_) => with_copy("should run but is not placed on a node yet".into(), cluster, path),
             ProcessPhase::Assigned(run) if cluster.is_unreachable(run) => unreachable_sentence(cluster, run),
-            ProcessPhase::Assigned(run) => liveness::of_run(cluster, run).unwrap_or_else(|| run_sentence(run, now)),
+            ProcessPhase::Assigned(run) => {
+                liveness::of_run(cluster, run).unwrap_or_else(|| with_copy(run_sentence(run, now), cluster, path))
+            }
         },
         Body::Supervisor(supervisor) => match &supervisor.phase {
             SupervisorPhase::Down(reason) => down_sentence(cluster, path, *reason),
@@ -162,7 +164,15 @@ fn unreachable_sentence(cluster: &Cluster, run: &Run) -> String {
     };
     let (node, number) = (&run.node, run.incarnation);
     let why = if is_back(cluster, run) { "is back and knows nothing of it" } else { "is silent" };
-    format!("{what} on {node} as incarnation {number}: {node} {why}, and nothing is started in its place")
+    let then = if run.lost_at().is_some() { " until it must have ended" } else { "" };
+    format!("{what} on {node} as incarnation {number}: {node} {why}, and nothing is started in its place{then}")
+}
+
+/// What the sentence about a child adds if a lost run of it may still be running.
+fn with_copy(now: String, cluster: &Cluster, path: &Path) -> String {
+    let is_away = |copy: &&CutOffCopy| cluster.nodes.get(&copy.node).is_some_and(|node| node.current.is_none());
+    let Some(CutOffCopy { incarnation, node, .. }) = cluster.copy_of(path).filter(is_away) else { return now };
+    format!("{now}; incarnation {incarnation} may still be running on {node}, and goes on if {node} returns first")
 }
 
 fn run_sentence(run: &Run, now: Duration) -> String {

@@ -242,6 +242,10 @@ fn turn_to_stop(first: &Path) -> String {
 
 fn return_of(cluster: &Cluster, run: &Run) -> String {
     let Run { node, stopping, .. } = run;
+    if let Some(at) = run.lost_at() {
+        let left = human(at.saturating_sub(cluster.head.now));
+        return format!("{node} is silent; unless it comes back, the child counts as ended in {left}");
+    }
     if is_back(cluster, run) {
         return format!(
             "{node} came back without its data; if you know that the process is gone, stop {node}, run \

@@ -35,6 +35,7 @@ pub use crate::state::replies::ClientReplies;
 mod children;
 mod liveness;
 mod member;
+mod outage;
 
 pub use children::{Children, Tail};
 pub use liveness::{FailingCheck, PoolRecovery};
@@ -42,6 +43,7 @@ pub use member::{
     Body, DownReason, Group, Handover, HistoryEntry, Hold, Member, Pending, Process, ProcessPhase, Refusal,
     Reservation, Run, Stage, StopReason, Supervisor, SupervisorPhase, Then,
 };
+pub use outage::{CutOffCopy, RunOutage};
 
 /// The replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,7 +70,7 @@ pub struct Cluster {
     pub pending: OrdSet<(u64, Path)>,
     /// Supervisors whose children are to be on one node and are not: a new spec asks for it, and no node could take all yet.
     pub apart: OrdSet<Path>,
-    /// When something happens by itself: a delay ends.
+    /// When something happens by itself: a delay ends, or an unreachable run counts as ended.
     pub timers: OrdSet<(Duration, Path)>,
     /// The mailboxes of workers and pools, and closed ones with dead letters.
     pub mail: OrdMap<Path, Arc<Mailbox>>,
@@ -203,6 +205,9 @@ pub struct Session {
     /// Its lease ended without a word, and only runs that are kept are left of it: *unreachable*. No beat of it is answered any
     /// more; a later session of the same node process takes over what still runs.
     pub silent: bool,
+    /// When it became silent, its lease had not been renewed for at least this long.
+    #[serde(default, with = "added::SessionSilence")]
+    pub silent_for: Duration,
     /// The messages that its workers hold, by the number of the hand.
     pub deliveries: OrdMap<u64, Delivery>,
     /// The newest hand.

@@ -24,7 +24,7 @@ pub struct Departure {
 pub enum DepartureKind {
     /// The node shuts down, and the last run of each tree is asked to stop.
     ShuttingDown,
-    /// The lease ran out. All runs are lost, except those with `on_disconnect = keep`.
+    /// The lease ran out. All runs are lost, except those that become unreachable.
     LeaseExpired,
     /// All runs are lost, for this reason.
     Lost(String),

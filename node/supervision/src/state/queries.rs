@@ -29,7 +29,7 @@ pub(crate) fn has_its_last_run(cluster: &Cluster, path: &Path) -> bool {
 /// Whether a run goes on, or ends to start again where it is.
 pub(crate) fn returns(stopping: Option<StopReason>) -> bool {
     match stopping {
-        None | Some(StopReason::Group | StopReason::Restart | StopReason::Update) => true,
+        None | Some(StopReason::Group | StopReason::Restart | StopReason::Update | StopReason::Disconnect) => true,
         Some(
             StopReason::Operator
             | StopReason::Removed

@@ -10,7 +10,9 @@ use pando_protocol::spec::ProcessSpec;
 
 use crate::command::{Event, EventKind};
 use crate::probes::look;
-use crate::state::cluster::{Body, Cluster, Group, Member, Node, Process, Session, Supervisor, SupervisorPhase};
+use crate::state::cluster::{
+    Body, Cluster, Group, Member, Node, Process, ProcessPhase, RunOutage, Session, Supervisor, SupervisorPhase,
+};
 use crate::state::colocated::{CachedView, ColocationCache};
 use crate::state::groups::Requirements;
 use crate::state::sharing::Compared;
@@ -106,6 +108,21 @@ impl<'a> Transition<'a> {
             Body::Process(process) => process,
             Body::Supervisor(_) => panic!("{path} is a supervisor"),
         }
+    }
+
+    /// What an outage means for the run at `path`, to be changed.
+    pub fn outage(&mut self, path: &Path) -> Option<&mut RunOutage> {
+        let ProcessPhase::Assigned(run) = &mut self.process(path).phase else { return None };
+        run.outage.as_deref_mut()
+    }
+
+    /// Sets or clears the time from which an unreachable run counts as ended.
+    pub fn set_lost_at(&mut self, path: &Path, at: Option<Duration>) {
+        let Some(outage) = self.outage(path) else { return };
+        if let Some(former) = std::mem::replace(&mut outage.lost_at, at) {
+            self.cluster.timers.remove(&(former, path.clone()));
+        }
+        self.cluster.timers.extend(at.map(|at| (at, path.clone())));
     }
 
     pub fn supervisor(&mut self, path: &Path) -> &mut Supervisor {

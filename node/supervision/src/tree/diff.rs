@@ -330,6 +330,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         place,
         on_exit,
         on_disconnect,
+        local_restarts: _,
         mailbox,
         redirect_stderr,
     } = spec;

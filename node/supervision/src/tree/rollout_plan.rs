@@ -6,7 +6,7 @@ use std::sync::Arc;
 use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::{ChildSpec, OnDisconnect, ProcessSpec, SupervisorSpec, TreeSpec, UpdatePolicy, Work};
+use pando_protocol::spec::{ChildSpec, ProcessSpec, SupervisorSpec, TreeSpec, UpdatePolicy, Work};
 
 use crate::state::cluster::{Cluster, DownReason, Member};
 use crate::state::policies::nearest_policy;
@@ -232,7 +232,7 @@ impl RolloutPlanner<'_> {
     /// Whether the old spec of a process is still valid in the new tree.
     fn may_keep(&self, path: &Path, old: &ProcessSpec, new: &ProcessSpec) -> bool {
         let is_bound = || upwards(path).any(|at| self.binding.contains(&at));
-        old.mailbox.is_some() == new.mailbox.is_some() && !(old.on_disconnect == OnDisconnect::Keep && is_bound())
+        old.mailbox.is_some() == new.mailbox.is_some() && !(old.on_disconnect.outlives_lease() && is_bound())
     }
 
     /// Whether nothing is lost if a process gets the new spec at once.

@@ -304,6 +304,9 @@ impl Transition<'_> {
         if !restarts && !keys.is_empty() {
             self.process(path).spec = spec.clone();
             self.cluster.update_spread(path);
+            if let Some(outage) = self.outage(path) {
+                outage.allow_for(spec);
+            }
             // The run goes on, so its runner needs the new spec.
             if let Some((node, session)) = self.cluster.run(path).map(|run| (run.node.clone(), run.session)) {
                 self.touch(&node, session);

@@ -10,6 +10,7 @@ use crate::state::cluster::{
 use crate::state::groups::{colocated_by, is_taken_down, is_taken_down_with};
 use crate::state::index::Sought;
 use crate::state::queries::{is_drained, is_held_or_removed};
+use crate::state::steps::NEXT_STEP;
 use crate::state::transition::Transition;
 use crate::versions::RULES_3;
 
@@ -18,6 +19,10 @@ impl Transition<'_> {
     pub fn stop_run(&mut self, path: &Path, reason: StopReason) {
         let Some(run) = self.cluster.run(path).filter(|run| run.stopping.is_none()) else { return };
         let (node, session) = (run.node.clone(), run.session);
+        if run.continues() && self.cluster.is_unreachable(run) {
+            // No stop waits for a copy that is cut off.
+            self.set_lost_at(path, Some(self.now().saturating_add(NEXT_STEP)));
+        }
         let leaves = self.cluster.session(&node, session).is_some_and(|session| session.leaving);
         let moves = is_drained(self.cluster, &node) && has_place(self.view(), path);
         let reason = match reason {

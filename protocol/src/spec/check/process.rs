@@ -5,14 +5,12 @@ use std::time::Duration;
 use super::{Check, Written};
 use crate::files::MAX_TREE_FILES;
 use crate::ids::Path;
-use crate::spec::{
-    Attempts, Command, Label, MAX_COMMAND_BYTES, MIN_BACKOFF, OnDisconnect, ProcessSpec, Ready, Shutdown,
-};
+use crate::spec::{Attempts, Command, Label, MAX_COMMAND_BYTES, MIN_BACKOFF, ProcessSpec, Ready, Shutdown};
 
 impl Check {
     pub(super) fn process(&mut self, at: &Path, spec: &ProcessSpec) {
         if let Some(mailbox) = &spec.mailbox {
-            self.mailbox(at, mailbox, spec);
+            self.mailbox(at, mailbox);
         }
         self.command(at, "command", &spec.command);
         self.environment(at, spec);
@@ -63,23 +61,7 @@ impl Check {
             );
             self.refuse(at, "place.spread", what);
         }
-        if spec.on_disconnect == OnDisconnect::Keep {
-            self.keep(at);
-        }
-    }
-
-    /// One that may be unreachable for days must not hold up others that cannot start without its end, or away from it.
-    fn keep(&mut self, at: &Path) {
-        let why = match (&self.grouped_by, &self.colocated_by) {
-            (Some(group), _) => format!("{group} restarts its children together"),
-            (None, Some(together)) => format!("{together} keeps everything below it on one node"),
-            (None, None) => return,
-        };
-        let what = format!(
-            "\"keep\" is not possible here: {why}, so that one unreachable child would hold up the others; use \"stop\", or \
-             move the child below another supervisor"
-        );
-        self.refuse(at, "on_disconnect", what);
+        self.on_disconnect(at, spec);
     }
 
     fn environment(&mut self, at: &Path, spec: &ProcessSpec) {

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::*;
+use crate::spec::ProcessSpec;
 use crate::spec::{Command, MAX_COMMAND_BYTES, Ready, Shutdown, Strategy};
 
 fn process(id: &str, change: impl FnOnce(&mut ProcessSpec)) -> ChildSpec {

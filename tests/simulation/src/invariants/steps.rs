@@ -113,7 +113,7 @@ fn incarnations_of_a_path_grow(before: &Cluster, after: &Cluster) -> Result<(), 
     for (path, _, process) in processes(after) {
         let ProcessPhase::Assigned(run) = &process.phase else { continue };
         let Some(old) = before.run(path) else { continue };
-        if run.incarnation < old.incarnation {
+        if run.incarnation < old.incarnation && !crate::rules::unreachable::is_taken_back(before, after, path) {
             return Err(format!("{path} went from incarnation {} back to {}", old.incarnation, run.incarnation));
         }
     }

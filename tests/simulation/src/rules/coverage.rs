@@ -80,7 +80,9 @@ impl Coverage {
             Command::EndSession { proof: EndProof::Obituary(_), .. } => {
                 self.count("command end_session obituary".into());
             }
-            Command::EndSession { proof: EndProof::Lease, .. } => self.count("command end_session lease".into()),
+            Command::EndSession { proof: EndProof::Lease | EndProof::Silence(_), .. } => {
+                self.count("command end_session lease".into());
+            }
             Command::Observe { observation, .. } => {
                 self.count("command observe".into());
                 let is_about_all = matches!(observation, Observation::Leaving | Observation::Left);

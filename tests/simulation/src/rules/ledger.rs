@@ -356,6 +356,8 @@ fn words_about_no_run_change_nothing(step: Step<'_>, expected: Option<&Expected>
     let Some(word) = step.word() else { return Ok(()) };
     let about = match word {
         Observation::Leaving | Observation::Left | Observation::Kept { .. } | Observation::Settled(_) => return Ok(()),
+        // The history also gets the restarts of a copy that was replaced.
+        Observation::Restarted(_) => return Ok(()),
         Observation::Started { path, .. }
         | Observation::Ready { path, .. }
         | Observation::WorkerReady { path, .. }

@@ -49,5 +49,6 @@ pub fn observation_name(observation: &Observation) -> &'static str {
         Observation::Settled(_) => "settled",
         Observation::Stopping { .. } => "stopping",
         Observation::Checked { .. } => "checked",
+        Observation::Restarted(_) => "restarted",
     }
 }

@@ -45,6 +45,7 @@ impl<'a> Step<'a> {
             | Observation::Stopping { path, incarnation }
             | Observation::Checked { path, incarnation, .. }
             | Observation::WorkerReady { path, incarnation, .. } => (path, *incarnation),
+            Observation::Restarted(restart) => (&restart.path, restart.incarnation),
             Observation::Leaving | Observation::Left | Observation::Kept { .. } | Observation::Settled(_) => {
                 return None;
             }
@@ -112,6 +113,7 @@ impl Payers {
             Observation::Ready { .. }
             | Observation::Stopping { .. }
             | Observation::Checked { .. }
+            | Observation::Restarted(_)
             | Observation::Leaving
             | Observation::Left
             | Observation::Kept { .. }

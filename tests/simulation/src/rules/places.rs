@@ -51,6 +51,9 @@ fn the_best_node_is_chosen(step: Step<'_>) -> Result<(), String> {
     if placed.any(|(path, run)| is_new(path, run)) || run.after.is_some() || is_placed_with_others(step, path) {
         return Ok(());
     }
+    if step.before.copy_of(path).is_some_and(|copy| copy.node == run.node) {
+        return Ok(()); // The node of its copy is back.
+    }
     if step.after.suspicion(path).is_some() {
         return Ok(()); // A trial has its own order of nodes.
     }

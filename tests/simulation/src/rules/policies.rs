@@ -57,7 +57,7 @@ fn play(generator: &mut Generator, mut dice: Dice, commands: usize) -> Result<()
 }
 
 /// A child may rightly wait forever for a stopped dependency, so the dependencies are removed first.
-fn finish(sim: &mut Sim) -> Result<(), String> {
+pub(super) fn finish(sim: &mut Sim) -> Result<(), String> {
     for _ in 0..2 {
         for tree in sim.cluster.trees.clone().values() {
             let mut spec = tree.as_ref().clone();

@@ -1,13 +1,15 @@
 //! A runner that is not there: it carries out plans, keeps its own view of what runs, and numbers its words.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
-use pando_protocol::session::{Desired, Ending, NodeRole, Observation, SessionRequest};
-use pando_protocol::spec::{Label, OnDisconnect};
+use pando_protocol::session::{Desired, Ending, LocalRestart, NodeRole, Observation, SessionRequest};
+use pando_protocol::spec::{Label, OnDisconnect, ProcessSpec, Signal};
 use pando_supervision::desired::{Action, Local, plan};
+use pando_supervision::nodes::cut_off::restarts_locally;
 
 use super::copies::Copies;
 
@@ -41,6 +43,8 @@ pub struct Runner {
     /// Whether a word of this session was told.
     is_known: bool,
     next_number: u64,
+    /// The time at the last call of [`Self::guard`].
+    now: Duration,
     exits: BTreeMap<Incarnation, Duration>,
 }
 
@@ -59,6 +63,23 @@ pub struct LocalRun {
     pub ready: Option<Duration>,
     /// Whether it outlives its lease.
     pub keep: bool,
+    /// The newest spec that was heard of it.
+    spec: Option<Arc<ProcessSpec>>,
+    /// With `stop_after`, while its lease is not renewed: the last moment at which its guard may kill it.
+    kill_at: Option<Duration>,
+    /// Whether it ended without being asked to.
+    has_crashed: bool,
+}
+
+impl LocalRun {
+    fn new(path: Path, state: Local) -> Self {
+        let (due, started) = (Duration::ZERO, Duration::ZERO);
+        Self { path, state, due, started, ready: None, keep: false, spec: None, kill_at: None, has_crashed: false }
+    }
+
+    fn on_disconnect(&self) -> OnDisconnect {
+        self.spec.as_ref().map_or(OnDisconnect::Stop, |spec| spec.on_disconnect)
+    }
 }
 
 impl Runner {
@@ -79,6 +100,7 @@ impl Runner {
             taken_over: BTreeSet::new(),
             is_known: false,
             next_number: 1,
+            now: Duration::ZERO,
             exits: BTreeMap::new(),
         }
     }
@@ -130,11 +152,14 @@ impl Runner {
             | Observation::Stopping { incarnation, .. }
             | Observation::Checked { incarnation, .. }
             | Observation::WorkerReady { incarnation, .. } => Some(*incarnation),
+            Observation::Restarted(restart) => Some(restart.incarnation),
             Observation::Leaving | Observation::Left | Observation::Kept { .. } | Observation::Settled(_) => None,
         };
         let untold: BTreeSet<Incarnation> = self.outbox.iter().filter_map(|(_, word)| about(word)).collect();
+        let mut restarting = self.in_state(Local::Waiting);
+        restarting.retain(|run| self.runs[run].on_disconnect() == OnDisconnect::Continue && !self.is_held_up(*run));
         self.runs.retain(|incarnation, run| {
-            let has_started = matches!(run.state, Local::Running | Local::Stopping);
+            let has_started = matches!(run.state, Local::Running | Local::Stopping) || restarting.contains(incarnation);
             let is_kept = run.keep && (has_started || run.state == Local::Over && untold.contains(incarnation));
             if !is_kept {
                 copies.end(&run.path, *incarnation);
@@ -143,12 +168,49 @@ impl Runner {
         });
         let runs = &self.runs;
         self.outbox.retain(|(_, word)| about(word).is_some_and(|incarnation| runs.contains_key(&incarnation)));
+        self.restart_what_continues();
+        for run in self.runs.values_mut() {
+            if let (OnDisconnect::StopAfter(time), Some(spec)) = (run.on_disconnect(), &run.spec) {
+                run.kill_at.get_or_insert(self.now + time + spec.shutdown.limit().expect("it is finite"));
+            }
+        }
         match self.runs.is_empty() {
             true => {
                 self.over.append(&mut self.former);
                 self.over.insert(session);
             }
             false => _ = self.former.insert(session),
+        }
+    }
+
+    /// Turns the untold exits of runs with `"continue"` into restarts.
+    fn restart_what_continues(&mut self) {
+        for (_, word) in &mut self.outbox {
+            let Observation::Exited { path, incarnation, exit, .. } = word.clone() else { continue };
+            let is_alone = !self.runs.values().any(|run| run.path == path && run.state != Local::Over);
+            let Some(run) = self.runs.get_mut(&incarnation).filter(|run| run.has_crashed && is_alone) else { continue };
+            let Some((spec, own)) = run.spec.as_ref().and_then(|spec| Some((spec, spec.local_restarts.as_ref()?)))
+            else {
+                continue;
+            };
+            if restarts_locally(spec, own.0, &exit, false) {
+                let (failure, delay) = (None, own.1.base);
+                (run.state, run.due, run.ready, run.has_crashed) = (Local::Waiting, self.now + delay, None, false);
+                let restart = LocalRestart { path, incarnation, exit, failure, delay, count: 1, first: 0, last: 0 };
+                *word = Observation::Restarted(Box::new(restart));
+            }
+        }
+    }
+
+    /// Time has passed. The guard kills the runs with `stop_after` as late as it may.
+    pub fn guard(&mut self, now: Duration, copies: &mut Copies) {
+        self.now = now;
+        let is_due = |run: &LocalRun| run.state != Local::Over && run.kill_at.is_some_and(|at| at <= now);
+        let due: Vec<_> =
+            self.runs.iter().filter(|(_, run)| is_due(run)).map(|(at, run)| (*at, run.path.clone())).collect();
+        for (incarnation, path) in due {
+            self.say(Observation::Stopping { path, incarnation });
+            self.exit(incarnation, ExitHow::Signal(Signal::KILL), Some(""), now, copies);
         }
     }
 
@@ -188,17 +250,27 @@ impl Runner {
     /// # Errors
     /// The plan asks for more when it is made again.
     pub fn act(&mut self, desired: &Desired, now: Duration) -> Result<(), String> {
+        for wanted in &desired.run {
+            if let Some(run) = self.runs.get_mut(&wanted.incarnation).filter(|run| run.spec.is_some()) {
+                (run.spec, run.kill_at) = (Some(wanted.spec.clone()), None);
+            }
+        }
         for action in self.plan(desired) {
             match action {
                 Action::Start(wanted) => {
-                    let keep = wanted.spec.on_disconnect == OnDisconnect::Keep;
-                    if keep && self.next_number == 1 {
+                    let keep = wanted.spec.on_disconnect.outlives_lease();
+                    if wanted.spec.on_disconnect.delays_replacement() && self.next_number == 1 {
                         self.say(Observation::Kept { sessions: Vec::new(), runs: Vec::new() });
                     }
                     let from = wanted.after.and_then(|before| self.exits.get(&before)).copied().unwrap_or(now);
                     let due = from.saturating_add(wanted.delay);
-                    let run =
-                        LocalRun { path: wanted.path, state: Local::Waiting, due, started: now, ready: None, keep };
+                    let run = LocalRun {
+                        due,
+                        started: now,
+                        keep,
+                        spec: Some(wanted.spec),
+                        ..LocalRun::new(wanted.path, Local::Waiting)
+                    };
                     self.runs.insert(wanted.incarnation, run);
                 }
                 Action::Stop(ending) => self.set(ending.incarnation, &ending.path, Local::Stopping),
@@ -220,8 +292,10 @@ impl Runner {
         let mut actions = plan(desired, &self.view());
         let is_asked_for = |ending: &Ending| desired.end.contains(ending);
         actions.retain(|action| match action {
-            Action::Stop(ending) => is_asked_for(ending) || !self.taken_over.contains(&ending.incarnation),
-            Action::Start(_) | Action::Promise(_) => true,
+            Action::Stop(ending) | Action::Promise(ending) => {
+                is_asked_for(ending) || !self.taken_over.contains(&ending.incarnation)
+            }
+            Action::Start(_) => true,
         });
         actions
     }
@@ -231,14 +305,7 @@ impl Runner {
     }
 
     fn set(&mut self, incarnation: Incarnation, path: &Path, state: Local) {
-        let fresh = || LocalRun {
-            path: path.clone(),
-            state,
-            due: Duration::ZERO,
-            started: Duration::ZERO,
-            ready: None,
-            keep: false,
-        };
+        let fresh = || LocalRun::new(path.clone(), state);
         self.runs.entry(incarnation).or_insert_with(fresh).state = state;
     }
 
@@ -262,11 +329,16 @@ impl Runner {
     /// # Errors
     /// As [`Copies::start`].
     pub fn start(&mut self, incarnation: Incarnation, now: Duration, copies: &mut Copies) -> Result<(), String> {
+        if self.is_held_up(incarnation) {
+            return Ok(());
+        }
         let Some(run) = self.runs.get_mut(&incarnation) else { return Ok(()) };
-        if run.keep && !self.is_known {
+        if run.on_disconnect().delays_replacement() && !self.is_known {
             return Ok(()); // Not before the cluster knows of the session.
         }
-        copies.start(&run.path, &self.name, incarnation)?;
+        if run.on_disconnect() != OnDisconnect::Continue {
+            copies.start(&run.path, &self.name, incarnation)?;
+        }
         (run.state, run.started) = (Local::Running, now);
         // Some have a measure of their own, and say it later.
         let is_ready = incarnation.0.is_multiple_of(2);
@@ -274,6 +346,13 @@ impl Runner {
         let (path, pid) = (run.path.clone(), 1_000 + u32::try_from(incarnation.0).unwrap_or(0));
         self.say(Observation::Started { path, incarnation, pid, is_ready });
         Ok(())
+    }
+
+    /// Whether an older copy with `"continue"` still has the path of this run.
+    fn is_held_up(&self, incarnation: Incarnation) -> bool {
+        let Some(own) = self.runs.get(&incarnation) else { return false };
+        let is_copy = |run: &LocalRun| run.on_disconnect() == OnDisconnect::Continue && run.state != Local::Over;
+        self.runs.range(..incarnation).any(|(_, run)| run.path == own.path && is_copy(run))
     }
 
     /// A run says that it is ready.
@@ -311,6 +390,7 @@ impl Runner {
             refused_line: None,
             stderr: stderr.map(str::to_owned),
         };
+        run.has_crashed = run.state == Local::Running;
         run.state = Local::Over;
         let path = run.path.clone();
         copies.end(&path, incarnation);

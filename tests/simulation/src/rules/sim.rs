@@ -69,6 +69,7 @@ impl Sim {
     pub fn step(&mut self, command: Command) -> Result<Applied, String> {
         let stamp = Stamp { at: self.now, wall: WALL + u64::try_from(self.now.as_millis()).unwrap_or(0) };
         self.log.push((stamp, command.clone()));
+        self.run_guards();
         let is_due = next_deadline(&self.cluster).is_some_and(|due| due <= self.now);
         if !is_due {
             return self.checked(stamp, command);
@@ -82,6 +83,13 @@ impl Sim {
             return Err("what is due happens before the command: a tick before it makes a difference".into());
         }
         Ok(applied)
+    }
+
+    /// Lets the guards do what is due by now.
+    pub fn run_guards(&mut self) {
+        for runner in self.runners.values_mut().chain(&mut self.ghosts) {
+            runner.guard(self.now, &mut self.copies);
+        }
     }
 
     fn checked(&mut self, stamp: Stamp, command: Command) -> Result<Applied, String> {
@@ -193,10 +201,11 @@ impl Sim {
     /// # Errors
     /// What does not hold.
     pub fn lose(&mut self, node: &NodeName, proof: EndProof) -> Result<(), String> {
+        self.run_guards();
         let Some(runner) = self.runners.get_mut(node) else { return Ok(()) };
         let sessions: Vec<SessionId> = runner.former.iter().copied().chain(runner.session).collect();
         match proof {
-            EndProof::Lease => runner.fall_silent(&mut self.copies),
+            EndProof::Lease | EndProof::Silence(_) => runner.fall_silent(&mut self.copies),
             EndProof::Obituary(_) => runner.die(&mut self.copies),
         }
         for session in sessions {
@@ -319,6 +328,7 @@ impl Sim {
     /// # Errors
     /// What does not hold.
     pub fn end_ghosts(&mut self, node: &NodeName) -> Result<(), String> {
+        self.run_guards();
         let (mine, others): (Vec<Runner>, _) = self.ghosts.drain(..).partition(|ghost| ghost.name == *node);
         self.ghosts = others;
         for mut ghost in mine {

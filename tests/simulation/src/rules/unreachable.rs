@@ -1,9 +1,10 @@
 //! What is kept while its node is silent: kept a second time from what runners say, and compared with the state after each step.
 
+use pando_protocol::ids::Path;
 use pando_protocol::session::Observation;
-use pando_supervision::cluster::Run;
+use pando_supervision::cluster::{Run, Stage};
 use pando_supervision::state::gates::GateStage;
-use pando_supervision::{Command, EndProof};
+use pando_supervision::{Cluster, Command, EndProof};
 
 use super::payers::Step;
 
@@ -13,7 +14,25 @@ use super::payers::Step;
 /// What does not hold.
 pub fn check(step: Step<'_>) -> Result<(), String> {
     what_a_runner_names_goes_on_under_its_session(step)?;
-    the_end_of_a_lease_ends_nothing_that_is_kept(step)
+    the_end_of_a_lease_ends_nothing_that_is_kept(step)?;
+    only_a_report_of_its_node_brings_a_copy_back(step)
+}
+
+/// Whether the run at `path` is a copy that counted as lost before this step.
+pub fn is_taken_back(before: &Cluster, after: &Cluster, path: &Path) -> bool {
+    let copy_and_run = before.copy_of(path).zip(after.run(path));
+    copy_and_run.is_some_and(|(copy, run)| (copy.incarnation, &copy.node) == (run.incarnation, &run.node))
+}
+
+fn only_a_report_of_its_node_brings_a_copy_back(step: Step<'_>) -> Result<(), String> {
+    for path in step.after.members.keys().filter(|path| is_taken_back(step.before, step.after, path)) {
+        let is_named =
+            matches!(step.word(), Some(Observation::Kept { runs, .. }) if runs.iter().any(|run| run.path == *path));
+        if !is_named || step.before.run(path).is_some_and(|replacement| replacement.stage != Stage::Assigned) {
+            return Err(format!("a copy goes on only if its node reports it before its replacement starts: {path}"));
+        }
+    }
+    Ok(())
 }
 
 fn what_a_runner_names_goes_on_under_its_session(step: Step<'_>) -> Result<(), String> {
@@ -39,7 +58,9 @@ fn the_end_of_a_lease_ends_nothing_that_is_kept(step: Step<'_>) -> Result<(), St
     let Command::EndSession { node, session, proof: EndProof::Lease } = step.command else { return Ok(()) };
     let Some(known) = step.before.session(node, *session).filter(|known| known.observed > 0) else { return Ok(()) };
     for path in &known.assigned {
-        let Some(old) = step.before.run(path).filter(|old| old.keep && old.gate != GateStage::Waiting) else {
+        let Some(old) =
+            step.before.run(path).filter(|old| old.keep && !old.continues() && old.gate != GateStage::Waiting)
+        else {
             continue;
         };
         // It may be asked to end, for the sake of those that are lost.

@@ -10,7 +10,7 @@ use pando_protocol::ids::{ChildId, Incarnation, NodeName, SessionId};
 use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, ProcessSpec, Restart, Shutdown, Signal, Strategy};
 use serde::{Deserialize, Serialize};
 
-use super::{Children, FailingCheck, PoolRecovery, Tail};
+use super::{Children, CutOffCopy, FailingCheck, PoolRecovery, RunOutage, Tail};
 use crate::state::gates::GateStage;
 use crate::state::intensity::{Rate, Window};
 use crate::state::suspicion::LossEvidence;
@@ -168,6 +168,9 @@ pub struct Pending {
     pub not_before: Duration,
     /// Why no node was found when it was last tried; `None` before the first try.
     pub waits_for: Option<String>,
+    /// The lost run of this child that may still be running.
+    #[serde(default, with = "added::PendingCopy")]
+    pub cut_off: Option<Box<CutOffCopy>>,
 }
 
 /// One incarnation.
@@ -194,7 +197,7 @@ pub struct Run {
     pub failing: Option<Box<FailingCheck>>,
     /// Why it should end; `None` while it should run.
     pub stopping: Option<StopReason>,
-    /// Whether it outlives the lease of its node (`on_disconnect = keep`), whatever its spec says by now.
+    /// Whether it outlives the lease of its node (`on_disconnect` is not `"stop"`), whatever its spec says by now.
     pub keep: bool,
     /// Whether it waits for a dependency.
     #[serde(default, with = "added::RunGate")]
@@ -202,6 +205,9 @@ pub struct Run {
     /// How to stop it, if a new spec has changed that since its start.
     #[serde(default, with = "added::RunStop")]
     pub stop: Option<(Signal, Shutdown)>,
+    /// Set if it was assigned with `on_disconnect = "continue"` or with `stop_after`.
+    #[serde(default, with = "added::RunOutage")]
+    pub outage: Option<Box<RunOutage>>,
 }
 
 /// How far a run is, as reported.
@@ -246,6 +252,8 @@ pub enum StopReason {
     Drain,
     /// What it stays together with has no room there, and a place on another node is kept for each of them.
     Move,
+    /// Its node was cut off for longer than `stop_after`. Since version 7 of the rules.
+    Disconnect,
 }
 
 /// Why something is down.
@@ -513,6 +521,7 @@ impl StopReason {
             Self::Group => "stopped because its group restarts",
             Self::Drain => "stopped for the drain of its node",
             Self::Move => "stopped to move with all that it stays together with",
+            Self::Disconnect => "stopped because its node was cut off for longer than stop_after",
         }
     }
 }

@@ -1,0 +1,191 @@
+//! Runs with `on_disconnect = "continue"`. When the lease ends, such a run is lost like any other, but its process keeps running.
+//!
+//! ```text
+//!   lost ──► the child waits for a place ──► a replacement is assigned ──► the replacement has started
+//!                 └──────── the node returns: the old run goes on ─┘            └─ the node returns, and stops its copy
+//! ```
+//!
+//! The waiting child, and then its replacement, remember the copy. Every stop, restart and update replaces these, and so
+//! forgets it. The runner stops a copy that the cluster does not name.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::cause::{Exit, ExitHow, ExitKind};
+use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
+use pando_protocol::session::{Ending, LocalRestart};
+use pando_protocol::spec::{ExitAction, ProcessSpec, Restart};
+
+use crate::command::EventKind;
+use crate::endings::causes::{MAX_WHY, RunEnd, cause_of, rule_for};
+use crate::nodes::sessions::run_of;
+use crate::placement::choice::can_return;
+use crate::state::cluster::{Cluster, CutOffCopy, FailingCheck, HistoryEntry, ProcessPhase, Run, RunOutage, Stage};
+use crate::state::gates::GateStage;
+use crate::state::history::{chain, history_entry};
+use crate::state::queries::{free, is_drained};
+use crate::state::text::{clipped, human};
+use crate::state::transition::Transition;
+
+/// Whether a node that is cut off starts a child again after this exit. `is_unhealthy` says that the node stopped the child
+/// for failing its liveness check. Every other exit waits for the cluster to decide.
+pub fn restarts_locally(spec: &ProcessSpec, restart: Restart, exit: &Exit, is_unhealthy: bool) -> bool {
+    let is_normal = match rule_for(&exit.how, spec).filter(|_| !is_unhealthy) {
+        Some(ExitAction::Restart) => return true,
+        Some(ExitAction::Stop | ExitAction::Escalate) => return false,
+        Some(ExitAction::Ignore) => true,
+        None => !is_unhealthy && matches!(exit.how, ExitHow::Code(code) if spec.normal_exit.contains(&code)),
+    };
+    match restart {
+        Restart::Permanent => true,
+        Restart::Transient => !is_normal,
+        Restart::Temporary => false,
+    }
+}
+
+/// The copy that may still be running after `run` was lost. Its own process can only be alive if just the lease has ended.
+pub(super) fn cut_off_copy(run: &Run, is_by_lease: bool) -> Option<CutOffCopy> {
+    let is_wanted = run.stopping.is_none() && !run.is_stopped_as_unhealthy();
+    let may_run = run.continues() && is_by_lease && is_wanted && !run.is_gated();
+    let Run { incarnation, since, stage, .. } = *run;
+    run.replaces()
+        .cloned()
+        .or_else(|| may_run.then(|| CutOffCopy { incarnation, node: run.node.clone(), since, stage }))
+}
+
+impl Transition<'_> {
+    /// Lets a lost child remember its copy, if the child waits for a place.
+    pub(super) fn remember_copy(&mut self, path: &Path, copy: Option<CutOffCopy>) {
+        if let Some(copy) = copy.filter(|_| self.cluster.process(path).is_some())
+            && let ProcessPhase::Pending(pending) = &mut self.process(path).phase
+        {
+            pending.cut_off = Some(Box::new(copy));
+        }
+    }
+
+    /// A node is back. Its copies have not been reported yet, and other waiting children must not take their slots.
+    pub(super) fn reserve_for_copies(&mut self, name: &NodeName, id: SessionId) {
+        if self.cluster.nodes.get(name).is_none_or(|node| node.drained || node.losses == 0) {
+            return;
+        }
+        for (_, path) in self.cluster.pending.clone() {
+            let is_here = self.cluster.copy_of(&path).is_some_and(|copy| copy.node == *name);
+            let has_no_place = || self.cluster.process(&path).is_some_and(|process| process.place.is_none());
+            if is_here && has_no_place() && can_return(self.view(), &path, name, id) {
+                self.reserve(&path, name.clone(), id);
+            }
+        }
+    }
+
+    /// A node reports a run that outlived its lease. If it counts as lost and no replacement has started, it goes on.
+    pub(super) fn take_back(&mut self, Ending { path, incarnation, .. }: &Ending, name: &NodeName, id: SessionId) {
+        let is_meant = |copy: &&CutOffCopy| copy.incarnation == *incarnation && copy.node == *name;
+        let Some(CutOffCopy { since, stage, .. }) = self.cluster.copy_of(path).filter(is_meant).cloned() else {
+            return;
+        };
+        if !may_go_on(self.cluster, path, name, id) {
+            // Its node stops it now.
+            self.outage(path).into_iter().for_each(|outage| outage.replaces = None);
+            if let ProcessPhase::Pending(pending) = &mut self.process(path).phase {
+                pending.cut_off = None;
+            }
+            return;
+        }
+        if let Some(replacement) = self.cluster.run(path).cloned() {
+            self.take_off(path, &replacement);
+        }
+        self.stop_waiting(path);
+        self.release_place(path);
+        let gate = if self.cluster.dependencies(path).is_empty() { GateStage::Ungated } else { GateStage::Passed };
+        let process = self.process(path);
+        let run = continuing_run(&process.spec, *incarnation, name, id);
+        let slots = run.slots;
+        process.phase = ProcessPhase::Assigned(Run { since, stage, gate, ..run });
+        self.cluster.update_spread(path);
+        if let Some(session) = self.session(name, id) {
+            session.add_run(path, slots);
+        }
+        self.unsettled.insert(path.clone());
+        self.to_pace.insert(path.clone());
+        let member = self.member(path);
+        member.fatal_runs = None; // Its node has survived it.
+        let is_its_loss = |entry: &&mut Arc<HistoryEntry>| {
+            entry.cause.innermost().is_some_and(|cause| cause.incarnation == Some(*incarnation))
+        };
+        if let Some(loss) = member.history.iter_mut().rfind(is_its_loss) {
+            Arc::make_mut(loss).decision = "the same process went on when its node came back".into();
+        }
+        let text = format!("{path} goes on on {name} as incarnation {incarnation}: no replacement had started");
+        self.event(EventKind::ChildReachable, Some(path), Some(name), text);
+    }
+
+    /// Records restarts that a node made while it was cut off, also those of a copy that has been replaced since.
+    pub(super) fn restarted(&mut self, name: &NodeName, id: SessionId, restart: LocalRestart) {
+        let LocalRestart { path, incarnation, exit, failure, delay, count, first, last } = restart;
+        let Some(spec) = self.cluster.process(&path).map(|process| process.spec.clone()) else { return };
+        let since = self.now();
+        let failing =
+            failure.map(|why| Box::new(FailingCheck { why: clipped(&why, MAX_WHY).into(), since, is_stopped: true }));
+        let ended = Run { failing, ..continuing_run(&spec, incarnation, name, id) };
+        let cause =
+            cause_of(self.cluster, &path, &ended, &RunEnd::Exited { exit: exit.clone(), started: Vec::new() }, &spec);
+        let (count, class) = (u64::from(count.max(1)), cause.class);
+        let times = if count > 1 { format!(" {count} times") } else { String::new() };
+        let text = format!("{path} was restarted{times} by {name}, which was cut off: {}", cause.message);
+        self.event(EventKind::ChildExited, Some(&path), Some(name), text);
+        let member = self.member(&path);
+        *member.endings.entry(class).or_default() += count;
+        *member.exits.entry(ExitKind::of(&exit, class, false)).or_default() += count;
+        let (payer, decision) =
+            ("nobody: its node was cut off", format!("restarted by its node after {}", human(delay)));
+        let entry = history_entry(&chain(cause), false, payer.into(), decision, last.min(self.wall));
+        self.record(&path, HistoryEntry { count, first: first.min(entry.last), ..entry });
+
+        let goes_on = |run: &Run| run.continues() && run.stopping.is_none() && !run.is_stopped_as_unhealthy();
+        let Some(run) = run_of(self.cluster, &path, incarnation, name, id).filter(goes_on) else { return };
+        self.forget_failing(&path, &run);
+        self.process(&path).phase = ProcessPhase::Assigned(Run { stage: Stage::Assigned, failing: None, ..run });
+        self.unsettled.insert(path);
+    }
+}
+
+impl Cluster {
+    /// The lost run of a child that goes on if its node returns now.
+    pub fn copy_of(&self, path: &Path) -> Option<&CutOffCopy> {
+        match &self.process(path)?.phase {
+            ProcessPhase::Pending(pending) => pending.cut_off.as_deref(),
+            ProcessPhase::Assigned(run) => run.replaces(),
+            ProcessPhase::Down(_) => None,
+        }
+    }
+}
+
+/// The node already runs the process, so only its labels and its slots matter. A drain has reported the node as empty.
+fn may_go_on(cluster: &Cluster, path: &Path, name: &NodeName, id: SessionId) -> bool {
+    let Some((node, process)) = cluster.nodes.get(name).zip(cluster.process(path)) else { return false };
+    let assigned = cluster.run(path).filter(|run| run.node == *name).map_or(0, |run| run.slots);
+    let reserved = process.place.as_ref().filter(|place| place.node == *name).map_or(0, |place| place.slots);
+    node.current == Some(id)
+        && !is_drained(cluster, name)
+        && process.spec.place.require.is_subset(&node.labels)
+        && free(node) + u64::from(assigned) + u64::from(reserved) >= u64::from(process.spec.slots)
+}
+
+fn continuing_run(spec: &ProcessSpec, incarnation: Incarnation, node: &NodeName, session: SessionId) -> Run {
+    Run {
+        incarnation,
+        node: node.clone(),
+        session,
+        after: None,
+        delay: Duration::ZERO,
+        slots: spec.slots,
+        since: Duration::ZERO,
+        stage: Stage::Assigned,
+        failing: None,
+        stopping: None,
+        keep: true,
+        gate: GateStage::Ungated,
+        stop: None,
+        outage: RunOutage::of(spec),
+    }
+}

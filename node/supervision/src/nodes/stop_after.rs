@@ -1,0 +1,59 @@
+//! Ends unreachable runs with `on_disconnect = { stop_after = ... }` once their guard must have killed them.
+//!
+//! ```text
+//!   guard     last renewal ├── stop_after ──┤ signal ├── shutdown ──┤ SIGKILL
+//!   cluster                ├─ lease ─┤ unreachable ├────── the rest, and a margin ──────┤ lost
+//! ```
+//!
+//! The wait is a timer in cluster time. A leader continues that time from the moment at which it applied the last stamp, so
+//! cluster time is never faster than the clock of a leader.
+
+use std::time::Duration;
+
+use pando_protocol::ids::Path;
+
+use crate::endings::causes::RunEnd;
+use crate::nodes::loss::LEASE_EXPIRED;
+use crate::placement::brake::further_brakes;
+use crate::state::cluster::Run;
+use crate::state::transition::Transition;
+
+/// The time for the kernel to schedule the guard, and for SIGKILL to take effect.
+const KILL_MARGIN: Duration = Duration::from_millis(150);
+/// Two clocks may each be wrong by 0.1 %. The wait grows by its length divided by this.
+const DRIFT: u32 = 500;
+
+impl Transition<'_> {
+    /// Starts the timer of a run that has become unreachable. Returns the wait, or `None` if the run has no `stop_after`.
+    pub(super) fn begin_countdown(&mut self, path: &Path) -> Option<Duration> {
+        let run = self.cluster.run(path)?;
+        let wait = wait_for_end(run, self.cluster.session(&run.node, run.session)?.silent_for)?;
+        self.set_lost_at(path, Some(self.now().saturating_add(wait)));
+        Some(wait)
+    }
+
+    /// A new leader trusts no time that another one has measured, and gives each run its whole wait again.
+    pub(super) fn restart_countdowns(&mut self) {
+        for (_, path) in self.cluster.timers.clone() {
+            if let Some(wait) = self.cluster.run(&path).and_then(|run| wait_for_end(run, Duration::ZERO)) {
+                self.set_lost_at(&path, Some(self.now().saturating_add(wait)));
+            }
+        }
+    }
+
+    /// The timer of an unreachable run is due.
+    pub(crate) fn end_countdown(&mut self, path: &Path, run: Run) {
+        let how = match run.stop_after() {
+            Some(_) => "silent beyond stop_after and shutdown",
+            None => LEASE_EXPIRED,
+        };
+        let brake = further_brakes(&mut self.cluster.head, 1).pop().unwrap_or_default();
+        self.run_over(path, run, RunEnd::Lost { how: how.into(), brake });
+    }
+}
+
+/// How long the process may still live if its lease has not been renewed for `silent_for`.
+fn wait_for_end(run: &Run, silent_for: Duration) -> Option<Duration> {
+    let (stop_after, grace) = run.stop_after()?;
+    Some(stop_after.saturating_sub(silent_for) + grace + (stop_after + grace) / DRIFT + KILL_MARGIN)
+}
