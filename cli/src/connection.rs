@@ -250,6 +250,12 @@ impl Connection {
             .await
     }
 
+    /// The id of the cluster. It is `None` if the cluster has none yet, or if the node is too old to tell.
+    pub async fn cluster_id(&self) -> Option<pando_protocol::ids::ClusterId> {
+        let take = |found| if let Found::ClusterId(id) = found { id } else { None };
+        self.read(Query::ClusterId, Freshness::Stale, take).await.ok().map(|read| read.value)
+    }
+
     /// Voters and learners.
     ///
     /// # Errors

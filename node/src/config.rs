@@ -41,8 +41,8 @@ pub struct Arguments {
     /// host:port at which the other nodes reach this one
     #[arg(long, env = "PANDO_NODE_ADVERTISE", value_name = "HOST:PORT", value_parser = input::address)]
     advertise: String,
-    /// The initial voters, as name=host:port; the same on every node. If the voters have changed since the cluster was
-    /// created, list the current ones
+    /// The voters, as name=host:port. A new cluster needs 1, 3, 5 or 7, and the same list on every node. If the voters or
+    /// their addresses have changed since, list the current ones
     #[arg(long, env = "PANDO_NODE_VOTERS", required = true, value_name = "NAME=HOST:PORT", value_parser = values::voters)]
     voters: Vec<CommaList<(NodeName, String)>>,
     /// Never create a cluster; wait to be added with `pando cluster members add`. --voters names existing voters to
@@ -232,9 +232,9 @@ impl Config {
 /// A configuration that does not fit together.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// Not 1, 3, 5 or 7 voters.
-    #[error("--voters names {0} nodes: a cluster has 1, 3, 5 or 7 voters, all others are agents")]
-    VoterCount(usize),
+    /// No voter at all.
+    #[error("--voters names no node: list the voters, such as n1=10.0.0.1:7400")]
+    NoVoters,
     /// One name twice.
     #[error("--voters names {0} twice")]
     VoterTwice(NodeName),
@@ -302,7 +302,6 @@ impl Arguments {
             times,
         } = self;
         let listed = listed.concat();
-        let count = listed.len();
         let mut voters: BTreeMap<NodeName, String> = BTreeMap::new();
         for (voter, address) in listed {
             if let Some((other, _)) = voters.iter().find(|(other, known)| **known == address && **other != voter) {
@@ -312,9 +311,8 @@ impl Arguments {
                 return Err(ConfigError::VoterTwice(voter));
             }
         }
-        // One that joins begins nothing: any of the voters will do for asking.
-        if count == 0 || (!join && !matches!(count, 1 | 3 | 5 | 7)) {
-            return Err(ConfigError::VoterCount(count));
+        if voters.is_empty() {
+            return Err(ConfigError::NoVoters);
         }
         if let Some(voter) = voters.get(&name).filter(|voter| **voter != advertise).cloned() {
             return Err(ConfigError::Address { name, advertise, voter });
@@ -435,7 +433,6 @@ mod tests {
             let why = parse(more).unwrap_err();
             assert!(why.contains(because), "{why}");
         };
-        refused(&["--voters", "n1=h1:7400,n2=h2:7400"], "1, 3, 5 or 7 voters");
         refused(&["--voters", "n1=h1:7400,n1=h2:7400,n3=h3:1"], "names n1 twice");
         refused(&["--voters", "n1=h1:7400,n2=h2:7400,n3=h2:7400"], "both n2 and n3 answer at h2:7400");
         refused(&["--voters", "n1=h9:7400"], "make them the same");

@@ -250,6 +250,7 @@ fn mail_bytes(command: &Command) -> Option<u64> {
         | Command::Observe { .. }
         | Command::RaiseRules(_)
         | Command::Stand(_)
+        | Command::Identify(_)
         | Command::NodeKnows { .. } => None,
     }
 }

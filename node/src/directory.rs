@@ -7,12 +7,13 @@
 //! ```
 //!
 //! The file in the data folder is for a node that was away while voters were replaced: it knows more than the configuration
-//! then. Until the leader has spoken both are tried, afterwards only what it said.
+//! then. Until the leader has spoken, the voters of both are tried, and afterwards only those that it named. If a voter has
+//! another address in `--voters`, [`crate::transport::Peers`] dials that one too.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use pando_protocol::codec::{self, FRAME_LIMIT};
@@ -22,7 +23,7 @@ use pando_protocol::session::{Member, Members};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::disk::remedy;
+use crate::disk::{Disk, remedy};
 
 /// The file in the data folder.
 pub(crate) const FILE: &str = "members";
@@ -129,8 +130,8 @@ impl Directory {
         self.configured.contains_key(node) || self.known.borrow().members.members.iter().any(|m| m.name == *node)
     }
 
-    /// Writes down what is learnt, until `stop`. It need not survive a power failure: then the configuration serves.
-    pub async fn keep(self, folder: PathBuf, stop: CancellationToken) {
+    /// Writes down what is learnt, until `stop`.
+    pub async fn keep(self, disk: Disk, stop: CancellationToken) {
         let mut known = self.watch();
         loop {
             tokio::select! {
@@ -138,12 +139,11 @@ impl Directory {
                 () = stop.cancelled() => return,
                 changed = known.changed() => if changed.is_err() { return },
             }
-            let file = folder.join(FILE);
-            let (members, folder) = (known.borrow_and_update().members.clone(), folder.clone());
+            let (file, members) = (disk.folder().join(FILE), known.borrow_and_update().members.clone());
             let voters: Vec<_> = members.members.iter().filter(|m| m.votes).map(|m| m.name.to_string()).collect();
             tracing::info!(index = members.index, ?voters, "the voters are known");
-            let written = tokio::task::spawn_blocking(move || write(&folder, &members)).await;
-            if let Ok(Err(error)) = written {
+            let written = async { disk.replace(FILE, encode(&members)?).await }.await;
+            if let Err(error) = written {
                 let todo = remedy(&error);
                 tracing::warn!(file = %file.display(), %error, todo, "the known members cannot be saved");
             }
@@ -176,12 +176,10 @@ fn read(folder: &Path) -> io::Result<Option<Members>> {
     codec::decode::<Members, FRAME_LIMIT>(bytes).map(Some).map_err(io::Error::other)
 }
 
-pub(crate) fn write(folder: &Path, members: &Members) -> io::Result<()> {
+pub(crate) fn encode(members: &Members) -> io::Result<Vec<u8>> {
     let mut bytes = codec::encode::<FRAME_LIMIT>(members).map_err(io::Error::other)?;
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
-    let aside = folder.join(format!("{FILE}.new"));
-    fs::write(&aside, bytes)?;
-    fs::rename(&aside, folder.join(FILE))
+    Ok(bytes)
 }
 
 #[cfg(test)]
@@ -222,7 +220,7 @@ mod tests {
     async fn a_node_that_comes_back_tries_those_it_knew_beside_the_configured_ones() {
         let folder = tempfile::tempdir().unwrap();
         let (directory, stop) = (Directory::open(folder.path(), configured()), CancellationToken::new());
-        let keeping = tokio::spawn(directory.clone().keep(folder.path().to_owned(), stop.clone()));
+        let keeping = tokio::spawn(directory.clone().keep(Disk::new(folder.path()), stop.clone()));
         tokio::task::yield_now().await;
         directory.learn(members(9, &[("n2", 2, true)]));
         let until = tokio::time::Instant::now() + std::time::Duration::from_secs(10);

@@ -66,6 +66,11 @@ impl FreshnessTracker {
         answer.await.unwrap_or_else(|_| FreshnessView { leader: None, ..self.seen() })
     }
 
+    /// What was found last, now and later.
+    pub fn watch(&self) -> watch::Receiver<FreshnessView> {
+        self.seen.clone()
+    }
+
     /// What was found last, at most some two seconds ago.
     pub fn seen(&self) -> FreshnessView {
         self.seen.borrow().clone()

@@ -191,6 +191,12 @@ fn words_between_nodes(golden: &mut Golden) {
     );
     let obituary = Obituary { node: "n1".parse().unwrap(), session: SessionId(3), how: "signal 9".into() };
     golden.values("FirstWord", &[FirstWord::Hold, FirstWord::Obituary(obituary)]);
+    let member = Member { name: "n1".parse().unwrap(), raft_id: 5, address: "n1:1".into(), votes: true };
+    let (cluster, address) = (Some(pando_protocol::ids::ClusterId(300)), Some("n1:2".into()));
+    golden.values(
+        "Card",
+        &[crate::transport::affiliation::Card { cluster, address, members: vec![member], is_confirmed: true }],
+    );
 }
 
 fn payloads(golden: &mut Golden) {
@@ -293,7 +299,7 @@ fn members_file(golden: &mut Golden) {
     };
     let members = Members { index: 300, members: vec![member("n1", u64::MAX, true), member("n4", 4, false)] };
     let folder = tempfile::tempdir().unwrap();
-    directory::write(folder.path(), &members).unwrap();
+    fs::write(folder.path().join(directory::FILE), directory::encode(&members).unwrap()).unwrap();
     let written = [("a voter and a learner".into(), fs::read(folder.path().join(directory::FILE)).unwrap())];
     for bytes in golden.bytes("members", &written) {
         let former = tempfile::tempdir().unwrap();

@@ -13,6 +13,7 @@
 pub mod api;
 pub mod builds;
 pub mod cgroups;
+mod cluster_id;
 pub mod config;
 pub mod control;
 pub mod directory;
@@ -39,6 +40,7 @@ pub mod schedules;
 pub mod services;
 pub mod sessions;
 pub mod storage;
+mod survivor;
 mod systemd;
 pub mod telemetry;
 mod threads;

@@ -147,6 +147,7 @@ fn serve_api(
         cluster: cluster.clone(),
         control: control.clone(),
         freshness,
+        log: voter.map(|voter| voter.log.clone()),
         peers: peers.clone(),
         directory: directory.clone(),
         children: local.clone(),
@@ -159,6 +160,12 @@ fn serve_api(
         unserved: UnservedAddresses::default(),
     });
     if let Some((control, freshness)) = control.clone().zip(api.freshness.clone()) {
+        tasks.spawn(crate::cluster_id::follow_state(
+            peers.affiliation().clone(),
+            control.clone(),
+            freshness.clone(),
+            stop.clone(),
+        ));
         let follow = files::upkeep::run(resources.files.clone(), control, freshness, stop.clone());
         tasks.spawn_on(follow, &Pool::Work.handle());
     }
@@ -224,7 +231,13 @@ impl RunnerParts {
         let FolderClaim { lock, mark, record } = claim;
         let (children, events) =
             launch_children(config, directory, lock, mark, traces.clone(), resources.files.clone()).await?;
-        tasks.spawn(tell_guard(children.clone(), config.name.clone(), directory.clone(), stop.clone()));
+        tasks.spawn(tell_guard(
+            children.clone(),
+            config.name.clone(),
+            directory.clone(),
+            peers.affiliation().clone(),
+            stop.clone(),
+        ));
         let own_voter = sessions.map(|(control, keeper)| OwnVoter {
             name: config.name.clone(),
             beat: Arc::new(move |beat, answer| take_beat(&control.own, beat, answer, &control, &keeper)),
@@ -259,7 +272,7 @@ async fn launch_children(
     let mut options =
         ChildOptions::new(config.name.clone(), config.data.clone(), mark, lock).context("cannot find this program")?;
     options.identity.clone_from(&config.identity);
-    options.voters = voters_to_tell(&config.name, directory);
+    options.voters = voters_to_tell(&config.name, directory, None);
     options.obituary_limit = obituary_limit(&config.times);
     options.traces = traces;
     options.files = files;

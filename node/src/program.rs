@@ -1,10 +1,14 @@
 //! What the `pando-node` program does, by its first word.
 
+mod backup;
+
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
+use clap::Parser;
 use rustix::process::{Resource, getrlimit};
 
 use crate::config::{Arguments, Config, environment};
@@ -19,10 +23,18 @@ const NOT_SET_UP: u8 = 78;
 const HELP: &str = "\
 pando-node run --help       shows the flags for running a node
 pando-node check …          takes the flags of `run`, checks them and the certificate, and prints the build
+pando-node backup …         saves a backup from the data folder of a stopped voter
 pando-node launch -- …      for services and containers: passes signals on and waits for the guard of a dead node
 pando-node guard            started by the node itself
 pando-node sweep DATA       kills the processes that a dead node left behind; runs automatically
 ";
+
+static IS_RESTART_FORBIDDEN: AtomicBool = AtomicBool::new(false);
+
+/// Makes a failing node exit with the status that tells its supervisor not to start it again.
+pub(crate) fn forbid_restart() {
+    IS_RESTART_FORBIDDEN.store(true, Ordering::Relaxed);
+}
 
 /// Runs the program that the command line asks for: a node, its guard, or the launcher. `rules` is the version of the rules up
 /// to which a node goes: that of this build, but for tests of upgrades.
@@ -43,6 +55,9 @@ pub fn main(rules: u32) -> ExitCode {
             ExitCode::SUCCESS
         }
         Some("check") => check(environment::parse(&Vec::from_iter(std::iter::once(program).chain(words)), warn), rules),
+        Some("backup") => {
+            save_backup(&backup::BackupArguments::parse_from(std::iter::once(program).chain(words)), rules)
+        }
         Some("run") => {
             if let Some(advice) = systemd::missing_certificate() {
                 systemd::notify(&format!("STATUS={advice}"));
@@ -81,6 +96,14 @@ fn check(arguments: Arguments, rules: u32) -> ExitCode {
     ExitCode::from(USAGE)
 }
 
+fn save_backup(arguments: &backup::BackupArguments, rules: u32) -> ExitCode {
+    builds::declare(rules);
+    let save = || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(arguments.save());
+    let Err(error) = save() else { return ExitCode::SUCCESS };
+    _ = writeln!(io::stderr(), "pando-node: {error:#}");
+    ExitCode::FAILURE
+}
+
 fn run(arguments: Arguments, rules: u32) -> ExitCode {
     let config = match arguments.check() {
         Ok(config) => Config { rules, ..config },
@@ -108,7 +131,7 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
             let why = format!("{error:#}");
             tracing::error!(why, "the node ends");
             _ = writeln!(io::stderr(), "pando-node: {why}");
-            ExitCode::from(START_AGAIN)
+            ExitCode::from(if IS_RESTART_FORBIDDEN.load(Ordering::Relaxed) { USAGE } else { START_AGAIN })
         }
     }
 }

@@ -49,6 +49,8 @@ pub struct ControlPlane {
     pub service: NodeService,
     /// Raft itself, for the end.
     pub raft: NodeRaft,
+    /// The log, for backups without a leader.
+    pub log: LogStore,
     failed: watch::Receiver<Option<String>>,
     tasks: JoinSet<()>,
 }
@@ -83,13 +85,16 @@ impl ControlPlane {
         let VoterStorage { log, snapshots, published, election, .. } = storage;
         let (fail, failed) = watch::channel(None);
         let retention = Retention {
-            log,
+            log: log.clone(),
             snapshots: snapshots.clone(),
             limits: Limits::for_size(config.log_bytes),
             wall,
             kept: ends.on_disk,
         };
         let evidence = Evidence::default();
+        if peers.affiliation().id().is_some() {
+            evidence.note();
+        }
         let beginning = beginning(config, &evidence);
         let follow = leadership::follow(
             raft.clone(),
@@ -102,11 +107,19 @@ impl ControlPlane {
             state_ended,
             stop.clone(),
         );
+        let (affiliation, disk) = (peers.affiliation().clone(), crate::disk::Disk::new(&config.data));
+        let follow = async move {
+            tokio::select! {
+                biased;
+                why = crate::cluster_id::until_superseded(&affiliation, &disk) => Err(why),
+                ended = follow => ended,
+            }
+        };
         tasks.spawn(watch_over(raft.clone(), peers.clone(), beginning, retention, follow, fail, stop.clone()));
         let name = config.name.clone();
         let service = Service::new(raft.clone(), snapshots, name, directory.clone(), evidence, rules.known);
         let service = service.sharing(election);
-        Ok(Self { control, service, raft, failed, tasks })
+        Ok(Self { control, service, raft, log, failed, tasks })
     }
 
     /// Why the control plane cannot go on, once that is so: the process must end then. Its tasks end only with the node, so
@@ -404,7 +417,7 @@ async fn ask_capacities(capacities: Capacities, control: Control, peers: Peers, 
 /// A member has this long to say how much it can hold.
 const CAPACITY_LIMIT: Duration = Duration::from_secs(1);
 /// The rules of this build.
-const RULES: Rules =
+pub(crate) const RULES: Rules =
     Rules { apply: pando_supervision::apply, version: |cluster| cluster.head.rules, known: pando_supervision::RULES };
 /// The only configured voter listens this long for a cluster that exists before it begins one: members dial several times in
 /// it.

@@ -102,7 +102,7 @@ impl Guard {
         let configuration = Configuration {
             node: "n1".parse().expect("a name"),
             identity: self.data.path().to_str().expect("a text").into(),
-            voters: vec![VoterAddress { name: "n2".parse().expect("a name"), address }],
+            voters: vec![VoterAddress { name: "n2".parse().expect("a name"), address, cluster: None }],
             obituary_limit: LIMIT,
         };
         self.say(&ToGuard::Configure(configuration), vec![lock.share().expect("a copy")]);

@@ -96,6 +96,9 @@ fields! {
 
     // Backups and upgrades: 190 to 199.
 
+    // Cluster ids: 310 to 329.
+    310 StateClusterId: Detail since 7, "the id that the state gives its cluster";
+
     // Tokens and the HTTP API: 200 to 219.
     200 WriteAuthor: Detail since 5, "the author of a change";
     201 EventAuthor: Detail since 5, "the author of a stored event";
@@ -141,6 +144,9 @@ pub const SCHEDULING: Feature = Feature { since: 5, name: "scheduling messages" 
 
 /// Remembering the times that pass while a schedule cannot be planned.
 pub const OWED_TIMES: Feature = Feature { since: 6, name: "keeping the times of a schedule that cannot be planned" };
+
+/// The command that gives a cluster its id.
+pub const CLUSTER_ID: Feature = Feature { since: 7, name: "giving the cluster an id" };
 
 /// The requests about tokens.
 pub const TOKENS: Feature = Feature { since: 5, name: "using tokens" };
@@ -216,6 +222,7 @@ fn of_query(query: &Query) -> Option<Feature> {
     let (since, name) = match query {
         Query::Tokens(_) => return Some(TOKENS),
         Query::Where(_) => return Some(SERVICES),
+        Query::ClusterId => (CLUSTER_ID.since, "showing the cluster id"),
         Query::Specs(_) => (5, "listing the specs of a tree"),
         Query::Usage(_) => (5, "showing the resource usage"),
         Query::Roots => (3, "a summary of all trees"),
@@ -231,6 +238,7 @@ pub fn beyond_protocol_1(call: &Call) -> Option<Feature> {
     const LAST_RULES_OF_PROTOCOL_1: u32 = 3;
     let kind = match call {
         Call::Backup => Some(Feature { since: 5, name: "saving a backup" }),
+        Call::StaleBackup => Some(Feature { since: 7, name: "saving a backup without a leader" }),
         Call::Upgrade { .. } => Some(UPGRADE),
         Call::Read { query, .. } => of_query(query),
         Call::Files(_) => Some(FILES),

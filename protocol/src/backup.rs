@@ -4,6 +4,8 @@
 pub mod file;
 #[cfg(feature = "client")]
 pub mod restore;
+#[cfg(feature = "client")]
+pub mod writer;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

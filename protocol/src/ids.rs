@@ -260,6 +260,25 @@ macro_rules! number {
 number!(Incarnation, "", "One run of a child, from one counter of the whole cluster: later runs have higher numbers.");
 number!(SessionId, "s", "A runner's standing with the cluster, from one counter of the whole cluster.");
 
+/// Tells clusters of the same name apart. It is random, and is written as 16 hexadecimal digits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ClusterId(pub u64);
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for ClusterId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let number = u64::from_str_radix(text, 16).ok().filter(|_| text.len() == 16);
+        number.map(Self).ok_or_else(|| "a cluster id has 16 hexadecimal digits".to_owned())
+    }
+}
+
 /// Who sends writes, told apart for ten minutes so that a retry applies once. Drawn at random by each client process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClientId(pub u128);

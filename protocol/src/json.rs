@@ -54,6 +54,17 @@ pub struct ClusterJson {
     /// The version of the rules that the cluster uses.
     rules: Option<u32>,
     builds: Vec<BuildRow>,
+    /// The random id of the cluster. Only `pando cluster status` and `/v1/cluster` show it, from version 7 of the rules on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
+}
+
+impl ClusterJson {
+    /// The same with the id of the cluster.
+    #[must_use]
+    pub fn with_id(self, id: Option<crate::ids::ClusterId>) -> Self {
+        Self { id: id.map(|id| id.to_string()), ..self }
+    }
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -72,7 +83,7 @@ impl From<ClusterRow> for ClusterJson {
         let voter =
             |VoterRow { name, raft_id, address, lag }| VoterJson { name, raft_id: raft_id.to_string(), address, lag };
         let voters = voters.into_iter().map(voter).collect();
-        Self { cluster, leader, term, applied, cluster_time_ms, voters, rules, builds }
+        Self { cluster, leader, term, applied, cluster_time_ms, voters, rules, builds, id: None }
     }
 }
 

@@ -146,6 +146,8 @@ pub enum Call {
         /// Whether a voter restarts even if the others are no majority without it.
         force: bool,
     },
+    /// Works like [`Self::Backup`], but needs no leader. The backup holds the whole log of the voter that answers.
+    StaleBackup,
 }
 
 /// A change of who takes part in Raft.
@@ -194,12 +196,12 @@ impl Call {
 
     /// Whether the call is answered with [`Item`]s.
     pub fn is_stream(&self) -> bool {
-        matches!(self, Self::Events { .. } | Self::Logs { .. } | Self::Backup)
+        matches!(self, Self::Events { .. } | Self::Logs { .. } | Self::Backup | Self::StaleBackup)
     }
 
     /// Whether the call does more than read. If its answer is lost, its outcome is unknown.
     pub fn has_effect(&self) -> bool {
-        !matches!(self, Self::Read { .. } | Self::Files(_) | Self::Events { .. } | Self::Logs { .. } | Self::Backup)
+        !self.is_stream() && !matches!(self, Self::Read { .. } | Self::Files(_))
     }
 
     /// Whether another node may know better than one that gave this answer: it found no leader, or nobody confirmed its view

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::backup::{BackupSummary, RestoreAction, RestoreStep};
+use pando_protocol::ids::ClusterId;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
@@ -66,6 +67,28 @@ fn restored(state: &Cluster) -> World {
         take(&mut world, 7, &step).unwrap();
     }
     world
+}
+
+#[test]
+fn a_cluster_keeps_its_first_id_and_a_backup_brings_none() {
+    let (mut old, mut new) = (empty(), empty());
+    for id in [1, 2] {
+        force(&mut old, Command::Identify(ClusterId(id))).unwrap();
+    }
+    assert_eq!(old.sim.cluster.head.cluster_id, Some(ClusterId(1)));
+    assert_eq!(backup::portable(old.sim.cluster.clone(), 0).head.cluster_id, None);
+    force(&mut new, Command::Identify(ClusterId(3))).unwrap();
+    steps(&old.sim.cluster).iter().for_each(|step| take(&mut new, 7, step).unwrap());
+    assert_eq!(new.sim.cluster.head.cluster_id, Some(ClusterId(3)));
+    assert!(Command::Identify(ClusterId(1)).readable_under(6).is_err());
+}
+
+#[test]
+fn the_backup_of_a_voter_that_was_a_year_behind_skips_the_incarnations_of_that_year() {
+    let (mut state, year) = (used().sim.cluster, 365 * 86_400);
+    let current = restored(&state).sim.cluster.head.next_incarnation;
+    backup::skip_unseen_numbers(&mut state, year);
+    assert_eq!(restored(&state).sim.cluster.head.next_incarnation, current + year * 1_000);
 }
 
 /// A cluster that is a day old, with a stopped child and a budget that is partly spent.

@@ -65,6 +65,7 @@ pub fn compare(golden: &mut Golden) {
         line(40, |of: Exit| of.left_behind, 300),
         line(41, |of: Exit| of.probe_failure, Some(text())),
         line(60, |of: Head| of.message_numbers, 300),
+        line(310, |of: Head| of.cluster_id, Some(pando_protocol::ids::ClusterId(300))),
         line(61, |of: Mailbox| of.throttle, throttle),
         line(62, |of: Worker| of.failures, Some(Arc::new(failures))),
         line(63, |of: Sent| of.duplicates, Duplicates { waiting: 1, in_flight: 2, done: 3, dead: 4, scheduled: 0 }),

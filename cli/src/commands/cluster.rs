@@ -4,8 +4,9 @@ mod members;
 mod snapshot;
 
 use clap::{Args, Subcommand};
-use pando_protocol::ids::NodeName;
-use pando_protocol::json::ClusterStatusJson;
+use pando_protocol::added::CLUSTER_ID;
+use pando_protocol::ids::{ClusterId, NodeName};
+use pando_protocol::json::{ClusterJson, ClusterStatusJson};
 use pando_protocol::view::{BuildRow, ClusterRow, VoterRow};
 
 use crate::connection::{Read, Reading, with};
@@ -23,7 +24,7 @@ pub struct ClusterCommand {
 
 #[derive(Debug, Subcommand)]
 enum ClusterVerb {
-    /// Shows the leader, the voters with their lag, the build of each node, and the age of this view
+    /// Shows the leader, the cluster id, the voters with their lag, the build of each node, and the age of this view
     Status {
         #[command(flatten)]
         reading: Reading,
@@ -58,17 +59,23 @@ impl ClusterCommand {
 }
 
 async fn status(target: &Target, reading: Reading) -> Result<(), Failure> {
-    let read = with(target, async |connection| connection.cluster(reading.freshness()).await).await?;
+    let (read, id) = with(target, async |connection| {
+        let read = connection.cluster(reading.freshness()).await?;
+        let id = if read.value.rules >= Some(CLUSTER_ID.since) { connection.cluster_id().await } else { None };
+        Ok((read, id))
+    })
+    .await?;
     match reading.output {
-        OutputFormat::Table => output::emit(&render(&read, output::wants_colour()))?,
+        OutputFormat::Table => output::emit(&render(&read, id, output::wants_colour()))?,
         OutputFormat::Json => {
-            output::emit_json(&ClusterStatusJson { cluster: read.value.into(), view: read.view.clone() })?;
+            let cluster = ClusterJson::from(read.value).with_id(id);
+            output::emit_json(&ClusterStatusJson { cluster, view: read.view.clone() })?;
         }
     }
     reading.judge(&read.view)
 }
 
-fn render(read: &Read<ClusterRow>, colour: bool) -> String {
+fn render(read: &Read<ClusterRow>, id: Option<ClusterId>, colour: bool) -> String {
     let ClusterRow { cluster, leader, term, applied, cluster_time_ms, voters, rules, builds } = &read.value;
     let leader_name = leader.as_ref().map_or("none", NodeName::as_str);
     let age = if read.view.confirmed { "confirmed".into() } else { format!("{} old", human::millis(read.view.age_ms)) };
@@ -78,7 +85,8 @@ fn render(read: &Read<ClusterRow>, colour: bool) -> String {
     }
     format!(
         "cluster {cluster}: leader {leader_name}, term {term}, entry {applied} applied, cluster time {up}\n\
-         view of {by}, {age}\n\n{table}{builds}",
+         {id}view of {by}, {age}\n\n{table}{builds}",
+        id = id.map(|id| format!("cluster id {id}\n")).unwrap_or_default(),
         builds = rules.map(|rules| render_builds(rules, builds, colour)).unwrap_or_default(),
         up = human::millis(*cluster_time_ms),
         by = read.view.answered_by,
@@ -137,6 +145,7 @@ mod tests {
     fn the_leader_and_the_lag_of_the_others_are_shown() {
         let expected = "\
 cluster grove: leader n1, term 3, entry 120 applied, cluster time 1 m
+cluster id 000000000000012c
 view of n2, confirmed
 
 VOTER  LAG      ADDRESS         RAFT ID
@@ -144,8 +153,8 @@ n1     leader   127.0.0.1:7601  18446744073709551615
 n2     4        127.0.0.1:7601  18446744073709551615
 n3     unknown  127.0.0.1:7601  18446744073709551615
 ";
-        assert_eq!(render(&read(true), false), expected);
-        assert!(render(&read(false), false).contains("view of n2, 4.2 s old"));
+        assert_eq!(render(&read(true), Some(ClusterId(300)), false), expected);
+        assert!(render(&read(false), None, false).contains("view of n2, 4.2 s old"));
     }
 
     #[test]

@@ -53,7 +53,7 @@ impl NodeApi {
         }
         caller.sign(&mut call);
         if !call.is_stream() {
-            return self.answer_once(call, arrived).await;
+            return self.answer_once(call, arrived).await.map_err(|refusal| self.peers.affiliation().explain(refusal));
         }
         let (api, token) = (self.clone(), caller.token);
         Ok(Answered::Items(ItemStream::spawn(pool_of(&call), caller.within.clone(), |sink| async move {
@@ -110,7 +110,8 @@ impl NodeApi {
     async fn stream(&self, call: Call, arrived: Instant, sink: &ItemSink) -> Result<(), StreamStop> {
         match call {
             call if !self.holds_state() => self.relay_stream(call, sink).await,
-            Call::Backup => self.stream_backup(sink).await,
+            Call::Backup => self.stream_backup(Freshness::Linearizable, sink).await,
+            Call::StaleBackup => self.stream_backup(Freshness::Stale, sink).await,
             Call::Events { after, last, follow } => self.stream_events(after, last, follow, sink).await,
             Call::Logs { path, tail, follow, options } => {
                 self.stream_logs(path, tail, follow, options, arrived, sink).await
@@ -167,7 +168,7 @@ impl<N: OtherNodes> Api<N> {
             Call::Files(call) => Box::pin(self.file_call(call)).await,
             Call::Members(change) => self.change_members(change).await,
             Call::Upgrade { node, restart, force } => self.upgrade(node, restart, force).await,
-            Call::Events { .. } | Call::Logs { .. } | Call::Backup => {
+            Call::Events { .. } | Call::Logs { .. } | Call::Backup | Call::StaleBackup => {
                 Err(Rejection::BadRequest("this request returns a stream, but a single answer was expected".into()))
             }
         }

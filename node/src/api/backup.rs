@@ -1,4 +1,4 @@
-//! Streams a backup from this voter's state, after it has caught up with the leader.
+//! Streams a backup from this voter's state: after it has caught up with the leader, or with its whole log if there is none.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,6 +19,7 @@ use super::{NodeApi, reports};
 use crate::builds;
 use crate::memory::capacity::weight;
 use crate::read_queue::Busy;
+use crate::survivor::{SurvivingState, missing_file};
 use crate::threads::Pool;
 
 /// A backup keeps an old state in memory. So a process sends only one at a time, and gives up on a client that stalls.
@@ -26,17 +27,24 @@ static TURN: Semaphore = Semaphore::const_new(1);
 const RECORD_LIMIT: Duration = Duration::from_secs(60);
 /// Ending a run copies its member. That takes as much memory as so many rows of a report.
 const ROWS_A_MEMBER: u64 = 8;
+const NOT_CONFIRMED: &str = "no leader confirms that this state is current; if the majority is lost for good, use \
+                             `pando cluster snapshot save --stale`";
 
 impl NodeApi {
-    pub(super) async fn stream_backup(&self, sink: &ItemSink) -> Result<(), StreamStop> {
+    pub(super) async fn stream_backup(&self, freshness: Freshness, sink: &ItemSink) -> Result<(), StreamStop> {
         let _turn = TURN.try_acquire().map_err(|_| self.busy(Busy("it is sending another backup".into())))?;
-        let state = self.confirmed_state().await?;
+        let is_stale = freshness == Freshness::Stale;
+        let state = match is_stale {
+            true => self.surviving_state(sink).await?,
+            false => self.confirmed_state().await?,
+        };
         let (sender, mut records) = mpsc::channel(1);
         let (own, name, memory) = (self.own.clone(), self.cluster.clone(), self.memory.clone());
         let encoding = Pool::Read.blocking(move || {
             reports::ensure_memory(&state, ROWS_A_MEMBER, &memory)
                 .map_err(|Busy(why)| Rejection::Busy { node: own, why })?;
-            Ok::<_, StreamStop>((state.files_in_use(), encode(state, name, &sender)?))
+            let pass_on = |record| sender.blocking_send(record).is_ok();
+            Ok::<_, StreamStop>((state.files_in_use(), encode_backup(state, name, pass_on)?))
         });
         let sending = async {
             while let Some(record) = records.recv().await {
@@ -51,6 +59,7 @@ impl NodeApi {
                 Err(why) if !in_use.contains(&file) => {
                     Item::Note(format!("the backup lacks a file of an earlier spec: {why}"))
                 }
+                Err(why) if is_stale => Item::Note(missing_file(&why)),
                 Err(why) => {
                     let why = format!("cannot get a file that belongs in the backup: {why}");
                     return Err(Rejection::WrongNodeState { node: self.own.clone(), why }.into());
@@ -66,8 +75,21 @@ impl NodeApi {
         let asked = Instant::now();
         match &self.control {
             Some(control) if self.catch_up(control, Freshness::Linearizable).await?.confirmed => Ok(as_of_now(control)),
-            _ => Err(no_leader(asked.elapsed(), "no leader confirms that this state is current")),
+            _ => Err(no_leader(asked.elapsed(), NOT_CONFIRMED)),
         }
+    }
+
+    /// A state with everything that this voter has. The client is warned of what may be missing.
+    async fn surviving_state(&self, sink: &ItemSink) -> Result<Cluster, StreamStop> {
+        let refusal = |why| Rejection::WrongNodeState { node: self.own.clone(), why };
+        let (control, log) =
+            self.control.as_ref().zip(self.log.clone()).ok_or_else(|| refusal("it has no log".into()))?;
+        let (now, own) = (control.published.borrow().clone(), self.own.clone());
+        let state =
+            Pool::Read.run(async move { SurvivingState::of(own.as_str(), now.cluster, now.applied, log).await });
+        let SurvivingState { cluster, warning } = state.await.map_err(|error| refusal(format!("{error:#}")))?;
+        send(Item::Note(warning), sink).await?;
+        Ok(cluster)
     }
 }
 
@@ -75,16 +97,22 @@ async fn send(item: Item, sink: &ItemSink) -> Result<(), StreamStop> {
     timeout(RECORD_LIMIT, sink.send(vec![item])).await.unwrap_or(Err(StreamStop::Broken))
 }
 
-/// Passes the summary and the state on, until they end or the receiver is gone. Returns the files that they need.
-fn encode(state: Cluster, name: String, records: &mpsc::Sender<BackupRecord>) -> Result<BTreeSet<Checksum>, Rejection> {
+/// Passes the summary and the state on, until they end or `pass_on` returns false. Returns the files that they need.
+pub(crate) fn encode_backup(
+    state: Cluster,
+    name: String,
+    mut pass_on: impl FnMut(BackupRecord) -> bool,
+) -> Result<BTreeSet<Checksum>, Rejection> {
     let saved_at =
         u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(0);
     let state = backup::portable(state, saved_at);
     let files = state.sent_files();
-    _ = records.blocking_send(BackupRecord::Summary(summary(&state, name, saved_at, files.len() as u64)));
-    for piece in backup::pieces(&state).take_while(|_| !records.is_closed()) {
-        let piece = piece.map_err(|error| Rejection::Internal(error.to_string()))?;
-        _ = records.blocking_send(BackupRecord::State(piece));
+    if pass_on(BackupRecord::Summary(summary(&state, name, saved_at, files.len() as u64))) {
+        for piece in backup::pieces(&state) {
+            if !pass_on(BackupRecord::State(piece.map_err(|error| Rejection::Internal(error.to_string()))?)) {
+                break;
+            }
+        }
     }
     Ok(files)
 }

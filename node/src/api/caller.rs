@@ -59,6 +59,7 @@ impl Caller {
             | Call::Transfer { .. }
             | Call::Members(_)
             | Call::Backup
+            | Call::StaleBackup
             | Call::Upgrade { .. } => {
                 return tracing::info!(by = %self, ?call, "an operator makes a request");
             }

@@ -167,7 +167,7 @@ impl<N: OtherNodes> Api<N> {
             Call::Writes(_) => Led::NotLeader,
             Call::Files(_) => Led::NotLeader,
             Call::Kill { .. } | Call::Reload(_) | Call::Events { .. } | Call::Logs { .. } => Led::NotLeader,
-            Call::Backup | Call::Upgrade { .. } => Led::NotLeader,
+            Call::Backup | Call::StaleBackup | Call::Upgrade { .. } => Led::NotLeader,
         }
     }
 }

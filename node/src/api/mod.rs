@@ -43,6 +43,7 @@ use pando_protocol::rejection::Rejection;
 
 pub use self::answer::{LARGE, REQUEST_LIMIT};
 pub use self::answered::{Answered, mismatch};
+pub(crate) use self::backup::encode_backup;
 pub use self::caller::Caller;
 pub use self::changes::IdleWriters;
 pub use self::inspect::Inspection;
@@ -75,6 +76,8 @@ pub struct Api<N> {
     pub control: Option<Control>,
     /// How fresh that is; `None` on an agent.
     pub freshness: Option<FreshnessTracker>,
+    /// The Raft log, for backups without a leader; `None` on an agent.
+    pub log: Option<crate::storage::log::LogStore>,
     /// The ways to other nodes.
     pub peers: N,
     /// The voters.

@@ -161,6 +161,7 @@ fn asks_as(call: &Call) -> Vec<&NodeName> {
         | Call::Kill { .. }
         | Call::Reload(_)
         | Call::Backup
+        | Call::StaleBackup
         | Call::Upgrade { .. }
         | Call::Transfer { .. }
         | Call::Files(_)
@@ -191,6 +192,7 @@ fn deed(call: &Call) -> Deed {
             | Query::History(_)
             | Query::Nodes
             | Query::Cluster
+            | Query::ClusterId
             | Query::Members
             | Query::Diff(_)
             | Query::Settled(_)
@@ -207,7 +209,7 @@ fn deed(call: &Call) -> Deed {
         Call::Files(_) => Deed::Operate,
         Call::Events { .. } | Call::Logs { .. } => Deed::Look,
         // A backup contains the secrets in specs.
-        Call::Backup | Call::Upgrade { .. } => Deed::Operate,
+        Call::Backup | Call::StaleBackup | Call::Upgrade { .. } => Deed::Operate,
         Call::Write(_) | Call::Writes(_) => {
             call.writes().iter().map(|write| deed_of(&write.change)).max().unwrap_or(Deed::Produce)
         }

@@ -45,6 +45,7 @@ pub(super) fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> 
             Found::Messages(mail::report::scheduled(cluster, &of, due, mail::report::Page { after, limit, whole })?)
         }
         Query::Asked { of, number, by } => Found::Asked(mail::report::asked(cluster, &of, number, &by)?),
+        Query::ClusterId => Found::ClusterId(cluster.head.cluster_id),
         Query::Tokens(Some(hash)) => {
             Found::Tokens(cluster.tokens.get(&hash).map(|token| (**token).clone()).into_iter().collect())
         }
@@ -91,6 +92,7 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
         }
         Query::Diff(spec) => members(&spec.root) > FEW as u64 || has_many(&Path::root(&spec.name)),
         Query::Nodes | Query::Members | Query::Cluster | Query::Tokens(_) | Query::Specs(_) => false,
+        Query::ClusterId => false,
     }
 }
 

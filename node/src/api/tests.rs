@@ -144,6 +144,7 @@ impl Grove {
             cluster: "grove".into(),
             control: Some(control),
             freshness: None,
+            log: None,
             files: NodeFiles::new(&PathBuf::new()),
             peers: self.network.clone(),
             directory: Directory::new(BTreeMap::new()),

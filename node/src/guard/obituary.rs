@@ -77,7 +77,8 @@ mod tests {
     use super::*;
 
     fn configuration(limit: Duration) -> Configuration {
-        let voter = |name: &str| VoterAddress { name: name.parse().unwrap(), address: format!("{name}:7400") };
+        let voter =
+            |name: &str| VoterAddress { name: name.parse().unwrap(), address: format!("{name}:7400"), cluster: None };
         Configuration {
             node: "n1".parse().unwrap(),
             identity: b"/identity".to_vec(),

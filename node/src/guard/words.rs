@@ -173,6 +173,8 @@ pub struct VoterAddress {
     pub name: NodeName,
     /// `host:port`.
     pub address: String,
+    /// The id that its cluster must have.
+    pub cluster: Option<pando_protocol::ids::ClusterId>,
 }
 
 /// What to run.

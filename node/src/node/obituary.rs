@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use pando_protocol::client::identity::Identity;
-use pando_protocol::ids::NodeName;
+use pando_protocol::ids::{ClusterId, NodeName};
 use pando_protocol::session::ObituaryReply;
 use tokio_util::sync::CancellationToken;
 
@@ -15,28 +15,41 @@ use crate::guard::words::{Configuration, VoterAddress};
 use crate::guard::{LONGEST_OBITUARY, OBITUARY_LIMIT, ObituaryContext, deliver};
 use crate::runner::children::ChildProcesses;
 use crate::runner::{ChildOrder, Processes, RunnerError};
-use crate::transport;
+use crate::transport::{self, Affiliation};
 
-/// Tells the guard of each change of the voters, until `stop`.
-pub(super) async fn tell_guard(children: ChildProcesses, own: NodeName, directory: Directory, stop: CancellationToken) {
-    let mut known = directory.watch();
+/// Tells the guard of each change of the voters and of the cluster id, until `stop`.
+pub(super) async fn tell_guard(
+    children: ChildProcesses,
+    own: NodeName,
+    directory: Directory,
+    affiliation: Affiliation,
+    stop: CancellationToken,
+) {
+    let (mut known, mut card) = (directory.watch(), affiliation.watch());
     loop {
-        children.order(ChildOrder::SetVoters(voters_to_tell(&own, &directory)));
+        let cluster = affiliation.id();
+        children.order(ChildOrder::SetVoters(voters_to_tell(&own, &directory, cluster)));
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
             changed = known.changed() => if changed.is_err() { return },
+            _ = card.wait_for(|card| card.cluster != cluster) => {}
         }
     }
 }
 
 /// A dead guard cannot tell that nothing is left of what it ran; the node does, where it knows.
-pub(super) async fn report_loss(config: &Config, directory: &Directory, error: &anyhow::Error) {
+pub(super) async fn report_loss(
+    config: &Config,
+    directory: &Directory,
+    cluster: Option<ClusterId>,
+    error: &anyhow::Error,
+) {
     let Some(lost) = error.downcast_ref::<RunnerError>() else { return };
     let configuration = Configuration {
         node: config.name.clone(),
         identity: config.identity.as_os_str().as_bytes().to_vec(),
-        voters: voters_to_tell(&config.name, directory),
+        voters: voters_to_tell(&config.name, directory, cluster),
         obituary_limit: obituary_limit(&config.times),
     };
     for session in lost.known_over().to_vec() {
@@ -68,11 +81,11 @@ pub(super) fn obituary_limit(times: &Times) -> Duration {
 pub fn report_death(context: &ObituaryContext<'_>) -> io::Result<ObituaryReply> {
     let identity = Identity::load(context.identity).map_err(io::Error::other)?;
     let voter = context.voter;
-    transport::obituary::send(&identity, &voter.address, &voter.name, context.obituary, context.limit)
+    transport::obituary::send(&identity, voter.cluster, &voter.address, &voter.name, context.obituary, context.limit)
 }
 
 /// A dead node's own control plane is dead too: the others are asked first.
-pub(super) fn voters_to_tell(own: &NodeName, directory: &Directory) -> Vec<VoterAddress> {
+pub(super) fn voters_to_tell(own: &NodeName, directory: &Directory, cluster: Option<ClusterId>) -> Vec<VoterAddress> {
     let (own, others): (Vec<_>, Vec<_>) = directory.voters().into_iter().partition(|(name, _)| name == own);
-    others.into_iter().chain(own).map(|(name, address)| VoterAddress { name, address }).collect()
+    others.into_iter().chain(own).map(|(name, address)| VoterAddress { name, address, cluster }).collect()
 }

@@ -10,6 +10,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::cluster_id;
 use crate::config::{Config, NetworkProfile};
 use crate::directory::Directory;
 use crate::disk::{Disk, remedy};
@@ -86,7 +87,9 @@ impl Resources {
         tasks.spawn(renewal.run(stop.clone()));
         tasks.spawn(disk.clone().watch(stop.clone()));
         let directory = Directory::open(&config.data, config.voters.clone());
-        tasks.spawn(directory.clone().keep(config.data.clone(), stop.clone()));
+        tasks.spawn(directory.clone().keep(disk.clone(), stop.clone()));
+        cluster_id::load(&config, &directory, peers.affiliation())?;
+        tasks.spawn(cluster_id::keep(peers.affiliation().clone(), &directory, disk.clone(), stop.clone()));
         let memory = Memory::new(config.memory_limit);
         tracing::info!(limit = %memory.reading(), "the memory of this node");
         let files = NodeFiles::new(&config.data).connected(config.name.clone(), peers.clone(), directory.clone());

@@ -46,7 +46,7 @@ impl StartedNode {
                 }
             }
             // While its own voter still runs: it may be the leader.
-            Err(error) => report_loss(&config, &directory, error).await,
+            Err(error) => report_loss(&config, &directory, peers.affiliation().id(), error).await,
         }
         stop.cancel();
         drop(links);

@@ -55,6 +55,9 @@ pub enum BootstrapError {
     /// It is not among the configured voters.
     #[error("node {0} is not among the configured voters {1:?}: start it with --join, or as an agent")]
     NotAVoter(NodeName, Vec<String>),
+    /// A new cluster would have an unsuitable number of voters.
+    #[error("--voters names {0} nodes: a new cluster has 1, 3, 5 or 7 voters, all others are agents")]
+    VoterCount(usize),
     /// Raft has stopped.
     #[error("{}", reason(.0))]
     Stopped(Fatal<Types>),
@@ -77,6 +80,8 @@ pub enum Decision {
     Initialise(BTreeMap<RaftId, Voter>),
     /// Ask again later; the reason is for people.
     Wait(String),
+    /// All voters are empty, but a new cluster cannot have that many.
+    Refuse,
 }
 
 /// What a voter said: who it is, or why that is not known.
@@ -86,7 +91,8 @@ pub type Said = Result<Introduction, String>;
 /// cluster exists.
 pub fn decide(own: &NodeName, configured: &Configured, said: &BTreeMap<NodeName, Said>, exists: bool) -> Decision {
     if exists {
-        let why = "the cluster exists, and this node has none of its data: waiting for the leader to replace or add it";
+        let why = "the cluster exists, and this node has none of its data: waiting for the leader to replace or add it. \
+                   To create a new cluster, stop all old nodes and start the voters with empty data folders";
         return Decision::Wait(why.to_owned());
     }
     let mut members = BTreeMap::new();
@@ -112,6 +118,7 @@ pub fn decide(own: &NodeName, configured: &Configured, said: &BTreeMap<NodeName,
         }
     }
     match configured.keys().next() {
+        Some(_) if !FOUNDERS.contains(&configured.len()) => Decision::Refuse,
         Some(first) if first == own => Decision::Initialise(members),
         Some(first) => Decision::Wait(format!("voter {first} will initialise the cluster")),
         None => Decision::Wait("no voters are configured".to_owned()),
@@ -132,10 +139,9 @@ pub async fn bootstrap<SM: RaftStateMachine<Types>>(
     let is_initialised = raft.is_initialized().await?;
     let stored = raft.metrics().borrow_watched().membership_config.membership().get_node(raft.node_id()).cloned();
     if let Some(Voter { address, .. }) = stored.filter(|voter| voter.address != *advertise) {
-        warn!(
-            "the cluster knows this node at {address}, but it advertises {advertise}. A leader corrects its own \
-             address. If this node stays unreachable, run `pando cluster members remove {own}`, move its data folder \
-             away, start it with --join, and add it at {advertise}"
+        info!(
+            "the cluster knows this node at {address}, but it advertises {advertise}. The leader will store the new address \
+             as soon as it reaches this node there"
         );
     }
     if *joins {
@@ -148,6 +154,9 @@ pub async fn bootstrap<SM: RaftStateMachine<Types>>(
         let names = configured.keys().map(ToString::to_string).collect();
         return Err(BootstrapError::NotAVoter(own.clone(), names));
     }
+    if !is_initialised && !FOUNDERS.contains(&configured.len()) {
+        warn!("{}. This node can only join a cluster that exists", BootstrapError::VoterCount(configured.len()));
+    }
     let mut told = String::new();
     let listens_until = (configured.len() == 1).then(|| Instant::now() + *listens);
     while !raft.is_initialized().await? {
@@ -159,6 +168,10 @@ pub async fn bootstrap<SM: RaftStateMachine<Types>>(
                 tokio::time::sleep(PAUSE).await;
             }
             Decision::Initialise(members) => initialise(raft, members).await?,
+            Decision::Refuse => {
+                crate::program::forbid_restart();
+                return Err(BootstrapError::VoterCount(configured.len()));
+            }
             Decision::Wait(why) => {
                 if why != told {
                     info!(why, "the cluster does not exist yet");
@@ -214,6 +227,8 @@ async fn until_committed<SM: RaftStateMachine<Types>>(raft: &Raft<Types, SM>) ->
     }
 }
 
+/// The numbers of voters with which a cluster can be created. One voter more would tolerate no further failure.
+const FOUNDERS: [usize; 4] = [1, 3, 5, 7];
 /// Between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -284,7 +299,7 @@ mod tests {
             let (played, own) = (Played::default(), "n1".parse().unwrap());
             let beginning = Beginning {
                 own,
-                configured: configured(&["n1", "n2"]),
+                configured: configured(&["n1", "n2", "n3"]),
                 joins: false,
                 advertise: "n1:7070".into(),
                 evidence: Evidence::default(),
@@ -294,12 +309,13 @@ mod tests {
             let begins = |time| tokio::time::timeout(time, bootstrap(&raft, &played, &beginning));
             assert!(begins(Duration::from_secs(600)).await.is_err());
             assert!(!raft.is_initialized().await.unwrap(), "n2 is silent");
-            let (name, said) = empty("n2", 2);
-            played.0.lock().unwrap().insert(name, said.unwrap());
+            for (name, said) in [empty("n2", 2), empty("n3", 3)] {
+                played.0.lock().unwrap().insert(name, said.unwrap());
+            }
             assert!(begins(PAUSE).await.is_err());
             let voters: Vec<_> =
                 raft.server_metrics().borrow_watched().membership_config.membership().voter_ids().collect();
-            assert_eq!(voters, [1, 2]);
+            assert_eq!(voters, [1, 2, 3]);
             raft.shutdown().await.unwrap();
         });
     }

@@ -46,6 +46,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         | Command::Observe { .. }
         | Command::RaiseRules(_)
         | Command::Stand(_)
+        | Command::Identify(_)
         | Command::NodeKnows { .. } => return 1,
     };
     match change.operation() {

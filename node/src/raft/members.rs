@@ -5,6 +5,7 @@
 //!   add ──► reached? ──► learner ──► catches up          promote ──► one change: voter
 //!   remove ──► leadership moves away first ──► voter becomes learner, and hears so ──► out
 //!   every half second: a change that an earlier leader left half done is finished; each member is asked who it is
+//!     another address, same id ──► one change: the address that it advertises
 //!     another id, empty ──► wiped ──► new id a learner ──► one change: the new id votes, the old one is gone
 //! ```
 //!
@@ -26,6 +27,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::{ChangeMembers, Raft};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::MemberChange;
+use pando_protocol::view::MemberRow;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -66,6 +68,8 @@ pub struct Keeper<N: Neighbours, SM: RaftStateMachine<Types>> {
     pub stop: CancellationToken,
 }
 
+/// When a member was last tried in vain at a new address.
+type TriedMoves = BTreeMap<(RaftId, String), Instant>;
 type Written = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
 
 impl<N: Neighbours, SM: RaftStateMachine<Types>> Keeper<N, SM> {
@@ -74,7 +78,7 @@ impl<N: Neighbours, SM: RaftStateMachine<Types>> Keeper<N, SM> {
         let stop = self.stop.clone();
         let mut look_at = Instant::now();
         let mut strangers = BTreeMap::new();
-        let mut address_checked = false;
+        let mut moves = TriedMoves::new();
         loop {
             let request = tokio::select! {
                 biased;
@@ -88,7 +92,7 @@ impl<N: Neighbours, SM: RaftStateMachine<Types>> Keeper<N, SM> {
                     tokio::select! {
                         biased;
                         () = stop.cancelled() => return,
-                        () = self.look_after(&mut strangers, &mut address_checked) => continue,
+                        () = self.look_after(&mut strangers, &mut moves) => continue,
                     }
                 }
             };
@@ -199,7 +203,11 @@ impl<N: Neighbours, SM: RaftStateMachine<Types>> Keeper<N, SM> {
         let MemberChange::Add { name, address } = change else {
             return Err(NotChanged::Refused("only a node that is being added can be contacted".into()));
         };
-        let met = meet(&self.neighbours, name, address).await.map_err(|error| {
+        let met = async {
+            self.neighbours.probe(name, address).await?;
+            meet(&self.neighbours, name, address).await
+        };
+        let met = met.await.map_err(|error| {
             NotChanged::Refused(format!(
                 "it was not reached ({error}): start {name} with --join and --advertise {address}, and check that it \
                  runs"
@@ -272,10 +280,10 @@ impl<N: Neighbours, SM: RaftStateMachine<Types>> Keeper<N, SM> {
     }
 
     /// What needs no person. `strangers`: since when a name is known to answer under an id that is no member's.
-    async fn look_after(&self, strangers: &mut BTreeMap<(NodeName, RaftId), Instant>, address_checked: &mut bool) {
+    async fn look_after(&self, strangers: &mut BTreeMap<(NodeName, RaftId), Instant>, moves: &mut TriedMoves) {
         self.finish().await;
         let Some(mut now) = self.assembly() else { return strangers.clear() };
-        *address_checked = *address_checked || self.correct_own_address(&now).await.is_ok();
+        self.follow_moves(&now, moves).await;
         let met = self.ask_silent(&now).await;
         now.known.extend(met.iter().map(|(_, actual)| (actual.raft_id, actual.rules)));
         self.tell_outsiders(&now, &met);
@@ -302,24 +310,43 @@ impl<N: Neighbours, SM: RaftStateMachine<Types>> Keeper<N, SM> {
         }
     }
 
-    /// Stores the leader's configured address if the leader answers there but not at its stored one. A single voter has
-    /// no other way to change its address, because it cannot be removed and added again.
-    async fn correct_own_address(&self, now: &Assembly) -> Result<(), NotChanged> {
-        let own = now.members.iter().find(|member| member.raft_id == now.leader).ok_or(NotChanged::NotLeader)?;
-        let Some(address) = self.configured.get(&own.name).filter(|address| **address != own.address) else {
-            return Ok(());
-        };
-        let is_own = |met: Introduction| met.raft_id == own.raft_id;
-        if meet(&self.neighbours, &own.name, &own.address).await.is_ok_and(is_own) {
-            return Ok(());
+    /// Stores the address that a member advertises, if it has moved there. `tried` holds the moves that failed a moment ago.
+    async fn follow_moves(&self, now: &Assembly, tried: &mut TriedMoves) {
+        tried.retain(|_, at| at.elapsed() < MOVE_AGAIN);
+        for member in &now.members {
+            let Some(address) = self.new_address(member) else { continue };
+            let key = (member.raft_id, address.clone());
+            if tried.contains_key(&key) {
+                continue;
+            }
+            let (name, old) = (&member.name, &member.address);
+            match self.move_member(member, &address).await {
+                Ok(()) => info!(%name, old, new = address, "the stored address of a member is corrected"),
+                Err(error) => {
+                    tracing::debug!(%name, old, new = address, %error, "the stored address of a member stays for now");
+                    tried.insert(key, Instant::now());
+                }
+            }
         }
-        if !meet(&self.neighbours, &own.name, address).await.is_ok_and(is_own) {
+    }
+
+    fn new_address(&self, member: &MemberRow) -> Option<String> {
+        self.neighbours.advertised(&member.name).filter(|address| *address != member.address)
+    }
+
+    async fn move_member(&self, member: &MemberRow, address: &str) -> Result<(), NotChanged> {
+        let MemberRow { name, raft_id, .. } = member;
+        if !self.neighbours.probe(name, address).await.is_ok_and(|met| met.raft_id == *raft_id) {
             return Err(NotChanged::Refused(format!("it does not answer at {address}")));
         }
-        let voter = Voter { name: Some(own.name.clone()), address: address.clone() };
-        self.write(ChangeMembers::SetNodes([(own.raft_id, voter)].into()), true, now.entry).await?;
-        info!(old = own.address, new = address, "the stored address of this voter is corrected");
-        Ok(())
+        // If the data folder was copied, the original answers at the stored address and advertises that again.
+        if self.neighbours.probe(name, &member.address).await.is_ok() && self.new_address(member).is_none() {
+            return Err(NotChanged::Refused("another process with its name runs at the stored address".into()));
+        }
+        let is_member = |now: &Assembly| now.members.iter().any(|member| member.raft_id == *raft_id);
+        let entry = self.assembly().filter(is_member).ok_or(NotChanged::NotLeader)?.entry;
+        let voter = Voter { name: Some(name.clone()), address: address.to_owned() };
+        self.write(ChangeMembers::SetNodes([(*raft_id, voter)].into()), true, entry).await
     }
 
     async fn replace(&self, name: &NodeName, step: &VoterReplacement, entry: Option<LogId>) -> Result<(), NotChanged> {
@@ -387,6 +414,8 @@ fn report(name: &NodeName, actual: &Introduction, now: &Assembly) {
 const LOOK: Duration = Duration::from_millis(500);
 /// So long a change is tried that is refused at first. With a question and a write less than the 4 s that the api gives a leader.
 const PATIENCE: Duration = Duration::from_millis(1_500);
+/// The pause before a member is tried again at a new address. Each try in vain delays other changes by up to a second.
+const MOVE_AGAIN: Duration = Duration::from_secs(5);
 /// Between two tries.
 const PAUSE: Duration = Duration::from_millis(50);
 /// A change that waits to be committed is given up if no majority has answered for this long.

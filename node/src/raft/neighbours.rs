@@ -24,6 +24,19 @@ pub trait Neighbours: Clone + Send + Sync + 'static {
         address: &str,
         request: Request,
     ) -> impl Future<Output = io::Result<Answer>> + Send;
+
+    /// Asks who answers as `name` at exactly this address. A [`Self::question`] also tries the node's other addresses.
+    ///
+    /// # Errors
+    /// What kept it from answering.
+    fn probe(&self, name: &NodeName, address: &str) -> impl Future<Output = io::Result<Introduction>> + Send {
+        introduce(self, name, address)
+    }
+
+    /// The address that a node advertises, if it has said so.
+    fn advertised(&self, _name: &NodeName) -> Option<String> {
+        None
+    }
 }
 
 impl Neighbours for Peers {
@@ -32,6 +45,17 @@ impl Neighbours for Peers {
         let answer: Result<Answer, String> =
             self.call(Lane::Session, Channel::RaftCall, name, address, &envelope, LIMIT).await?;
         answer.map_err(io::Error::other)
+    }
+
+    async fn probe(&self, name: &NodeName, address: &str) -> io::Result<Introduction> {
+        let envelope = Envelope { to: None, request: Request::WhoAreYou };
+        let answer: Result<Answer, String> =
+            self.call(Lane::Probe, Channel::RaftCall, name, address, &envelope, LIMIT).await?;
+        introduction(answer.map_err(io::Error::other)?)
+    }
+
+    fn advertised(&self, name: &NodeName) -> Option<String> {
+        self.affiliation().advertised(name)
     }
 }
 
@@ -44,7 +68,11 @@ pub(super) async fn introduce(
     name: &NodeName,
     address: &str,
 ) -> io::Result<Introduction> {
-    match neighbours.question(name, address, Request::WhoAreYou).await? {
+    introduction(neighbours.question(name, address, Request::WhoAreYou).await?)
+}
+
+fn introduction(answer: Answer) -> io::Result<Introduction> {
+    match answer {
         Answer::IAm(introduction) => Ok(introduction),
         other => {
             Err(io::Error::new(io::ErrorKind::InvalidData, format!("the answer does not match the request: {other:?}")))

@@ -356,6 +356,7 @@ fn weight(command: &Command) -> usize {
         | Command::EndSession { .. }
         | Command::RaiseRules(_)
         | Command::Stand(_)
+        | Command::Identify(_)
         | Command::NodeKnows { .. } => USUAL_BYTES,
     }
 }

@@ -305,6 +305,11 @@ fn apply_batch(rules: Rules, cluster: &mut Cluster, sealed: &Sealed) -> Result<B
     Ok(result)
 }
 
+/// Applies a batch outside Raft, exactly as a voter would.
+pub(crate) fn replay(rules: Rules, cluster: &mut Cluster, sealed: &Sealed) -> Result<(), CodecError> {
+    apply_batch(rules, cluster, sealed).map(drop)
+}
+
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("a panic without a text").to_owned()

@@ -156,7 +156,10 @@ impl Forwarder {
         let _turn = self.handshakes.with(&node.name).acquire_owned().await;
         match self.spare.take(&node.name) {
             Some(tunnel) => Ok((tunnel, false)),
-            None => Ok((Box::pin(tunnel::dial(node, &self.credentials.now())).await?, true)),
+            None => Ok((
+                Box::pin(tunnel::dial(node, &self.credentials.now(), self.credentials.affiliation().id())).await?,
+                true,
+            )),
         }
     }
 

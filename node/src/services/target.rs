@@ -47,7 +47,8 @@ pub async fn serve(forwarder: &Arc<Forwarder>, mut tunnels: mpsc::Receiver<std::
 
 async fn carry(forwarder: Arc<Forwarder>, places: Arc<ServicePlaces>, socket: std::net::TcpStream) -> io::Result<()> {
     let identity = forwarder.credentials.now();
-    let handshake = Box::pin(tunnel::accept(TcpStream::from_std(socket)?, &identity));
+    let handshake =
+        Box::pin(tunnel::accept(TcpStream::from_std(socket)?, &identity, forwarder.credentials.affiliation().id()));
     let (mut tunnel, peer) = timeout(SETUP_LIMIT, handshake).await??;
     loop {
         let (run, port) = timeout(SPARE_FOR * 3, tunnel::next_request(&mut tunnel)).await??;

@@ -13,18 +13,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use pando_protocol::client::identity::Identity;
-use pando_protocol::client::tls;
-use pando_protocol::ids::{Incarnation, NodeName};
+use pando_protocol::ids::{ClusterId, Incarnation, NodeName};
 use pando_protocol::service::RouteNode;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::buffer::BufferedSocket;
 use super::pump::read_chunk;
-use crate::transport::liveness::{TUNNEL_MARK, notice_lost_machines, verified};
+use crate::transport::handshake_id;
+use crate::transport::liveness::{self, TUNNEL_MARK, notice_lost_machines, verified};
 
 /// An unused tunnel is closed after one to two times this long.
 pub const SPARE_FOR: Duration = Duration::from_secs(5);
@@ -33,20 +33,25 @@ const MOST_SPARE: usize = 256;
 
 pub type Tunnel = Box<TlsStream<BufferedSocket>>;
 
-pub async fn dial(node: &RouteNode, identity: &Identity) -> io::Result<Tunnel> {
+pub async fn dial(node: &RouteNode, identity: &Identity, cluster: Option<ClusterId>) -> io::Result<Tunnel> {
     let mut socket = TcpStream::connect(&node.address).await?;
     socket.set_nodelay(true)?;
     notice_lost_machines(&socket)?;
     socket.write_u8(TUNNEL_MARK).await?;
     let name = ServerName::try_from(identity.server_name(&node.name)).map_err(io::Error::other)?;
-    let stream = TlsConnector::from(tls::client(identity)).connect(name, BufferedSocket::new(socket)).await?;
+    let stream =
+        TlsConnector::from(handshake_id::client(identity, cluster)).connect(name, BufferedSocket::new(socket)).await?;
     Ok(Box::new(stream.into()))
 }
 
 /// Returns the tunnel and the node that has dialled it.
-pub async fn accept(mut socket: TcpStream, identity: &Identity) -> io::Result<(Tunnel, NodeName)> {
+pub async fn accept(
+    mut socket: TcpStream,
+    identity: &Identity,
+    cluster: Option<ClusterId>,
+) -> io::Result<(Tunnel, NodeName)> {
     let _mark = socket.read_u8().await?;
-    let stream = TlsAcceptor::from(tls::server(identity)).accept(BufferedSocket::new(socket)).await?;
+    let stream = liveness::accept(identity, cluster, BufferedSocket::new(socket)).await?;
     let peer = verified(&stream, identity.cluster())?;
     Ok((Box::new(stream.into()), peer))
 }

@@ -172,6 +172,29 @@ impl DataFolder {
     }
 }
 
+/// The data folder of a node that does not run. No node can start on it until this is dropped.
+#[derive(Debug)]
+pub struct StoppedFolder {
+    /// The name of its cluster.
+    pub cluster: String,
+    /// The name of its node.
+    pub node: String,
+    _lock: File,
+}
+
+impl StoppedFolder {
+    /// Locks the folder and reads whom it belongs to. This changes nothing in it.
+    ///
+    /// # Errors
+    /// [`DataFolderError`].
+    pub fn open(path: &Path) -> Result<Self, DataFolderError> {
+        let file = path.join(IDENTITY);
+        let lock = lock(path, &file)?;
+        let FolderIdentity { cluster, node, .. } = read_identity(&file)?;
+        Ok(Self { cluster, node, _lock: lock })
+    }
+}
+
 #[derive(Debug, PartialEq, Eq)]
 struct FolderIdentity {
     cluster: String,

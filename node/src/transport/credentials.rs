@@ -25,7 +25,7 @@ use crate::wakeups::chore_after;
 
 /// Who this node is on the network, as of now. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Credentials(watch::Receiver<Identity>);
+pub struct Credentials(watch::Receiver<Identity>, super::Affiliation);
 
 /// Takes renewed certificates over.
 pub struct Renewal {
@@ -84,13 +84,18 @@ impl Credentials {
         let (shown, credentials) = watch::channel(identity);
         let (trouble, warned_of_end) = (None, None);
         let renewal = Renewal { folder, endpoint, tuning, shown, taken: files, trouble, warned_of_end };
-        (Self(credentials), renewal)
+        (Self(credentials, Default::default()), renewal)
     }
 
     /// Those that never change.
     #[cfg(test)]
     pub(crate) fn fixed(identity: Identity) -> Self {
-        Self(watch::channel(identity).1)
+        Self(watch::channel(identity).1, Default::default())
+    }
+
+    /// The cluster that this node belongs to.
+    pub fn affiliation(&self) -> &super::Affiliation {
+        &self.1
     }
 
     /// The identity for a handshake that begins now.

@@ -16,13 +16,13 @@ use pando_protocol::client::frames::FrameBuffer;
 use pando_protocol::client::identity::{Identity, PeerName, Role};
 use pando_protocol::client::tls;
 use pando_protocol::codec::{self, FRAME_LIMIT};
-use pando_protocol::ids::NodeName;
+use pando_protocol::ids::{ClusterId, NodeName};
 use pando_protocol::session::{Obituary, ObituaryReply};
 use rustls::pki_types::ServerName;
 use rustls::server::Acceptor;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
-use super::Credentials;
+use super::{Credentials, handshake_id};
 
 /// What a connection is for: the first and only frame from whoever made it. Variants are only ever appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,7 +76,8 @@ pub async fn serve(
             debug!(%peer, "refused: {CONNECTIONS} liveness connections are open");
             continue;
         };
-        let served = connection(socket, credentials.now(), obituaries.clone(), tunnels.clone());
+        let served =
+            connection(socket, credentials.now(), credentials.affiliation().id(), obituaries.clone(), tunnels.clone());
         let stop = stop.clone();
         tasks.spawn(async move {
             let _place = place;
@@ -98,6 +99,7 @@ pub async fn serve(
 async fn connection(
     socket: TcpStream,
     identity: Identity,
+    cluster: Option<ClusterId>,
     obituaries: mpsc::Sender<Notice>,
     tunnels: mpsc::Sender<std::net::TcpStream>,
 ) -> io::Result<()> {
@@ -110,7 +112,7 @@ async fn connection(
         return tunnels.try_send(socket.into_std()?).map_err(|error| io::Error::other(error.to_string()));
     }
     let opened = timeout(SETUP, async {
-        let mut stream = accept(&identity, socket).await?;
+        let mut stream = accept(&identity, cluster, socket).await?;
         let peer = verified(&stream, identity.cluster())?;
         let word = read_frame::<FirstWord>(&mut stream).await?;
         Ok::<_, io::Error>((stream, peer, word))
@@ -132,8 +134,13 @@ async fn connection(
 }
 
 /// Shakes hands; where that fails because of versions the error says which ones.
-async fn accept(identity: &Identity, socket: TcpStream) -> io::Result<server::TlsStream<TcpStream>> {
+pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+    identity: &Identity,
+    cluster: Option<ClusterId>,
+    socket: S,
+) -> io::Result<server::TlsStream<S>> {
     let begun = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+    handshake_id::check(&begun.client_hello(), cluster)?;
     let offered = begun.client_hello().alpn().map(|versions| versions.map(String::from_utf8_lossy).collect::<Vec<_>>());
     let offered = offered.map_or_else(|| "an unnamed version".into(), |versions| versions.join(", "));
     begun.into_stream(tls::server(identity)).await.map_err(|error| {
@@ -334,7 +341,7 @@ mod tests {
     }
 
     async fn send(identity: Identity, address: String, obituary: Obituary) -> io::Result<ObituaryReply> {
-        let sending = move || obituary::send(&identity, &address, &"n1".parse().unwrap(), &obituary, LIMIT);
+        let sending = move || obituary::send(&identity, None, &address, &"n1".parse().unwrap(), &obituary, LIMIT);
         tokio::task::spawn_blocking(sending).await.unwrap()
     }
 
@@ -441,7 +448,7 @@ mod tests {
         let mut newer = (*tls::client(&near)).clone();
         newer.alpn_protocols = vec![b"pando/3".to_vec()];
         let server_name = ServerName::try_from(near.server_name(&name)).unwrap();
-        let [accepted, _] = handshake(async { accept(&far, listener.accept().await?.0).await }, async {
+        let [accepted, _] = handshake(async { accept(&far, None, listener.accept().await?.0).await }, async {
             TlsConnector::from(Arc::new(newer)).connect(server_name, TcpStream::connect(address).await?).await
         })
         .await;

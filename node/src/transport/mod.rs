@@ -6,20 +6,25 @@
 //!   TCP  liveness  held connections whose closing says that a process died; obituaries
 //!        obituary  the blocking other end of those, for the guard
 //!   both credentials  the certificate that is shown, renewed while the node runs
+//!        affiliation  the cluster id, which `greeting` compares on QUIC and `handshake_id` on TCP
 //! ```
 //!
 //! Every connection is mutual TLS; what a peer may do is decided by whoever serves the channel.
 
+pub mod affiliation;
 pub mod credentials;
 pub mod liveness;
 pub mod obituary;
 pub mod peers;
 pub mod server;
 
+pub use affiliation::Affiliation;
 pub use credentials::Credentials;
 pub use peers::{Lane, Peers};
 pub use server::IncomingStream;
 
 #[cfg(test)]
 pub(crate) mod fixture;
+mod greeting;
+pub(crate) mod handshake_id;
 mod handshakes;

@@ -8,15 +8,16 @@ use pando_protocol::client::frames::FrameBuffer;
 use pando_protocol::client::identity::Identity;
 use pando_protocol::client::tls;
 use pando_protocol::codec::{self, FRAME_LIMIT};
-use pando_protocol::ids::NodeName;
+use pando_protocol::ids::{ClusterId, NodeName};
 use pando_protocol::session::{Obituary, ObituaryReply};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 
+use super::handshake_id;
 use super::liveness::FirstWord;
 
 /// Tells the voter `voter` at `address` (`host:port`) that everything which ran under a session is gone, and waits for its
-/// reply. May be repeated, at any voter.
+/// reply. May be repeated, at any voter. A voter of another cluster than `cluster` refuses the connection.
 ///
 /// Only resolving a host's name is not bound by `limit`: the system's resolver has times of its own. An address in digits
 /// does not ask it.
@@ -25,6 +26,7 @@ use super::liveness::FirstWord;
 /// [`io::ErrorKind::TimedOut`] after `limit`; otherwise what kept the reply from coming. It may have been recorded even so.
 pub fn send(
     identity: &Identity,
+    cluster: Option<ClusterId>,
     address: &str,
     voter: &NodeName,
     obituary: &Obituary,
@@ -33,7 +35,8 @@ pub fn send(
     let end = Instant::now() + limit;
     let socket = Timed { socket: connect(address, end)?, end };
     let server_name = ServerName::try_from(identity.server_name(voter)).map_err(io::Error::other)?;
-    let session = ClientConnection::new(tls::client(identity), server_name).map_err(io::Error::other)?;
+    let session =
+        ClientConnection::new(handshake_id::client(identity, cluster), server_name).map_err(io::Error::other)?;
     let mut stream = StreamOwned::new(session, socket);
     let word = codec::frame(&FirstWord::Obituary(obituary.clone())).map_err(io::Error::other)?;
     stream.write_all(&word).and_then(|()| stream.flush()).map_err(tls::in_words)?;
@@ -123,7 +126,7 @@ mod tests {
         let obituary = Obituary { node: "n2".parse().unwrap(), session: SessionId(1), how: "exit 70".to_owned() };
         let begun = Instant::now();
         let error =
-            send(&identity, &address, &"n1".parse().unwrap(), &obituary, Duration::from_millis(200)).unwrap_err();
+            send(&identity, None, &address, &"n1".parse().unwrap(), &obituary, Duration::from_millis(200)).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         assert!(begun.elapsed() < Duration::from_secs(2));
     }

@@ -7,12 +7,17 @@
 //!
 //! A caller that gives up does not cancel the dial: heartbeats give up after 50 ms, and a handshake that was begun anew each
 //! time would never end.
+//!
+//! A node may have moved. So a dial also tries the address that the node last advertised, and the one in `--voters`. It ends with
+//! a [`super::greeting`], which refuses a node of another cluster.
 
 use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use pando_protocol::client::frames::{self, FrameReader, FrameWriter};
 use pando_protocol::client::identity::Identity;
 use pando_protocol::client::quic::{self, CloseCode, Purpose, Tuning};
@@ -26,7 +31,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{debug, warn};
 
-use super::Credentials;
+use super::affiliation::Meeting;
+use super::greeting::{self, Updates};
+use super::{Affiliation, Credentials};
 use crate::threads;
 
 /// What a connection is for. Lanes do not share a connection, because one whose receiver is slow holds up all its streams.
@@ -42,6 +49,8 @@ pub enum Lane {
     Call,
     /// Logs and relayed reads, which a slow client may hold up.
     Bulk,
+    /// Questions about one address. No other address of the node is tried.
+    Probe,
 }
 
 impl Lane {
@@ -49,7 +58,7 @@ impl Lane {
         match self {
             Self::Raft | Self::Session => Purpose::Cluster,
             Self::Heartbeat => Purpose::Heartbeats,
-            Self::Call => Purpose::Requests,
+            Self::Call | Self::Probe => Purpose::Requests,
             Self::Bulk => Purpose::Bulk,
         }
     }
@@ -79,6 +88,8 @@ struct Slot {
     /// When a caller last asked for the connection.
     used: Instant,
     state: DialState,
+    /// It is `None` unless the node has answered the greeting.
+    greeting: Option<Updates>,
 }
 
 #[derive(Debug)]
@@ -112,6 +123,11 @@ impl Peers {
     /// Who dials.
     pub fn identity(&self) -> Identity {
         self.0.credentials.now()
+    }
+
+    /// The cluster of the node that dials.
+    pub fn affiliation(&self) -> &Affiliation {
+        self.0.credentials.affiliation()
     }
 
     /// The connection to the node `name`, which is dialled at `address` (`host:port`, resolved at each dial) if there is none.
@@ -159,6 +175,9 @@ impl Peers {
     ) -> io::Result<(FrameWriter, FrameReader)> {
         let end = Instant::now() + limit;
         let connection = self.connection(lane, name, address, limit).await?;
+        if matches!(channel, Channel::Session | Channel::Lease | Channel::Mail) && self.is_too_old_to_vote(lane, name) {
+            return Err(refused(name, address, "its build has no cluster id, so it is not a voter of this cluster"));
+        }
         let opened = timeout_at(end, frames::open(&connection, channel)).await;
         Ok(opened.map_err(|_| late(name, address, limit))??)
     }
@@ -193,6 +212,12 @@ impl Peers {
         }
     }
 
+    /// All voters of a cluster with an id answer greetings. An older build may have founded a second cluster.
+    fn is_too_old_to_vote(&self, lane: Lane, name: &NodeName) -> bool {
+        let is_old = |slot: &Slot| matches!(slot.state, DialState::Up(_)) && slot.greeting.is_none();
+        self.affiliation().id().is_some() && self.slots().get(&(lane, name.clone())).is_some_and(is_old)
+    }
+
     /// Takes a step under the lock, so that two callers never begin two dials.
     fn step(&self, lane: Lane, name: &NodeName, address: &str) -> DialStep {
         let mut slots = self.slots();
@@ -215,7 +240,10 @@ impl Peers {
         }
         let (sender, receiver) = watch::channel(None);
         let state = DialState::Dialling(receiver.clone());
-        slots.insert(key, Slot { address: address.to_owned(), failures, refused, used: Instant::now(), state });
+        slots.insert(
+            key,
+            Slot { address: address.to_owned(), failures, refused, used: Instant::now(), state, greeting: None },
+        );
         let runtime = if lane.purpose().is_urgent() { self.0.urgent.clone() } else { threads::Pool::Work.handle() };
         runtime.spawn(self.clone().dial(lane, name.clone(), address.to_owned(), sender));
         DialStep::Wait(receiver)
@@ -223,15 +251,13 @@ impl Peers {
 
     async fn dial(self, lane: Lane, name: NodeName, address: String, sender: watch::Sender<Option<Dialled>>) {
         let pool = &self.0;
-        let (identity, mut endpoint) = (pool.credentials.now(), pool.endpoint.clone());
-        quic::dial_for(lane.purpose(), &mut endpoint, &identity, &pool.tuning);
-        let dialled = lane
-            .purpose()
-            .timing(quic::dial(&endpoint, &address, &identity.server_name(&name), pool.tuning.dial))
-            .await;
-        let dialled = dialled.map_err(|error| error.to_string());
+        let (dialled, greeting) = match lane.purpose().timing(self.reach(lane, &name, &address)).await {
+            Ok((connection, greeting)) => (Ok(connection), greeting),
+            Err(why) => (Err(why), None),
+        };
         if let Some(slot) = self.slots().get_mut(&(lane, name.clone())).filter(|slot| slot.address == address) {
             slot.settle(&dialled);
+            slot.greeting = greeting;
         }
         if let Err(why) = &dialled {
             debug!(?lane, %name, address, why, "a peer was not reached");
@@ -241,6 +267,36 @@ impl Peers {
         if let Some(id) = id.filter(|_| !lane.purpose().is_urgent()) {
             tokio::spawn(forget_unused(Arc::downgrade(pool), (lane, name), id, pool.tuning.idle * 2));
         }
+    }
+
+    /// Dials all addresses of a node side by side, and takes the first connection to a node of this cluster.
+    async fn reach(&self, lane: Lane, name: &NodeName, stored: &str) -> Result<(Connection, Option<Updates>), String> {
+        let (pool, affiliation) = (&self.0, self.affiliation());
+        let (identity, mut endpoint) = (pool.credentials.now(), pool.endpoint.clone());
+        quic::dial_for(lane.purpose(), &mut endpoint, &identity, &pool.tuning);
+        let (identity, endpoint) = (&identity, &endpoint);
+        let attempt = |address: String| async move {
+            if address != stored {
+                tokio::time::sleep(pool.tuning.dial / HEAD_START).await;
+            }
+            let greeted = async {
+                let dialled = quic::dial(endpoint, &address, &identity.server_name(name), pool.tuning.dial).await;
+                let connection = dialled.map_err(|error| error.to_string())?;
+                let meeting = Meeting { own: identity.name().clone(), peer: name.clone(), has_dialled: true };
+                greeting::greet(affiliation, meeting, &connection).await.map(|updates| (connection, updates))
+            };
+            greeted.await.map_err(|why| if address == stored { why } else { format!("at {address}: {why}") })
+        };
+        let addresses = if lane == Lane::Probe { vec![stored.to_owned()] } else { affiliation.addresses(name, stored) };
+        let (mut attempts, mut failures) =
+            (addresses.into_iter().map(attempt).collect::<FuturesUnordered<_>>(), Vec::new());
+        while let Some(attempt) = attempts.next().await {
+            match attempt {
+                Ok(reached) => return Ok(reached),
+                Err(why) => failures.push(why),
+            }
+        }
+        Err(failures.join("; "))
     }
 
     // A panic while it is held leaves every slot as it was or as it should be.
@@ -307,6 +363,8 @@ fn late(name: &NodeName, address: &str, limit: Duration) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, format!("node {name} at {address}: no answer within {limit:?}"))
 }
 
+/// The stored address of a node is dialled alone for the time of a dial divided by this, so it wins if it still works.
+const HEAD_START: u32 = 6;
 /// So soon a peer that was just started is tried again.
 const SHORTEST_REST: Duration = Duration::from_millis(50);
 /// A peer that comes back is found within this and a round trip; a dead one costs at most five dials a second.

@@ -4,23 +4,26 @@
 //!   endpoint ──► handshake (own task, deadline) ──► peer named? ──► streams (own task each) ──► whoever serves them
 //! ```
 //!
-//! It does not look into streams beyond the first byte, and leaves permissions to the code that serves a stream.
+//! It does not look into streams beyond the first byte, and leaves permissions to the code that serves a stream. Streams of a
+//! node of another cluster are not handed on: see [`super::greeting`].
 
 use std::time::Duration;
 
-use pando_protocol::client::frames::{FrameReader, FrameWriter};
+use pando_protocol::client::frames::{FrameError, FrameReader, FrameWriter};
 use pando_protocol::client::identity::{Identity, PeerName};
 use pando_protocol::client::quic::{self, CloseCode, Purpose, Tuning};
 use pando_protocol::message::Channel;
 use quinn::{Connection, ConnectionError, Endpoint, Incoming, TransportErrorCode};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, debug_span, info};
 
 use super::Credentials;
+use super::affiliation::Meeting;
+use super::greeting::{self, Stated};
 use super::handshakes::{Handshake, Handshakes};
 use crate::threads::Pool;
 
@@ -102,6 +105,14 @@ struct Server<S> {
     tasks: TaskTracker,
 }
 
+/// The other side of a connection.
+struct Caller {
+    peer: PeerName,
+    purpose: Option<Purpose>,
+    connection: Connection,
+    stated: watch::Sender<Stated>,
+}
+
 impl<S: Streams> Server<S> {
     async fn connection(self, incoming: Incoming, counted: Handshake, dialled: Instant) {
         let (purpose, identity) = (Purpose::of(&incoming), self.credentials.now());
@@ -112,7 +123,7 @@ impl<S: Streams> Server<S> {
         if peer.node().is_none() {
             connection.set_send_window(CLIENT_SEND_WINDOW);
         }
-        let made = Instant::now();
+        let (made, stated) = (Instant::now(), watch::Sender::<Stated>::default());
         // The way to a distant peer is not time that it has waited for this node.
         let dialled = made.min(dialled + connection.rtt().min(self.tuning.initial_rtt * 4));
         loop {
@@ -127,10 +138,26 @@ impl<S: Streams> Server<S> {
             };
             let arrived = if made.elapsed() < FIRST_REQUESTS { dialled } else { Instant::now() };
             let stream = (FrameWriter::on(&connection, send), FrameReader::new(receive));
-            let (streams, stop) = (self.streams.clone(), self.stop.clone());
-            self.tasks.spawn(
-                hand_on(peer.clone(), purpose, arrived, connection.clone(), stream, streams, stop).in_current_span(),
-            );
+            let caller = Caller { peer: peer.clone(), purpose, connection: connection.clone(), stated: stated.clone() };
+            let handing_on = self.clone().hand_on(caller, arrived, stream);
+            self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(handing_on).in_current_span());
+        }
+    }
+
+    async fn hand_on(self, caller: Caller, arrived: Instant, (writer, mut reader): (FrameWriter, FrameReader)) {
+        let (Caller { peer, purpose, connection, stated }, affiliation) = (caller, self.credentials.affiliation());
+        let channel = match timeout(FIRST_BYTE, reader.channel()).await {
+            Ok(Ok(channel)) => channel,
+            Ok(Err(FrameError::UnknownChannel(greeting::MARK))) if peer.node().is_some() => {
+                let meeting =
+                    Meeting { own: self.credentials.now().name().clone(), peer: peer.name, has_dialled: false };
+                return Box::pin(greeting::answer(affiliation, meeting, &connection, (writer, reader), &stated)).await;
+            }
+            Ok(Err(error)) => return debug!(%peer, %error, "a stream was refused"),
+            Err(_) => return debug!(%peer, "a stream sent no request"),
+        };
+        if greeting::admit(affiliation, channel, &connection, &stated).await {
+            self.streams.serve(IncomingStream { peer, channel, purpose, arrived, reader, writer, connection }).await;
         }
     }
 }
@@ -172,28 +199,6 @@ fn welcome(connection: &Connection, purpose: Option<Purpose>, cluster: &str) -> 
     info!(peer, reason, "a connection was refused");
     quic::close(connection, CloseCode::Unwelcome, &reason);
     None
-}
-
-async fn hand_on(
-    peer: PeerName,
-    purpose: Option<Purpose>,
-    arrived: Instant,
-    connection: Connection,
-    (writer, mut reader): (FrameWriter, FrameReader),
-    streams: impl Streams,
-    stop: CancellationToken,
-) {
-    let channel = match timeout(FIRST_BYTE, reader.channel()).await {
-        Ok(Ok(channel)) => channel,
-        Ok(Err(error)) => return debug!(%peer, %error, "a stream was refused"),
-        Err(_) => return debug!(%peer, "a stream sent no request"),
-    };
-    let stream = IncomingStream { peer, channel, purpose, arrived, reader, writer, connection };
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => {}
-        () = streams.serve(stream) => {}
-    }
 }
 
 /// Bytes that the node buffers for a client until that has acknowledged them.

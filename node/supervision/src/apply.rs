@@ -106,6 +106,10 @@ impl Transition<'_> {
                 self.observe(&node, session, number, observation)
             }
             Command::RaiseRules(version) => Ok(self.raise_rules(version)),
+            Command::Identify(id) => {
+                self.cluster.head.cluster_id.get_or_insert(id);
+                Ok(Done::Ticked)
+            }
             Command::Stand(standing) => Ok(self.note_leadership(standing)),
             Command::NodeKnows { node, session, rules, enforces } => self.node_knows(&node, session, rules, enforces),
         }

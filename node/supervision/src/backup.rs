@@ -24,8 +24,16 @@ pub fn portable(mut cluster: Cluster, wall: u64) -> Cluster {
     change.dismiss_all_nodes();
     change.settle();
     (cluster.events, cluster.clients, cluster.client_ages, cluster.answered, cluster.restore) = Default::default();
-    (cluster.head.reply_bytes, cluster.head.standing) = Default::default();
+    (cluster.head.reply_bytes, cluster.head.standing, cluster.head.cluster_id) = Default::default();
     cluster
+}
+
+/// Skips the incarnations and message numbers that other voters may have used in the `seconds` since this state was current.
+/// A restore skips only those since the backup was saved.
+pub fn skip_unseen_numbers(cluster: &mut Cluster, seconds: u64) {
+    let head = &mut cluster.head;
+    head.next_incarnation += seconds * restore::INCARNATIONS_A_SECOND;
+    head.message_numbers += seconds * restore::MESSAGES_A_SECOND;
 }
 
 /// Encodes a [`portable`] state piece by piece. Each piece is a sequence of frames with one [`Part`] each.

@@ -84,6 +84,8 @@ pub enum Command {
         /// Whether a voter has no memory for further messages. Every mailbox then counts as full.
         is_memory_short: bool,
     },
+    /// Gives the cluster this id, unless it has one.
+    Identify(pando_protocol::ids::ClusterId),
 }
 
 /// How it is known that nothing of a session runs any more.

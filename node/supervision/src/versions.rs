@@ -47,6 +47,7 @@ impl Command {
             Self::EndSession { proof: EndProof::Silence(_), .. } => Some(added::TIMED_SILENCE),
             Self::Tick | Self::GrantSession(_) | Self::EndSession { .. } | Self::RaiseRules(_) | Self::Stand(_) => None,
             Self::NodeKnows { .. } => Some(added::NODE_KNOWS),
+            Self::Identify(_) => Some(added::CLUSTER_ID),
             Self::SendDue { .. } => Some(added::SCHEDULING),
             Self::Write(write) => added::of_change(&write.change),
             Self::Observe { observation, .. } => added::of_observation(observation),

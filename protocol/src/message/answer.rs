@@ -109,6 +109,8 @@ pub enum Found {
     Specs(Vec<SpecRow>),
     /// Processes with their ports, in tree order.
     Instances(Vec<InstanceRow>),
+    /// The id of the cluster, if it has one yet.
+    ClusterId(Option<crate::ids::ClusterId>),
 }
 
 /// What became of a message whose sender waits for a reply.

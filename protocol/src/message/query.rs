@@ -108,4 +108,6 @@ pub enum Query {
     },
     /// Where the processes at and below a path run and listen: [`Found::Instances`].
     Where(Option<Path>),
+    /// The id of the cluster: [`Found::ClusterId`]. Only nodes that know version 7 of the rules can read this query.
+    ClusterId,
 }

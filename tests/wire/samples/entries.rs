@@ -29,6 +29,7 @@ pub fn batches() -> Vec<Batch> {
         Command::EndSession { node: node(), session: SessionId(3), proof: EndProof::Obituary("killed".into()) },
         Command::RaiseRules(2),
         Command::Stand(standing()),
+        Command::Identify(pando_protocol::ids::ClusterId(300)),
         Command::NodeKnows { node: node(), session: SessionId(3), enforces: None, rules: 4 },
     ]);
     let alone = commands.iter().map(|command| batch(vec![command.clone()])).collect::<Vec<_>>();

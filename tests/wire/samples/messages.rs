@@ -36,6 +36,7 @@ pub fn calls() -> Vec<Call> {
         Call::Logs { path: path(), tail: 100, follow: false, options: None },
         Call::Logs { path: path(), tail: 100, follow: true, options: Some(log_options()) },
         Call::Backup,
+        Call::StaleBackup,
         Call::Upgrade { node: node(), restart: true, force: false },
         Call::Transfer { to: None },
         Call::Transfer { to: Some(node()) },
@@ -91,6 +92,7 @@ fn queries() -> Vec<Query> {
         Query::Roots,
         Query::Usage(Some(path())),
         Query::Where(Some(path())),
+        Query::ClusterId,
     ];
     queries.extend(mail::queries());
     queries.push(Query::Specs("shop".parse().unwrap()));
@@ -128,6 +130,7 @@ pub fn answers() -> Vec<Answer> {
         found(Found::Nodes(vec![NodeRow { start_failures: vec![failure.clone()], ..node_rows().remove(0) }])),
         found(Found::Explanation(Box::new(Explanation { avoided_nodes: vec![failure], ..explanation() }))),
     ]);
+    answers.push(found(Found::ClusterId(Some(pando_protocol::ids::ClusterId(300)))));
     answers.push(found(Found::Instances(vec![InstanceRow {
         path: path(),
         incarnation: Some(Incarnation(4)),

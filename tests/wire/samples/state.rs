@@ -111,6 +111,7 @@ fn head() -> Head {
         message_numbers: 0,
         loss_watch: Arc::default(),
         standing: standing().into(),
+        cluster_id: None,
     }
 }
 

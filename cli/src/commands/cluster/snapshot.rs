@@ -1,6 +1,5 @@
 //! `pando cluster snapshot`: saves, inspects and restores backups.
 
-mod file;
 mod restore;
 mod save;
 
@@ -32,6 +31,10 @@ enum SnapshotVerb {
     Save {
         /// The file; an older backup of this name is replaced once the new one is complete
         file: PathBuf,
+        /// Needs no leader: saves everything that the answering voter has, although the last changes may be missing.
+        /// For a stopped voter, use `pando-node backup`
+        #[arg(long)]
+        stale: bool,
     },
     /// Verifies a backup and shows what it contains; needs no cluster
     Inspect {
@@ -57,8 +60,8 @@ impl SnapshotCommand {
     /// The file cannot be used, or the cluster refuses or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         match self.verb {
-            SnapshotVerb::Save { file } => {
-                with(target, async |connection| save::save(connection, &file).await).await?;
+            SnapshotVerb::Save { file, stale } => {
+                with(target, async |connection| save::save(connection, &file, stale).await).await?;
                 output::emit(&format!("saved {}: {}\n", file.display(), contents(&verified(&file)?.summary)))
             }
             SnapshotVerb::Inspect { file, output: OutputFormat::Table } => {

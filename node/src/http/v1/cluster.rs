@@ -55,7 +55,15 @@ async fn get_status(request: ApiRequest) -> ApiResult {
 )]
 async fn get_cluster(request: ApiRequest) -> ApiResult {
     let (cluster, view) = read!(request, Query::Cluster, Cluster);
-    request.show(&ClusterStatusJson { cluster: cluster.into(), view: view.clone() }, &view)
+    let has_id = cluster.rules >= Some(pando_protocol::added::CLUSTER_ID.since);
+    let id = if has_id { read!(request, Query::ClusterId, ClusterId).0 } else { None };
+    request.show(
+        &ClusterStatusJson {
+            cluster: pando_protocol::json::ClusterJson::from(cluster).with_id(id),
+            view: view.clone(),
+        },
+        &view,
+    )
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -69,7 +69,7 @@ pub fn judge(change: &MemberChange, now: &Assembly) -> Step {
             match voter.or(learner) {
                 Some(member) if member.address == *address => Step::Done,
                 Some(member) => Step::Refuse(format!(
-                    "it is a member already, at {}: `pando cluster members remove {name}` first, then add it at {address}",
+                    "it is a member already, at {}: to move it, restart it with --advertise {address}",
                     member.address
                 )),
                 None => Step::Reach,

@@ -22,8 +22,8 @@ use crate::state::transition::Transition;
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
 /// The old cluster may have kept running after the backup. A restore skips the numbers that it can have used: so many
 /// for each second. Both are far above the rates that a cluster sustains, and keep the numbers exact in JSON.
-const INCARNATIONS_A_SECOND: u64 = 1_000;
-const MESSAGES_A_SECOND: u64 = 1_000_000;
+pub(super) const INCARNATIONS_A_SECOND: u64 = 1_000;
+pub(super) const MESSAGES_A_SECOND: u64 = 1_000_000;
 /// These eleven days are added to the age of a backup, because clocks may be wrong.
 const SPARE_SECONDS: u64 = 1_000_000;
 
@@ -157,5 +157,6 @@ fn merged(mut saved: Cluster, own: Cluster) -> Cluster {
     saved.head.next_event = head.next_event;
     saved.head.reply_bytes = head.reply_bytes;
     saved.head.standing = head.standing;
+    saved.head.cluster_id = head.cluster_id;
     Cluster { nodes, events, clients, client_ages, answered, ..saved }
 }

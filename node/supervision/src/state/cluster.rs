@@ -132,6 +132,9 @@ pub struct Head {
     pub loss_watch: Arc<LossWatch>,
     /// Who leads and who votes, as it was told last.
     pub standing: Arc<ReportedLeadership>,
+    /// The id of the cluster. It never changes, and a backup does not contain it.
+    #[serde(default, with = "added::StateClusterId")]
+    pub cluster_id: Option<pando_protocol::ids::ClusterId>,
 }
 
 impl Default for Head {
@@ -150,6 +153,7 @@ impl Default for Head {
             message_numbers: 0,
             loss_watch: Arc::default(),
             standing: Arc::default(),
+            cluster_id: None,
         }
     }
 }

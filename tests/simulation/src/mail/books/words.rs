@@ -66,6 +66,7 @@ impl Books {
             | Command::SendDue { .. }
             | Command::RaiseRules(_)
             | Command::Stand(_)
+            | Command::Identify(_)
             | Command::NodeKnows { .. } => Ok(None),
         }
     }

@@ -1,13 +1,13 @@
 //! Writes the file of a backup safely.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, anyhow, ensure};
-use pando_protocol::backup::BackupRecord;
-use pando_protocol::backup::file::{BackupEncoder, has_magic};
 use tempfile::NamedTempFile;
+
+use super::BackupRecord;
+use super::file::{BackupEncoder, has_magic};
 
 /// Writes a backup that only its owner can read. The file gets its name when it is complete.
 pub struct BackupWriter {
@@ -18,35 +18,47 @@ pub struct BackupWriter {
 
 impl BackupWriter {
     /// Begins a backup. It may replace another backup or an empty file, but nothing else.
-    pub fn create(path: &Path) -> Result<Self> {
+    ///
+    /// # Errors
+    /// The file cannot be written there. The text says what to do.
+    pub fn create(path: &Path) -> io::Result<Self> {
         if let Ok(existing) = fs::metadata(path) {
-            ensure!(existing.is_file(), "it is not a regular file: name a file, such as pando.backup");
-            let is_replaceable = existing.len() == 0 || has_magic(File::open(path)?)?;
-            ensure!(is_replaceable, "the file exists and is not a backup: choose another name");
+            if !existing.is_file() {
+                return Err(io::Error::other("it is not a regular file: name a file, such as pando.backup"));
+            }
+            if existing.len() > 0 && !has_magic(File::open(path)?)? {
+                return Err(io::Error::other("the file exists and is not a backup: choose another name"));
+            }
         }
         let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
-        ensure!(folder_of(&path).is_dir(), "the folder {} does not exist: create it first", folder_of(&path).display());
-        let temporary = NamedTempFile::with_prefix_in(".pando-backup-", folder_of(&path)).map_err(|error| {
-            anyhow!(
-                "no file can be created in {} ({}): choose another folder",
-                folder_of(&path).display(),
-                error.kind()
-            )
+        let folder = folder_of(&path);
+        if !folder.is_dir() {
+            return Err(io::Error::other(format!("the folder {} does not exist: create it first", folder.display())));
+        }
+        let temporary = NamedTempFile::with_prefix_in(".pando-backup-", folder).map_err(|error| {
+            let (folder, kind) = (folder.display(), error.kind());
+            io::Error::other(format!("no file can be created in {folder} ({kind}): choose another folder"))
         })?;
         Ok(Self { temporary, path, encoder: BackupEncoder::default() })
     }
 
     /// Appends a record.
-    pub fn add(&mut self, record: &BackupRecord) -> Result<()> {
-        Ok(self.temporary.as_file_mut().write_all(&self.encoder.encode(record)?)?)
+    ///
+    /// # Errors
+    /// The disk refuses it.
+    pub fn add(&mut self, record: &BackupRecord) -> io::Result<()> {
+        self.temporary.as_file_mut().write_all(&self.encoder.encode(record)?)
     }
 
     /// Ends the backup and makes it durable.
-    pub fn finish(mut self) -> Result<()> {
+    ///
+    /// # Errors
+    /// The disk refuses it.
+    pub fn finish(mut self) -> io::Result<()> {
         self.add(&BackupRecord::End)?;
         self.temporary.as_file().sync_all()?;
         self.temporary.persist(&self.path).map_err(|failed| failed.error)?;
-        Ok(File::open(folder_of(&self.path))?.sync_all()?)
+        File::open(folder_of(&self.path))?.sync_all()
     }
 }
 
@@ -56,11 +68,10 @@ fn folder_of(path: &Path) -> &Path {
 
 #[cfg(test)]
 mod tests {
-    use pando_protocol::backup::file::BackupReader;
-
     use super::*;
+    use crate::backup::file::BackupReader;
 
-    fn records(path: &Path) -> std::io::Result<Vec<BackupRecord>> {
+    fn records(path: &Path) -> io::Result<Vec<BackupRecord>> {
         let mut reader = BackupReader::open(File::open(path)?)?;
         std::iter::from_fn(|| reader.next_record().transpose()).collect()
     }

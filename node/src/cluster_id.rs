@@ -1,0 +1,165 @@
+//! The id of this node's cluster: how a cluster gets one, and how the data folder keeps it.
+//!
+//! ```text
+//!   leader ── Command::Identify ──► state of each voter ──┬──► card ──► file `cluster.id`
+//!   card of a voter ────────────► any other node ─────────┘
+//! ```
+//!
+//! [`crate::transport::affiliation`] compares the cards of two nodes.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use pando_protocol::added;
+use pando_protocol::ids::ClusterId;
+use pando_supervision::Command;
+use rand::Rng;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::Config;
+use crate::control::Control;
+use crate::directory::Directory;
+use crate::disk::{Disk, remedy};
+use crate::freshness::FreshnessTracker;
+use crate::transport::Affiliation;
+
+/// The file with the id. Older builds ignore it.
+const FILE: &str = "cluster.id";
+/// A node does not start while its data folder has this file. The file holds the reason.
+const SUPERSEDED: &str = "superseded";
+/// A superseded node stops after this time, even if its disk has not stored the reason yet.
+const WRITE_LIMIT: Duration = Duration::from_secs(1);
+/// The pause before the leader proposes an id again.
+const PROPOSE_AGAIN: Duration = Duration::from_millis(200);
+
+/// Fills in this node's card from its flags and its data folder. Call it before the node dials or accepts.
+///
+/// # Errors
+/// Another cluster has superseded the cluster of this folder.
+#[allow(clippy::disallowed_methods, reason = "runs before the node has a lease")]
+pub fn load(config: &Config, directory: &Directory, affiliation: &Affiliation) -> Result<()> {
+    if let Ok(why) = std::fs::read_to_string(config.data.join(SUPERSEDED)) {
+        crate::program::forbid_restart();
+        bail!("this node does not start: {}", with_advice(why.trim(), &config.data));
+    }
+    let file = config.data.join(FILE);
+    let stored = match std::fs::read_to_string(&file).and_then(|text| text.trim().parse().map_err(io::Error::other)) {
+        Ok(id) => Some(id),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => {
+            tracing::warn!(file = %file.display(), %error, "the cluster id cannot be read: this node learns it again");
+            None
+        }
+    };
+    affiliation.configure(&config.name, &config.advertise, &config.voters);
+    let members = directory.watch().borrow().members.members.clone();
+    affiliation.update(|card| (card.cluster, card.members) = (stored, members));
+    Ok(())
+}
+
+/// Keeps the members on this node's card current, and saves its cluster id, until `stop`.
+pub fn keep(
+    affiliation: Affiliation,
+    directory: &Directory,
+    disk: Disk,
+    stop: CancellationToken,
+) -> impl Future<Output = ()> + use<> {
+    let (mut known, mut card, mut saved) = (directory.watch(), affiliation.watch(), affiliation.id());
+    let show_members = async move {
+        loop {
+            let members = known.borrow_and_update().members.members.clone();
+            affiliation.update(|card| card.members = members);
+            if known.changed().await.is_err() {
+                return;
+            }
+        }
+    };
+    let save_id = async move {
+        while let Ok(Some(id)) = card.wait_for(|card| card.cluster != saved).await.map(|card| card.cluster) {
+            tracing::info!(%id, "this node knows its cluster id");
+            save(&disk, FILE, format!("{id}\n")).await;
+            saved = Some(id);
+        }
+    };
+    async move { _ = stop.run_until_cancelled(async { tokio::join!(show_members, save_id) }).await }
+}
+
+/// Runs on a voter until `stop`. It takes the id from the state, and shows on the card whether a leader confirms that state.
+pub async fn follow_state(
+    affiliation: Affiliation,
+    control: Control,
+    freshness: FreshnessTracker,
+    stop: CancellationToken,
+) {
+    let take_id = async {
+        let id = identify(&control).await;
+        affiliation.update(|card| card.cluster = id.or(card.cluster));
+    };
+    let show_confirmation = async {
+        let (mut seen, mut leadership) = (freshness.watch(), control.leadership.clone());
+        loop {
+            let is_confirmed = seen.borrow_and_update().leader.is_some();
+            affiliation.update(|card| card.is_confirmed = is_confirmed);
+            tokio::select! {
+                biased;
+                changed = seen.changed() => if changed.is_err() { return },
+                changed = leadership.changed(), if !is_confirmed => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    // New nodes wait for the confirmation, so this does not wait for the next routine check.
+                    if leadership.borrow().leader.is_some() {
+                        freshness.view().await;
+                    }
+                }
+            }
+        }
+    };
+    stop.run_until_cancelled(async { tokio::join!(take_id, show_confirmation) }).await;
+}
+
+/// Waits until another cluster claims this node, and notes that in the data folder. Returns why the node must end.
+pub async fn until_superseded(affiliation: &Affiliation, disk: &Disk) -> String {
+    let why = affiliation.superseded().await;
+    crate::program::forbid_restart();
+    _ = tokio::time::timeout(WRITE_LIMIT, save(disk, SUPERSEDED, format!("{why}\n"))).await;
+    with_advice(&why, disk.folder())
+}
+
+/// Waits until the state has an id. If this node leads and the rules allow it, it proposes one. Returns `None` if Raft has ended.
+async fn identify(control: &Control) -> Option<ClusterId> {
+    let mut published = control.published.clone();
+    published.wait_for(|now| now.cluster.head.rules >= added::CLUSTER_ID.since).await.ok()?;
+    loop {
+        if let Some(id) = published.borrow_and_update().cluster.head.cluster_id {
+            return Some(id);
+        }
+        if control.leads() {
+            let id = ClusterId(rand::rng().next_u64());
+            if control.propose(Command::Identify(id)).await.is_ok_and(|outcome| outcome.is_ok()) {
+                continue;
+            }
+        }
+        if let Ok(Err(_)) = tokio::time::timeout(PROPOSE_AGAIN, published.changed()).await {
+            return None;
+        }
+    }
+}
+
+fn with_advice(why: &str, folder: &Path) -> String {
+    format!(
+        "{why}. To rejoin that cluster, move {folder} away and start this node again. To keep the second cluster instead, stop \
+         every node of the other one and delete {file}",
+        folder = folder.display(),
+        file = folder.join(SUPERSEDED).display(),
+    )
+}
+
+async fn save(disk: &Disk, name: &str, text: String) {
+    if let Err(error) = disk.replace(name, text.into_bytes()).await {
+        let file = disk.folder().join(name);
+        tracing::warn!(file = %file.display(), %error, todo = remedy(&error), "a file about the cluster id cannot be saved");
+    }
+}

@@ -1,0 +1,106 @@
+//! `pando-node backup`: saves a backup from the data folder of a stopped voter, and changes nothing in that folder.
+#![allow(clippy::disallowed_methods, reason = "this command runs no node")]
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Parser;
+use pando_protocol::backup::BackupRecord;
+use pando_protocol::backup::writer::BackupWriter;
+use pando_protocol::files::Checksum;
+use pando_supervision::Cluster;
+
+use crate::api::encode_backup;
+use crate::storage::identity::{DataFolderError, StoppedFolder};
+use crate::storage::log::{LogOptions, LogStore};
+use crate::storage::snapshot::SnapshotStore;
+use crate::survivor::{SurvivingState, missing_file};
+
+/// Saves a backup from the data folder of a stopped voter. It needs no cluster, and does not change the folder.
+#[derive(Debug, Parser)]
+#[command(name = "pando-node backup", bin_name = "pando-node backup", max_term_width = 110)]
+pub(super) struct BackupArguments {
+    /// The data folder of the voter
+    #[arg(long, env = "PANDO_NODE_DATA", value_name = "DIR")]
+    data: PathBuf,
+    /// The file; an older backup of this name is replaced once the new one is complete
+    file: PathBuf,
+}
+
+impl BackupArguments {
+    pub(super) async fn save(&self) -> Result<()> {
+        self.write().await.with_context(|| format!("cannot save {}", self.file.display()))
+    }
+
+    async fn write(&self) -> Result<()> {
+        let Self { data, file } = self;
+        ensure!(file != Path::new("-"), "a backup cannot go to standard output: name a file");
+        let folder = match StoppedFolder::open(data) {
+            Err(DataFolderError::InUse(_)) => {
+                bail!("a node is running on {}: stop it, or use `pando cluster snapshot save --stale`", data.display())
+            }
+            Err(DataFolderError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+                bail!("{} is not the data folder of a node: name the folder that holds node.id", data.display())
+            }
+            opened => opened?,
+        };
+        let node = &folder.node;
+        ensure!(data.join("log").is_dir(), "{node} has no log: it is an agent, so use the data folder of a voter");
+        let target = std::path::absolute(file)?.parent().and_then(|parent| parent.canonicalize().ok());
+        ensure!(
+            !target.as_ref().is_some_and(|target| data.canonicalize().is_ok_and(|data| target.starts_with(data))),
+            "the file would be moved away with the data folder: choose a place outside {}",
+            data.display()
+        );
+        let mut writer = BackupWriter::create(file)?;
+        let scratch = tempfile::Builder::new().prefix(".pando-log-").tempdir_in(target.unwrap_or_default())?;
+        let state = read_state(node, data, scratch.path())
+            .await
+            .with_context(|| format!("cannot read the copy of {} that was made for the backup", data.display()))?;
+        let (in_use, mut written) = (state.cluster.files_in_use(), Ok(()));
+        let files = encode_backup(state.cluster, folder.cluster.clone(), |record| {
+            written = writer.add(&record);
+            written.is_ok()
+        })?;
+        written?;
+        for file in files {
+            let why = format!("{node} has no intact copy of the file {file}; apply its spec again to send it");
+            match read_file(data, file) {
+                Some(content) => writer.add(&BackupRecord::File(content.into()))?,
+                None if in_use.contains(&file) => super::warn(missing_file(&why)),
+                None => super::warn(format!("the backup lacks a file of an earlier spec: {why}")),
+            }
+        }
+        writer.finish()?;
+        super::warn(state.warning);
+        let name = file.display();
+        _ = writeln!(io::stdout(), "saved {name}: `pando cluster snapshot inspect {name}` shows what it contains");
+        Ok(())
+    }
+}
+
+/// Opening a log or a snapshot repairs what a crash has left, so this works on a copy in `scratch`.
+async fn read_state(node: &str, data: &Path, scratch: &Path) -> Result<SurvivingState> {
+    fs::create_dir(scratch.join("log"))?;
+    for entry in fs::read_dir(data.join("log"))? {
+        let entry = entry?;
+        let mut copy = fs::File::create(scratch.join("log").join(entry.file_name()))?;
+        io::copy(&mut fs::File::open(entry.path())?, &mut copy)?;
+    }
+    // The snapshot is only read. If there is none, the link leads nowhere and counts as missing.
+    std::os::unix::fs::symlink(std::path::absolute(data.join("snapshot"))?, scratch.join("snapshot"))?;
+    let (applied, cluster) = match SnapshotStore::open(scratch)?.current() {
+        Some(snapshot) => snapshot.read().map(|(header, cluster)| (header.applied, cluster))?,
+        None => (None, Cluster::default()),
+    };
+    let log = LogStore::open(&scratch.join("log"), &LogOptions::default())?;
+    log.ensure_follows(applied.map(|applied| applied.index))?;
+    SurvivingState::of(node, cluster, applied, log).await
+}
+
+fn read_file(data: &Path, file: Checksum) -> Option<Vec<u8>> {
+    let read = |folder| fs::read(data.join("files").join(folder).join(file.to_string())).ok();
+    ["stored", "cache"].into_iter().filter_map(read).find(|content| Checksum::of(content) == file)
+}

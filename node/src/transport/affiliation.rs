@@ -1,0 +1,279 @@
+//! Which cluster this node belongs to, and whether another node belongs to the same one.
+//!
+//! Certificates prove only the name of a cluster. Two clusters can share a name, so nodes also compare a random id. Each node
+//! describes itself in a [`Card`], and [`super::greeting`] exchanges the cards. See `docs/design.md#cluster-ids`.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use pando_protocol::ids::{ClusterId, NodeName};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::session::Member;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// A node of another cluster dials several times a second. The warning about it is repeated only this often.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+/// A node of another cluster counts as gone if it was not met for this long.
+const MET_WITHIN: Duration = Duration::from_secs(10);
+
+/// What a node tells another node about itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Card {
+    /// The id of its cluster. It is `None` if the node has not joined a cluster yet, or if its cluster uses older rules.
+    pub cluster: Option<ClusterId>,
+    /// The address that it advertises.
+    pub address: Option<String>,
+    /// The voters and learners that it knows.
+    pub members: Vec<Member>,
+    /// Whether it holds the state, and a leader with a majority confirms that state.
+    pub is_confirmed: bool,
+}
+
+/// What this node knows about its cluster and about the nodes that it has met. It is cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct Affiliation(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    card: watch::Sender<Card>,
+    /// Why this node must stop, once that is so.
+    superseded: watch::Sender<Option<String>>,
+    others: Mutex<Others>,
+}
+
+#[derive(Debug, Default)]
+struct Others {
+    configured: BTreeMap<NodeName, String>,
+    advertised: BTreeMap<NodeName, String>,
+    foreign: BTreeMap<NodeName, ForeignNode>,
+}
+
+#[derive(Debug)]
+struct ForeignNode {
+    why: String,
+    met: Instant,
+    warned: Instant,
+}
+
+/// The two ends of a connection, as one of them sees it.
+#[derive(Debug, Clone)]
+pub(super) struct Meeting {
+    pub(super) own: NodeName,
+    pub(super) peer: NodeName,
+    pub(super) has_dialled: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    /// Nothing shows that the nodes belong to different clusters.
+    Accept,
+    /// This node has no id, and takes that of the other node.
+    Adopt(ClusterId),
+    Foreign,
+    /// The other cluster works, and this node occupies the place of one of its members.
+    Superseded,
+}
+
+impl Affiliation {
+    /// The id of this node's cluster.
+    pub fn id(&self) -> Option<ClusterId> {
+        self.0.card.borrow().cluster
+    }
+
+    /// This node's card, now and later.
+    pub fn watch(&self) -> watch::Receiver<Card> {
+        self.0.card.subscribe()
+    }
+
+    /// Changes this node's card.
+    pub fn update(&self, change: impl FnOnce(&mut Card)) {
+        self.0.card.send_if_modified(|card| {
+            let before = card.clone();
+            change(card);
+            *card != before
+        });
+    }
+
+    /// Takes the addresses from the flags of the node `own`.
+    pub fn configure(&self, own: &NodeName, advertise: &str, voters: &BTreeMap<NodeName, String>) {
+        self.update(|card| card.address = Some(advertise.to_owned()));
+        let mut others = self.others();
+        others.configured.clone_from(voters);
+        others.advertised.insert(own.clone(), advertise.to_owned());
+    }
+
+    /// The address that a node advertised when it last met this one.
+    pub fn advertised(&self, node: &NodeName) -> Option<String> {
+        self.others().advertised.get(node).cloned()
+    }
+
+    /// Names a node of another cluster that this node has just met, and says what to do.
+    pub fn foreign_node(&self) -> Option<String> {
+        self.others().foreign.values().find(|node| node.met.elapsed() < MET_WITHIN).map(|node| node.why.clone())
+    }
+
+    /// Adds the likely cause to a refusal for lack of a leader.
+    pub fn explain(&self, mut refusal: Rejection) -> Rejection {
+        if let Rejection::NoLeader { why, .. } = &mut refusal
+            && let Some(foreign) = self.foreign_node()
+        {
+            *why = format!("{why}; {foreign}");
+        }
+        refusal
+    }
+
+    /// Waits until another cluster claims this node, and returns the reason.
+    pub async fn superseded(&self) -> String {
+        let mut superseded = self.0.superseded.subscribe();
+        let why = superseded.wait_for(Option::is_some).await.ok().and_then(|why| why.clone());
+        why.unwrap_or_default()
+    }
+
+    /// The addresses at which a node may answer, with `stored` first.
+    pub(super) fn addresses(&self, node: &NodeName, stored: &str) -> Vec<String> {
+        let (others, mut addresses) = (self.others(), vec![stored.to_owned()]);
+        for address in others.advertised.get(node).into_iter().chain(others.configured.get(node)) {
+            if !addresses.contains(address) {
+                addresses.push(address.clone());
+            }
+        }
+        addresses
+    }
+
+    /// Acts on the card of another node.
+    ///
+    /// # Errors
+    /// The node belongs to another cluster. The text says so, and what to do.
+    pub(super) fn meet(&self, meeting: &Meeting, theirs: &Card) -> Result<(), String> {
+        let (ours, Meeting { own, peer, .. }) = (self.0.card.borrow().clone(), meeting);
+        let (our_id, their_id) = (in_words(ours.cluster), in_words(theirs.cluster));
+        match judge(meeting, &ours, theirs) {
+            Verdict::Accept => {}
+            Verdict::Adopt(id) => self.update(|card| _ = card.cluster.get_or_insert(id)),
+            Verdict::Foreign => {
+                return Err(self.refuse(peer, format!(
+                    "{peer} belongs to another cluster of the same name: {peer} has {their_id}, but {own} has {our_id}. \
+                     Stop the node that is in the wrong cluster, move its data folder away, and start it again"
+                )));
+            }
+            Verdict::Superseded => {
+                let why = format!(
+                    "{own} is a voter of a second cluster with {our_id}, but {peer} belongs to another cluster of the \
+                     same name, which has {their_id}, has a leader, and lists {own} as a member"
+                );
+                self.0.superseded.send_replace(Some(why.clone()));
+                return Err(why);
+            }
+        }
+        let mut others = self.others();
+        if let Some(address) = theirs.address.clone().filter(|_| peer != own) {
+            others.advertised.insert(peer.clone(), address);
+        }
+        Ok(())
+    }
+
+    fn refuse(&self, peer: &NodeName, why: String) -> String {
+        let (now, mut others) = (Instant::now(), self.others());
+        others.foreign.retain(|_, node| node.warned.elapsed() < WARN_EVERY);
+        let warned = others.foreign.get(peer).map(|node| node.warned);
+        others.foreign.insert(peer.clone(), ForeignNode { why: why.clone(), met: now, warned: warned.unwrap_or(now) });
+        drop(others);
+        if warned.is_none() {
+            tracing::warn!(%peer, why, "refused a node of another cluster");
+        }
+        why
+    }
+
+    fn others(&self) -> MutexGuard<'_, Others> {
+        self.0.others.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// No clock takes part in this decision, and neither does the length of a log.
+fn judge(meeting: &Meeting, ours: &Card, theirs: &Card) -> Verdict {
+    let share_a_member = ours.members.iter().any(|our| theirs.members.iter().any(|their| their.raft_id == our.raft_id));
+    let know_other_members = !share_a_member && !ours.members.is_empty() && !theirs.members.is_empty();
+    match (ours.cluster, theirs.cluster) {
+        (Some(our_id), Some(their_id)) if our_id == their_id => Verdict::Accept,
+        (Some(_), Some(_)) if is_superseded(meeting, ours, theirs) => Verdict::Superseded,
+        (Some(_), Some(_)) => Verdict::Foreign,
+        // Raft ids are random too, so they identify a cluster for a node whose folder is older than the cluster's id.
+        (None, Some(id)) if share_a_member => Verdict::Adopt(id),
+        (None, Some(_)) if know_other_members && theirs.is_confirmed => Verdict::Foreign,
+        (Some(_), None) if know_other_members && ours.is_confirmed => Verdict::Foreign,
+        // A new node joins only a cluster that works, and that its own flags name.
+        (None, Some(id)) if ours.members.is_empty() && theirs.is_confirmed && meeting.has_dialled => Verdict::Adopt(id),
+        (None, _) | (_, None) => Verdict::Accept,
+    }
+}
+
+/// A cluster that a wiped voter has founded does not list the other voters of the first cluster, so this is never true for them.
+/// A voter that is left over from a replaced cluster has no leader, so it cannot stop the new cluster.
+fn is_superseded(Meeting { own, peer, .. }: &Meeting, ours: &Card, theirs: &Card) -> bool {
+    let we_list = |node: &NodeName| ours.members.iter().any(|member| member.name == *node);
+    let is_our_place = |member: &Member| member.name == *own && Some(&member.address) == ours.address.as_ref();
+    theirs.is_confirmed && theirs.members.iter().any(is_our_place) && we_list(own) && !we_list(peer)
+}
+
+fn in_words(id: Option<ClusterId>) -> String {
+    id.map_or_else(|| "no cluster id and other voters".to_owned(), |id| format!("the cluster id {id}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD: [(&str, u64); 3] = [("n1", 1), ("n2", 2), ("n3", 3)];
+    const NEW: [(&str, u64); 3] = [("n1", 11), ("n2", 12), ("n3", 13)];
+
+    /// A node and its card. Every node advertises `NAME:1`.
+    fn node(name: &str, id: Option<u64>, members: &[(&str, u64)], is_confirmed: bool) -> (NodeName, Card) {
+        let member = |(name, raft_id): &(&str, u64)| Member {
+            name: name.parse().unwrap(),
+            raft_id: *raft_id,
+            address: format!("{name}:1"),
+            votes: true,
+        };
+        let (members, address) = (members.iter().map(member).collect(), Some(format!("{name}:1")));
+        (name.parse().unwrap(), Card { cluster: id.map(ClusterId), address, members, is_confirmed })
+    }
+
+    /// The verdicts of the node that dials and of the node that accepts.
+    fn verdicts(dials: &(NodeName, Card), accepts: &(NodeName, Card)) -> [Verdict; 2] {
+        [(dials, accepts, true), (accepts, dials, false)].map(|((own, ours), (peer, theirs), has_dialled)| {
+            judge(&Meeting { own: own.clone(), peer: peer.clone(), has_dialled }, ours, theirs)
+        })
+    }
+
+    #[test]
+    fn only_the_founder_of_the_second_cluster_stops() {
+        let (founder, older) = (node("n1", Some(2), &NEW[..1], true), node("n2", Some(1), &OLD, true));
+        assert_eq!(verdicts(&older, &founder), [Verdict::Foreign, Verdict::Superseded]);
+        assert_eq!(verdicts(&founder, &older), [Verdict::Superseded, Verdict::Foreign]);
+    }
+
+    #[test]
+    fn nobody_stops_for_a_cluster_without_a_leader_or_one_that_it_lists_or_one_that_expects_it_elsewhere() {
+        let both_go_on = [Verdict::Foreign, Verdict::Foreign];
+        let mut founder = node("n1", Some(2), &NEW[..1], true);
+        assert_eq!(verdicts(&node("n3", Some(1), &OLD, false), &founder), both_go_on);
+        assert_eq!(verdicts(&node("n1", Some(2), &NEW, true), &node("n3", Some(1), &OLD, true)), both_go_on);
+        founder.1.address = Some("elsewhere:1".into());
+        assert_eq!(verdicts(&node("n3", Some(1), &OLD, true), &founder), both_go_on);
+    }
+
+    #[test]
+    fn a_node_without_an_id_takes_that_of_its_own_cluster_and_no_other() {
+        let upgraded = node("n4", None, &OLD, false);
+        let adopts = [Verdict::Adopt(ClusterId(1)), Verdict::Accept];
+        assert_eq!(verdicts(&upgraded, &node("n2", Some(1), &OLD[1..], false)), adopts);
+        assert_eq!(verdicts(&upgraded, &node("n2", Some(2), &NEW, true)), [Verdict::Foreign, Verdict::Foreign]);
+        let (empty, undecided) = (node("n4", None, &[], false), [Verdict::Accept, Verdict::Accept]);
+        assert_eq!(verdicts(&empty, &node("n2", Some(1), &OLD, true)), adopts);
+        assert_eq!(verdicts(&empty, &node("n2", Some(1), &OLD, false)), undecided);
+        assert_eq!(verdicts(&node("n2", Some(1), &OLD, true), &empty), undecided);
+    }
+}

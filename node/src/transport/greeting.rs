@@ -1,0 +1,193 @@
+//! The first stream of a QUIC connection between two nodes. On it they compare their clusters.
+//!
+//! ```text
+//!   dialling node ── MARK, card ──► accepting node
+//!                 ◄──── card ─────
+//!                 ◄═ newer cards ═►                  until both nodes have a cluster id
+//! ```
+//!
+//! The dialling node opens no other stream before the answer. A build without cluster ids takes the mark for an unknown channel
+//! and ends the stream, and the connection then works without this check.
+
+use std::time::Duration;
+
+use pando_protocol::client::frames::{FrameReader, FrameWriter};
+use pando_protocol::client::quic::{self, CloseCode};
+use pando_protocol::ids::ClusterId;
+use pando_protocol::message::Channel;
+use quinn::Connection;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::affiliation::{Affiliation, Card, Meeting};
+
+/// The first byte of a greeting. No [`Channel`] has this number.
+pub(super) const MARK: u8 = 0x80;
+/// The time for a card to arrive, or for a new node to learn its cluster id. After it, the connection is closed.
+const LIMIT: Duration = Duration::from_secs(5);
+/// The dialling node has this long to read the card that makes it close the connection.
+const LAST_CARD: Duration = Duration::from_secs(1);
+
+/// What the dialling side of a connection has said about its cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Stated {
+    /// It is a client, or a node of a build without cluster ids.
+    #[default]
+    Nothing,
+    Cluster(Option<ClusterId>),
+    Foreign,
+}
+
+/// Keeps the other node informed until both have a cluster id. Dropping it lets an unused connection close.
+pub(super) type Updates = AbortOnDropHandle<()>;
+
+/// Greets the node that was dialled. Returns `None` if its build has no cluster ids.
+///
+/// # Errors
+/// The node belongs to another cluster, or does not answer.
+pub(super) async fn greet(
+    affiliation: &Affiliation,
+    meeting: Meeting,
+    connection: &Connection,
+) -> Result<Option<Updates>, String> {
+    let (send, receive) = connection.open_bi().await.map_err(|lost| quic::describe(&lost))?;
+    let stream = (FrameWriter::on(connection, send), FrameReader::new(receive));
+    let mut greeting = Greeting::new(affiliation, meeting, stream);
+    let answer = timeout(LIMIT, async {
+        _ = greeting.writer.send_unchanged(&[MARK]).await;
+        greeting.tell().await;
+        greeting.reader.next::<Card>().await
+    });
+    let theirs = match (answer.await, connection.close_reason()) {
+        (Ok(Ok(Some(card))), _) => card,
+        // Callers learn of a refusal from the connection itself.
+        (_, Some(lost)) if quic::is_refusal(&lost) => return Ok(None),
+        (_, Some(lost)) => return Err(quic::describe(&lost)),
+        (Ok(Ok(None)), None) => return Ok(None),
+        (Ok(Err(error)), None) => return Err(error.to_string()),
+        (Err(_), None) => return Err(format!("it did not name its cluster within {LIMIT:?}")),
+    };
+    affiliation
+        .meet(&greeting.meeting, &theirs)
+        .inspect_err(|why| quic::close(connection, CloseCode::Unwelcome, why))?;
+    let connection = connection.clone();
+    Ok(Some(AbortOnDropHandle::new(tokio::spawn(async move {
+        if let Err(why) = greeting.follow(theirs, |_| {}).await {
+            close_after_last_card(&connection, &why).await;
+        }
+    }))))
+}
+
+/// Answers a greeting, and notes in `stated` what the other node says.
+pub(super) async fn answer(
+    affiliation: &Affiliation,
+    meeting: Meeting,
+    connection: &Connection,
+    stream: (FrameWriter, FrameReader),
+    stated: &watch::Sender<Stated>,
+) {
+    let mut greeting = Greeting::new(affiliation, meeting, stream);
+    let Ok(Ok(theirs)) = timeout(LIMIT, greeting.reader.expect::<Card>()).await else {
+        return quic::close(connection, CloseCode::Done, "the greeting did not arrive");
+    };
+    if let Err(why) = greeting.follow(theirs, |now| _ = stated.send_replace(now)).await {
+        close_after_last_card(connection, &why).await;
+    }
+}
+
+/// Returns whether a stream may be served. It waits if only one of the two nodes has a cluster id so far.
+///
+/// Raft does not wait, because it brings the id to a new voter. Its messages name the Raft id of their receiver.
+pub(super) async fn admit(
+    affiliation: &Affiliation,
+    channel: Channel,
+    connection: &Connection,
+    stated: &watch::Sender<Stated>,
+) -> bool {
+    let is_raft = matches!(channel, Channel::RaftAppend | Channel::RaftCall);
+    let decided = || match *stated.borrow() {
+        Stated::Nothing => Some(true),
+        Stated::Foreign => Some(false),
+        Stated::Cluster(theirs) => (is_raft || theirs == affiliation.id()).then_some(true),
+    };
+    if let Some(is_admitted) = decided() {
+        return is_admitted;
+    }
+    let (mut ours, mut theirs) = (affiliation.watch(), stated.subscribe());
+    let waited = timeout(LIMIT, async {
+        loop {
+            if let Some(is_admitted) = decided() {
+                return is_admitted;
+            }
+            tokio::select! {
+                biased;
+                _ = ours.changed() => {}
+                _ = theirs.changed() => {}
+            }
+        }
+    });
+    waited.await.unwrap_or_else(|_| {
+        let why = "only one of the two nodes has a cluster id: a new node joins as soon as the cluster has a leader";
+        quic::close(connection, CloseCode::Unwelcome, why);
+        false
+    })
+}
+
+async fn close_after_last_card(connection: &Connection, why: &str) {
+    _ = timeout(LAST_CARD, connection.closed()).await;
+    quic::close(connection, CloseCode::Unwelcome, why);
+}
+
+struct Greeting {
+    affiliation: Affiliation,
+    meeting: Meeting,
+    ours: watch::Receiver<Card>,
+    sent: Option<Card>,
+    writer: FrameWriter,
+    reader: FrameReader,
+}
+
+impl Greeting {
+    fn new(affiliation: &Affiliation, meeting: Meeting, (writer, reader): (FrameWriter, FrameReader)) -> Self {
+        // Beats wait for the greeting, so messages must not hold it up.
+        writer.rank(Channel::Lease);
+        Self { affiliation: affiliation.clone(), meeting, ours: affiliation.watch(), sent: None, writer, reader }
+    }
+
+    /// Sends this node's card if it has changed.
+    async fn tell(&mut self) {
+        let card = self.ours.borrow_and_update().clone();
+        if self.sent.as_ref() != Some(&card) {
+            // The other node stops reading once it knows enough. Its last card may still be on the way.
+            _ = self.writer.send(&card).await;
+            self.sent = Some(card);
+        }
+    }
+
+    /// Compares the cards whenever one changes, until both nodes have the same id or the stream ends.
+    async fn follow(&mut self, mut theirs: Card, note: impl Fn(Stated)) -> Result<(), String> {
+        loop {
+            let met = self.affiliation.meet(&self.meeting, &theirs);
+            note(if met.is_ok() { Stated::Cluster(theirs.cluster) } else { Stated::Foreign });
+            let before = self.sent.clone();
+            self.tell().await;
+            met?;
+            if self.sent != before {
+                // The card that was sent may be newer than the one that was compared.
+                continue;
+            }
+            if theirs.cluster.is_some() && self.sent.as_ref().is_some_and(|sent| sent.cluster == theirs.cluster) {
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                card = self.reader.next::<Card>() => match card {
+                    Ok(Some(card)) => theirs = card,
+                    Ok(None) | Err(_) => return Ok(()),
+                },
+                _ = self.ours.changed() => {}
+            }
+        }
+    }
+}
