@@ -19,6 +19,7 @@ use pando_protocol::service::InstanceRow;
 use pando_protocol::session::Build;
 use pando_protocol::spec::{Signal, TreeSpec};
 use pando_protocol::token::TokenRow;
+use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{ClusterRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow};
 use tokio::time::{Instant, timeout};
 
@@ -194,6 +195,22 @@ impl Connection {
                 Ok(all)
             }
             roots => roots,
+        }
+    }
+
+    /// The troubles that the answering voter knows of. An older node knows of none.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn troubles(&self) -> Result<Vec<Trouble>, Failure> {
+        let take = |found| if let Found::Troubles(troubles) = found { Some(troubles) } else { None };
+        match self.read(Query::Troubles, Freshness::Stale, take).await {
+            Err(failure)
+                if matches!(failure.rejection(), Some(Rejection::BadRequest(_) | Rejection::RulesTooOld { .. })) =>
+            {
+                Ok(Vec::new())
+            }
+            read => Ok(read?.value),
         }
     }
 

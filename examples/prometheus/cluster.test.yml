@@ -36,6 +36,23 @@ tests:
               summary: a rolling update of tree shop has failed and was reverted
               todo: pando explain /shop says why; applying the previous or a corrected spec ends this alert
       - { eval_time: 2m, alertname: PandoUpdateReverted, exp_alerts: [] }
+  # A disk is slow for a while; its node and a voter say so.
+  - interval: 1m
+    input_series:
+      - series: 'pando_trouble{kind="slow_disk",node="n3",instance="n3"}'
+        values: "0 1 1 0"
+      - series: 'pando_trouble{kind="slow_disk",node="n3",instance="n1"}'
+        values: "_ 1 1 stale"
+    alert_rule_test:
+      - { eval_time: 1m, alertname: PandoTrouble, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: PandoTrouble
+        exp_alerts:
+          - exp_labels: { kind: slow_disk, node: n3, severity: warning }
+            exp_annotations:
+              summary: node n3 has had the trouble slow_disk for a minute
+              todo: pando status says what is wrong and what to check
+      - { eval_time: 3m, alertname: PandoTrouble, exp_alerts: [] }
   # A tree fails and is started again; two voters say so.
   - interval: 1m
     input_series:

@@ -138,6 +138,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has heard of no leader with a majority: nothing can be changed, and children stop when their leases expire"
           todo: "pando cluster status --stale and pando node ls: start the voters that are missing"
+      - alert: PandoTrouble
+        expr: max by (cluster, job, kind, node) (pando_trouble) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "node {{ $labels.node }} has had the trouble {{ $labels.kind }} for a minute"
+          todo: "pando status says what is wrong and what to check"
       - alert: PandoElections
         expr: max by (cluster, job) (delta(pando_raft_term[10m])) > 3
         labels: { severity: warning }

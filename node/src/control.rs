@@ -246,6 +246,7 @@ fn mail_bytes(command: &Command) -> Option<u64> {
         | Command::Tick
         | Command::SendDue { .. }
         | Command::GrantSession(_)
+        | Command::GrantKnownSession { .. }
         | Command::EndSession { .. }
         | Command::Observe { .. }
         | Command::RaiseRules(_)

@@ -10,8 +10,8 @@ use crate::api::{NodeApi, may_open};
 use crate::control::Control;
 use crate::sessions::{self, KeeperHandle};
 use crate::threads::Pool;
-use crate::transport::IncomingStream;
 use crate::transport::server::Streams;
+use crate::transport::{IncomingStream, detour};
 use crate::voter::NodeService;
 use crate::web::Dashboard;
 
@@ -30,10 +30,18 @@ pub struct Doors {
 }
 
 impl Streams for Arc<Doors> {
-    async fn serve(&self, stream: IncomingStream) {
+    async fn serve(&self, mut stream: IncomingStream) {
         if !may_open(stream.peer.role, stream.channel) {
             tracing::warn!(peer = %stream.peer, channel = ?stream.channel, "refused: the caller's role may not open this channel");
             return;
+        }
+        if stream.channel == Channel::Forward && self.sessions.is_some() {
+            let peer = stream.peer.clone();
+            match Box::pin(detour::serve(stream, &self.api.peers, &self.api.directory)).await {
+                Ok(Some(arrived)) => stream = arrived,
+                Ok(None) => return,
+                Err(error) => return tracing::debug!(%peer, %error, "a forwarded stream ended"),
+            }
         }
         let is_on_main_thread = stream.purpose.is_some_and(Purpose::is_urgent);
         let is_urgent = matches!(stream.channel, Channel::Lease | Channel::RaftAppend | Channel::RaftCall);
@@ -56,6 +64,8 @@ impl Doors {
                     sessions::serve(stream, control, keeper, self.stop.clone()).await;
                 }
             }
+            // Only voters forward.
+            Channel::Forward => {}
             Channel::RaftAppend | Channel::RaftCall => {
                 if let Some(service) = &self.service {
                     serve_raft(service, stream).await;

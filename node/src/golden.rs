@@ -21,6 +21,7 @@ use pando_protocol::message::{Call, LogLine};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{self, Members, Obituary};
 use pando_protocol::spec::{ResourceLimits, Signal};
+use pando_protocol::trouble::Trouble;
 use pando_supervision::{Batch, Cluster, Command, Stamp, apply};
 
 use crate::directory::{self, Directory, KnownMembers};
@@ -40,6 +41,7 @@ use crate::storage::format::{StoredMembership, decode_payload, encode_payload};
 use crate::storage::identity::DataFolder;
 use crate::storage::log::{LogOptions, LogStore};
 use crate::storage::snapshot::{Header, SnapshotStore};
+use crate::transport::detour::Hop;
 use crate::transport::liveness::FirstWord;
 
 #[tokio::test]
@@ -144,6 +146,8 @@ fn words_between_nodes(golden: &mut Golden) {
         PeerCall::Unserved,
         PeerCall::Upgrade { restart: true, force: false },
         PeerCall::IsLeaving,
+        PeerCall::Clock,
+        PeerCall::Troubles(vec![Trouble::new("slow_disk", "n1".parse().unwrap(), "it is slow".into(), "check it")]),
     ];
     golden.values("PeerCall", &calls);
     let limits = ResourceLimits { memory: Some(1), millicores: Some(2), processes: Some(3), open_files: Some(4) };
@@ -156,6 +160,8 @@ fn words_between_nodes(golden: &mut Golden) {
         PeerAnswer::NotSignalled("it does not run here".into()),
         PeerAnswer::Lost,
         PeerAnswer::IsLeaving(true),
+        PeerAnswer::Clock(1_700_000_000_000),
+        PeerAnswer::Noted,
         PeerAnswer::Live(vec![(Incarnation(4), live)]),
         PeerAnswer::Capacity(Capacity { planned: 300, now: 200, limit: "128 MiB".into() }),
         PeerAnswer::Files(PeerFileAnswer::Has([checksum].into())),
@@ -197,6 +203,8 @@ fn words_between_nodes(golden: &mut Golden) {
         "Card",
         &[crate::transport::affiliation::Card { cluster, address, members: vec![member], is_confirmed: true }],
     );
+    let name = || "n1".parse().unwrap();
+    golden.values("Hop", &[Hop::To { voter: name(), channel: 6 }, Hop::From { node: name(), channel: 6 }]);
 }
 
 fn payloads(golden: &mut Golden) {

@@ -46,6 +46,7 @@ pub mod telemetry;
 mod threads;
 pub mod traces;
 pub mod transport;
+pub mod troubles;
 mod upgrade;
 pub mod voter;
 pub mod wakeups;

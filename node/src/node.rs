@@ -39,6 +39,7 @@ use crate::sessions::{KeeperHandle, LeaseKeeper, take_beat};
 use crate::threads::Pool;
 use crate::traces::{self, Traces};
 use crate::transport::{liveness, server};
+use crate::troubles;
 use crate::voter::ControlPlane;
 use crate::web::Dashboard;
 
@@ -77,11 +78,11 @@ impl StartedNode {
     pub async fn start(config: Config) -> Result<Self> {
         let mut tasks = JoinSet::new();
         let (resources, claim) = Resources::open(config, &mut tasks).await?;
-        let Resources { config, folder, credentials, peers, directory, memory, stop, .. } = &resources;
+        let Resources { config, credentials, stop, .. } = &resources;
         let (tcp, web) = resources::listen(config, &resources.cluster).await?;
         let dns = config.dns.map(DnsSockets::open).transpose()?;
         let voter = match config.takes_part() {
-            true => Some(ControlPlane::start(config, folder, credentials, peers, directory, memory, stop).await?),
+            true => Some(ControlPlane::start(&resources).await?),
             false => None,
         };
         let control = voter.as_ref().map(|voter| voter.control.clone());
@@ -93,6 +94,7 @@ impl StartedNode {
             let follow = traces::follow(control, resources.traces.clone(), resources.cluster.clone(), stop.clone());
             tasks.spawn_on(follow, &Pool::Work.handle());
         }
+        tasks.spawn(troubles::watch(&resources, control));
         let runner = RunnerParts::start(claim, sessions.clone(), &resources, &mut tasks).await?;
         let local = LocalChildren::new(
             config.name.clone(),
@@ -158,6 +160,7 @@ fn serve_api(
         reads: Default::default(),
         writers: Default::default(),
         unserved: UnservedAddresses::default(),
+        troubles: resources.troubles.clone(),
     });
     if let Some((control, freshness)) = control.clone().zip(api.freshness.clone()) {
         tasks.spawn(crate::cluster_id::follow_state(
@@ -205,6 +208,7 @@ fn serve_http(
         memory: memory.clone(),
         scrapes: ReadQueue::new(http::PATIENCE),
         children: api.children.clone(),
+        troubles: resources.troubles.clone(),
         lease: config.times.lease,
         credentials: credentials.clone(),
     };
@@ -251,7 +255,8 @@ impl RunnerParts {
             slots: config.slots,
             pid: std::process::id(),
         };
-        let (voters, heard, links) = connect(own_voter, peers, directory, tuning.dial, stop);
+        let (voters, heard, links) =
+            connect(own_voter, peers, directory, &resources.troubles.detours, tuning.dial, stop);
         let voters = voters.with_window(resources.memory.for_deliveries());
         let pace = LeaseTimes { beat: config.times.beat, lease: config.times.lease };
         let (runner, handle) = Runner::new(facts, pace, voters, children.clone(), record, || rand::rng().next_u64());

@@ -10,6 +10,7 @@ use pando_protocol::logs::{LogPositions, LogReadOptions};
 use pando_protocol::message::{Answer, Call, Channel, LogLine, Query};
 use pando_protocol::service::UnservedAddress;
 use pando_protocol::spec::Signal;
+use pando_protocol::trouble::Trouble;
 use serde::{Deserialize, Serialize};
 
 use crate::files::{PeerFileAnswer, PeerFileCall};
@@ -67,6 +68,10 @@ pub enum PeerCall {
     Unserved,
     /// Say whether you are about to stop or restart.
     IsLeaving,
+    /// Say what your wall clock shows.
+    Clock,
+    /// These are all troubles that I see now.
+    Troubles(Vec<Trouble>),
 }
 
 /// The answer to a [`PeerCall`] with one answer.
@@ -99,6 +104,10 @@ pub enum PeerAnswer {
     Unserved(Vec<UnservedAddress>),
     /// The answer to [`PeerCall::IsLeaving`].
     IsLeaving(bool),
+    /// Milliseconds since the Unix epoch.
+    Clock(u64),
+    /// The answer to [`PeerCall::Troubles`].
+    Noted,
 }
 
 /// One item of a stream between nodes.
@@ -135,7 +144,10 @@ pub trait OtherNodes: Clone + Send + Sync + 'static {
 impl OtherNodes for Peers {
     async fn ask(&self, name: &NodeName, address: &str, call: &PeerCall, limit: Duration) -> io::Result<PeerAnswer> {
         // Nodes ask these all the time. They are short, so they need no connection of their own that would have to be kept alive.
-        let is_routine = matches!(call, PeerCall::Capacity | PeerCall::Lead(Call::Read { query: Query::Cluster, .. }));
+        let is_routine = matches!(
+            call,
+            PeerCall::Capacity | PeerCall::Clock | PeerCall::Lead(Call::Read { query: Query::Cluster, .. })
+        );
         self.call(if is_routine { Lane::Session } else { Lane::Call }, Channel::Peer, name, address, call, limit).await
     }
 }

@@ -37,6 +37,7 @@ use crate::node::Resources;
 use crate::runner::children::PortBoard;
 use crate::threads::forwarding;
 use crate::transport::Credentials;
+use crate::troubles::FailingNodes;
 
 /// When the node stops, the connections of its clients have this long to end.
 const LAST_CONNECTIONS: Duration = Duration::from_secs(1);
@@ -54,6 +55,8 @@ struct Forwarder {
     unserved: UnservedAddresses,
     spare: SpareTunnels,
     handshakes: HandshakeTurns,
+    /// The nodes that are tried last.
+    failing: FailingNodes,
     /// The time for the first try to reach a worker.
     dial: Duration,
     /// The most connections of clients, and the most tunnels from other nodes.
@@ -87,6 +90,7 @@ pub fn serve(
         unserved,
         spare: SpareTunnels::new(limit / 4),
         handshakes: HandshakeTurns::new(tuning.dial),
+        failing: resources.troubles.failing.clone(),
         dial: tuning.dial,
         limit,
         client_places: Arc::new(Semaphore::new(limit)),

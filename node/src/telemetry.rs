@@ -4,6 +4,7 @@ mod mail;
 mod policies;
 mod strain;
 mod suspects;
+mod troubles;
 mod usage;
 mod work;
 
@@ -12,7 +13,8 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use pando_protocol::cause::{CauseClass, ExitKind};
-use pando_protocol::ids::{Path, TreeName};
+use pando_protocol::ids::{NodeName, Path, TreeName};
+use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{Kind, State, Verdict};
 use pando_supervision::cluster::SupervisorPhase;
 use pando_supervision::{Cluster, report};
@@ -66,6 +68,10 @@ pub struct Here {
     pub memory: Memory,
     /// What its children use.
     pub runs: Vec<RunFigures>,
+    /// Its name.
+    pub node: NodeName,
+    /// The troubles that it knows of.
+    pub troubles: Vec<Trouble>,
 }
 
 /// The metrics of the cluster as this voter knows it, where it is one, and of this node, in the text format of OpenMetrics.
@@ -91,6 +97,7 @@ pub fn metrics(state: Option<(&Control, &FreshnessView)>, here: &Here) -> String
     of_node(&mut registry, here);
     usage::of_runs(&mut registry, &here.runs);
     strain::of_strain(&mut registry, here);
+    troubles::of_troubles(&mut registry, &here.node, &here.troubles);
     let mut text = String::new();
     if encode(&mut text, &registry).is_err() {
         _ = writeln!(text, "# the metrics could not be written");
@@ -218,7 +225,7 @@ fn of_voter(registry: &mut Registry, panics: u64, leads: bool, view: &FreshnessV
     );
 }
 
-fn of_node(registry: &mut Registry, Here { presence, lease, room, certificate_end, memory: _, runs: _ }: &Here) {
+fn of_node(registry: &mut Registry, Here { presence, lease, room, certificate_end, .. }: &Here) {
     let expires: Gauge = Gauge::default();
     let end = certificate_end.duration_since(UNIX_EPOCH).unwrap_or_default();
     expires.set(i64::try_from(end.as_secs()).unwrap_or(i64::MAX));
@@ -325,6 +332,8 @@ mod tests {
             certificate_end: UNIX_EPOCH,
             memory: Memory::new(None),
             runs: Vec::new(),
+            node: "n1".parse().unwrap(),
+            troubles: Vec::new(),
         }
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow};
+use futures_util::FutureExt;
 use pando_supervision::Command;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -18,6 +19,7 @@ use crate::directory::Directory;
 use crate::instruments::Instruments;
 use crate::memory::Memory;
 use crate::memory::capacity::Capacities;
+use crate::node::Resources;
 use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
 use crate::raft::config::{RaftTimes, raft_config};
 use crate::raft::fatal::reason;
@@ -26,7 +28,7 @@ use crate::raft::proposer::Proposer;
 use crate::raft::service::{Evidence, Service};
 use crate::raft::state_machine::{EventFeed, Published, Rules, StateMachine};
 use crate::raft::votes::{Election, VotingLog};
-use crate::raft::{Raft, bootstrap, campaign, leadership, members, pace, questions, raising, standing};
+use crate::raft::{Raft, bootstrap, campaign, leadership, members, pace, progress, questions, raising, standing};
 use crate::sessions::MARGIN;
 use crate::storage::identity::DataFolder;
 use crate::storage::log::{Cut, LogOptions, LogStore};
@@ -34,6 +36,7 @@ use crate::storage::retention::{Limits, OnDisk, Retention};
 use crate::storage::snapshot::{Snapshot, SnapshotStore};
 use crate::threads::Pool;
 use crate::transport::{Credentials, Peers};
+use crate::troubles::WallClock;
 use crate::wakeups::HeartbeatTimer;
 
 /// Raft with the node's storage.
@@ -60,26 +63,21 @@ impl ControlPlane {
     ///
     /// # Errors
     /// Damage on disk, with the place; another process with the folder open; a configuration that Raft refuses.
-    pub async fn start(
-        config: &Config,
-        folder: &DataFolder,
-        credentials: &Credentials,
-        peers: &Peers,
-        directory: &Directory,
-        memory: &Memory,
-        stop: &CancellationToken,
-    ) -> Result<Self> {
+    pub async fn start(resources: &Resources) -> Result<Self> {
+        let Resources { config, folder, credentials, peers, directory, memory, troubles, stop, .. } = resources;
         let rules = Rules { known: config.rules, ..RULES };
         let (storage, machine) = VoterStorage::open(config, folder, memory, rules)?;
         let state_ended = machine.end();
         let raft = start_raft(machine, &storage, config, folder, credentials, peers).await?;
         let (control, ends) = make_control(config, &storage, &raft);
         let mut parts = VoterTasks { raft: &raft, control: &control, config, peers, stop, tasks: JoinSet::new() };
-        parts.propose(ends.proposed, ends.mailed, memory);
+        parts.propose(ends.proposed, ends.mailed, memory, troubles.clock.clone());
         parts.lead(ends.asked, credentials, directory, &storage.election);
         parts.manage_members(ends.wanted);
         parts.raise_rules();
         let mut tasks = parts.tasks;
+        let watch = progress::watch(raft.clone(), control.clone(), troubles.clone());
+        tasks.spawn(stop.clone().run_until_cancelled_owned(watch).map(drop));
         tasks.spawn(questions::answer(raft.clone(), folder.raft_id(), ends.about_raft, TRANSFER_LIMIT, stop.clone()));
 
         let VoterStorage { log, snapshots, published, election, .. } = storage;
@@ -272,7 +270,13 @@ struct VoterTasks<'a> {
 
 impl VoterTasks<'_> {
     /// Writes commands to the log, as long as the voters have memory for them.
-    fn propose(&mut self, proposed: mpsc::Receiver<Proposal>, mailed: mpsc::Receiver<Proposal>, memory: &Memory) {
+    fn propose(
+        &mut self,
+        proposed: mpsc::Receiver<Proposal>,
+        mailed: mpsc::Receiver<Proposal>,
+        memory: &Memory,
+        wall: WallClock,
+    ) {
         let Self { raft, control, config, peers, stop, ref mut tasks } = *self;
         let Control { published, instruments, .. } = control;
         let capacities = Capacities::new(config.name.clone(), memory.clone());

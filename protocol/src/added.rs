@@ -139,6 +139,9 @@ fields! {
 /// The command with which the leader records the version of a node.
 pub const NODE_KNOWS: Feature = Feature { since: 4, name: "recording the version of a node" };
 
+/// The command that grants a session and records the version of its node at once.
+pub const KNOWN_SESSIONS: Feature = Feature { since: 7, name: "granting a session with the version of its node" };
+
 /// The requests and commands about scheduled messages.
 pub const SCHEDULING: Feature = Feature { since: 5, name: "scheduling messages" };
 
@@ -223,6 +226,7 @@ fn of_query(query: &Query) -> Option<Feature> {
         Query::Tokens(_) => return Some(TOKENS),
         Query::Where(_) => return Some(SERVICES),
         Query::ClusterId => (CLUSTER_ID.since, "showing the cluster id"),
+        Query::Troubles => (7, "showing troubles"),
         Query::Specs(_) => (5, "listing the specs of a tree"),
         Query::Usage(_) => (5, "showing the resource usage"),
         Query::Roots => (3, "a summary of all trees"),

@@ -6,6 +6,7 @@ use utoipa::ToSchema;
 use crate::ids::{Incarnation, NodeName, Path, TokenName};
 use crate::mail::{Duplicates, Sent};
 use crate::message::{Difference, DifferenceKind, LogLine, ViewAge};
+use crate::trouble::Trouble;
 use crate::view::{BuildRow, ClusterRow, EventRow, MemberRow, NodeRow, TreeRow, VoterRow};
 
 /// The cluster at a glance.
@@ -57,9 +58,19 @@ pub struct ClusterJson {
     /// The random id of the cluster. Only `pando cluster status` and `/v1/cluster` show it, from version 7 of the rules on.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
+    /// Slow disks, wrong clocks and the like. Only the status has them, and only if there are any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub troubles: Vec<Trouble>,
 }
 
 impl ClusterJson {
+    /// The same with these troubles.
+    #[must_use]
+    pub fn with_troubles(self, troubles: Vec<Trouble>) -> Self {
+        Self { troubles, ..self }
+    }
+
     /// The same with the id of the cluster.
     #[must_use]
     pub fn with_id(self, id: Option<crate::ids::ClusterId>) -> Self {
@@ -83,7 +94,7 @@ impl From<ClusterRow> for ClusterJson {
         let voter =
             |VoterRow { name, raft_id, address, lag }| VoterJson { name, raft_id: raft_id.to_string(), address, lag };
         let voters = voters.into_iter().map(voter).collect();
-        Self { cluster, leader, term, applied, cluster_time_ms, voters, rules, builds, id: None }
+        Self { cluster, leader, term, applied, cluster_time_ms, voters, rules, builds, id: None, troubles: Vec::new() }
     }
 }
 

@@ -47,6 +47,7 @@ pub mod spec;
 pub mod spec_file;
 pub mod timestamp;
 pub mod token;
+pub mod trouble;
 pub mod view;
 #[cfg(feature = "worker")]
 pub mod worker;

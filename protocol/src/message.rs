@@ -61,21 +61,39 @@ pub enum Channel {
     Mail = 7,
     /// One request for the web page, which `pando dashboard` passes on.
     Page = 8,
+    /// A stream between nodes that a voter passes on to another voter.
+    Forward = 9,
 }
 
 impl Channel {
     /// The channel with this byte.
     pub fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Client, Self::Session, Self::RaftAppend, Self::RaftCall, Self::Peer, Self::Lease, Self::Mail, Self::Page]
-            .into_iter()
-            .find(|channel| *channel as u8 == byte)
+        [
+            Self::Client,
+            Self::Session,
+            Self::RaftAppend,
+            Self::RaftCall,
+            Self::Peer,
+            Self::Lease,
+            Self::Mail,
+            Self::Page,
+            Self::Forward,
+        ]
+        .into_iter()
+        .find(|channel| *channel as u8 == byte)
     }
 
     /// Of what waits for a connection, streams of a higher rank go first. A beat that waited behind messages would cost a lease.
     pub fn rank(self) -> i32 {
         match self {
             Self::Lease => 1,
-            Self::Client | Self::Session | Self::RaftAppend | Self::RaftCall | Self::Peer | Self::Page => 0,
+            Self::Client
+            | Self::Session
+            | Self::RaftAppend
+            | Self::RaftCall
+            | Self::Peer
+            | Self::Page
+            | Self::Forward => 0,
             Self::Mail => -1,
         }
     }

@@ -84,7 +84,7 @@ fn kind(command: &Command) -> String {
         Command::Tick => "tick".into(),
         Command::SendDue { .. } => "send due".into(),
         Command::Write(write) => format!("write/{}", change_name(&write.change)),
-        Command::GrantSession(_) => "grant_session".into(),
+        Command::GrantSession(_) | Command::GrantKnownSession { .. } => "grant_session".into(),
         Command::EndSession { .. } => "end_session".into(),
         Command::Observe { observation, .. } => format!("observe/{}", observation_name(observation)),
         Command::RaiseRules(_) => "raise_rules".into(),

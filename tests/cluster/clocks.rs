@@ -1,55 +1,28 @@
-//! Case T26: a wall clock jumps and nothing happens; a node process that stands still for longer than its lease wakes up without
+//! Case T26: a wall clock jumps and no child notices; a node process that stands still for longer than its lease wakes up without
 //! any claim.
 
-use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use pando_protocol::cause::CauseClass;
 use pando_tests::beats::{lives, now, overlap};
+use pando_tests::clock::FakeClock;
 use pando_tests::cluster::{Cluster, LEASE, Options, SOON, sleepers, started_at};
-use pando_tests::needs;
 use pando_tests::rules::is_long_run;
 use pando_tests::wait::{pass, wait_until};
 use rustix::process::Signal;
 
 /// With `PANDO_LONG=1`, n3 stands still for this long. Otherwise it does so for three leases.
 const PAUSE: Duration = Duration::from_secs(60);
-const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
-
-/// The library that moves the wall clock of a process and leaves all others alone.
-fn faketime() -> Option<PathBuf> {
-    let folders = fs::read_dir("/usr/lib").expect("/usr/lib").flatten().map(|entry| entry.path());
-    let mut libraries = folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1"));
-    libraries.find(|library| library.exists())
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn t26_a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_children() {
-    let Some(faketime) = faketime() else { return needs::skip("libfaketime is not installed (Debian: faketime)") };
     // A certificate is over when the wall clock says so, and a node whose clock is two years ahead would trust no other one
     // any more. That is not what this is about, so they are valid for longer.
     let validity = Duration::from_secs(5 * 365 * 24 * 3600);
     let own_flags = |name: &str| vec!["--label".into(), format!("host={name}")];
     let mut cluster = Cluster::with(Options { own_flags, validity, ..Options::default() }).await;
-    let clock = cluster.folder().join("clock-of-n2");
-    let set_clock = |offset: &str| {
-        // Renamed into place, so that nobody reads half of it.
-        let next = clock.with_extension("next");
-        fs::write(&next, offset).and_then(|()| fs::rename(&next, &clock)).expect("the file of the clock");
-    };
-    set_clock("+0");
-    cluster.node("n2").kill();
-    cluster.node("n2").wait_for_guard();
-    cluster.node("n2").set_prefix(vec![
-        "env".into(),
-        format!("LD_PRELOAD={}", faketime.display()),
-        format!("FAKETIME_TIMESTAMP_FILE={}", clock.display()),
-        "FAKETIME_NO_CACHE=1".into(),
-        "FAKETIME_DONT_FAKE_MONOTONIC=1".into(),
-    ]);
-    cluster.node("n2").start();
-    cluster.all_up().await;
+    let Some(clock) = FakeClock::of(&mut cluster, "n2").await else { return };
     let beats = |id: &str| cluster.folder().join(format!("beats-{id}"));
     let (of_n2, of_n3) = (beats("two"), beats("three"));
     let witness = env!("CARGO_BIN_EXE_witness");
@@ -65,19 +38,18 @@ async fn t26_a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_childr
     let before = (cluster.row("/t/two").await, session_of(&cluster, "n2").await);
     let began = started_at(before.0.pid.expect("it runs"));
     let before_jumps = before.0.incarnation;
-    // n2 leads while its clock jumps: what it stamps as wall-clock time decides nothing.
-    cluster.make_leader("n2").await;
 
     for (offset, tree) in [("+2y", "ahead"), ("-1h", "behind")] {
-        set_clock(offset);
+        clock.set("+0");
+        let is_right = |status: &String| !status.contains("the clock of n2");
+        wait_until("the clock to be right", SOON, async || cluster.done(&["status"]), is_right).await;
+        cluster.make_leader("n2").await;
+        clock.set(offset);
         pass(LEASE * 2).await;
-        let asked = now();
-        assert_eq!(cluster.leader().await, "n2");
+        wait_until("another leader", SOON, async || cluster.leader().await, |leader| leader != "n2").await;
         cluster.bring_up(&sleepers(&format!("name = '{tree}'"), &["x"])).await;
-        let events = cluster.events().await;
-        let stamped = events.last().expect("an event").at;
-        let jumped = if tree == "ahead" { stamped > asked + YEAR_MS } else { stamped + 3_000_000 < asked };
-        assert!(jumped, "the clock of n2 has jumped: {stamped}, asked at {asked}");
+        let stamps: Vec<_> = cluster.events().await.iter().map(|event| event.at).collect();
+        assert!(stamps.iter().all(|at| at.abs_diff(now()) < 600_000), "a wrong time is in the log: {stamps:?}");
         let after = (cluster.row("/t/two").await, session_of(&cluster, "n2").await);
         assert_eq!(
             (after.0.pid, after.0.incarnation, after.1),

@@ -8,6 +8,8 @@ pub mod beats;
 #[cfg(feature = "fixtures")]
 pub mod bench;
 #[cfg(feature = "fixtures")]
+pub mod clock;
+#[cfg(feature = "fixtures")]
 pub mod cluster;
 #[cfg(feature = "fixtures")]
 pub mod collector;

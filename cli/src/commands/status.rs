@@ -1,7 +1,9 @@
 //! `pando status`: the cluster in a glance.
 
 use clap::Args;
-use pando_protocol::json::{StatusJson, weakest};
+use pando_protocol::json::{ClusterJson, StatusJson, weakest};
+use pando_protocol::safe_text::one_line;
+use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{NodeState, TreeRow};
 
 use crate::commands::tree::{state_name, verdict_name};
@@ -27,9 +29,10 @@ impl StatusCommand {
         let freshness = self.reading.freshness();
         let glance = with(target, async |connection| {
             connection.connect().await?;
-            let (cluster, nodes, trees) = tokio::try_join!(biased; connection.cluster(freshness), connection.nodes(freshness), connection.roots(freshness))?;
+            let (cluster, nodes, trees, troubles) = tokio::try_join!(biased; connection.cluster(freshness), connection.nodes(freshness), connection.roots(freshness), connection.troubles())?;
             let view = weakest([cluster.view, nodes.view, trees.view]);
-            Ok(StatusJson { cluster: cluster.value.into(), nodes: nodes.value, trees: trees.value, view })
+            let cluster = ClusterJson::from(cluster.value).with_troubles(troubles);
+            Ok(StatusJson { cluster, nodes: nodes.value, trees: trees.value, view })
         })
         .await?;
         match self.reading.output {
@@ -61,7 +64,11 @@ fn render(glance: &StatusJson, colour: bool) -> String {
         human::count(nodes.len() as u64, "node"),
         human::count(trees.len() as u64, "tree")
     );
-    format!("{head}\n{}\n{}", trees_table(trees, colour), commands::node::render(nodes, colour))
+    let warning = |Trouble { message, advice, .. }: &Trouble| {
+        format!("{} {}\n  {}\n", Style::Red.paint("warning:", colour), one_line(message), one_line(advice))
+    };
+    let warnings: String = cluster.troubles.iter().map(warning).collect();
+    format!("{head}{warnings}\n{}\n{}", trees_table(trees, colour), commands::node::render(nodes, colour))
 }
 
 fn trees_table(trees: &[TreeRow], colour: bool) -> String {

@@ -86,7 +86,7 @@ impl NodeApi {
 
     /// A call that another node has relayed is not relayed again, so it never goes in a circle.
     fn accept_relayed(&self, node: &Caller) -> Result<(), Rejection> {
-        if !self.holds_state() {
+        if self.relays() {
             let why = format!("{} holds no state of the cluster, or its state is no longer updated", self.own);
             return Err(no_leader(Duration::ZERO, &why));
         }
@@ -99,7 +99,7 @@ impl NodeApi {
 
     pub(super) async fn answer_once(&self, call: Call, arrived: Instant) -> Result<Answered, Rejection> {
         match call {
-            call if !self.holds_state() => Box::pin(self.relay(call)).await,
+            call if self.relays() => Box::pin(self.relay(call)).await,
             Call::Read { query, freshness } => {
                 self.read_within_limits(query, freshness, arrived).await.map(Answered::Encoded)
             }
@@ -109,9 +109,9 @@ impl NodeApi {
 
     async fn stream(&self, call: Call, arrived: Instant, sink: &ItemSink) -> Result<(), StreamStop> {
         match call {
-            call if !self.holds_state() => self.relay_stream(call, sink).await,
+            Call::StaleBackup if self.holds_state() => self.stream_backup(Freshness::Stale, sink).await,
+            call if self.relays() => self.relay_stream(call, sink).await,
             Call::Backup => self.stream_backup(Freshness::Linearizable, sink).await,
-            Call::StaleBackup => self.stream_backup(Freshness::Stale, sink).await,
             Call::Events { after, last, follow } => self.stream_events(after, last, follow, sink).await,
             Call::Logs { path, tail, follow, options } => {
                 self.stream_logs(path, tail, follow, options, arrived, sink).await

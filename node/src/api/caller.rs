@@ -113,7 +113,7 @@ impl NodeApi {
     /// Asks the leader, so that a new or revoked token counts at once. Without a leader, the last known state decides.
     pub(super) async fn valid_token(&self, hash: TokenHash) -> Result<Option<TokenRow>, Rejection> {
         let mut freshness = Freshness::Linearizable;
-        if let Some(control) = self.control.as_ref().filter(|_| self.holds_state()) {
+        if let Some(control) = self.control.as_ref().filter(|_| !self.relays()) {
             let cluster = control.cluster();
             let has_no_leader = self.freshness.as_ref().is_some_and(|tracker| tracker.seen().leader.is_none());
             if has_no_leader && cluster.tokens.contains_key(&hash) {

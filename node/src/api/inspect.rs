@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use pando_protocol::message::{Call, Freshness, Query, ViewAge};
 use pando_protocol::rejection::Rejection;
+use pando_protocol::trouble::Trouble;
 use pando_supervision::Cluster;
 
 use super::read::as_of_now;
@@ -56,6 +57,11 @@ impl Inspection<'_> {
     /// The index of the last log entry in the state.
     pub fn applied(&self) -> u64 {
         self.control.published.borrow().applied.map_or(0, |applied| applied.index)
+    }
+
+    /// The troubles that this voter knows of.
+    pub fn troubles(&self) -> Vec<Trouble> {
+        self.api.troubles.all()
     }
 
     /// The state.

@@ -99,7 +99,7 @@ impl NodeApi {
 
     /// Narrows the request if its path is a process. Returns false if the cluster has no such path.
     fn resolve(&self, request: &mut LogRequest) -> Result<bool, Rejection> {
-        let Some(control) = self.control.as_ref().filter(|_| self.holds_state()) else { return Ok(true) };
+        let Some(control) = self.control.as_ref().filter(|_| !self.relays()) else { return Ok(true) };
         let cluster = control.cluster();
         let is_known = cluster.member(&request.path).is_some();
         if cluster.process(&request.path).is_some() {

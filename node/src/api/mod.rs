@@ -62,6 +62,7 @@ use crate::services::UnservedAddresses;
 use crate::sessions::KeeperHandle;
 use crate::traces::Traces;
 use crate::transport::Peers;
+use crate::troubles::Troubles;
 
 /// The api of a node, which its streams reach.
 pub type NodeApi = Api<Peers>;
@@ -98,6 +99,8 @@ pub struct Api<N> {
     pub writers: IdleWriters,
     /// The service addresses on which this node cannot listen.
     pub unserved: UnservedAddresses,
+    /// The troubles that this node knows of.
+    pub troubles: Troubles,
 }
 
 impl<N: OtherNodes> Api<N> {
@@ -112,6 +115,11 @@ impl<N: OtherNodes> Api<N> {
         self.control.as_ref().is_some_and(|control| {
             control.votes() && control.published.borrow().membership.membership().voter_ids().next().is_some()
         })
+    }
+
+    /// Whether this node passes calls on to another voter. A voter does so while it cannot reach the leader directly.
+    fn relays(&self) -> bool {
+        !self.holds_state() || self.troubles.detours.is_leader_indirect()
     }
 
     /// Whether a node belongs to the cluster: a voter or learner, or one that has or had a session and was not removed. An agent

@@ -37,9 +37,13 @@ enum Deed {
 pub fn may_open(role: Role, channel: Channel) -> bool {
     match channel {
         Channel::Client | Channel::Page => true,
-        Channel::Session | Channel::RaftAppend | Channel::RaftCall | Channel::Peer | Channel::Lease | Channel::Mail => {
-            role == Role::Node
-        }
+        Channel::Session
+        | Channel::RaftAppend
+        | Channel::RaftCall
+        | Channel::Peer
+        | Channel::Lease
+        | Channel::Mail
+        | Channel::Forward => role == Role::Node,
     }
 }
 
@@ -188,6 +192,7 @@ fn deed(call: &Call) -> Deed {
             | Query::Specs(_)
             | Query::Usage(_)
             | Query::Where(_)
+            | Query::Troubles
             | Query::Explain(_)
             | Query::History(_)
             | Query::Nodes

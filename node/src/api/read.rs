@@ -22,6 +22,7 @@ const READ_LIMIT: Duration = Duration::from_secs(2);
 impl<N: OtherNodes> Api<N> {
     /// Answers a query as fresh as it asks.
     pub(super) async fn read(&self, query: Query, freshness: Freshness) -> Answer {
+        let freshness = if query == Query::Troubles { Freshness::Stale } else { freshness };
         let scope = LiveScope::of(&query);
         // The leader only has to answer what is in the state.
         let query = if let Query::Usage(below) = query { Query::Tree(below) } else { query };
@@ -81,6 +82,7 @@ impl<N: OtherNodes> Api<N> {
         let cluster = as_of_now(control);
         Ok(match query {
             Query::Nodes => Found::Nodes(self.with_leases(with_roles(control, report::nodes(&cluster))).await),
+            Query::Troubles => Found::Troubles(self.troubles.all()),
             Query::Members => Found::Members(control.members().await),
             Query::Cluster => Found::Cluster(self.cluster_row(control, &cluster).await),
             query if reports::is_long(&cluster, &query) => {

@@ -112,8 +112,9 @@ impl NodeApi {
         let begun = Instant::now();
         let reserved = may_be_long(call).then(|| self.reserve_answer(RELAY_BYTES)).transpose()?;
         let (mut refused, mut best, mut was_lost, mut is_stranger) = (None, None, false, false);
-        let voters = self.directory.voters();
-        for (name, address) in voters.iter().filter(|(name, _)| **name != self.own) {
+        let mut voters = Vec::from_iter(self.directory.voters());
+        voters.sort_by_cached_key(|(name, _)| self.troubles.detours.via(name).is_some());
+        for (name, address) in voters.iter().filter(|(name, _)| *name != self.own) {
             match self.pass_on(call, name, address).await {
                 Passed::On(relayed) => return Ok(VoterSearch::Found(RelayedAnswer { _reserved: reserved, ..relayed })),
                 Passed::Unsure(answer) => {

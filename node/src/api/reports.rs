@@ -58,7 +58,7 @@ pub(super) fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> 
             spec.check().map_err(|mistakes| Rejection::BadSpec { tree: spec.name.clone(), mistakes })?;
             Found::Differences(specs::differences(cluster, &spec)?)
         }
-        Query::Nodes | Query::Members | Query::Cluster => {
+        Query::Nodes | Query::Members | Query::Cluster | Query::Troubles => {
             return Err(Rejection::Internal("the state alone cannot answer this query".into()));
         }
     })
@@ -92,7 +92,7 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
         }
         Query::Diff(spec) => members(&spec.root) > FEW as u64 || has_many(&Path::root(&spec.name)),
         Query::Nodes | Query::Members | Query::Cluster | Query::Tokens(_) | Query::Specs(_) => false,
-        Query::ClusterId => false,
+        Query::ClusterId | Query::Troubles => false,
     }
 }
 

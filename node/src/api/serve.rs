@@ -104,6 +104,11 @@ impl NodeApi {
                 Err(error) => PeerAnswer::NotSignalled(error.to_string()),
             },
             PeerCall::Live { below, with_usage } => PeerAnswer::Live(self.own_live_runs(below, with_usage).await),
+            PeerCall::Clock => PeerAnswer::Clock(pando_protocol::human::now()),
+            PeerCall::Troubles(troubles) => {
+                self.troubles.take_report(stream.peer.name.clone(), troubles);
+                PeerAnswer::Noted
+            }
             PeerCall::Ports => self.own_ports(),
             PeerCall::Unserved => self.own_unserved(),
             PeerCall::Logs { path, tail, follow, options } => {

@@ -140,6 +140,7 @@ impl Grove {
             reads: Default::default(),
             writers: Default::default(),
             unserved: Default::default(),
+            troubles: Default::default(),
             own: own.clone(),
             cluster: "grove".into(),
             control: Some(control),

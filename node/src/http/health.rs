@@ -1,7 +1,7 @@
 //! Health and metrics over HTTP, on loopback unless told otherwise.
 //!
-//! `/healthz`: this process runs. `/readyz`: a voter whose state a leader with a majority confirms, while no tree is failed; any
-//! other node that holds a session. `/readyz/<tree>`: confirmed, and that tree is not failed and whole; on voters only.
+//! `/healthz`: this process runs. `/readyz`: a voter whose state a leader with a majority confirms, while the log moves and no tree is
+//! failed; any other node that holds a session. `/readyz/<tree>`: confirmed, and that tree is not failed and whole; on voters only.
 //! `/metrics`: for Prometheus.
 
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use axum::routing::get;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Query;
 use pando_protocol::safe_text::one_line;
+use pando_protocol::trouble::Trouble;
 
 use crate::api::reports;
 use crate::control::Control;
@@ -25,6 +26,7 @@ use crate::memory::Memory;
 use crate::read_queue::{Busy, ReadQueue};
 use crate::telemetry;
 use crate::transport::Credentials;
+use crate::troubles::{TroubleKind, Troubles};
 
 /// How long a scrape waits for others. Prometheus gives up after 10 s.
 pub const PATIENCE: Duration = Duration::from_secs(5);
@@ -37,6 +39,8 @@ pub struct HttpState {
     pub state: Option<(Control, FreshnessTracker)>,
     /// What runs here.
     pub children: LocalChildren,
+    /// The troubles that this node knows of.
+    pub troubles: Troubles,
     /// The length of the lease of this node.
     pub lease: Duration,
     /// The certificate of this node.
@@ -68,7 +72,13 @@ impl HttpState {
 }
 
 async fn ready(State(node_state): State<Arc<HttpState>>) -> Response {
-    let Some((control, freshness)) = node_state.voting() else { return holds_a_session(&node_state) };
+    // A voter that is cut off from the leader alone serves its clients like an agent.
+    let voting = node_state.voting().filter(|_| !node_state.troubles.detours.is_leader_indirect());
+    let Some((control, freshness)) = voting else { return holds_a_session(&node_state) };
+    let is_stalled = |trouble: &Trouble| TroubleKind::of(trouble) == Some(TroubleKind::LogStalled);
+    if let Some(stalled) = node_state.troubles.all().into_iter().find(is_stalled) {
+        return not_ready(&stalled.message);
+    }
     let view = freshness.view().await;
     let leader = match confirmed(&node_state.node, &view) {
         Ok(leader) => leader,
@@ -122,6 +132,8 @@ async fn metrics(State(node_state): State<Arc<HttpState>>) -> Response {
         room: node_state.children.room(),
         certificate_end: node_state.credentials.now().valid_until(),
         memory: node_state.memory.clone(),
+        node: node_state.node.clone(),
+        troubles: node_state.troubles.all(),
     };
     let text = match node_state.voting() {
         Some((control, freshness)) => {

@@ -23,6 +23,7 @@ use crate::runner::record::scope::ProcessScope;
 use crate::storage::identity::DataFolder;
 use crate::traces::Traces;
 use crate::transport::{Credentials, Peers};
+use crate::troubles::Troubles;
 
 /// The guard and the reapers of a former node process of this folder have this long to be gone.
 const LOCK_LIMIT: Duration = Duration::from_secs(10);
@@ -53,6 +54,8 @@ pub struct Resources {
     pub memory: Memory,
     /// Where its traces go.
     pub traces: Traces,
+    /// The troubles that it knows of.
+    pub troubles: Troubles,
     /// Ends all its tasks.
     pub stop: CancellationToken,
 }
@@ -108,6 +111,7 @@ impl Resources {
                 files,
                 memory,
                 traces,
+                troubles: Troubles::default(),
                 stop,
             },
             claim,

@@ -43,6 +43,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         Command::Observe { observation: Observation::Settled(all), .. } => return all.len() as u64 / MESSAGES_A_MEMBER,
         Command::Tick
         | Command::GrantSession(_)
+        | Command::GrantKnownSession { .. }
         | Command::Observe { .. }
         | Command::RaiseRules(_)
         | Command::Stand(_)

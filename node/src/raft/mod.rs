@@ -10,6 +10,7 @@ pub mod members;
 pub mod neighbours;
 pub mod network;
 pub mod pace;
+pub mod progress;
 pub mod proposer;
 pub mod questions;
 pub mod raising;

@@ -411,7 +411,7 @@ impl<S: SnapshotSource> NetStreamAppend<Types> for Link<S> {
                     let answer = with_own_limit(link.beat(&request)).await.map_err(|error| unreachable(&error));
                     Some((answer, (link, input)))
                 })),
-                Lane::Raft | Lane::Session | Lane::Call | Lane::Bulk | Lane::Probe => {
+                _ => {
                     let appending =
                         if self.electors.know(self.to) { self.search(input).await } else { self.append(input).await };
                     appending.map_err(|error| unreachable(&error))?

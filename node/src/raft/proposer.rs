@@ -30,6 +30,7 @@ use crate::instruments::Durations;
 use crate::memory::admission::{Admission, is_memory_short};
 use crate::memory::capacity::Capacities;
 use crate::schedules;
+use crate::troubles::WallClock;
 
 /// Commands in one entry.
 const MOST_COMMANDS: usize = 1_024;
@@ -58,8 +59,8 @@ pub struct Proposer {
     pub proposals: mpsc::Receiver<Proposal>,
     /// Messages that wait: they go into an entry after all that waits beside them.
     pub mail: mpsc::Receiver<Proposal>,
-    /// Milliseconds since the Unix epoch.
-    pub wall: fn() -> u64,
+    /// The time of day.
+    pub wall: WallClock,
     /// How long entries take.
     pub took: Durations,
     /// How much the voters can hold.
@@ -166,7 +167,7 @@ impl Proposer {
             // This goes first, so that a spec cannot take away a time that has already come. If it has kept all others out of
             // an entry, they get the next one.
             let others = waiting.len();
-            if !is_turn_of_others && let Some(command) = self.scheduled() {
+            if !is_turn_of_others && let Some(command) = self.scheduled(round) {
                 waiting.insert(0, Proposal { command, round: None, reply: oneshot::channel().0, room: None });
             }
             self.write(&clock, &id, &mut waiting).await;
@@ -191,10 +192,10 @@ impl Proposer {
     }
 
     /// The command for the scheduled messages and cron times that are due.
-    fn scheduled(&self) -> Option<Command> {
-        self.published.borrow().cluster.timetable.first_due()?;
+    fn scheduled(&self, round: u64) -> Option<Command> {
+        self.published.borrow().cluster.timetable.first_due().filter(|_| self.wall.is_checked(round))?;
         let cluster = self.published.borrow().cluster.clone();
-        schedules::due_command(&cluster, (self.wall)(), || is_memory_short(&cluster, &self.capacities))
+        schedules::due_command(&cluster, self.wall.now(), || is_memory_short(&cluster, &self.capacities))
     }
 
     /// When the next tick is due, in cluster time.
@@ -202,7 +203,7 @@ impl Proposer {
         let published = self.published.borrow();
         let idle = published.cluster.head.now + IDLE_TICK;
         let due = next_deadline(&published.cluster).map_or(idle, |deadline| deadline.min(idle));
-        let in_cluster_time = |at: u64| clock.now() + Duration::from_millis(at.saturating_sub((self.wall)()));
+        let in_cluster_time = |at: u64| clock.now() + Duration::from_millis(at.saturating_sub(self.wall.now()));
         let scheduled = published.cluster.timetable.first_due().map(in_cluster_time);
         scheduled.map_or(due, |at| at.min(due)).max(last_tick + TICK_GAP)
     }
@@ -215,7 +216,7 @@ impl Proposer {
         let later = waiting.split_off(fitting);
         let (commands, replies) = take(waiting);
         waiting.extend(later);
-        let stamp = Stamp { at: clock.now(), wall: (self.wall)() };
+        let stamp = Stamp { at: clock.now(), wall: self.wall.now() };
         let handed_over = Instant::now();
         let (responder, outcome) = OneshotResponder::<Types, _>::new_pair();
         let rules = self.published.borrow().cluster.head.rules;
@@ -353,6 +354,7 @@ fn weight(command: &Command) -> usize {
         // Seven members at most have a vote, and few get the log beside them.
         Command::Tick
         | Command::GrantSession(_)
+        | Command::GrantKnownSession { .. }
         | Command::EndSession { .. }
         | Command::RaiseRules(_)
         | Command::Stand(_)

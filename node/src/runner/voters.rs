@@ -14,9 +14,12 @@
 //! too, so that a thousand runners have come to a voter before its vote counts; and they come one after the other, since as
 //! many handshakes at once would keep it from everything else.
 //!
+//! If the link to a voter is broken, all three streams take a detour through another voter until it works again.
+//!
 //! Words may be lost here (no connection, no room): the runner says everything again until it is confirmed.
 
 pub mod assignments;
+mod routes;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,14 +34,16 @@ use pando_protocol::message::Channel;
 use pando_protocol::service::ServiceRoutes;
 use pando_protocol::session::{DesiredChanges, LeaderWord, Members, RunnerWord};
 use rand::RngExt;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::assignments::{Assignments, share_specs};
+use self::routes::Route;
 use crate::directory::Directory;
 use crate::threads::Pool;
-use crate::transport::{Lane, Peers};
+use crate::transport::Peers;
+use crate::transport::detour::Detours;
 
 /// Observations that may wait for one voter.
 const WORDS_WAITING: usize = 4_096;
@@ -54,6 +59,9 @@ const UNREACHABLE_AFTER: u32 = 2;
 const REDIAL: Duration = Duration::from_millis(100);
 /// The longest pause after tries in vain, each twice as long as the one before. Below half a lease of a LAN.
 const LONGEST_REDIAL: Duration = Duration::from_millis(800);
+
+/// A voter that cannot be reached is usually dead. So only one in so many failed dials is followed by a search for a detour.
+const DETOUR_EVERY: u32 = 4;
 
 /// The node warns once if it cannot connect to a voter for this long. A restart of the voter usually takes less.
 const WARN_AFTER: Duration = Duration::from_secs(3);
@@ -214,6 +222,7 @@ pub fn connect(
     own: Option<OwnVoter>,
     peers: &Peers,
     directory: &Directory,
+    detours: &Detours,
     dial: Duration,
     stop: &CancellationToken,
 ) -> (Voters, mpsc::Receiver<Heard>, JoinSet<()>) {
@@ -221,8 +230,17 @@ pub fn connect(
     let _on_it = thread.enter();
     let (heard, hearing) = mpsc::channel(HEARD_WAITING);
     let (ways, known) = watch::channel(Ways::new());
-    let mut links =
-        Links { own, peers: peers.clone(), dial, heard, ways, addresses: BTreeMap::new(), tasks: JoinSet::new() };
+    let mut links = Links {
+        own,
+        peers: peers.clone(),
+        directory: directory.clone(),
+        detours: detours.clone(),
+        dial,
+        heard,
+        ways,
+        addresses: BTreeMap::new(),
+        tasks: JoinSet::new(),
+    };
     links.follow(&directory.members(), Duration::ZERO);
     let mut tasks = JoinSet::new();
     let (changes, followed, stop) = (directory.watch(), directory.clone(), stop.clone());
@@ -241,6 +259,8 @@ pub fn connect(
 struct Links {
     own: Option<OwnVoter>,
     peers: Peers,
+    directory: Directory,
+    detours: Detours,
     dial: Duration,
     heard: mpsc::Sender<Heard>,
     ways: watch::Sender<Ways>,
@@ -277,8 +297,18 @@ impl Links {
             ways.insert(name.clone(), way);
             let (peers, name, address) = (self.peers.clone(), name.clone(), address.clone());
             let own = self.own.clone().filter(|own| own.name == name);
-            let link =
-                VoterLink { own, peers, name, address, dial: self.dial, heard: self.heard.clone(), unacknowledged };
+            let link = VoterLink {
+                own,
+                peers,
+                directory: self.directory.clone(),
+                detours: self.detours.clone(),
+                name,
+                address,
+                dial: self.dial,
+                heard: self.heard.clone(),
+                unacknowledged,
+                silence: Notify::new(),
+            };
             self.tasks.spawn(async move {
                 tokio::time::sleep(at_random(spread)).await;
                 link.run(said).await;
@@ -293,11 +323,15 @@ struct VoterLink {
     /// Set if this voter is in the same process.
     own: Option<OwnVoter>,
     peers: Peers,
+    directory: Directory,
+    detours: Detours,
     name: NodeName,
     address: String,
     dial: Duration,
     heard: mpsc::Sender<Heard>,
     unacknowledged: Arc<AtomicU32>,
+    /// Signals that beats are no longer acknowledged.
+    silence: Notify,
 }
 
 impl VoterLink {
@@ -305,15 +339,22 @@ impl VoterLink {
     async fn run(self, mut said: VoterQueues) {
         let mut pause = REDIAL;
         let (mut failing_since, mut warned) = (None, false);
+        let mut failures = 0u32;
         while !said.session.is_closed() {
             let begun = tokio::time::Instant::now();
-            match self.open(Channel::Lease).await {
-                Ok(lease) => {
+            let mut opened = self.open(&Route::Direct, Channel::Lease).await.map(|lease| (Route::Direct, lease));
+            if let Err(error) = opened {
+                let detour = if failures.is_multiple_of(DETOUR_EVERY) { self.find_detour().await } else { None };
+                opened = detour.ok_or(error);
+            }
+            failures = if opened.is_ok() { 0 } else { failures.wrapping_add(1) };
+            match opened {
+                Ok((route, lease)) => {
                     if warned {
                         tracing::info!(voter = %self.name, address = self.address, "reached the voter");
                     }
                     (failing_since, warned) = (None, false);
-                    if let Err(error) = self.streams(lease, &mut said).await {
+                    if let Err(error) = self.on_best_route(route, lease, &mut said).await {
                         tracing::debug!(voter = %self.name, %error, "no session streams");
                     }
                 }
@@ -334,17 +375,26 @@ impl VoterLink {
         }
     }
 
+    /// Carries the streams, and moves them whenever another route is better.
+    async fn on_best_route(&self, mut route: Route, mut lease: Stream, said: &mut VoterQueues) -> io::Result<()> {
+        loop {
+            (route, lease) = tokio::select! {
+                biased;
+                ended = self.streams(&route, lease, said) => return ended,
+                better = self.better_route(&route) => better,
+            };
+            tracing::debug!(voter = %self.name, ?route, "the session takes another route");
+        }
+    }
+
     /// Carries words both ways until the stream of beats ends, or another one cannot be made again.
-    async fn streams(&self, lease: Stream, said: &mut VoterQueues) -> io::Result<()> {
-        let session = self.open(Channel::Session).await?;
-        let mail = self.open(Channel::Mail).await?;
-        let connection = self.peers.connection(Lane::Session, &self.name, &self.address, self.dial).await?;
-        let mut acknowledgements = 0;
-        let note_reach = || {
-            let now = connection.stats().frame_rx.acks;
-            if std::mem::replace(&mut acknowledgements, now) != now {
-                self.unacknowledged.store(0, Ordering::Relaxed);
-            }
+    async fn streams(&self, route: &Route, lease: Stream, said: &mut VoterQueues) -> io::Result<()> {
+        let (session, mail) =
+            tokio::try_join!(biased; self.open(route, Channel::Session), self.open(route, Channel::Mail))?;
+        let note_reach = self.watch_beats(self.first_hop(route).await?);
+        let _in_use = match route {
+            Route::Direct => None,
+            Route::Via(via, _) => Some(self.detours.begin(&self.name, via.clone())),
         };
         said.forget();
         _ = self.heard.send(Heard::Connected(self.name.clone())).await;
@@ -357,8 +407,8 @@ impl VoterLink {
         tokio::select! {
             biased;
             ended = beating => ended,
-            ended = self.keep(Channel::Session, session, &mut said.session) => ended,
-            ended = self.keep(Channel::Mail, mail, &mut said.mail) => ended,
+            ended = self.keep(route, Channel::Session, session, &mut said.session) => ended,
+            ended = self.keep(route, Channel::Mail, mail, &mut said.mail) => ended,
         }
     }
 
@@ -379,7 +429,13 @@ impl VoterLink {
     }
 
     /// Carries words over one stream, and over another one where it ends, until there is none.
-    async fn keep(&self, channel: Channel, first: Stream, said: &mut mpsc::Receiver<RunnerWord>) -> io::Result<()> {
+    async fn keep(
+        &self,
+        route: &Route,
+        channel: Channel,
+        first: Stream,
+        said: &mut mpsc::Receiver<RunnerWord>,
+    ) -> io::Result<()> {
         let mut stream = first;
         loop {
             let ended = self.carry(stream, said, || {}).await;
@@ -388,19 +444,10 @@ impl VoterLink {
             }
             tracing::debug!(voter = %self.name, ?channel, error = ?ended.err(), "a stream ended");
             tokio::time::sleep(REDIAL / 2 + at_random(REDIAL / 2)).await;
-            stream = self.open(channel).await?;
+            stream = self.open(route, channel).await?;
             while said.try_recv().is_ok() {}
             _ = self.heard.send(Heard::Connected(self.name.clone())).await;
         }
-    }
-
-    async fn open(&self, channel: Channel) -> io::Result<Stream> {
-        let (mut writer, reader) =
-            self.peers.open(Lane::Session, channel, &self.name, &self.address, self.dial).await?;
-        if channel == Channel::Session && !writer.is_for_version_1() {
-            writer.send(&RunnerWord::Build(crate::builds::announced())).await?;
-        }
-        Ok((writer, reader))
     }
 
     /// Reads and writes one stream side by side: if both sides could only do one at a time, each might wait for ever for the
@@ -445,6 +492,10 @@ impl VoterLink {
                         changes.changed = changes.changed.after(std::mem::take(&mut parts));
                         all.change(&changes);
                         Heard::Changed(self.name.clone(), changes, all.clone())
+                    }
+                    answer @ LeaderWord::Answer { .. } => {
+                        self.detours.note_answer(&self.name, self.dial * 3);
+                        Heard::Word(self.name.clone(), answer)
                     }
                     other => Heard::Word(self.name.clone(), other),
                 };

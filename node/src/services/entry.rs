@@ -81,7 +81,8 @@ impl Forwarder {
         }
     }
 
-    /// Tries the workers in turn until one accepts, the service is gone, or its `wait` is over.
+    /// Tries the workers in turn until one accepts, the service is gone, or its `wait` is over. Nodes that have failed
+    /// lately come last.
     async fn find_worker(&self, port: u16, turn: usize) -> Option<WorkerLink> {
         let (began, mut pause, mut patience) = (Instant::now(), FIRST_PAUSE, self.dial);
         loop {
@@ -90,7 +91,10 @@ impl Forwarder {
             let left = || service.wait.saturating_sub(began.elapsed());
             let (later, first) = service.workers.split_at(turn % service.workers.len().max(1));
             let mut failed_nodes = Vec::new();
-            for worker @ (run, at) in first.iter().chain(later) {
+            let is_failing =
+                |at: u32| routes.nodes.get(at as usize).is_some_and(|node| self.failing.contains(&node.name));
+            let in_turn = |failing: bool| first.iter().chain(later).filter(move |(_, at)| is_failing(*at) == failing);
+            for worker @ (run, at) in in_turn(false).chain(in_turn(true)) {
                 let Some(node) = routes.nodes.get(*at as usize).filter(|_| !failed_nodes.contains(at)) else {
                     continue;
                 };
@@ -103,6 +107,15 @@ impl Forwarder {
                     tried = timeout(limit.max(self.dial), self.connect(*run, node, service)) => tried,
                     () = self.until(|now| now.index > routes.index && is_gone(now)) => break,
                 };
+                if matches!(tried, Ok(Ok(_))) {
+                    self.failing.remove(&node.name);
+                } else if node.name != self.own {
+                    self.failing.add(&node.name, &node.address);
+                    // If this node is cut off, every other node would take its time too.
+                    if let Some(link) = self.connect_here(&routes, service).await {
+                        return Some(link);
+                    }
+                }
                 match tried {
                     Ok(Ok(Some(link))) => return Some(link),
                     Ok(Ok(None)) => continue,
@@ -121,6 +134,17 @@ impl Forwarder {
                 () = sleep(if service.workers.is_empty() { left() } else { pause.min(left()) }) => LONGEST_PAUSE.min(pause * 2),
             };
         }
+    }
+
+    /// Connects to any worker of the service on this node.
+    async fn connect_here(&self, routes: &ServiceRoutes, service: &ServiceRoute) -> Option<WorkerLink> {
+        let own = routes.nodes.iter().position(|node| node.name == self.own)?;
+        for (run, _) in service.workers.iter().filter(|(_, at)| *at as usize == own) {
+            if let Ok(Some(child)) = timeout(self.dial, self.children.connect(*run, &service.to)).await {
+                return Some(WorkerLink::Local(child));
+            }
+        }
+        None
     }
 
     /// Returns `None` if the worker refuses, and an error if its node cannot be reached.

@@ -170,7 +170,9 @@ impl Plane {
     fn grants(&self) -> Vec<(Option<u64>, u64)> {
         let proposed = self.proposed.lock().unwrap();
         let nonce = |(round, command): &Proposed| match command {
-            Command::GrantSession(request) => Some((*round, request.nonce)),
+            Command::GrantSession(request) | Command::GrantKnownSession { request, .. } => {
+                Some((*round, request.nonce))
+            }
             _ => None,
         };
         proposed.iter().filter_map(nonce).collect()

@@ -14,7 +14,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::added::{LIMITS_KNOWN, NODE_KNOWS, SERVICES};
+use pando_protocol::added::{KNOWN_SESSIONS, LIMITS_KNOWN, NODE_KNOWS, SERVICES};
 use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::client::quic::Purpose;
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
@@ -294,7 +294,7 @@ impl SessionStream {
         None
     }
 
-    /// Puts the runner's version into the log. The grant cannot do that, because it may be older than the rules that allow it.
+    /// Puts the runner's version into the log, if its session was granted under rules that could not record it.
     async fn record_version(&mut self) {
         let (Some(rules), Some(session), Some(round)) = (self.rules, self.session, self.control.led_round()) else {
             return;
@@ -354,7 +354,12 @@ impl SessionStream {
             Rival::Perhaps => return None,
             Rival::Lives(why) => return Some(LeaderWord::Refused { nonce, why }),
         }
-        let reply = self.control.submit_in(round, Command::GrantSession(request)).await;
+        let in_force = self.control.published.borrow().cluster.head.rules;
+        let command = match self.rules.filter(|_| in_force >= KNOWN_SESSIONS.since) {
+            Some(rules) => Command::GrantKnownSession { request, rules, enforces: self.enforces.clone() },
+            None => Command::GrantSession(request),
+        };
+        let reply = self.control.submit_in(round, command).await;
         self.under_way.push_back((ProposedWord::Session { nonce }, reply));
         None
     }

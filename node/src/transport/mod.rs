@@ -3,6 +3,7 @@
 //! ```text
 //!   UDP  server    accepts QUIC ──► IncomingStream { peer, channel, reader, writer } ──► whoever serves that channel
 //!        peers     one connection for each (lane, node), dialled once for all who want it
+//!        detour    a stream to a voter through another voter
 //!   TCP  liveness  held connections whose closing says that a process died; obituaries
 //!        obituary  the blocking other end of those, for the guard
 //!   both credentials  the certificate that is shown, renewed while the node runs
@@ -13,9 +14,11 @@
 
 pub mod affiliation;
 pub mod credentials;
+pub mod detour;
 pub mod liveness;
 pub mod obituary;
 pub mod peers;
+mod round_trip;
 pub mod server;
 
 pub use affiliation::Affiliation;

@@ -51,12 +51,16 @@ pub enum Lane {
     Bulk,
     /// Questions about one address. No other address of the node is tried.
     Probe,
+    /// The streams that this voter passes on for other nodes, except their beats.
+    Forwarded,
+    /// The beats that this voter passes on for other nodes.
+    ForwardedBeats,
 }
 
 impl Lane {
     fn purpose(self) -> Purpose {
         match self {
-            Self::Raft | Self::Session => Purpose::Cluster,
+            Self::Raft | Self::Session | Self::Forwarded | Self::ForwardedBeats => Purpose::Cluster,
             Self::Heartbeat => Purpose::Heartbeats,
             Self::Call | Self::Probe => Purpose::Requests,
             Self::Bulk => Purpose::Bulk,

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::Path;
 use pando_protocol::mail::MailboxRow;
+use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{Kind, NodeRow, NodeState, State, TreeRow, Verdict};
 use pando_supervision::Cluster;
 use pando_supervision::cluster::{DownReason, Member, ProcessPhase};
@@ -15,6 +16,7 @@ use super::address::PageAddress;
 use super::survey::StateSurvey;
 use super::widgets::{PageTone, counted, excerpt, number, size, word};
 use crate::transport::credentials::WARNED_BEFORE;
+use crate::troubles::TroubleKind;
 
 /// Only so many problems are explained. The others are counted.
 const EXPLAINED: usize = 20;
@@ -55,6 +57,7 @@ impl ClusterProblem {
 
 pub fn find(survey: &StateSurvey) -> ProblemList {
     let mut all: Vec<_> = survey.leader.is_none().then(no_leader).into_iter().collect();
+    all.extend(survey.troubles.iter().map(of_trouble));
     all.extend(survey.nodes().iter().filter_map(|row| of_node(&survey.cluster, row)));
     all.extend(survey.rows().iter().filter_map(|row| of_update(&survey.cluster, row)));
     all.extend(of_certificate(survey));
@@ -73,6 +76,23 @@ fn no_leader() -> ClusterProblem {
     ClusterProblem::new(PageTone::Bad, "no leader", "No leader answers".into(), PageAddress::of("nodes"))
         .fact("Why", "An election is under way, or this node cannot reach a majority of the voters.")
         .fact("To do", "If this lasts, start the missing voters or repair the network between them.")
+}
+
+fn of_trouble(trouble: &Trouble) -> ClusterProblem {
+    let Trouble { kind, node, message, advice, .. } = trouble;
+    let (tone, title) = match TroubleKind::of(trouble) {
+        Some(TroubleKind::LogStalled) => (PageTone::Bad, "The log commits nothing".into()),
+        Some(TroubleKind::VoterBehind) => (PageTone::Bad, format!("Voter {node} falls behind")),
+        Some(TroubleKind::TcpBlocked) => (PageTone::Bad, format!("The TCP port of {node} is blocked")),
+        Some(TroubleKind::SlowDisk) => (PageTone::Warning, format!("The disk of {node} is slow")),
+        Some(TroubleKind::WrongClock) => (PageTone::Warning, format!("The clock of {node} is wrong")),
+        Some(TroubleKind::BrokenLink) => (PageTone::Warning, format!("Node {node} has a broken link")),
+        None => (PageTone::Warning, format!("Node {node} is in trouble")),
+    };
+    let (first, rest) = advice.split_at_checked(1).unwrap_or_default();
+    ClusterProblem::new(tone, &kind.replace('_', " "), title, PageAddress::of_node(node))
+        .fact("Why", message)
+        .fact("To do", format!("{}{rest}.", first.to_uppercase()))
 }
 
 fn of_certificate(survey: &StateSurvey) -> Option<ClusterProblem> {

@@ -8,6 +8,7 @@ use pando_protocol::human;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::MailboxRow;
 use pando_protocol::rejection::Rejection;
+use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{Explanation, NodeRow, TreeRow, Verdict};
 use pando_supervision::tree::specs;
 use pando_supervision::{Cluster, mail, report};
@@ -34,6 +35,7 @@ pub struct StateSurvey {
     pub id: u64,
     pub cluster: Cluster,
     pub leader: Option<NodeName>,
+    pub troubles: Vec<Trouble>,
     /// When it was taken, in milliseconds since the Unix epoch.
     pub wall: u64,
     /// When the certificate of this node expires.
@@ -117,8 +119,9 @@ impl SurveyCache {
     /// A survey of the current state. With `may_lag` it may be a moment old.
     pub fn current(&self, inspection: &Inspection<'_>, credentials: &Credentials, may_lag: bool) -> Arc<StateSurvey> {
         let (applied, leader) = (inspection.applied(), inspection.view.leader.clone());
+        let troubles = inspection.troubles();
         let mut newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let previous = newest.0.upgrade().filter(|survey| survey.leader == leader);
+        let previous = newest.0.upgrade().filter(|survey| survey.leader == leader && survey.troubles == troubles);
         if let Some(survey) = previous.clone() {
             let shared_for = SHARED_FOR + SHARED_PER_MEMBER.mul_f64(survey.cluster.members.len() as f64);
             let age = survey.taken.elapsed();
@@ -135,6 +138,7 @@ impl SurveyCache {
             id_since,
             cluster,
             leader,
+            troubles,
             wall: human::now(),
             certificate_ends: credentials.now().valid_until(),
             applied,

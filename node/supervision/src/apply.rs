@@ -101,6 +101,9 @@ impl Transition<'_> {
             }
             Command::Write(write) => self.write_once(write),
             Command::GrantSession(request) => self.grant_session(request),
+            Command::GrantKnownSession { request, rules, enforces } => {
+                self.grant_known_session(request, rules, enforces)
+            }
             Command::EndSession { node, session, proof } => Ok(self.session_over(&node, session, proof)),
             Command::Observe { node, session, number, observation } => {
                 self.observe(&node, session, number, observation)

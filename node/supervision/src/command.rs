@@ -86,6 +86,15 @@ pub enum Command {
     },
     /// Gives the cluster this id, unless it has one.
     Identify(pando_protocol::ids::ClusterId),
+    /// [`Self::GrantSession`] and [`Self::NodeKnows`] in one, so that no child is placed while the node's version is unknown.
+    GrantKnownSession {
+        /// The request of the runner.
+        request: SessionRequest,
+        /// The version of the rules that it knows.
+        rules: u32,
+        /// The limits that it can enforce.
+        enforces: Option<Arc<Enforcement>>,
+    },
 }
 
 /// How it is known that nothing of a session runs any more.

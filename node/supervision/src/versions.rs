@@ -48,6 +48,7 @@ impl Command {
             Self::Tick | Self::GrantSession(_) | Self::EndSession { .. } | Self::RaiseRules(_) | Self::Stand(_) => None,
             Self::NodeKnows { .. } => Some(added::NODE_KNOWS),
             Self::Identify(_) => Some(added::CLUSTER_ID),
+            Self::GrantKnownSession { .. } => Some(added::KNOWN_SESSIONS),
             Self::SendDue { .. } => Some(added::SCHEDULING),
             Self::Write(write) => added::of_change(&write.change),
             Self::Observe { observation, .. } => added::of_observation(observation),

@@ -173,6 +173,15 @@ impl FrameReader {
         }
     }
 
+    /// The next bytes as they have arrived, whatever frames they belong to. It is `None` at the end of the stream.
+    ///
+    /// # Errors
+    /// [`FrameError::Lost`].
+    pub async fn next_bytes(&mut self) -> Result<Option<Bytes>, FrameError> {
+        let has_more = !self.buffer.is_empty() || self.fill().await?;
+        Ok(has_more.then(|| self.buffer.bytes.split().freeze()))
+    }
+
     /// Reads the stream to its end and keeps nothing.
     ///
     /// # Errors

@@ -15,6 +15,7 @@ use crate::rejection::Rejection;
 use crate::service::InstanceRow;
 use crate::session::Build;
 use crate::token::TokenRow;
+use crate::trouble::Trouble;
 use crate::view::{ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow, Verdict};
 
 /// The answer to a [`Call`](super::Call) with one answer.
@@ -111,6 +112,8 @@ pub enum Found {
     Instances(Vec<InstanceRow>),
     /// The id of the cluster, if it has one yet.
     ClusterId(Option<crate::ids::ClusterId>),
+    /// Troubles, causes before their effects.
+    Troubles(Vec<Trouble>),
 }
 
 /// What became of a message whose sender waits for a reply.

@@ -110,4 +110,6 @@ pub enum Query {
     Where(Option<Path>),
     /// The id of the cluster: [`Found::ClusterId`]. Only nodes that know version 7 of the rules can read this query.
     ClusterId,
+    /// The troubles that the asked voter knows of: [`Found::Troubles`]. It needs no leader.
+    Troubles,
 }

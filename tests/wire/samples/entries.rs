@@ -25,6 +25,7 @@ pub fn batches() -> Vec<Batch> {
         Command::Tick,
         super::schedules::command(),
         Command::GrantSession(session_request()),
+        Command::GrantKnownSession { request: session_request(), rules: 7, enforces: None },
         Command::EndSession { node: node(), session: SessionId(3), proof: EndProof::Lease },
         Command::EndSession { node: node(), session: SessionId(3), proof: EndProof::Obituary("killed".into()) },
         Command::RaiseRules(2),

@@ -12,6 +12,7 @@ use pando_protocol::on_demand::OnDemandChange;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::service::InstanceRow;
 use pando_protocol::spec::{Signal, SpecMistake};
+use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{EventRow, Explanation, MemberRole, MemberRow, NodeRow, SpecRow, StartFailure, Verdict};
 
 use super::rows::{cluster_row, explanation, history_row, member_row, node_rows, tree_rows};
@@ -93,6 +94,7 @@ fn queries() -> Vec<Query> {
         Query::Usage(Some(path())),
         Query::Where(Some(path())),
         Query::ClusterId,
+        Query::Troubles,
     ];
     queries.extend(mail::queries());
     queries.push(Query::Specs("shop".parse().unwrap()));
@@ -131,6 +133,7 @@ pub fn answers() -> Vec<Answer> {
         found(Found::Explanation(Box::new(Explanation { avoided_nodes: vec![failure], ..explanation() }))),
     ]);
     answers.push(found(Found::ClusterId(Some(pando_protocol::ids::ClusterId(300)))));
+    answers.push(found(Found::Troubles(vec![Trouble::new("slow_disk", node(), "it is slow".into(), "check it")])));
     answers.push(found(Found::Instances(vec![InstanceRow {
         path: path(),
         incarnation: Some(Incarnation(4)),

@@ -2,8 +2,8 @@
 
 use pando_protocol::ids::NodeName;
 use pando_protocol::input;
-use pando_protocol::json::{ClusterStatusJson, MemberJson, StatusJson, weakest};
-use pando_protocol::message::{Call, Change, MemberChange, Query, Reply};
+use pando_protocol::json::{ClusterJson, ClusterStatusJson, MemberJson, StatusJson, weakest};
+use pando_protocol::message::{Call, Change, Found, Freshness, MemberChange, Query, Reply};
 use pando_protocol::session::Build;
 use pando_protocol::view::NodeRow;
 use serde::{Deserialize, Serialize};
@@ -43,7 +43,13 @@ async fn get_status(request: ApiRequest) -> ApiResult {
     let (cluster, first) = read!(request, Query::Cluster, Cluster);
     let (nodes, second) = read!(request, Query::Nodes, Nodes);
     let (trees, third) = read!(request, Query::Roots, Tree);
-    let status = StatusJson { cluster: cluster.into(), nodes, trees, view: weakest([first, second, third]) };
+    // An older voter that answers for an agent does not know this query.
+    let troubles = match request.api.query(&request.caller, Query::Troubles, Freshness::Stale).await {
+        Ok((Found::Troubles(troubles), _)) => troubles,
+        _ => Vec::new(),
+    };
+    let cluster = ClusterJson::from(cluster).with_troubles(troubles);
+    let status = StatusJson { cluster, nodes, trees, view: weakest([first, second, third]) };
     request.show(&status, &status.view)
 }
 

@@ -31,7 +31,7 @@ async fn neither_words_that_nobody_takes_nor_a_flood_of_others_holds_up_a_beat_o
     let voter: NodeName = "n2".parse().unwrap();
     let directory = Directory::new(BTreeMap::from([(voter.clone(), far.address.clone())]));
     let stop = CancellationToken::new();
-    let (voters, mut heard, _tasks) = connect(None, &near.peers, &directory, LIMIT, &stop);
+    let (voters, mut heard, _tasks) = connect(None, &near.peers, &directory, &Detours::default(), LIMIT, &stop);
     let mut streams: Vec<IncomingStream> = Vec::new();
     while streams.len() < 3 {
         streams.push(timeout(LIMIT, far.streams.recv()).await.expect("three streams").unwrap());
@@ -74,7 +74,7 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
     let voter: NodeName = "n2".parse().unwrap();
     let directory = Directory::new(BTreeMap::from([(voter, far.address.clone())]));
     let stop = CancellationToken::new();
-    let (voters, mut heard, _tasks) = connect(None, &near.peers, &directory, LIMIT, &stop);
+    let (voters, mut heard, _tasks) = connect(None, &near.peers, &directory, &Detours::default(), LIMIT, &stop);
     let mut streams: BTreeMap<u8, IncomingStream> = BTreeMap::new();
     while streams.len() < 3 {
         let stream = timeout(LIMIT, far.streams.recv()).await.expect("three streams").unwrap();
@@ -111,7 +111,7 @@ async fn what_should_run_arrives_whole_where_no_frame_takes_all_of_it() {
     let (near, mut far) = (cluster.node("n1"), cluster.node("n2"));
     let directory = Directory::new(BTreeMap::from([("n2".parse().unwrap(), far.address.clone())]));
     let stop = CancellationToken::new();
-    let (_voters, mut heard, _tasks) = connect(None, &near.peers, &directory, LIMIT, &stop);
+    let (_voters, mut heard, _tasks) = connect(None, &near.peers, &directory, &Detours::default(), LIMIT, &stop);
     let mut streams: Vec<IncomingStream> = Vec::new();
     while streams.len() < 3 {
         streams.push(timeout(LIMIT, far.streams.recv()).await.expect("three streams").unwrap());

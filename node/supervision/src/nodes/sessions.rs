@@ -45,6 +45,22 @@ impl Transition<'_> {
         Ok(Done::Granted(self.begin_session(request)))
     }
 
+    /// Grants a session, and records the version of its node before any child is placed.
+    pub fn grant_known_session(
+        &mut self,
+        request: SessionRequest,
+        rules: u32,
+        enforces: Option<Arc<Enforcement>>,
+    ) -> Outcome {
+        let name = request.node.clone();
+        let done = self.grant_session(request)?;
+        if let Done::Granted(session) = done {
+            // A repeated request may name a session that is no longer the current one.
+            _ = self.node_knows(&name, session, rules, enforces);
+        }
+        Ok(done)
+    }
+
     /// Older sessions stay beside the new one until it is known that nothing of them runs. That is known at once of those under
     /// which nothing counts as running: nothing ever will, since only the current one is given work. So requests that were
     /// granted late, one after the other, leave nothing behind.

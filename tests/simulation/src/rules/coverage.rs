@@ -76,7 +76,7 @@ impl Coverage {
                     self.count(format!("change {}", change_name(&write.change)));
                 }
             }
-            Command::GrantSession(_) => self.count("command grant_session".into()),
+            Command::GrantSession(_) | Command::GrantKnownSession { .. } => self.count("command grant_session".into()),
             Command::EndSession { proof: EndProof::Obituary(_), .. } => {
                 self.count("command end_session obituary".into());
             }

@@ -50,7 +50,7 @@ impl Books {
                 }
                 _ => Ok(None),
             },
-            Command::GrantSession(request) => {
+            Command::GrantSession(request) | Command::GrantKnownSession { request, .. } => {
                 let known = step.before.nodes.get(&request.node);
                 let is_new = known.is_none_or(|node| node.sessions.values().all(|one| one.nonce != request.nonce));
                 for session in request.proven_over.iter().filter(|_| is_new) {

@@ -1,0 +1,107 @@
+//! Chooses the route to a voter: the direct link if it works, and otherwise a detour through another voter.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use futures_util::future::select_ok;
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::Channel;
+use pando_protocol::session::RunnerWord;
+use quinn::Connection;
+use tokio::time::{Instant, sleep};
+
+use super::{REDIAL, Stream, VoterLink};
+use crate::transport::{Lane, detour};
+
+/// How the streams of a session reach a voter.
+#[derive(Debug, Clone)]
+pub(super) enum Route {
+    Direct,
+    /// Through the voter with this name and address.
+    Via(NodeName, String),
+}
+
+impl VoterLink {
+    pub(super) async fn open(&self, route: &Route, channel: Channel) -> io::Result<Stream> {
+        let (mut writer, reader) = match route {
+            Route::Direct => self.peers.open(Lane::Session, channel, &self.name, &self.address, self.dial).await?,
+            Route::Via(via, address) => {
+                detour::open(&self.peers, (via, address), &self.name, channel, self.dial * 2).await?
+            }
+        };
+        if channel == Channel::Session && !writer.is_for_version_1() {
+            writer.send(&RunnerWord::Build(crate::builds::announced())).await?;
+        }
+        Ok((writer, reader))
+    }
+
+    /// The connection on which a route begins.
+    pub(super) async fn first_hop(&self, route: &Route) -> io::Result<Connection> {
+        let (name, address) = match route {
+            Route::Direct => (&self.name, &self.address),
+            Route::Via(via, address) => (via, address),
+        };
+        self.peers.connection(Lane::Session, name, address, self.dial).await
+    }
+
+    /// Opens the stream of beats through whichever other voter is the quickest.
+    pub(super) async fn find_detour(&self) -> Option<(Route, Stream)> {
+        let identity = self.peers.identity();
+        let mut others = self.directory.voters();
+        others.retain(|name, _| *name != self.name && name != identity.name());
+        if others.is_empty() || self.own.is_some() {
+            return None;
+        }
+        let open = async |route: Route| self.open(&route, Channel::Lease).await.map(|lease| (route, lease));
+        let tries = others.into_iter().map(|(name, address)| Box::pin(open(Route::Via(name, address))));
+        select_ok(tries).await.ok().map(|(found, _)| found)
+    }
+
+    /// Waits until another route is better than this one, and opens the stream of beats on it.
+    pub(super) async fn better_route(&self, route: &Route) -> (Route, Stream) {
+        loop {
+            let better = match route {
+                Route::Direct => self.around_silence().await,
+                Route::Via(..) => self.direct_again().await,
+            };
+            if let Some(better) = better {
+                return better;
+            }
+        }
+    }
+
+    /// A link that is only slow acknowledges something before a detour over two links can be open, and is kept.
+    async fn around_silence(&self) -> Option<(Route, Stream)> {
+        self.silence.notified().await;
+        let Ok(connection) = self.first_hop(&Route::Direct).await else { return self.find_detour().await };
+        let before = acknowledgements(&connection);
+        self.find_detour().await.filter(|_| acknowledgements(&connection) == before)
+    }
+
+    async fn direct_again(&self) -> Option<(Route, Stream)> {
+        sleep(REDIAL).await;
+        if !self.peers.round_trip(Lane::Session, &self.name, &self.address, self.dial).await {
+            return None;
+        }
+        Some((Route::Direct, self.open(&Route::Direct, Channel::Lease).await.ok()?))
+    }
+
+    /// Returns a function to call before each beat. It notes whether the earlier beats have arrived.
+    pub(super) fn watch_beats(&self, connection: Connection) -> impl FnMut() {
+        let (mut seen, mut since) = (0, Instant::now());
+        move || {
+            let now = acknowledgements(&connection);
+            if std::mem::replace(&mut seen, now) != now {
+                self.unacknowledged.store(0, Ordering::Relaxed);
+                since = Instant::now();
+            } else if since.elapsed() >= self.dial / 2 {
+                // QUIC would end the connection only after the lease has run out.
+                self.silence.notify_waiters();
+            }
+        }
+    }
+}
+
+fn acknowledgements(connection: &Connection) -> u64 {
+    connection.stats().frame_rx.acks
+}

@@ -1,0 +1,170 @@
+//! Carries a stream to a voter through another voter, if the direct link is broken.
+//!
+//! ```text
+//!   node ── Hop::To ──► another voter ── Hop::From ──► the voter
+//!        ◄────────────────── () ──────────────────────
+//!        ◄═══════════ the bytes of the stream ════════►
+//! ```
+//!
+//! The voter in the middle only copies bytes, so it can delay or lose a beat but never answer one. It passes nothing on that
+//! was passed to it, so a stream takes one hop at most.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use pando_protocol::client::frames::{FrameError, FrameReader, FrameWriter};
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::Channel;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout};
+
+use super::{IncomingStream, Lane, Peers};
+use crate::directory::Directory;
+
+/// The first frame of a stream, and the second hop of the longest network profile, must not take longer.
+const SETUP_LIMIT: Duration = Duration::from_secs(5);
+
+/// The first frame on a stream of [`Channel::Forward`]. Variants are only ever appended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Hop {
+    /// Pass this stream on.
+    To {
+        /// The voter that should get it.
+        voter: NodeName,
+        /// The byte of its channel.
+        channel: u8,
+    },
+    /// Serve this stream as if the node had opened it.
+    From {
+        /// The node, by the certificate that the forwarding voter has checked.
+        node: NodeName,
+        /// The byte of its channel.
+        channel: u8,
+    },
+}
+
+/// Opens a stream to `voter` through the voter `via`, which has a name and an address.
+///
+/// # Errors
+/// One of the two hops does not work within `limit`, or one of the voters is too old for this.
+pub async fn open(
+    peers: &Peers,
+    (via, address): (&NodeName, &str),
+    voter: &NodeName,
+    channel: Channel,
+    limit: Duration,
+) -> io::Result<(FrameWriter, FrameReader)> {
+    let opening = async {
+        let (mut writer, mut reader) = peers.open(Lane::Session, Channel::Forward, via, address, limit).await?;
+        writer.rank(channel);
+        writer.send(&Hop::To { voter: voter.clone(), channel: channel as u8 }).await?;
+        reader.expect::<()>().await?;
+        Ok((writer, reader))
+    };
+    timeout(limit, opening).await?
+}
+
+/// Takes a stream of [`Channel::Forward`]. If it is for another voter, this function carries it until it ends. If it is for this
+/// voter, it is returned with the name and the channel of its origin.
+///
+/// # Errors
+/// The stream is refused or breaks.
+pub async fn serve(
+    mut stream: IncomingStream,
+    peers: &Peers,
+    directory: &Directory,
+) -> io::Result<Option<IncomingStream>> {
+    let hop = timeout(SETUP_LIMIT, stream.reader.expect::<Hop>()).await??;
+    let (Hop::To { channel, .. } | Hop::From { channel, .. }) = hop;
+    let (channel, lane) = match Channel::from_byte(channel) {
+        Some(channel @ Channel::Lease) => (channel, Lane::ForwardedBeats),
+        Some(channel @ (Channel::Session | Channel::Mail | Channel::Peer)) => (channel, Lane::Forwarded),
+        _ => return Err(io::Error::other(format!("channel {channel} is not forwarded"))),
+    };
+    let members = directory.members();
+    let address_of = |name: &NodeName| members.get(name).ok_or_else(|| io::Error::other(format!("{name} is no voter")));
+    match hop {
+        Hop::From { node, .. } => {
+            address_of(&stream.peer.name)?;
+            stream.writer.send(&()).await?;
+            (stream.peer.name, stream.channel) = (node, channel);
+            Ok(Some(stream))
+        }
+        Hop::To { voter, .. } => {
+            let (mut writer, reader) =
+                peers.open(lane, Channel::Forward, &voter, address_of(&voter)?, SETUP_LIMIT).await?;
+            writer.rank(channel);
+            stream.writer.rank(channel);
+            writer.send(&Hop::From { node: stream.peer.name, channel: channel as u8 }).await?;
+            tokio::try_join!(copy(stream.reader, writer), copy(reader, stream.writer))?;
+            Ok(None)
+        }
+    }
+}
+
+async fn copy(mut reader: FrameReader, mut writer: FrameWriter) -> Result<(), FrameError> {
+    while let Some(piece) = reader.next_bytes().await? {
+        writer.send_unchanged(&piece).await?;
+    }
+    writer.finish();
+    Ok(())
+}
+
+/// The voters that this node's session reaches through another voter. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct Detours(Arc<Mutex<BTreeMap<NodeName, Detour>>>);
+
+#[derive(Debug)]
+struct Detour {
+    via: NodeName,
+    since: Instant,
+    /// Until when the voter counts as the leader, because it has answered a beat.
+    leads_until: Instant,
+}
+
+/// A detour that is in use. Dropping this ends its entry.
+pub struct DetourInUse<'a>(&'a Detours, &'a NodeName);
+
+impl Detours {
+    /// Notes that `voter` is reached through `via`.
+    pub fn begin<'a>(&'a self, voter: &'a NodeName, via: NodeName) -> DetourInUse<'a> {
+        self.detours().insert(voter.clone(), Detour { via, since: Instant::now(), leads_until: Instant::now() });
+        DetourInUse(self, voter)
+    }
+
+    /// Notes that `voter` has answered a beat. If that was over a detour, it counts for this long.
+    pub fn note_answer(&self, voter: &NodeName, valid_for: Duration) {
+        if let Some(detour) = self.detours().get_mut(voter) {
+            detour.leads_until = Instant::now() + valid_for;
+        }
+    }
+
+    /// The voter through which `voter` is reached.
+    pub fn via(&self, voter: &NodeName) -> Option<NodeName> {
+        self.detours().get(voter).map(|detour| detour.via.clone())
+    }
+
+    /// Whether the leader answers only over a detour. A voter then gets no log, and its state is out of date.
+    pub fn is_leader_indirect(&self) -> bool {
+        self.detours().values().any(|detour| detour.leads_until > Instant::now())
+    }
+
+    /// The detours that have lasted this long: each voter, and the one through which it is reached.
+    pub fn older_than(&self, age: Duration) -> Vec<(NodeName, NodeName)> {
+        let detours = self.detours();
+        let old = detours.iter().filter(|(_, detour)| detour.since.elapsed() >= age);
+        old.map(|(voter, detour)| (voter.clone(), detour.via.clone())).collect()
+    }
+
+    fn detours(&self) -> MutexGuard<'_, BTreeMap<NodeName, Detour>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for DetourInUse<'_> {
+    fn drop(&mut self) {
+        self.0.detours().remove(self.1);
+    }
+}

@@ -1,0 +1,46 @@
+//! Tells the voters what this node has found. A node without troubles sends nothing.
+
+use std::io;
+
+use futures_util::future::join_all;
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::Channel;
+use tokio::time::timeout;
+
+use super::{REPORT_LIFETIME, Troubles};
+use crate::directory::Directory;
+use crate::peer::{PeerAnswer, PeerCall};
+use crate::transport::detour;
+use crate::transport::{Lane, Peers};
+
+/// Reports at each change, and regularly while there is a trouble. It never returns.
+pub async fn report(own: NodeName, troubles: Troubles, peers: Peers, directory: Directory) {
+    let mut changes = troubles.found.subscribe();
+    let pause = REPORT_LIFETIME / 3;
+    changes.mark_changed();
+    let mut has_reported = false;
+    loop {
+        if has_reported {
+            _ = timeout(pause, changes.changed()).await;
+        } else {
+            _ = changes.changed().await;
+        }
+        let found = troubles.own();
+        if !std::mem::replace(&mut has_reported, !found.is_empty()) && found.is_empty() {
+            continue;
+        }
+        let (call, voters) = (PeerCall::Troubles(found), directory.voters());
+        let send = async |voter: &NodeName, address: &str| -> io::Result<PeerAnswer> {
+            let via = troubles.detours.via(voter).and_then(|via| voters.get_key_value(&via));
+            let (mut writer, mut reader) = match via {
+                Some((via, address)) => detour::open(&peers, (via, address), voter, Channel::Peer, pause).await?,
+                None => peers.open(Lane::Session, Channel::Peer, voter, address, pause).await?,
+            };
+            writer.send(&call).await?;
+            writer.finish();
+            Ok(reader.expect_answer().await?)
+        };
+        let others = voters.iter().filter(|(voter, _)| **voter != own);
+        join_all(others.map(|(voter, address)| timeout(pause / 2, send(voter, address)))).await;
+    }
+}
