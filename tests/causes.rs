@@ -159,6 +159,8 @@ async fn separate_nodes(agents: usize) -> Cluster {
     let flags = ["--lease=2400", "--election-min=280", "--election-max=400"].map(String::from).into();
     let mut cluster = Cluster::prepare(&Options { own_flags, flags, ..lay(3, agents) });
     for node in cluster.nodes() {
+        node.kill();
+        node.wait_for_guard();
         node.set_http(node.address().replace(":7400", ":7480"));
         node.start();
     }
