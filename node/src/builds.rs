@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::Build;
@@ -24,16 +24,6 @@ impl Builds {
     }
 }
 
-/// The build of this process.
-pub fn own() -> &'static Build {
-    declare(pando_supervision::RULES)
-}
-
-/// The build of this process with the limits that it can enforce, as its runner announces it.
-pub fn announced() -> Build {
-    Build { enforces: crate::cgroups::enforcement(), ..own().clone() }
-}
-
 /// The path from which this program was started, even if an upgrade has replaced the file since.
 ///
 /// # Errors
@@ -43,13 +33,15 @@ pub fn own_path() -> io::Result<PathBuf> {
     Ok(path.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from).unwrap_or(path))
 }
 
-/// States which version of the rules this program knows. Only the first call counts.
-pub fn declare(rules: u32) -> &'static Build {
-    static OWN: OnceLock<Build> = OnceLock::new();
-    OWN.get_or_init(|| {
-        let id = executable_id().map(|id| format!("+{id:08x}")).unwrap_or_default();
-        Build { name: format!("{}{id}", env!("CARGO_PKG_VERSION")), rules, enforces: None }
-    })
+/// The build of this program, which knows this version of the rules. Only a running node knows what it can enforce.
+pub fn own(rules: u32) -> Build {
+    Build { name: name(), rules, enforces: None }
+}
+
+/// The name of this program's build. This reads the first page of the running program.
+pub fn name() -> String {
+    let id = executable_id().map(|id| format!("+{id:08x}")).unwrap_or_default();
+    format!("{}{id}", env!("CARGO_PKG_VERSION"))
 }
 
 /// A build of protocol version 1 cannot introduce itself. It knows version 3 of the rules if its connections state a purpose.
@@ -58,6 +50,7 @@ pub fn of_protocol_1(states_purpose: bool) -> Build {
 }
 
 /// The beginning of the build id that the linker wrote into the first page of the executable.
+#[expect(clippy::disallowed_methods, reason = "at the start of a node, and on the thread that encodes a backup")]
 fn executable_id() -> Option<u32> {
     const NT_GNU_BUILD_ID: u32 = 3;
     let note = [&NT_GNU_BUILD_ID.to_ne_bytes()[..], b"GNU\0"].concat();

@@ -7,6 +7,7 @@
 //! ```
 //!
 //! A cgroup can have processes or pass controllers down, but not both. So the node first moves itself into a leaf.
+#![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 
 mod delegation;
 mod run;
@@ -14,7 +15,7 @@ mod run;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::Incarnation;
@@ -24,12 +25,18 @@ use rustix::process::{Pid, Resource, geteuid, getrlimit};
 pub use self::run::RunCgroup;
 use crate::guard::{limit_of, procfs};
 
-/// The cgroup is a property of the process, so there is only one result.
-static PREPARED: OnceLock<(Option<PathBuf>, Arc<Enforcement>)> = OnceLock::new();
+/// What a node has found out about its cgroup. The default is a node without cgroups.
+#[derive(Debug, Clone, Default)]
+pub struct Cgroups {
+    /// The cgroup above all runs.
+    runs: Option<PathBuf>,
+    /// The limits that the node can enforce.
+    pub enforcement: Arc<Enforcement>,
+}
 
-/// Takes over the node's cgroup if it is delegated, and logs what the node can enforce. The guard must not run yet.
-pub fn prepare(mark: &str) {
-    PREPARED.get_or_init(|| {
+impl Cgroups {
+    /// Takes over the node's cgroup if it is delegated, and logs what the node can enforce. The guard must not run yet.
+    pub fn prepare(mark: &str) -> Self {
         let runs = delegation::delegated_cgroup().and_then(|top| {
             take_over(&top, mark).map_err(|error| format!("its cgroup {} cannot be set up: {error}", top.display()))
         });
@@ -51,18 +58,13 @@ pub fn prepare(mark: &str) {
             "the limits that this node can enforce"
         );
         let abilities = NodeAbilities { memory, cpu, processes, open_files, user };
-        (runs.ok(), Arc::new(Enforcement { abilities, cgroup_problem }))
-    });
-}
+        Self { runs: runs.ok(), enforcement: Arc::new(Enforcement { abilities, cgroup_problem }) }
+    }
 
-/// What [`prepare`] has found.
-pub fn enforcement() -> Option<Arc<Enforcement>> {
-    PREPARED.get().map(|(_, enforcement)| enforcement.clone())
-}
-
-/// The cgroup for a run, if this node has cgroups. Its reaper creates it.
-pub fn of_run(incarnation: Incarnation) -> Option<RunCgroup> {
-    Some(RunCgroup(PREPARED.get()?.0.as_ref()?.join(incarnation.to_string())))
+    /// The cgroup for a run, if this node has cgroups. Its reaper creates it.
+    pub fn of_run(&self, incarnation: Incarnation) -> Option<RunCgroup> {
+        Some(RunCgroup(self.runs.as_ref()?.join(incarnation.to_string())))
+    }
 }
 
 /// The cgroup above all runs of an earlier node process with this mark, if it still exists.

@@ -39,6 +39,7 @@ const PROPOSE_AGAIN: Duration = Duration::from_millis(200);
 /// # Errors
 /// Another cluster has superseded the cluster of this folder.
 #[allow(clippy::disallowed_methods, reason = "runs before the node has a lease")]
+#[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 pub fn load(config: &Config, directory: &Directory, affiliation: &Affiliation) -> Result<()> {
     if let Ok(why) = std::fs::read_to_string(config.data.join(SUPERSEDED)) {
         crate::program::forbid_restart();

@@ -162,6 +162,7 @@ impl KnownMembers {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 fn read(folder: &Path) -> io::Result<Option<Members>> {
     let bytes = match fs::read(folder.join(FILE)) {
         Ok(bytes) => bytes,

@@ -57,14 +57,25 @@ impl Disk {
         self.delays.longest()
     }
 
+    /// How long its operations take, if that deserves a warning: one took a second or more within the last ten seconds, or
+    /// each of the last three syncs took 100 ms or more.
+    pub fn slowness(&self) -> Option<Duration> {
+        self.delays.slowness()
+    }
+
     /// The room on the disk at the last probe. It is `None` if the kernel did not tell.
     pub fn room(&self) -> Option<DiskSpace> {
         *self.room.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins to time one sync or small file operation for [`Self::delay`]. It ends when the result is dropped.
+    /// Begins to time one small file operation for [`Self::delay`]. It ends when the result is dropped.
     pub fn operation(&self) -> DiskOperation {
         self.delays.begin()
+    }
+
+    /// Works like [`Self::operation`] for a sync.
+    pub fn sync_operation(&self) -> DiskOperation {
+        self.delays.begin_sync()
     }
 
     /// Does one small file operation on another thread, and times it.
@@ -96,7 +107,7 @@ impl Disk {
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "runs on the disk threads")]
+#[expect(clippy::disallowed_methods, reason = "runs on the disk threads")]
 fn probe(folder: &Path) -> Option<DiskSpace> {
     _ = std::fs::remove_file(folder.join(PROBE_FILE));
     let told = rustix::fs::statvfs(folder).ok()?;

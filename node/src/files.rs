@@ -33,7 +33,7 @@ pub(crate) use self::folder::SparingWriter;
 use self::install::ChildFolder;
 use crate::directory::Directory;
 use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
-use crate::threads::{self, Pool};
+use crate::threads::{self, DiskThreads, DropAside};
 use crate::transport::Peers;
 
 /// What one node asks another about files.
@@ -101,20 +101,22 @@ impl NodeFiles {
     ///
     /// # Errors
     /// The disk refuses it.
-    pub async fn scratch_file(&self) -> std::io::Result<std::fs::File> {
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+    pub(crate) async fn scratch_file(&self) -> std::io::Result<DropAside<std::fs::File>> {
         let data = self.data.clone();
-        Pool::Read.blocking(move || tempfile::tempfile_in(data)).await
+        DiskThreads::Bulk.run(move || tempfile::tempfile_in(data).map(DropAside::new)).await
     }
 
     /// Answers another node, or this node's own api.
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn answer(&self, call: PeerFileCall) -> PeerFileAnswer {
         let stored = self.stored.clone();
         let has = match call {
             PeerFileCall::Has(asked) => {
-                Ok(Pool::Read.blocking(move || asked.into_iter().filter(|file| stored.renew(*file)).collect()).await)
+                Ok(DiskThreads::Bulk.run(move || asked.into_iter().filter(|file| stored.renew(*file)).collect()).await)
             }
             PeerFileCall::Put(content) => {
-                let put = Pool::Read.blocking(move || stored.put(&content)).await;
+                let put = DiskThreads::Bulk.run(move || stored.put(&content)).await;
                 self.changed.notify_one();
                 put.map(|file| [file].into()).map_err(|error| format!("cannot store the file: {error}"))
             }
@@ -179,10 +181,11 @@ impl NodeFiles {
         }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     async fn sent_source(&self, file: Checksum) -> Result<FileFolder, String> {
         let here = || {
             let folders = [self.stored.clone(), self.cache.clone()];
-            Pool::Read.blocking(move || folders.into_iter().find(|folder| folder.renew(file)))
+            DiskThreads::Bulk.run(move || folders.into_iter().find(|folder| folder.renew(file)))
         };
         if let Some(folder) = here().await {
             return Ok(folder);
@@ -192,7 +195,7 @@ impl NodeFiles {
             return Ok(folder);
         }
         let (content, cache) = (self.fetch(file).await?, self.cache.clone());
-        Pool::Read.blocking(move || cache.put(&content).map(|_| cache)).await.map_err(|error| error.to_string())
+        DiskThreads::Bulk.run(move || cache.put(&content).map(|_| cache)).await.map_err(|error| error.to_string())
     }
 
     async fn in_folder<T: Send + 'static>(
@@ -209,9 +212,10 @@ impl NodeFiles {
         .await
     }
 
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     async fn read_stored(&self, file: Checksum) -> Option<Bytes> {
         let (stored, mut content) = (self.stored.clone(), Vec::new());
-        let read = Pool::Read.blocking(move || stored.copy_to(file, &mut content).map(|()| content.into())).await;
+        let read = DiskThreads::Read.run(move || stored.copy_to(file, &mut content).map(|()| content.into())).await;
         read.inspect_err(|_| self.changed.notify_one()).ok()
     }
 

@@ -2,6 +2,7 @@
 //!
 //! The launcher passes signals on and reaps orphans. If the node dies, the launcher waits for the guard. Without it,
 //! systemd or the kernel would kill the guard before its report. The launcher never restarts the node.
+#![expect(clippy::disallowed_types, reason = "the launcher has no runtime")]
 
 use std::collections::BTreeSet;
 use std::ffi::{CString, OsStr, OsString};
@@ -16,7 +17,8 @@ use rustix::process::{Pid, WaitStatus};
 use crate::guard::sys::{self, Fork, Strings};
 use crate::guard::{LONGEST_OBITUARY, PROCESS_NAME, procfs, say, tree};
 
-/// How long the guard may take to kill the children of a dead node.
+/// How long the guard may take to clean up after a dead node. No lease depends on it: the reapers kill the children at once,
+/// even if the guard hangs.
 const GUARD_LIMIT: Duration = Duration::from_secs(2);
 /// The exit code where a signal ended the node.
 const KILLED: u8 = 70;
@@ -86,8 +88,8 @@ impl Launcher {
             left = self.wait_for_all(LONGEST_OBITUARY);
         }
         if left {
-            say("pando-node launch: the guard did not end in time; killing the remaining processes\n");
             tree::kill_children(&BTreeSet::new());
+            say("pando-node launch: the guard did not end in time; killing the remaining processes\n");
         }
         self.ended.and_then(WaitStatus::exit_status).map_or(KILLED, |code| u8::try_from(code).unwrap_or(KILLED))
     }

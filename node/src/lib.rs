@@ -10,6 +10,8 @@
 //! The rooms `raft`, `runner`, `api` and `sessions` do not reach into one another: [`node::run`] builds them and connects
 //! them with handles and channels.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
+
 pub mod api;
 pub mod builds;
 pub mod cgroups;
@@ -47,7 +49,7 @@ mod threads;
 pub mod traces;
 pub mod transport;
 pub mod troubles;
-mod upgrade;
+pub mod upgrade;
 pub mod voter;
 pub mod wakeups;
 pub mod web;

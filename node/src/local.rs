@@ -76,6 +76,7 @@ impl LocalChildren {
     ///
     /// # Errors
     /// The folders of the logs cannot be listed.
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn lines(&self, request: LogRequest) -> io::Result<LocalLines> {
         let Self { node, disk, .. } = self.clone();
         let reader = DiskThreads::Read.run(move || logs::LogReader::open(disk.folder(), node, request)).await?;
@@ -94,6 +95,7 @@ impl LocalLines {
     ///
     /// # Errors
     /// The folders of the logs cannot be listed.
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn next(&mut self) -> io::Result<Option<Vec<PeerItem>>> {
         while let Some(mut reader) = self.reader.take() {
             let (block, reader) = DiskThreads::Read.run(move || (reader.next_block(), reader)).await;

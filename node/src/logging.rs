@@ -1,6 +1,17 @@
 //! The node's own log, and the variable `PANDO_LOG` that filters it.
 
+mod backlog;
+
+use std::time::Duration;
+
 use tracing_subscriber::filter::{Directive, LevelFilter};
+
+use self::backlog::Backlog;
+
+/// Standard error belongs to the whole process, and so do the lines that wait for it.
+static BACKLOG: Backlog = Backlog::new();
+/// How long the end of the process waits for the last lines.
+const FLUSH_LIMIT: Duration = Duration::from_secs(2);
 
 /// The default filter. openraft would warn about each heartbeat that a voter misses, twenty times a second.
 const DEFAULT: &str = "info,openraft=error,chunked_wal=warn,raft_log=warn,quinn=warn";
@@ -8,12 +19,36 @@ const DEFAULT: &str = "info,openraft=error,chunked_wal=warn,raft_log=warn,quinn=
 /// A word that begins like one of these is a module. Any other single word is meant as a level.
 const MODULES: [&str; 6] = ["pando", "openraft", "chunked_wal", "raft_log", "quinn", "rustls"];
 
+/// Calls [`flush`] when it is dropped.
+#[must_use]
+pub struct FlushOnDrop(());
+
+impl Drop for FlushOnDrop {
+    fn drop(&mut self) {
+        flush();
+    }
+}
+
 /// Starts writing the log to standard error. Calls `warn` for each part of `PANDO_LOG` that it ignores.
-pub fn start(warn: impl Fn(String)) {
-    let filter = filter(&std::env::var("PANDO_LOG").unwrap_or_default(), warn);
-    let logging = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false);
-    // Otherwise a failed write is reported with `eprintln!`, which fails for the same reason and panics.
+///
+/// Standard error may be a file on a frozen disk, or a pipe that nobody reads. A thread of its own therefore does the writing.
+#[expect(clippy::disallowed_methods, reason = "on a thread of its own")]
+pub fn start(warn: impl Fn(String)) -> FlushOnDrop {
+    let filter = filter(&std::env::var("PANDO_LOG").unwrap_or_default(), &warn);
+    crate::guard::sys::use_one_c_heap();
+    let thread = std::thread::Builder::new().name("pando-stderr".into());
+    if let Err(error) = thread.spawn(|| BACKLOG.copy_to(std::io::stderr())) {
+        warn(format!("the node logs nothing, because it cannot start a thread: {error}"));
+    }
+    let logging = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| &BACKLOG).with_ansi(false);
+    // Otherwise a line that cannot be formatted is reported with `eprintln!`, which may block or panic.
     logging.log_internal_errors(false).init();
+    FlushOnDrop(())
+}
+
+/// Waits until all logged lines are written, for at most [`FLUSH_LIMIT`]. Call it before the process ends or is replaced.
+pub fn flush() {
+    BACKLOG.wait_until_empty(FLUSH_LIMIT);
 }
 
 /// Only a level replaces the default filter, so no other value can switch the log off.

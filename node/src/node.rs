@@ -23,9 +23,8 @@ pub use self::resources::{FolderClaim, Resources};
 use crate::api::{Api, NodeApi};
 use crate::config::Config;
 use crate::control::Control;
-use crate::directory::Directory;
 use crate::doors::Doors;
-use crate::files::{self, NodeFiles};
+use crate::files;
 use crate::freshness::FreshnessTracker;
 use crate::guard::GuardLock;
 use crate::http;
@@ -37,9 +36,10 @@ use crate::runner::{ChildEvent, Facts, Feeds, LeaseTimes, Runner, RunnerHandle};
 use crate::services::{self, DnsSockets, UnservedAddresses};
 use crate::sessions::{KeeperHandle, LeaseKeeper, take_beat};
 use crate::threads::Pool;
-use crate::traces::{self, Traces};
+use crate::traces;
 use crate::transport::{liveness, server};
 use crate::troubles;
+use crate::upgrade::AfterShutdown;
 use crate::voter::ControlPlane;
 use crate::web::Dashboard;
 
@@ -56,7 +56,7 @@ type SessionService = (Control, KeeperHandle);
 ///
 /// # Errors
 /// Why it cannot continue, and what to do. The process must then exit, and the guard kills the remaining children.
-pub async fn run(config: Config) -> Result<()> {
+pub async fn run(config: Config) -> Result<AfterShutdown> {
     StartedNode::start(config).await?.run().await
 }
 
@@ -159,6 +159,9 @@ fn serve_api(
         memory: memory.clone(),
         reads: Default::default(),
         writers: Default::default(),
+        build: resources.build.clone(),
+        upgrade: resources.upgrade.clone(),
+        backing_up: Default::default(),
         unserved: UnservedAddresses::default(),
         troubles: resources.troubles.clone(),
     });
@@ -203,6 +206,7 @@ fn serve_http(
 ) {
     let Resources { config, credentials, memory, stop, .. } = resources;
     let http_state = http::HttpState {
+        abilities: resources.cgroups.enforcement.abilities,
         node: config.name.clone(),
         state: api.control.clone().zip(api.freshness.clone()),
         memory: memory.clone(),
@@ -231,10 +235,9 @@ impl RunnerParts {
         resources: &Resources,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self> {
-        let Resources { config, peers, directory, tuning, traces, stop, .. } = resources;
+        let Resources { config, peers, directory, tuning, stop, .. } = resources;
         let FolderClaim { lock, mark, record } = claim;
-        let (children, events) =
-            launch_children(config, directory, lock, mark, traces.clone(), resources.files.clone()).await?;
+        let (children, events) = launch_children(resources, lock, mark).await?;
         tasks.spawn(tell_guard(
             children.clone(),
             config.name.clone(),
@@ -256,7 +259,7 @@ impl RunnerParts {
             pid: std::process::id(),
         };
         let (voters, heard, links) =
-            connect(own_voter, peers, directory, &resources.troubles.detours, tuning.dial, stop);
+            connect(own_voter, &resources.build, peers, directory, &resources.troubles.detours, tuning.dial, stop);
         let voters = voters.with_window(resources.memory.for_deliveries());
         let pace = LeaseTimes { beat: config.times.beat, lease: config.times.lease };
         let (runner, handle) = Runner::new(facts, pace, voters, children.clone(), record, || rand::rng().next_u64());
@@ -267,19 +270,19 @@ impl RunnerParts {
 }
 
 async fn launch_children(
-    config: &Config,
-    directory: &Directory,
+    resources: &Resources,
     lock: GuardLock,
     mark: String,
-    traces: Traces,
-    files: NodeFiles,
 ) -> Result<(ChildProcesses, mpsc::Receiver<ChildEvent>)> {
+    let Resources { config, directory, disk, traces, files, .. } = resources;
     let mut options =
         ChildOptions::new(config.name.clone(), config.data.clone(), mark, lock).context("cannot find this program")?;
     options.identity.clone_from(&config.identity);
     options.voters = voters_to_tell(&config.name, directory, None);
     options.obituary_limit = obituary_limit(&config.times);
-    options.traces = traces;
-    options.files = files;
+    options.traces = traces.clone();
+    options.files = files.clone();
+    options.disk = disk.clone();
+    options.cgroups = resources.cgroups.clone();
     Pool::Lease.run(ChildProcesses::launch(options)).await.context("cannot start the guard")
 }

@@ -1,4 +1,5 @@
 //! What the `pando-node` program does, by its first word.
+#![expect(clippy::disallowed_methods, reason = "before a node starts, and after it has ended")]
 
 mod backup;
 
@@ -51,13 +52,11 @@ pub fn main(rules: u32) -> ExitCode {
             ExitCode::SUCCESS
         }
         Some("--version" | "-V") => {
-            _ = writeln!(io::stdout(), "pando-node {}", builds::declare(rules).name);
+            _ = writeln!(io::stdout(), "pando-node {}", builds::own(rules).name);
             ExitCode::SUCCESS
         }
         Some("check") => check(environment::parse(&Vec::from_iter(std::iter::once(program).chain(words)), warn), rules),
-        Some("backup") => {
-            save_backup(&backup::BackupArguments::parse_from(std::iter::once(program).chain(words)), rules)
-        }
+        Some("backup") => save_backup(&backup::BackupArguments::parse_from(std::iter::once(program).chain(words))),
         Some("run") => {
             if let Some(advice) = systemd::missing_certificate() {
                 systemd::notify(&format!("STATUS={advice}"));
@@ -89,15 +88,14 @@ fn warn(what: String) {
 fn check(arguments: Arguments, rules: u32) -> ExitCode {
     let checked = || {
         node::own_identity(&arguments.check()?)?;
-        anyhow::Ok(writeln!(io::stdout(), "{}", serde_json::to_string(builds::declare(rules))?)?)
+        anyhow::Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&builds::own(rules))?)?)
     };
     let Err(error) = checked() else { return ExitCode::SUCCESS };
     _ = writeln!(io::stderr(), "pando-node: {error:#}");
     ExitCode::from(USAGE)
 }
 
-fn save_backup(arguments: &backup::BackupArguments, rules: u32) -> ExitCode {
-    builds::declare(rules);
+fn save_backup(arguments: &backup::BackupArguments) -> ExitCode {
     let save = || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(arguments.save());
     let Err(error) = save() else { return ExitCode::SUCCESS };
     _ = writeln!(io::stderr(), "pando-node: {error:#}");
@@ -112,8 +110,7 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
             return ExitCode::from(USAGE);
         }
     };
-    builds::declare(rules);
-    logging::start(warn);
+    let _log = logging::start(warn);
     let runtime = match threads::start() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -125,11 +122,14 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
     let ended = runtime.block_on(node::run(config));
     // Blocking reads of standard input and logs must not hold up the end.
     runtime.shutdown_timeout(Duration::from_millis(200));
-    match ended.and_then(|()| upgrade::switch_if_wanted(open_files).context("cannot start the installed program")) {
+    match ended
+        .and_then(|next| upgrade::switch_if_wanted(next, open_files).context("cannot start the installed program"))
+    {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let why = format!("{error:#}");
             tracing::error!(why, "the node ends");
+            logging::flush();
             _ = writeln!(io::stderr(), "pando-node: {why}");
             ExitCode::from(if IS_RESTART_FORBIDDEN.load(Ordering::Relaxed) { USAGE } else { START_AGAIN })
         }

@@ -27,12 +27,12 @@ impl SurvivingState {
     /// # Errors
     /// The log is empty or cannot be read, or a leader changes it meanwhile.
     pub async fn of(node: &str, mut cluster: Cluster, applied: Option<LogId>, mut log: LogStore) -> Result<Self> {
-        let end = log.extent()?.last.map_or(0, |last| last + 1);
+        let end = log.extent().await?.last.map_or(0, |last| last + 1);
         let mut last = applied;
         let mut written = cluster.events.values().last().map_or(0, |event| event.wall);
         // The applied entry is read only for its time. It may be gone from the log.
         let mut next =
-            applied.map_or(0, |applied| applied.index).max(log.extent()?.purged.map_or(0, |index| index + 1));
+            applied.map_or(0, |applied| applied.index).max(log.extent().await?.purged.map_or(0, |index| index + 1));
         while next < end {
             let entries = log.limited_get_log_entries(next, end).await.context("cannot read the log")?;
             ensure!(!entries.is_empty(), CHANGED);

@@ -30,6 +30,7 @@ pub fn notify(lines: &str) {
 
 /// Says what to do if a service cannot read its certificate. A new installation lacks its other settings too, so this
 /// is checked before them.
+#[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 pub fn missing_certificate() -> Option<String> {
     std::env::var_os(SOCKET_VARIABLE)?;
     let has_flag = std::env::args_os().any(|word| word.as_bytes().starts_with(b"--identity"));

@@ -56,6 +56,8 @@ struct OfNode {
 /// What every node knows of itself.
 #[derive(Debug)]
 pub struct Here {
+    /// The limits that it can enforce.
+    pub abilities: pando_protocol::spec::NodeAbilities,
     /// Its standing with the cluster.
     pub presence: Presence,
     /// The length of its lease.
@@ -95,7 +97,7 @@ pub fn metrics(state: Option<(&Control, &FreshnessView)>, here: &Here) -> String
         work::of_work(&mut registry, control);
     }
     of_node(&mut registry, here);
-    usage::of_runs(&mut registry, &here.runs);
+    usage::of_runs(&mut registry, &here.runs, here.abilities);
     strain::of_strain(&mut registry, here);
     troubles::of_troubles(&mut registry, &here.node, &here.troubles);
     let mut text = String::new();
@@ -326,6 +328,7 @@ mod tests {
     fn here() -> Here {
         let lease = Duration::from_secs(2);
         Here {
+            abilities: Default::default(),
             presence: Presence::default(),
             lease,
             room: None,

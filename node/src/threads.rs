@@ -129,13 +129,13 @@ impl Pool {
     }
 
     /// Does a step that takes long on a spare thread of this pool. It must not touch a disk. A panic is passed on.
-    #[allow(clippy::disallowed_methods, reason = "the way to these threads")]
+    #[expect(clippy::disallowed_methods, reason = "the way to these threads")]
     pub async fn blocking<T: Send + 'static>(self, step: impl FnOnce() -> T + Send + 'static) -> T {
         joined(self.handle().spawn_blocking(step)).await
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "the way to these threads")]
+#[expect(clippy::disallowed_methods, reason = "the way to these threads")]
 impl DiskThreads {
     /// Does a step on one of these threads. A step that has begun continues if the caller gives up. A panic is passed on.
     pub async fn run<T: Send + 'static>(self, step: impl FnOnce() -> T + Send + 'static) -> T {
@@ -164,7 +164,6 @@ impl<T: Send + 'static> DropAside<T> {
     }
 
     /// Gives the value back, to a thread that may wait for the disk.
-    #[allow(dead_code)]
     pub fn into_inner(mut self) -> T {
         self.0.take().expect("only the end of the wrapper takes the value")
     }

@@ -5,6 +5,7 @@
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -12,22 +13,35 @@ use pando_protocol::session::Build;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use tokio::sync::Notify;
 
-use crate::builds;
-
 /// The installed program has this long to check the node's settings.
 pub const CHECK_LIMIT: Duration = Duration::from_secs(5);
 
-// Like a signal, the request concerns the whole process.
-static REQUEST: Notify = Notify::const_new();
-static IS_WANTED: AtomicBool = AtomicBool::new(false);
-static DEPARTURES: AtomicUsize = AtomicUsize::new(0);
+/// Whether a node is about to stop, and whether it then switches programs. Clones share that.
+#[derive(Debug, Clone, Default)]
+pub struct Upgrade(Arc<UpgradeState>);
+
+#[derive(Debug, Default)]
+struct UpgradeState {
+    request: Notify,
+    is_wanted: AtomicBool,
+    departures: AtomicUsize,
+}
+
+/// What the process does once its node has shut down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AfterShutdown {
+    /// It exits.
+    Exit,
+    /// It becomes the installed program.
+    Switch,
+}
 
 /// Returns the build of the installed program.
 ///
 /// # Errors
 /// Why that program could not run this node. The node keeps running.
-pub async fn check() -> Result<Build, String> {
-    check_installed().await.map_err(|why| {
+pub async fn check(running: &Build) -> Result<Build, String> {
+    check_installed(running).await.map_err(|why| {
         let program = std::env::args_os().next().unwrap_or_default();
         format!("keeps running, because its installed program {} {why}", program.display())
     })
@@ -35,63 +49,71 @@ pub async fn check() -> Result<Build, String> {
 
 /// While this exists, the node tells other voters not to count on it.
 #[derive(Debug)]
-pub struct UpgradeNotice(());
+pub struct UpgradeNotice(Upgrade);
 
 impl UpgradeNotice {
-    /// Announces that the node may stop soon.
-    pub fn announce() -> Self {
-        DEPARTURES.fetch_add(1, Ordering::SeqCst);
-        Self(())
-    }
-
-    /// Keeps the announcement until the process ends.
+    /// Keeps the announcement until the node ends.
     pub fn confirm(self) {
-        std::mem::forget(self);
+        self.0.0.departures.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Begins to switch to the installed program.
     pub fn upgrade(self) {
+        self.0.0.request.notify_one();
         self.confirm();
-        REQUEST.notify_one();
     }
 }
 
 impl Drop for UpgradeNotice {
     fn drop(&mut self) {
-        DEPARTURES.fetch_sub(1, Ordering::SeqCst);
+        self.0.0.departures.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
-/// Whether the node is stopping, or is about to.
-pub fn is_leaving() -> bool {
-    DEPARTURES.load(Ordering::SeqCst) > 0
-}
+impl Upgrade {
+    /// Announces that the node may stop soon.
+    pub fn announce(&self) -> UpgradeNotice {
+        self.0.departures.fetch_add(1, Ordering::SeqCst);
+        UpgradeNotice(self.clone())
+    }
 
-/// Waits for a request to switch programs. The caller must then shut the node down.
-pub async fn requested() {
-    REQUEST.notified().await;
-    IS_WANTED.store(true, Ordering::Relaxed);
-}
+    /// Whether the node is stopping, or is about to.
+    pub fn is_leaving(&self) -> bool {
+        self.0.departures.load(Ordering::SeqCst) > 0
+    }
 
-/// Lets the node exit after its shutdown. Returns whether it would have switched programs.
-pub fn cancel() -> bool {
-    IS_WANTED.swap(false, Ordering::Relaxed)
+    /// Waits for a request to switch programs. The caller must then shut the node down.
+    pub async fn requested(&self) {
+        self.0.request.notified().await;
+        self.0.is_wanted.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets the node exit after its shutdown. Returns whether it would have switched programs.
+    pub fn cancel(&self) -> bool {
+        self.0.is_wanted.swap(false, Ordering::Relaxed)
+    }
+
+    /// What follows the shutdown.
+    pub fn after_shutdown(&self) -> AfterShutdown {
+        if self.0.is_wanted.load(Ordering::Relaxed) { AfterShutdown::Switch } else { AfterShutdown::Exit }
+    }
 }
 
 /// Replaces this process if that was requested. Children inherit `open_files`, the limit that the node started with.
 ///
 /// # Errors
 /// The installed program cannot be started.
-pub fn switch_if_wanted(open_files: Rlimit) -> io::Result<()> {
-    if !cancel() {
+pub fn switch_if_wanted(next: AfterShutdown, open_files: Rlimit) -> io::Result<()> {
+    if next == AfterShutdown::Exit {
         return Ok(());
     }
     tracing::info!("starting the installed program");
+    crate::logging::flush();
     _ = setrlimit(Resource::Nofile, open_files);
     Err(installed("run").exec())
 }
 
-async fn check_installed() -> Result<Build, String> {
+async fn check_installed(running: &Build) -> Result<Build, String> {
     let mut command = tokio::process::Command::from(installed("check"));
     let checked = tokio::time::timeout(CHECK_LIMIT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
     let output = checked
@@ -102,7 +124,7 @@ async fn check_installed() -> Result<Build, String> {
         let reason = said.lines().find(|line| !line.contains("warning:")).unwrap_or("no message");
         return Err(format!("is older or damaged, or refuses the node's settings ({}): {reason}", output.status));
     };
-    if build.rules < builds::own().rules {
+    if build.rules < running.rules {
         return Err(format!("is older: it knows only version {} of the rules; install a newer build", build.rules));
     }
     Ok(build)

@@ -64,9 +64,10 @@ impl ControlPlane {
     /// # Errors
     /// Damage on disk, with the place; another process with the folder open; a configuration that Raft refuses.
     pub async fn start(resources: &Resources) -> Result<Self> {
-        let Resources { config, folder, credentials, peers, directory, memory, troubles, stop, .. } = resources;
+        let Resources { config, folder, disk, credentials, peers, directory, memory, troubles, stop, .. } = resources;
         let rules = Rules { known: config.rules, ..RULES };
-        let (storage, machine) = VoterStorage::open(config, folder, memory, rules)?;
+        let (mut storage, machine) = VoterStorage::open(config, folder, memory, rules)?;
+        storage.log = storage.log.on(disk.clone());
         let state_ended = machine.end();
         let raft = start_raft(machine, &storage, config, folder, credentials, peers).await?;
         let (control, ends) = make_control(config, &storage, &raft);
@@ -105,7 +106,7 @@ impl ControlPlane {
             state_ended,
             stop.clone(),
         );
-        let (affiliation, disk) = (peers.affiliation().clone(), crate::disk::Disk::new(&config.data));
+        let (affiliation, disk) = (peers.affiliation().clone(), disk.clone());
         let follow = async move {
             tokio::select! {
                 biased;
@@ -145,6 +146,7 @@ impl ControlPlane {
     pub async fn end(mut self) {
         _ = tokio::time::timeout(END_LIMIT, async {
             _ = self.raft.shutdown().await;
+            _ = self.log.sync().await;
             while self.tasks.join_next().await.is_some() {}
         })
         .await;
@@ -172,6 +174,7 @@ impl VoterStorage {
     ///
     /// # Errors
     /// If a file is damaged or needs newer rules.
+    #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
     pub fn open(config: &Config, folder: &DataFolder, memory: &Memory, rules: Rules) -> Result<(Self, StateMachine)> {
         let snapshots = SnapshotStore::open(folder.path()).context("cannot open the snapshot")?;
         let instruments = Instruments::default();

@@ -2,6 +2,7 @@
 //!
 //! Honest bodies are bred, not written down: random bytes that decode are encoded again and wounded from then on, so that a new
 //! variant is reached without a sample of it. `PANDO_SEED` sets the seed.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease")]
 
 use std::fmt::Debug;
 

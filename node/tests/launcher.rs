@@ -1,4 +1,5 @@
 //! The launcher as PID 1 of a container would be used, with real processes.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease")]
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -1,6 +1,7 @@
 //! A guard whose node dies: everything is gone, and then the death is reported.
 //!
 //! Without the test harness, because the guard is a process that has never had a second thread: this program calls itself.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease")]
 
 use std::fs;
 use std::io::{self, Write};

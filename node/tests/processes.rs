@@ -1,4 +1,5 @@
 //! The guard, its reapers and the node's side of them, with real processes.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease")]
 
 use std::collections::BTreeSet;
 use std::fs;

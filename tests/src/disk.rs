@@ -1,10 +1,12 @@
-//! A disk that is small enough to be filled: a file system in memory, in a namespace of mounts that the test made (see
-//! [`crate::namespace`]).
+//! Disks that a test can fill or freeze. They are mounted in a namespace that the test made (see [`crate::namespace`]).
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
+
+use crate::needs;
 
 /// What it gives away at once, in bytes.
 pub const PAGE: u64 = 4096;
@@ -87,4 +89,68 @@ impl Drop for SmallDisk {
         // What still holds a file on it does not hold up the end; where this fails the namespace takes it along.
         _ = Command::new("umount").arg("--lazy").arg(&self.folder).status();
     }
+}
+
+/// An ext4 file system on a loop device, which a test can freeze. It is thawed and unmounted when it is dropped.
+#[derive(Debug)]
+pub struct FreezableDisk {
+    folder: PathBuf,
+    /// A shell that thaws the disk when its input closes. It also does so if the test is killed.
+    thawing: Option<Child>,
+}
+
+impl FreezableDisk {
+    /// Whether this machine allows such disks. If not, the test must return, and this has said why.
+    pub fn is_possible() -> bool {
+        let has_loop_devices = OpenOptions::new().write(true).open("/dev/loop-control").is_ok();
+        if !has_loop_devices {
+            needs::skip("this user cannot make loop devices");
+        }
+        has_loop_devices && needs::programs(&["mkfs.ext4", "mount", "fsfreeze"])
+    }
+
+    /// Mounts a disk over a folder. The disk begins with a copy of that folder's content.
+    ///
+    /// # Panics
+    /// It cannot be made or mounted.
+    pub fn mount_over(folder: &Path) -> Self {
+        assert!(crate::namespace::is_inside(), "a disk is mounted only where nothing of the machine sees it");
+        let image = folder.with_extension("ext4");
+        run(Command::new("mkfs.ext4").args(["-q", "-d"]).arg(folder).arg(&image).arg("2G"));
+        run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(folder));
+        Self { folder: folder.to_owned(), thawing: None }
+    }
+
+    /// Makes every write wait, as a backup tool does.
+    ///
+    /// # Panics
+    /// It cannot be frozen.
+    pub fn freeze(&mut self) {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", r#"read -r line; exec fsfreeze --unfreeze "$0""#]).arg(&self.folder);
+        self.thawing = Some(shell.stdin(Stdio::piped()).process_group(0).spawn().expect("a shell"));
+        run(Command::new("fsfreeze").arg("--freeze").arg(&self.folder));
+    }
+
+    /// Lets the writes continue.
+    pub fn thaw(&mut self) {
+        // The wait closes the shell's input.
+        _ = self.thawing.take().map(|mut shell| shell.wait());
+    }
+}
+
+impl Drop for FreezableDisk {
+    fn drop(&mut self) {
+        self.thaw();
+        if std::thread::panicking() {
+            eprintln!("--- the log on the frozen disk ---");
+            _ = Command::new("tail").args(["-n", "80"]).arg(self.folder.join("node.log")).status();
+        }
+        _ = Command::new("umount").arg("--lazy").arg(&self.folder).status();
+    }
+}
+
+fn run(command: &mut Command) {
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }

@@ -38,7 +38,7 @@ pub fn run_again(test: &str, kinds: &[&str]) {
     // The programs are built outside, where cargo finds everything it needs.
     again.env("PANDO_PROGRAMS", crate::programs::folder());
     let own = std::env::current_exe().expect("the path of this test");
-    again.arg(own).args(["--exact", test, "--nocapture"]).env(INSIDE, "1");
+    again.arg(own).args(["--exact", test, "--nocapture", "--include-ignored"]).env(INSIDE, "1");
     let status = again.status().expect("unshare, from util-linux");
     assert!(status.success(), "{status}");
 }

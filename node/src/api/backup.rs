@@ -9,7 +9,7 @@ use pando_protocol::message::{Freshness, Item};
 use pando_protocol::rejection::Rejection;
 use pando_supervision::cluster::Body;
 use pando_supervision::{Cluster, backup};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use super::items::{ItemSink, StreamStop};
@@ -22,8 +22,7 @@ use crate::read_queue::Busy;
 use crate::survivor::{SurvivingState, missing_file};
 use crate::threads::Pool;
 
-/// A backup keeps an old state in memory. So a process sends only one at a time, and gives up on a client that stalls.
-static TURN: Semaphore = Semaphore::const_new(1);
+/// A backup keeps an old state in memory. So a node sends only one at a time, and gives up on a client that stalls.
 const RECORD_LIMIT: Duration = Duration::from_secs(60);
 /// Ending a run copies its member. That takes as much memory as so many rows of a report.
 const ROWS_A_MEMBER: u64 = 8;
@@ -32,7 +31,7 @@ const NOT_CONFIRMED: &str = "no leader confirms that this state is current; if t
 
 impl NodeApi {
     pub(super) async fn stream_backup(&self, freshness: Freshness, sink: &ItemSink) -> Result<(), StreamStop> {
-        let _turn = TURN.try_acquire().map_err(|_| self.busy(Busy("it is sending another backup".into())))?;
+        let _turn = self.backing_up.try_lock().map_err(|_| self.busy(Busy("it is sending another backup".into())))?;
         let is_stale = freshness == Freshness::Stale;
         let state = match is_stale {
             true => self.surviving_state(sink).await?,
@@ -121,7 +120,7 @@ fn summary(state: &Cluster, cluster: String, saved_at: u64, files: u64) -> Backu
     BackupSummary {
         cluster,
         saved_at,
-        build: builds::own().name.clone(),
+        build: builds::name(),
         rules: state.head.rules,
         trees: state.trees.len() as u64,
         children: state.members.values().filter(|member| matches!(member.body, Body::Process(_))).count() as u64,

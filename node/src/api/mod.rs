@@ -97,6 +97,12 @@ pub struct Api<N> {
     pub reads: LongReads,
     /// The client ids for changes that this node numbers.
     pub writers: IdleWriters,
+    /// The build of this node.
+    pub build: pando_protocol::session::Build,
+    /// Whether this node is about to stop.
+    pub upgrade: crate::upgrade::Upgrade,
+    /// Held while this node sends a backup.
+    pub backing_up: tokio::sync::Mutex<()>,
     /// The service addresses on which this node cannot listen.
     pub unserved: UnservedAddresses,
     /// The troubles that this node knows of.

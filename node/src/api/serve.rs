@@ -90,7 +90,7 @@ impl NodeApi {
             PeerCall::Lead(call) => self.lead_for_another(call).await,
             PeerCall::Files(call) => PeerAnswer::Files(self.files.answer(call).await),
             PeerCall::Upgrade { restart, force } => PeerAnswer::Led(self.upgrade_here(restart, force).await),
-            PeerCall::IsLeaving => PeerAnswer::IsLeaving(crate::upgrade::is_leaving()),
+            PeerCall::IsLeaving => PeerAnswer::IsLeaving(self.upgrade.is_leaving()),
             PeerCall::Capacity => {
                 let weight = self.control.as_ref().map_or(0, |control| weight(&control.published.borrow().cluster));
                 PeerAnswer::Capacity(Capacity::of(self.memory.reading(), weight))

@@ -12,7 +12,7 @@ use pando_protocol::{added, sentences};
 
 use super::{Api, mismatch};
 use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
-use crate::upgrade::{self, CHECK_LIMIT, UpgradeNotice};
+use crate::upgrade::{self, CHECK_LIMIT};
 
 /// The time for the way to the node and back.
 const TRAVEL: Duration = Duration::from_secs(2);
@@ -36,10 +36,10 @@ impl<N: OtherNodes> Api<N> {
 
     pub(super) async fn upgrade_here(&self, restart: bool, force: bool) -> Answer {
         let refusal = |why| Rejection::WrongNodeState { node: self.own.clone(), why };
-        let installed = upgrade::check().await.map_err(refusal)?;
+        let installed = upgrade::check(&self.build).await.map_err(refusal)?;
         if restart {
             // Each voter announces first and asks then. So if two are upgraded at once, at least one sees the other.
-            let departure = UpgradeNotice::announce();
+            let departure = self.upgrade.announce();
             if !force
                 && self.holds_state()
                 && let Some(why) = sentences::no_majority_without(&self.own, &self.staying_voters().await?)

@@ -1,6 +1,7 @@
 //! Finds out whether the node's cgroup is the node's to manage. Nothing here writes.
 //!
 //! Write permission is not enough: root may write everywhere, and the cgroup of a terminal belongs to its user.
+#![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

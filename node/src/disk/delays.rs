@@ -8,6 +8,13 @@ use tokio::time::Instant;
 
 /// A finished operation counts for this long, so that a status or a scrape of the metrics sees it.
 const REMEMBERED_FOR: Duration = Duration::from_secs(10);
+/// One operation of this length makes a disk slow.
+const STALL: Duration = Duration::from_secs(1);
+/// So do this many syncs in a row of [`SLOW_SYNC`] each. A single one happens on any busy machine.
+const SYNCS_IN_A_ROW: usize = 3;
+const SLOW_SYNC: Duration = Duration::from_millis(100);
+/// Slow syncs count for longer than other operations, because a quiet node seldom syncs.
+const SYNCS_REMEMBERED_FOR: Duration = Duration::from_secs(30);
 
 /// The durations of recent operations. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -20,6 +27,8 @@ struct Operations {
     running: BTreeMap<u64, Instant>,
     /// The end and the duration of each finished operation that took longer than all later ones.
     finished: VecDeque<(Instant, Duration)>,
+    /// The end and the duration of the last syncs, since the last one that was fast.
+    slow_syncs: VecDeque<(Instant, Duration)>,
 }
 
 /// A file operation that is being timed. Drop it when the operation has ended.
@@ -28,6 +37,7 @@ struct Operations {
 pub struct DiskOperation {
     delays: Delays,
     number: u64,
+    is_sync: bool,
 }
 
 impl Delays {
@@ -36,7 +46,13 @@ impl Delays {
         operations.begun += 1;
         let number = operations.begun;
         operations.running.insert(number, Instant::now());
-        DiskOperation { delays: self.clone(), number }
+        DiskOperation { delays: self.clone(), number, is_sync: false }
+    }
+
+    pub(super) fn begin_sync(&self) -> DiskOperation {
+        let mut operation = self.begin();
+        operation.is_sync = true;
+        operation
     }
 
     pub(super) fn time<T>(&self, step: impl FnOnce() -> T) -> T {
@@ -49,6 +65,13 @@ impl Delays {
         operations.forget_old();
         let running = operations.running.first_key_value().map(|(_, began)| began.elapsed());
         running.max(operations.finished.front().map(|(_, took)| *took)).unwrap_or_default()
+    }
+
+    pub(super) fn slowness(&self) -> Option<Duration> {
+        let stall = Some(self.longest()).filter(|longest| *longest >= STALL);
+        let syncs = &self.lock().slow_syncs;
+        let is_recent = syncs.back().is_some_and(|(ended, _)| ended.elapsed() <= SYNCS_REMEMBERED_FOR);
+        stall.max(syncs.iter().map(|(_, took)| *took).max().filter(|_| is_recent && syncs.len() == SYNCS_IN_A_ROW))
     }
 
     fn lock(&self) -> MutexGuard<'_, Operations> {
@@ -69,6 +92,12 @@ impl Drop for DiskOperation {
         while operations.finished.pop_back_if(|(_, earlier)| *earlier <= took).is_some() {}
         operations.finished.push_back((Instant::now(), took));
         operations.forget_old();
+        if self.is_sync {
+            operations.slow_syncs.push_back((Instant::now(), took));
+            let kept = if took < SLOW_SYNC { 0 } else { SYNCS_IN_A_ROW };
+            let older = operations.slow_syncs.len().saturating_sub(kept);
+            operations.slow_syncs.drain(..older);
+        }
     }
 }
 
@@ -97,5 +126,25 @@ mod tests {
         assert_eq!(delays.longest(), SECOND * 2);
         advance(SECOND * 2).await;
         assert_eq!(delays.longest(), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_disk_is_slow_after_one_stall_or_three_slow_syncs_in_a_row() {
+        let (delays, slow) = (Delays::default(), SECOND / 5);
+        let sync = async |time| {
+            let operation = delays.begin_sync();
+            advance(time).await;
+            drop(operation);
+            delays.time(|| ());
+            delays.slowness()
+        };
+        for time in [slow, slow, Duration::ZERO, slow, slow] {
+            assert_eq!(sync(time).await, None);
+        }
+        assert_eq!(sync(slow).await, Some(slow));
+        advance(SECOND * 31).await;
+        assert_eq!(delays.slowness(), None);
+        assert_eq!(sync(Duration::ZERO).await, None);
+        assert_eq!(sync(SECOND).await, Some(SECOND));
     }
 }

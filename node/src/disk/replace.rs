@@ -1,5 +1,5 @@
 //! Replaces a small file, so that a crash or a power failure leaves either its old or its new content.
-#![allow(clippy::disallowed_methods, reason = "the lint checks the callers of `replace_file`")]
+#![expect(clippy::disallowed_methods, reason = "the lint checks the callers of `replace_file`")]
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -18,15 +18,15 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 pub(super) fn timed(path: &Path, bytes: &[u8], delays: &Delays) -> io::Result<()> {
     let aside = path.with_added_extension("new");
-    let written = delays.time(|| {
-        let mut file = File::create(&aside)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&aside, path)
-    });
+    let sync = |file: File| {
+        let _operation = delays.begin_sync();
+        file.sync_all()
+    };
+    let create = || File::create(&aside).and_then(|mut file| file.write_all(bytes).map(|()| file));
+    let written = delays.time(create).and_then(sync).and_then(|()| delays.time(|| fs::rename(&aside, path)));
     written.inspect_err(|_| _ = fs::remove_file(&aside))?;
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    delays.time(|| File::open(folder)?.sync_all())
+    sync(File::open(folder)?)
 }
 
 #[cfg(test)]

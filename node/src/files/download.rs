@@ -10,7 +10,7 @@ use tokio::sync::{Semaphore, watch};
 use ureq::tls::{RootCerts, TlsConfig};
 
 use super::{FileFolder, QUESTION_LIMIT, on_own_thread};
-use crate::threads::Pool;
+use crate::threads::{DiskThreads, Pool};
 
 /// The largest download. The cache has room for two, the old and the new version of a program.
 const MAX_DOWNLOAD: u64 = 2 << 30;
@@ -39,9 +39,10 @@ impl Downloads {
     }
 
     /// Returns when the file is in the cache. If the caller gives up, the download continues.
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn finish(&self, file: &ChildFile) -> Result<(), String> {
         let (cache, checksum, url) = (self.cache.clone(), file.checksum, file.url.clone().unwrap_or_default());
-        if Pool::Read.blocking(move || cache.renew(checksum)).await {
+        if DiskThreads::Bulk.run(move || cache.renew(checksum)).await {
             return Ok(());
         }
         let begin = || {
@@ -73,6 +74,7 @@ impl Downloads {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 fn download(file: Checksum, url: &str, cache: &FileFolder) -> Result<(), String> {
     let mut pauses = PAUSES.into_iter();
     while !cache.renew(file) {

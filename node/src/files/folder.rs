@@ -1,4 +1,5 @@
 //! A folder of files that are named by their checksums. All its functions block.
+#![expect(clippy::disallowed_methods, reason = "the lint checks the callers of `FileFolder`")]
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};

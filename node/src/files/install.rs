@@ -2,6 +2,7 @@
 //!
 //! The child can change that folder, and the node may run as root. So no symbolic link below `work/` is followed, and a
 //! file is replaced by a rename instead of being written in place.
+#![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 
 use std::fs::{self, File, Permissions};
 use std::io;

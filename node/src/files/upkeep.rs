@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::NodeFiles;
 use crate::control::Control;
 use crate::freshness::FreshnessTracker;
-use crate::threads::Pool;
+use crate::threads::DiskThreads;
 
 /// A file that no spec names stays for this long, because its spec may be on the way.
 const SURPLUS_STAYS: Duration = Duration::from_secs(60 * 60);
@@ -20,6 +20,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 /// Runs until `stop`.
+#[expect(clippy::disallowed_methods, reason = "on the disk threads")]
 pub async fn run(files: NodeFiles, mut control: Control, freshness: FreshnessTracker, stop: CancellationToken) {
     let (mut surplus, mut pause) = (SurplusFiles::default(), LOOK_EVERY);
     let follow = async {
@@ -29,11 +30,11 @@ pub async fn run(files: NodeFiles, mut control: Control, freshness: FreshnessTra
             let (cluster, stored) = (control.cluster(), files.stored.clone());
             let trees = cluster.trees.clone();
             let (named, here) =
-                Pool::Read.blocking(move || (cluster.sent_files(), BTreeSet::from_iter(stored.list()))).await;
+                DiskThreads::Read.run(move || (cluster.sent_files(), BTreeSet::from_iter(stored.list()))).await;
             surplus.update(&here - &named, Instant::now());
             for file in surplus.due(Instant::now()).into_iter().filter(|_| may_delete) {
                 let stored = files.stored.clone();
-                Pool::Read.blocking(move || stored.remove_unused(file, SURPLUS_STAYS)).await;
+                DiskThreads::Bulk.run(move || stored.remove_unused(file, SURPLUS_STAYS)).await;
             }
             if let Err(why) = copy(&files, &named - &here).await {
                 if pause == LONGEST_PAUSE {
@@ -62,6 +63,7 @@ pub async fn run(files: NodeFiles, mut control: Control, freshness: FreshnessTra
 }
 
 /// Copies as many of the files as it can, and returns the last failure.
+#[expect(clippy::disallowed_methods, reason = "on the disk threads")]
 async fn copy(files: &NodeFiles, missing: BTreeSet<Checksum>) -> Result<(), String> {
     let mut result = Ok(());
     for file in missing {
@@ -69,7 +71,7 @@ async fn copy(files: &NodeFiles, missing: BTreeSet<Checksum>) -> Result<(), Stri
         match files.read_elsewhere(file).await {
             None => result = Err(format!("no other voter that answers has {file}")),
             Some(content) => {
-                Pool::Read.blocking(move || stored.put(&content)).await.map_err(|error| error.to_string())?;
+                DiskThreads::Bulk.run(move || stored.put(&content)).await.map_err(|error| error.to_string())?;
             }
         }
     }

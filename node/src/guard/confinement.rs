@@ -2,6 +2,7 @@
 //!
 //! The reaper prepares them. So a user database or a disk that hangs holds up only this run, and no secret passes
 //! through the node.
+#![expect(clippy::disallowed_methods, reason = "in a reaper or its child, which hold up only their run")]
 
 use std::ffi::OsStr;
 use std::fs::File;

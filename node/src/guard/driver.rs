@@ -36,6 +36,8 @@ const OOM_SCORE: &str = "-900";
 pub struct Driver {
     rules: GuardRules,
     node: Option<OwnedFd>,
+    /// The node's process, for the reapers to watch.
+    node_process: Option<OwnedFd>,
     configuration: Option<Configuration>,
     lock: Option<OwnedFd>,
     null: OwnedFd,
@@ -77,6 +79,7 @@ impl Driver {
     ///
     /// # Errors
     /// Where the machine has no descriptors left, or `/dev/null` is missing.
+    #[expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
     pub fn new(node: OwnedFd) -> io::Result<Self> {
         let null: OwnedFd = OpenOptions::new().read(true).write(true).open("/dev/null")?.into();
         rustix::stdio::dup2_stdin(&null)?;
@@ -91,6 +94,7 @@ impl Driver {
         Ok(Self {
             rules: GuardRules::default(),
             node: Some(node),
+            node_process: super::watch_node(),
             configuration: None,
             lock: None,
             null,
@@ -334,6 +338,7 @@ impl Driver {
                 order,
                 socket: &theirs,
                 lock,
+                node: self.node_process.as_ref(),
                 null: &self.null,
                 output,
                 open_files: self.open_files,
@@ -385,6 +390,7 @@ impl Driver {
         }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "after all children are gone")]
     fn end(mut self, over: &[SessionId], report: &mut SendObituary<'_>) -> Result<(), String> {
         // Everything is gone: a new node may begin while this one's death is reported.
         self.lock = None;

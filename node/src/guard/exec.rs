@@ -1,4 +1,5 @@
 //! From a start order to a running program: what happens between fork and exec, and what is said when it fails.
+#![expect(clippy::disallowed_methods, reason = "in a reaper or its child, which hold up only their run")]
 
 use std::ffi::{CString, OsStr};
 use std::io;
@@ -163,7 +164,8 @@ impl PreparedProgram {
     fn enter_folder(&self) -> io::Result<()> {
         let folder = Path::new(OsStr::from_bytes(self.folder.as_bytes()));
         let way = self.confinement.way_to(folder);
-        if self.make_folder {
+        // On a frozen file system, even the attempt to make an existing folder waits. A health check must not fail for that.
+        if self.make_folder && !way.is_dir() {
             std::fs::create_dir_all(&way)?;
         }
         rustix::process::chdir(&way)?;

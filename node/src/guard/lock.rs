@@ -1,4 +1,5 @@
-//! One lock for the data folder, shared by node, guard and reapers: free means that all of them are gone.
+//! One lock for the data folder, shared by node, guard, reapers and sentinel: free means that all of them are gone.
+#![expect(clippy::disallowed_methods, reason = "the lint checks the callers of `GuardLock`")]
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -59,6 +60,22 @@ impl GuardLock {
         let io = |source| LockError::Io { path: path.clone(), source };
         fs::create_dir_all(data).map_err(io)?;
         let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path).map_err(io)?;
+        Self::lock(file, data, wait)
+    }
+
+    /// Works like [`Self::acquire`], but writes nothing if the lock file exists. It therefore works on a frozen file system.
+    ///
+    /// # Errors
+    /// As [`Self::acquire`].
+    pub fn acquire_existing(data: &Path, wait: Duration) -> Result<Self, LockError> {
+        match File::open(data.join(LOCK_FILE)).map(|file| Self::lock(file, data, wait)) {
+            // NFS locks only files that are open for writing.
+            Err(_) | Ok(Err(LockError::Io { .. })) => Self::acquire(data, wait),
+            Ok(locked) => locked,
+        }
+    }
+
+    fn lock(file: File, data: &Path, wait: Duration) -> Result<Self, LockError> {
         let began = Instant::now();
         loop {
             match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -67,7 +84,7 @@ impl GuardLock {
                     std::thread::sleep(RETRY);
                 }
                 Err(rustix::io::Errno::WOULDBLOCK) => return Err(LockError::Held { data: data.into(), waited: wait }),
-                Err(error) => return Err(io(error.into())),
+                Err(error) => return Err(LockError::Io { path: data.join(LOCK_FILE), source: error.into() }),
             }
         }
     }

@@ -11,18 +11,20 @@
 //! | the main process | its reaper kills the rest of its tree, then says how it ended |
 //! | a reaper | its child dies with it (PDEATHSIG), the rest falls to the guard, which kills it: *reaper lost* |
 //! | the guard | every reaper kills its tree; the node sees the end of the socket, sweeps and exits |
-//! | the node | the guard kills everything, waits until it is gone, and reports the death: an *obituary* |
+//! | the node | guard and reapers kill everything; the guard waits until it is gone, and reports the death: an *obituary* |
 //! | node, guard and reapers | the sentinel finds the remaining processes by their mark and kills them |
 //! | the lease | the guard kills everything under the session, whatever the node does |
 //!
-//! The guard has one thread and never blocks on the node. It decides in `rules` and acts in `driver`. It knows no network:
+//! The guard has one thread and never blocks on the node or on a disk. It decides in `rules` and acts in `driver`. It knows no network:
 //! `main` gives it a function that sends an obituary. Nothing here restarts anything.
+#![expect(clippy::disallowed_types, reason = "the guard has no runtime")]
 
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{PidfdFlags, Signal};
 
 mod clock;
 mod confinement;
@@ -83,7 +85,15 @@ fn take_socket() -> io::Result<std::os::fd::OwnedFd> {
     Ok(socket)
 }
 
-/// Writes to standard error unless that would block: a full pipe of a dead node must not hold up its guard.
+/// Makes sure that the death of the node ends its children even if the guard does not run at that moment. The kernel then
+/// continues a stopped guard. The result becomes readable for the reapers, which covers any other way to hang.
+fn watch_node() -> Option<std::os::fd::OwnedFd> {
+    _ = rustix::process::set_parent_process_death_signal(Some(Signal::CONT));
+    rustix::process::pidfd_open(rustix::process::getppid()?, PidfdFlags::empty()).ok()
+}
+
+/// Writes to standard error unless that is a full pipe. A file on a frozen disk still blocks, so kill before you say anything.
+#[expect(clippy::disallowed_methods, reason = "after the killing, or at the start")]
 pub(crate) fn say(text: &str) {
     let mut stderr = io::stderr();
     let mut watched = [PollFd::new(&stderr, PollFlags::OUT)];

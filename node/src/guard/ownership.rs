@@ -1,6 +1,7 @@
 //! Gives the folder of a child to the child's user, and keeps the rest of the data folder from that user.
 //!
 //! This runs as root in folders that the user may change at any time, so it never follows a link there.
+#![expect(clippy::disallowed_methods, reason = "in a reaper or its child, which hold up only their run")]
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -13,18 +14,23 @@ use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
 
 /// Creates and opens the folder `own` below `work`. Everybody may pass through the folders on the way.
+///
+/// It writes nothing if the folder is in order, so that health checks also work on a frozen file system.
 pub fn open_way(work: &Path, own: &str) -> io::Result<OwnedFd> {
-    fs::create_dir_all(work)?;
+    if !work.is_dir() {
+        fs::create_dir_all(work)?;
+    }
     let mut folder = OwnedFd::from(File::open(work)?);
     for name in own.split('/') {
         let mode = fstat(&folder)?.st_mode;
         if mode & PASSAGE != PASSAGE {
             fchmod(&folder, Mode::from_raw_mode(mode | PASSAGE))?;
         }
-        match mkdirat(&folder, name, Mode::RWXU) {
-            Ok(()) | Err(Errno::EXIST) => folder = openat(&folder, name, FOLDER, Mode::empty())?,
-            Err(error) => return Err(error.into()),
-        }
+        let open = || openat(&folder, name, FOLDER, Mode::empty());
+        folder = open().or_else(|_| match mkdirat(&folder, name, Mode::RWXU) {
+            Ok(()) | Err(Errno::EXIST) => open(),
+            Err(error) => Err(error),
+        })?;
     }
     Ok(folder)
 }

@@ -1,4 +1,5 @@
 //! Reads what `/proc` says about processes.
+#![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 
 use std::fs;
 use std::io;

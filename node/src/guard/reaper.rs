@@ -6,7 +6,8 @@
 //! ```
 //!
 //! The reaper keeps the timer of a stop, so SIGKILL follows even if node and guard hang. If the socket closes, the
-//! guard is dead, and the reaper kills the tree. The reaper is suspended until its program runs. The guard kills it
+//! guard is dead, and the reaper kills the tree. It does the same if the node dies, because the guard may hang.
+//! The reaper is suspended until its program runs. The guard kills it
 //! if that takes too long.
 //!
 //! If the main process exits or crashes, the reaper kills the other processes at once. If somebody asked the main
@@ -47,6 +48,8 @@ pub struct ReaperSetup<'a> {
     pub socket: &'a OwnedFd,
     /// The lock that proves the reaper alive.
     pub lock: &'a OwnedFd,
+    /// A descriptor that becomes readable when the node has died.
+    pub node: Option<&'a OwnedFd>,
     /// `/dev/null`.
     pub null: &'a OwnedFd,
     /// Standard output and standard error; none for a silent run.
@@ -67,10 +70,12 @@ pub fn run(assignment: &ReaperSetup<'_>) -> ! {
 
 fn reap(assignment: &ReaperSetup<'_>) {
     let mut keep = vec![assignment.socket, assignment.lock, assignment.null];
-    keep.extend(assignment.output);
+    keep.extend(assignment.output.iter().chain(assignment.node));
     sys::close_descriptors_except(&keep);
     // The node's own outputs: whoever reads them must see their end when the node is gone.
     let _ = rustix::stdio::dup2_stderr(assignment.null);
+    // This is the sentinel's pipe, which must close with the guard even if this process hangs on a disk.
+    let _ = rustix::stdio::dup2_stdout(assignment.null);
     let _ = rustix::thread::set_name(c"pando-reaper");
     let Confinement { cgroup, limits, .. } = assignment.order.confinement.as_ref();
     let mut ending = match Reaper::begin(assignment) {
@@ -90,6 +95,7 @@ fn reap(assignment: &ReaperSetup<'_>) {
 
 struct Reaper<'a> {
     socket: &'a OwnedFd,
+    node: Option<&'a OwnedFd>,
     program: PreparedProgram,
     signals: OwnedFd,
     /// The reading end of the pipe that exec closes; `None` once that is known.
@@ -124,6 +130,7 @@ impl<'a> Reaper<'a> {
         let main = Self::fork(assignment, &program, &failed)?;
         Ok(Self {
             socket: assignment.socket,
+            node: assignment.node,
             program,
             signals,
             failure: Some(failure),
@@ -189,7 +196,7 @@ impl<'a> Reaper<'a> {
 
     /// Waits for the next event and handles it. Returns whether any process is left.
     fn step(&mut self) -> bool {
-        self.wait();
+        self.killed |= self.wait_and_see_whether_node_died();
         self.look_for_failure();
         self.take_orders();
         self.send_stop_signal();
@@ -231,16 +238,19 @@ impl<'a> Reaper<'a> {
         self.terminated_at.is_some_and(|at| at.elapsed() < SERVICE_STOP)
     }
 
-    fn wait(&self) {
+    fn wait_and_see_whether_node_died(&self) -> bool {
         let mut watched = vec![PollFd::new(self.socket, PollFlags::IN), PollFd::new(&self.signals, PollFlags::IN)];
         if let Some(failure) = &self.failure {
             watched.push(PollFd::new(failure, PollFlags::IN));
         }
+        let node = watched.len();
+        watched.extend(self.node.map(|node| PollFd::new(node, PollFlags::IN)));
         let left = self.kill_at.map(|at| at.saturating_duration_since(Instant::now()));
         let left = left.into_iter().chain(self.status.map(|_| ORPHAN_INTERVAL)).min();
         let left = left.and_then(|left| Timespec::try_from(left).ok());
         // An interruption is a reason to look, like any other.
         let _ = poll(&mut watched, left.as_ref());
+        watched.get(node).is_some_and(|node| !node.revents().is_empty())
     }
 
     /// The pipe closes when the program runs, and carries the reason when it does not.

@@ -48,6 +48,7 @@ pub enum SweepError {
 ///
 /// # Errors
 /// Where the folder cannot be written or read.
+#[expect(clippy::disallowed_methods, reason = "the lint checks its callers")]
 pub fn mark(data: &Path) -> io::Result<String> {
     let path = data.join(MARK_FILE);
     match fs::read_to_string(&path) {
@@ -58,11 +59,7 @@ pub fn mark(data: &Path) -> io::Result<String> {
     }
     fs::create_dir_all(data)?;
     let mark = format!("{:032x}", rand::random::<u128>());
-    let aside = data.join(format!("{MARK_FILE}.new"));
-    fs::write(&aside, &mark)?;
-    fs::File::open(&aside)?.sync_all()?;
-    fs::rename(aside, path)?;
-    fs::File::open(data)?.sync_all()?;
+    crate::disk::replace_file(&path, mark.as_bytes())?;
     Ok(mark)
 }
 

@@ -24,6 +24,7 @@ pub enum Fork {
 /// # Errors
 /// Where the machine allows no more processes, or this process has more than one thread: the others would be gone in the
 /// child, with whatever locks they hold.
+#[expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 pub fn fork() -> io::Result<Fork> {
     if std::fs::read_dir("/proc/self/task")?.count() != 1 {
         return Err(io::Error::other("a process with several threads must not fork"));
@@ -233,6 +234,7 @@ fn close_range(first: RawFd, last: RawFd, flags: libc::c_uint) {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 fn open_descriptors() -> Vec<RawFd> {
     let Ok(entries) = std::fs::read_dir("/proc/self/fd") else { return Vec::new() };
     entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()

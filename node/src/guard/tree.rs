@@ -26,6 +26,7 @@ pub struct ChildList {
 }
 
 /// Lists the children of this process, which must have only one thread.
+#[expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 pub fn children() -> ChildList {
     match fs::read_to_string("/proc/thread-self/children") {
         Ok(list) => ChildList { pids: list.split_whitespace().filter_map(parse_pid).collect(), is_complete: true },

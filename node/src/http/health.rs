@@ -33,6 +33,8 @@ pub const PATIENCE: Duration = Duration::from_secs(5);
 
 /// What is told.
 pub struct HttpState {
+    /// The limits that this node can enforce.
+    pub abilities: pando_protocol::spec::NodeAbilities,
     /// This node.
     pub node: NodeName,
     /// The replicated state, and how fresh it is; `None` on an agent.
@@ -126,6 +128,7 @@ fn is_large(control: &Control, tree: &str) -> bool {
 
 async fn metrics(State(node_state): State<Arc<HttpState>>) -> Response {
     let here = telemetry::Here {
+        abilities: node_state.abilities,
         presence: node_state.children.presence(),
         lease: node_state.lease,
         runs: node_state.children.board().read(None, true).await,

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use pando_protocol::client::identity::{CA_FILE, PeerName, Role};
@@ -15,12 +15,13 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::api::Caller;
 use crate::config::HttpsConfig;
-use crate::threads::Pool;
+use crate::threads::DiskThreads;
 
 /// A new connection causes the files to be read again, but at most this often.
 const REREAD_AFTER: Duration = Duration::from_secs(2);
@@ -56,7 +57,8 @@ impl HttpsAcceptor {
         if self.current().0.elapsed() >= REREAD_AFTER {
             self.current().0 = Instant::now();
             let own = self.clone();
-            Pool::Work.blocking(move || own.reload()).await;
+            // If the disk hangs, this handshake uses the former certificate.
+            _ = tokio::time::timeout(REREAD_AFTER, DiskThreads::Read.run(move || own.reload())).await;
         }
         let config = self.current().1.clone();
         let stream = TlsAcceptor::from(config).accept(stream).await?;
@@ -102,6 +104,7 @@ fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
     chain.filter(|chain| !chain.is_empty()).with_context(|| format!("{} holds no certificate in PEM", file.display()))
 }
 
+#[expect(clippy::disallowed_methods, reason = "at the start of a node, and then on the disk threads")]
 fn read(file: &Path) -> Result<Vec<u8>> {
     let bytes = std::fs::read(file).with_context(|| format!("{} cannot be read", file.display()))?;
     Ok(without_bom(&bytes).to_vec())

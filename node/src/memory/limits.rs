@@ -1,4 +1,5 @@
 //! Reads the memory limits of this process from the kernel.
+#![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 
 use std::fmt;
 use std::fs::read_to_string;

@@ -15,6 +15,7 @@ use crate::guard::words::{Configuration, VoterAddress};
 use crate::guard::{LONGEST_OBITUARY, OBITUARY_LIMIT, ObituaryContext, deliver};
 use crate::runner::children::ChildProcesses;
 use crate::runner::{ChildOrder, Processes, RunnerError};
+use crate::threads::Pool;
 use crate::transport::{self, Affiliation};
 
 /// Tells the guard of each change of the voters and of the cluster id, until `stop`.
@@ -54,17 +55,15 @@ pub(super) async fn report_loss(
     };
     for session in lost.known_over().to_vec() {
         let configuration = configuration.clone();
-        let told = tokio::task::spawn_blocking(move || {
-            deliver(&configuration, session, "its guard was lost", &mut report_death)
-        });
+        let told =
+            Pool::Work.blocking(move || deliver(&configuration, session, "its guard was lost", &mut report_death));
         match told.await {
-            Ok(Ok(reply)) => {
+            Ok(reply) => {
                 tracing::info!(%session, ?reply, "told the cluster that no process of this session is left");
             }
-            Ok(Err(why)) => {
+            Err(why) => {
                 tracing::warn!(%session, why, "could not tell the cluster that no process of this session is left");
             }
-            Err(error) => tracing::error!(%session, %error, "the obituary was cut short"),
         }
     }
 }
@@ -78,6 +77,7 @@ pub(super) fn obituary_limit(times: &Times) -> Duration {
 ///
 /// # Errors
 /// What kept the reply from coming.
+#[expect(clippy::disallowed_methods, reason = "after all children are gone")]
 pub fn report_death(context: &ObituaryContext<'_>) -> io::Result<ObituaryReply> {
     let identity = Identity::load(context.identity).map_err(io::Error::other)?;
     let voter = context.voter;

@@ -5,11 +5,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use pando_protocol::client::identity::{Identity, IdentityFiles, Role};
 use pando_protocol::client::quic::{self, Tuning};
+use pando_protocol::session::Build;
 use rand::Rng;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::builds;
+use crate::cgroups::Cgroups;
 use crate::cluster_id;
 use crate::config::{Config, NetworkProfile};
 use crate::directory::Directory;
@@ -24,6 +27,7 @@ use crate::storage::identity::DataFolder;
 use crate::traces::Traces;
 use crate::transport::{Credentials, Peers};
 use crate::troubles::Troubles;
+use crate::upgrade::Upgrade;
 
 /// The guard and the reapers of a former node process of this folder have this long to be gone.
 const LOCK_LIMIT: Duration = Duration::from_secs(10);
@@ -38,6 +42,12 @@ pub struct Resources {
     pub folder: DataFolder,
     /// The disk of that folder.
     pub disk: Disk,
+    /// Its cgroups.
+    pub cgroups: Cgroups,
+    /// Its build, as it announces it.
+    pub build: Build,
+    /// Whether it is about to switch to the installed program.
+    pub upgrade: Upgrade,
     /// Its QUIC endpoint.
     pub endpoint: quinn::Endpoint,
     /// The timeouts of its connections.
@@ -69,6 +79,8 @@ impl Resources {
         let (files, identity) = own_identity(&config)?;
         let disk = Disk::new(&config.data);
         let claim = FolderClaim::take(&config, &disk).await?;
+        let cgroups = Cgroups::prepare(&claim.mark);
+        let build = Build { enforces: Some(cgroups.enforcement.clone()), ..builds::own(config.rules) };
         let cluster = identity.cluster().to_owned();
         let folder = DataFolder::open(&config.data, &cluster, &config.name, || rand::rng().next_u64())
             .context("cannot use the data folder")?;
@@ -103,6 +115,9 @@ impl Resources {
                 cluster,
                 folder,
                 disk,
+                cgroups,
+                build,
+                upgrade: Upgrade::default(),
                 endpoint,
                 tuning,
                 credentials,
@@ -130,6 +145,7 @@ pub struct FolderClaim {
 }
 
 impl FolderClaim {
+    #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
     async fn take(config: &Config, disk: &Disk) -> Result<Self> {
         let (lock, mark) = take_folder(config).await?;
         let here = ProcessScope::here(&lock).context("cannot tell where this node runs")?;
@@ -146,6 +162,7 @@ pub(super) async fn listen(config: &Config, cluster: &str) -> Result<(TcpListene
     Ok((tcp, HttpPorts::open(config, cluster).await?))
 }
 
+#[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 async fn traces_of(config: &Config, cluster: &str) -> Result<Traces> {
     let Some(collector) = config.collector.clone() else { return Ok(Traces::off()) };
     let (cluster, node) = (cluster.to_owned(), config.name.clone());
@@ -154,6 +171,7 @@ async fn traces_of(config: &Config, cluster: &str) -> Result<Traces> {
 }
 
 /// Reads the certificate, and checks that it belongs to this node.
+#[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 pub(crate) fn own_identity(config: &Config) -> Result<(IdentityFiles, Identity)> {
     let files = IdentityFiles::read(&config.identity).context("cannot use the identity of this node")?;
     let identity = Identity::from_files(&files).context("cannot use the identity of this node")?;
@@ -173,6 +191,7 @@ pub(crate) fn own_identity(config: &Config) -> Result<(IdentityFiles, Identity)>
 
 /// Takes the lock that the guard of a former node process held, and kills what that one left: both together prove that
 /// nothing runs under its sessions.
+#[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 async fn take_folder(config: &Config) -> Result<(GuardLock, String)> {
     let data = config.data.clone();
     tokio::task::spawn_blocking(move || {
@@ -185,7 +204,6 @@ async fn take_folder(config: &Config) -> Result<(GuardLock, String)> {
         if killed > 0 {
             tracing::warn!(killed, "killed processes that a former run of this node had left");
         }
-        crate::cgroups::prepare(&mark);
         Ok((lock, mark))
     })
     .await?

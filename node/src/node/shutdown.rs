@@ -16,6 +16,7 @@ use crate::freshness::FreshnessTracker;
 use crate::runner::Feeds;
 use crate::systemd;
 use crate::threads::Pool;
+use crate::upgrade::AfterShutdown;
 use crate::voter::ControlPlane;
 
 /// Leadership has this long to move away from a node that was told to go.
@@ -28,11 +29,12 @@ impl StartedNode {
     ///
     /// # Errors
     /// See [`super::run`].
-    pub async fn run(self) -> Result<()> {
+    pub async fn run(self) -> Result<AfterShutdown> {
         let Self { resources, mut voter, freshness, runner, mut tasks } = self;
-        let super::Resources { config, directory, peers, traces, stop, .. } = resources;
+        let super::Resources { config, directory, peers, traces, upgrade, stop, .. } = resources;
         let RunnerParts { runner, feeds, children, links, .. } = runner;
-        let mut requests = StopRequests::listen(config.exit_with_stdin).context("cannot listen for signals")?;
+        let mut requests =
+            StopRequests::listen(config.exit_with_stdin, upgrade.clone()).context("cannot listen for signals")?;
         // The first node of a new cluster has no majority, and systemd must not give up on it.
         systemd::notify(&format!("READY=1\nSTATUS=node {} listens on {}", config.name, config.listen));
         let mut ended = until_the_end(&mut requests, runner, feeds, voter.as_mut(), &mut tasks).await;
@@ -55,8 +57,8 @@ impl StartedNode {
             voter.end().await;
         }
         _ = tokio::time::timeout(GUARD_LIMIT, async { while tasks.join_next().await.is_some() {} }).await;
-        _ = tokio::task::spawn_blocking(move || traces.close()).await;
-        ended.map(|_| ())
+        Pool::Work.blocking(move || traces.close()).await;
+        ended.map(|_| upgrade.after_shutdown())
     }
 }
 

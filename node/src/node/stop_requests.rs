@@ -1,14 +1,15 @@
 //! The ways to ask a node to shut down: SIGTERM, SIGINT, an upgrade, and optionally the end of standard input.
 
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, Stdin};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::upgrade;
+use crate::upgrade::Upgrade;
 
 /// Requests within this time count as one. Wrappers such as `timeout` signal both the process and its group.
 const SAME_REQUEST: Duration = Duration::from_millis(250);
@@ -22,7 +23,7 @@ pub struct StopRequests {
 
 impl StopRequests {
     /// Listens in a task of its own, so that each request is timed when it arrives.
-    pub fn listen(with_stdin: bool) -> io::Result<Self> {
+    pub fn listen(with_stdin: bool, upgrade: Upgrade) -> io::Result<Self> {
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         let mut stdin = with_stdin.then(tokio::io::stdin);
         // The second request ends the node, so a third one may be dropped.
@@ -35,11 +36,11 @@ impl StopRequests {
                     Some(()) = terminate.recv() => "SIGTERM",
                     Some(()) = interrupt.recv() => "SIGINT",
                     () = closed(&mut stdin) => "standard input was closed",
-                    () = upgrade::requested(), if last.is_none() => UPGRADE,
+                    () = upgrade.requested(), if last.is_none() => UPGRADE,
                 };
-                upgrade::UpgradeNotice::announce().confirm();
+                upgrade.announce().confirm();
                 // A signal during an upgrade lets the orderly shutdown finish, and the node then exits.
-                if why != UPGRADE && upgrade::cancel() {
+                if why != UPGRADE && upgrade.cancel() {
                     last = Some(Instant::now());
                 }
                 if last.is_none_or(|last| last.elapsed() >= SAME_REQUEST) {

@@ -43,7 +43,7 @@ use super::types::{CommittedLeaderId, LogId, RaftId, Types, Vote, Voter};
 use super::votes::Election;
 use super::wire::{self, Answer, AppendAnswer, Chunk, Envelope, Request, SnapshotHeader, SnapshotProgress};
 use crate::instruments::Progress;
-use crate::threads::Pool;
+use crate::threads::DiskThreads;
 use crate::transport::peers::{Lane, Peers};
 
 /// A snapshot that can be sent.
@@ -514,7 +514,7 @@ async fn send_chunks<S: SnapshotSource>(envelope: Envelope, snapshot: S, mut wri
     let mut pieces = snapshot.pieces();
     while taken {
         let next;
-        (next, pieces) = Pool::Work.blocking(move || (pieces.next(), pieces)).await;
+        (next, pieces) = DiskThreads::Read.run(move || (pieces.next(), pieces)).await;
         let Some(mut piece) = next.transpose()? else { break };
         while taken && !piece.is_empty() {
             let bytes = piece.split_to(piece.len().min(CHUNK));

@@ -123,6 +123,7 @@ impl StateMachine {
     ///
     /// # Errors
     /// [`StorageError::Damaged`] with the place where the snapshot is; [`StorageError::NewerRules`].
+    #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
     pub fn open(
         snapshots: SnapshotStore,
         rules: Rules,
@@ -357,6 +358,7 @@ impl RaftStateMachine<Types> for StateMachine {
         SnapshotBuilder { snapshots: self.snapshots.clone(), header, cluster, took }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()> {
         let (snapshots, announced, rules) = (self.snapshots.clone(), meta.clone(), self.rules);
         let (header, cluster) = aside(&self.snapshots, move || {
@@ -399,6 +401,7 @@ pub struct SnapshotBuilder {
 impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = Snapshot;
 
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         let (snapshots, header, cluster) =
             (self.snapshots.clone(), self.header.clone(), std::mem::take(&mut self.cluster));
@@ -426,7 +429,7 @@ async fn aside<T: Send + 'static>(
     snapshots: &SnapshotStore,
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> io::Result<T> {
-    let done = if snapshots.is_on_disk() { tokio::task::spawn_blocking(work).await? } else { work() };
+    let done = if snapshots.is_on_disk() { threads::DiskThreads::Bulk.run(work).await } else { work() };
     done.map_err(io::Error::from)
 }
 

@@ -36,6 +36,8 @@ use tokio::sync::{mpsc, oneshot};
 
 pub use self::board::{RunBoard, RunFigures};
 pub use self::ports::{ChildConnection, PortBoard, PortNumbers};
+use crate::cgroups::Cgroups;
+use crate::disk::Disk;
 use crate::files::NodeFiles;
 use crate::guard::words::VoterAddress;
 use crate::guard::{BootTime, GuardLock, OBITUARY_LIMIT};
@@ -55,6 +57,8 @@ pub struct ChildOptions {
     pub node: NodeName,
     /// Its data folder. Children work in `work/` below it and their output lies in `logs/`.
     pub data: PathBuf,
+    /// The disk of that folder.
+    pub disk: Disk,
     /// The mark of the data folder, see [`crate::guard::mark`].
     pub mark: String,
     /// The held lock of the data folder. It is kept until [`ChildProcesses::shutdown`] returns, else until the process ends.
@@ -71,6 +75,8 @@ pub struct ChildOptions {
     pub obituary_limit: Duration,
     /// The size at which a file of a child's log is rotated. Default [`crate::runner::logs::LOG_FILE_BYTES`].
     pub log_file_bytes: u64,
+    /// The cgroups for the runs. By default there are none.
+    pub cgroups: Cgroups,
     /// Where the runs are shown to the rest of the node.
     pub board: RunBoard,
     /// Where traces of messages go. Default: nowhere.
@@ -86,12 +92,14 @@ impl ChildOptions {
         Ok(Self {
             identity: data.clone(),
             files: NodeFiles::new(&data),
+            disk: Disk::new(&data),
             node,
             data,
             mark,
             lock,
             program: crate::builds::own_path()?,
             voters: Vec::new(),
+            cgroups: Cgroups::default(),
             board: RunBoard::default(),
             obituary_limit: OBITUARY_LIMIT,
             log_file_bytes: crate::runner::logs::LOG_FILE_BYTES,

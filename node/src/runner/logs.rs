@@ -50,6 +50,7 @@ pub fn log_folder(data: &FilePath, path: &Path) -> PathBuf {
 ///
 /// # Errors
 /// A log exists and cannot be read completely.
+#[expect(clippy::disallowed_methods, reason = "the lint checks its callers")]
 pub fn tail(data: &FilePath, node: &NodeName, path: &Path, lines: usize) -> io::Result<Vec<LogLine>> {
     let tail = lines.try_into().unwrap_or(u32::MAX);
     let request = LogRequest { path: path.clone(), tail, follow: false, options: LogReadOptions::default() };

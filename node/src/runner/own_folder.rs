@@ -7,9 +7,10 @@ use std::path::{Path as FilePath, PathBuf};
 use std::{fs, io};
 
 use pando_protocol::ids::{Incarnation, Path};
-use pando_protocol::spec::ProcessSpec;
+use pando_protocol::spec::{OnDisconnect, ProcessSpec};
+use tokio::sync::watch;
 
-use crate::threads::Pool;
+use crate::threads::DiskThreads;
 
 /// The folder below `work/` for the folders of single runs. No tree can have this name.
 const OF_RUNS: &str = ".runs";
@@ -19,24 +20,63 @@ pub fn name(child: &Path, run: Incarnation, spec: &ProcessSpec) -> String {
     if spec.on_demand.is_some() { format!("{OF_RUNS}/{}", run.0) } else { child.as_str()[1..].into() }
 }
 
-/// Deletes the folder of a run that is over, unless the child keeps it.
-pub fn discard(work: &FilePath, run: Incarnation, spec: &ProcessSpec) {
-    if spec.on_demand.is_some() {
-        delete(work.join(OF_RUNS).join(run.0.to_string()));
+/// Deletes the folders of single runs. Clones share the deletions that are under way.
+#[derive(Debug, Clone)]
+pub struct RunFolders {
+    work: PathBuf,
+    /// One entry for each deletion that a restart may have to wait for.
+    deleting: watch::Sender<Vec<Incarnation>>,
+}
+
+impl RunFolders {
+    /// The folders below this `work/`.
+    pub fn new(work: PathBuf) -> Self {
+        Self { work, deleting: watch::Sender::default() }
+    }
+
+    /// Deletes the folder of a run that is over, unless the child keeps it. This does not wait, because a folder may be large.
+    pub fn discard(&self, run: Incarnation, spec: &ProcessSpec) {
+        if spec.on_demand.is_none() {
+            return;
+        }
+        let folder = self.work.join(OF_RUNS).join(run.0.to_string());
+        // Only such a child starts again with the same incarnation, and so with the same folder.
+        let deleting = (spec.on_disconnect == OnDisconnect::Continue).then(|| self.deleting.clone());
+        deleting.iter().for_each(|deleting| deleting.send_modify(|runs| runs.push(run)));
+        DiskThreads::Bulk.detach(move || {
+            delete(&folder);
+            let remove =
+                |runs: &mut Vec<_>| _ = runs.iter().position(|other| *other == run).map(|at| runs.swap_remove(at));
+            deleting.iter().for_each(|deleting| deleting.send_modify(remove));
+        });
+    }
+
+    /// Whether the folder of this run is still being deleted.
+    pub fn is_deleting(&self, run: Incarnation) -> bool {
+        self.deleting.borrow().contains(&run)
+    }
+
+    /// Returns once it is not.
+    pub async fn deleted(&self, run: Incarnation) {
+        _ = self.deleting.subscribe().wait_for(|runs| !runs.contains(&run)).await;
     }
 }
 
-/// Deletes the folders that an earlier process of this node has left. Call it before the first run starts.
+/// Deletes the folders that an earlier process of this node has left. Call it before the first run starts. It blocks on the disk.
+#[expect(clippy::disallowed_methods, reason = "on the disk threads")]
 pub fn discard_leftovers(work: &FilePath) {
-    fs::read_dir(work.join(OF_RUNS)).into_iter().flatten().flatten().for_each(|entry| delete(entry.path()));
+    for entry in fs::read_dir(work.join(OF_RUNS)).into_iter().flatten().flatten() {
+        let folder = entry.path();
+        DiskThreads::Bulk.detach(move || delete(&folder));
+    }
 }
 
-/// Nobody waits for this, because a folder may be large. The next start of the node deletes what is left.
-fn delete(folder: PathBuf) {
-    Pool::Work.handle().spawn_blocking(move || match fs::remove_dir_all(&folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(folder = %folder.display(), %error, "the folder of a run cannot be deleted");
-        }
-        _ => {}
-    });
+/// The next start of the node deletes what is left.
+#[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+fn delete(folder: &FilePath) {
+    if let Err(error) = fs::remove_dir_all(folder)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(folder = %folder.display(), %error, "the folder of a run cannot be deleted");
+    }
 }

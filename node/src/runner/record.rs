@@ -40,6 +40,7 @@ impl SessionRecord {
     /// # Errors
     /// Where the file cannot be read. A line that is none is left out: it was being written when the machine stopped, so
     /// nothing ran under it.
+    #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
     pub fn open(folder: &Path, here: ProcessScope) -> io::Result<Self> {
         let text = match fs::read_to_string(folder.join(FILE)) {
             Ok(text) => text,

@@ -32,7 +32,7 @@ use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
 use pando_protocol::service::ServiceRoutes;
-use pando_protocol::session::{DesiredChanges, LeaderWord, Members, RunnerWord};
+use pando_protocol::session::{Build, DesiredChanges, LeaderWord, Members, RunnerWord};
 use rand::RngExt;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
@@ -220,6 +220,7 @@ pub struct OwnVoter {
 /// Keeps a stream to each voter of the directory until `stop`.
 pub fn connect(
     own: Option<OwnVoter>,
+    build: &Build,
     peers: &Peers,
     directory: &Directory,
     detours: &Detours,
@@ -232,6 +233,7 @@ pub fn connect(
     let (ways, known) = watch::channel(Ways::new());
     let mut links = Links {
         own,
+        build: build.clone(),
         peers: peers.clone(),
         directory: directory.clone(),
         detours: detours.clone(),
@@ -258,6 +260,7 @@ pub fn connect(
 /// The streams that there are. Dropped, all of them end.
 struct Links {
     own: Option<OwnVoter>,
+    build: Build,
     peers: Peers,
     directory: Directory,
     detours: Detours,
@@ -299,6 +302,7 @@ impl Links {
             let own = self.own.clone().filter(|own| own.name == name);
             let link = VoterLink {
                 own,
+                build: self.build.clone(),
                 peers,
                 directory: self.directory.clone(),
                 detours: self.detours.clone(),
@@ -322,6 +326,7 @@ impl Links {
 struct VoterLink {
     /// Set if this voter is in the same process.
     own: Option<OwnVoter>,
+    build: Build,
     peers: Peers,
     directory: Directory,
     detours: Detours,

@@ -10,6 +10,7 @@
 
 pub mod socket;
 pub mod state;
+mod stream;
 mod window;
 
 use std::io;
@@ -19,12 +20,11 @@ use pando_protocol::ids::Incarnation;
 use pando_protocol::mail::Hand;
 use pando_protocol::worker::{Lines, MAX_LINE};
 use tokio::io::Interest;
-use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use self::socket::WorkerSocket;
 use self::state::{Outputs, WorkerLimits, WorkerState};
+use self::stream::{WorkerListener, WorkerStream};
 use crate::runner::messages::{Reporter, RunReport};
 use crate::traces::Handling;
 
@@ -53,7 +53,7 @@ pub struct WorkerHandle {
 impl WorkerHandle {
     /// Waits for the worker on a socket. While it is `held_up` the worker is not read, unless it stops.
     pub fn open(
-        socket: WorkerSocket,
+        socket: impl WorkerListener,
         limits: WorkerLimits,
         incarnation: Incarnation,
         report: Reporter,
@@ -101,35 +101,35 @@ impl WorkerHandle {
     }
 }
 
-enum SocketState {
-    Awaited(WorkerSocket),
-    Open(UnixStream),
+enum SocketState<L: WorkerListener> {
+    Awaited(L),
+    Open(L::Stream),
     /// The worker says nothing any more.
     Closed,
 }
 
-struct WorkerTask {
+struct WorkerTask<L: WorkerListener> {
     incarnation: Incarnation,
     report: Reporter,
     state: WorkerState,
     handling: Handling,
     held_up: watch::Receiver<bool>,
-    connection: SocketState,
+    connection: SocketState<L>,
     lines: Lines,
     /// Lines that are on their way, from `written` on.
     out: Vec<u8>,
     written: usize,
 }
 
-enum Wakeup {
+enum Wakeup<S> {
     Order(Option<WorkerOrder>),
     HeldUp,
     Time,
-    Connected(io::Result<UnixStream>),
+    Connected(io::Result<S>),
     Ready,
 }
 
-impl WorkerTask {
+impl<L: WorkerListener> WorkerTask<L> {
     async fn run(mut self, mut orders: mpsc::UnboundedReceiver<WorkerOrder>) {
         loop {
             let held_up = *self.held_up.borrow_and_update();
@@ -273,18 +273,18 @@ impl WorkerTask {
     }
 }
 
-fn now() -> std::time::Instant {
-    Instant::now().into_std()
+fn now() -> Instant {
+    Instant::now()
 }
 
-async fn until(deadline: Option<std::time::Instant>) {
+async fn until(deadline: Option<Instant>) {
     match deadline {
-        Some(deadline) => sleep_until(Instant::from_std(deadline)).await,
+        Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,
     }
 }
 
-async fn accepted(connection: &SocketState) -> io::Result<UnixStream> {
+async fn accepted<L: WorkerListener>(connection: &SocketState<L>) -> io::Result<L::Stream> {
     match connection {
         SocketState::Awaited(socket) => socket.accept().await,
         SocketState::Open(_) | SocketState::Closed => std::future::pending().await,
@@ -292,7 +292,7 @@ async fn accepted(connection: &SocketState) -> io::Result<UnixStream> {
 }
 
 /// Returns when something can be read or written, where that is wanted.
-async fn ready(connection: &SocketState, wants_words: bool, wants_room: bool) {
+async fn ready(connection: &SocketState<impl WorkerListener>, wants_words: bool, wants_room: bool) {
     let SocketState::Open(stream) = connection else { return std::future::pending().await };
     let interest = match (wants_words, wants_room) {
         (true, true) => Interest::READABLE | Interest::WRITABLE,
@@ -300,8 +300,7 @@ async fn ready(connection: &SocketState, wants_words: bool, wants_room: bool) {
         (false, true) => Interest::WRITABLE,
         (false, false) => return std::future::pending().await,
     };
-    // An error shows where it is read.
-    _ = stream.ready(interest).await;
+    stream.ready(interest).await;
 }
 
 #[cfg(test)]

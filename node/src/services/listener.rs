@@ -39,6 +39,7 @@ pub struct ServiceListener {
 
 impl ServiceListener {
     /// Waits until it is this node's turn. Meanwhile it reports why the address cannot be served, if that is so.
+    #[expect(clippy::disallowed_methods, reason = "an abstract socket has no file")]
     pub async fn acquire(forwarder: &Forwarder, address: SocketAddr) -> Self {
         let name = format!("\0pando-service-{address}");
         let (mut copy, mut pause) = (None, Duration::ZERO);

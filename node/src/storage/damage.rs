@@ -1,4 +1,5 @@
 //! Finds where a log folder is damaged, so that the refusal names the place.
+#![expect(clippy::disallowed_methods, reason = "while the log is opened")]
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};

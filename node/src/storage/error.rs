@@ -50,6 +50,23 @@ pub enum StorageError {
         /// What does not fit.
         what: String,
     },
+    /// The leader lacks entries that this voter knows to be committed.
+    #[error(
+        "the cluster has lost acknowledged changes: the entries {first} to {last} in {} were committed, but the leader \
+         does not have them. Another voter has lost the end of its log, because its disk ignores fsync or its folder is \
+         an old copy. This folder may hold the only copy, and its entries are unchanged. To go on without them, move \
+         the data folder away but keep the certificate, and start the node again. To get them back, save a backup from \
+         this folder and restore it: see \"If a disk ignores fsync\" in docs/disks.md",
+        .path.display()
+    )]
+    LostByCluster {
+        /// The folder of the log.
+        path: PathBuf,
+        /// The index of the first lost entry.
+        first: u64,
+        /// The index of the last entry that is known to be committed.
+        last: u64,
+    },
     /// A snapshot came over the network and is not whole.
     #[error("the received snapshot is refused at byte {offset} ({place}): {what}; the leader sends it again")]
     BadTransfer {
@@ -103,9 +120,10 @@ impl From<StorageError> for io::Error {
     fn from(error: StorageError) -> Self {
         let kind = match &error {
             StorageError::Io { source, .. } => source.kind(),
-            StorageError::Damaged { .. } | StorageError::Contradiction { .. } | StorageError::BadTransfer { .. } => {
-                io::ErrorKind::InvalidData
-            }
+            StorageError::Damaged { .. }
+            | StorageError::LostByCluster { .. }
+            | StorageError::Contradiction { .. }
+            | StorageError::BadTransfer { .. } => io::ErrorKind::InvalidData,
             StorageError::NewerFormat { .. } | StorageError::NewerRules { .. } => io::ErrorKind::Unsupported,
             StorageError::TooLarge(_) => io::ErrorKind::FileTooLarge,
             StorageError::InUse(_) => io::ErrorKind::WouldBlock,

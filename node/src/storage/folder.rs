@@ -1,4 +1,5 @@
 //! Folders that are there after a power failure.
+#![expect(clippy::disallowed_methods, reason = "at the start of a node, and for snapshots on the disk threads")]
 
 use std::fs::{self, File};
 use std::io;

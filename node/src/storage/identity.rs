@@ -15,6 +15,7 @@
 //!
 //! The Raft id is as old as the folder. A folder that was wiped gets a new one, because a voter that forgot what it promised
 //! must not come back under the same id. Certificates and other files may lie in the folder beside it.
+#![expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};

@@ -187,7 +187,7 @@ impl Retention {
                 () = stop.cancelled() => return Ok(()),
                 () = chore_after(self.limits.interval) => {}
             }
-            let reading = self.look(&raft)?;
+            let reading = self.look(&raft).await?;
             let log = reading.log.files.iter().map(|file| file.bytes).sum();
             self.kept.send_replace(OnDisk { log, snapshot: reading.snapshot_bytes });
             let decision = step(&reading, &self.limits);
@@ -198,9 +198,9 @@ impl Retention {
         }
     }
 
-    fn look(&self, raft: &Raft<Types, StateMachine>) -> Result<DiskReading, StorageError> {
+    async fn look(&self, raft: &Raft<Types, StateMachine>) -> Result<DiskReading, StorageError> {
         use openraft::async_runtime::watch::WatchReceiver;
-        let log = self.log.extent()?;
+        let log = self.log.extent().await?;
         let current = self.snapshots.current();
         let metrics = raft.metrics().borrow_watched().clone();
         Ok(DiskReading {

@@ -6,8 +6,9 @@
 //!   receive:  SnapshotReceiver::push … finish: fsync, verify ──► Snapshot ──► SnapshotStore::adopt: rename, fsync
 //! ```
 //!
-//! All of it blocks on the disk: call it from where that is allowed. A store in memory takes the place of the folder where
+//! Reading and writing block on the disk. Getting the current snapshot and dropping a handle never do. A store in memory takes the place of the folder where
 //! no disk is wanted; it survives a simulated crash as long as one handle to it does.
+#![expect(clippy::disallowed_methods, reason = "the lint checks the callers of the functions that block")]
 
 pub mod format;
 mod store;
@@ -26,6 +27,7 @@ pub use self::format::Header;
 use self::format::{Damage, ReadError, Reader};
 pub use self::store::{SnapshotReceiver, SnapshotStore};
 use super::error::StorageError;
+use crate::threads::DropAside;
 
 /// Most bytes of one piece of [`Snapshot::chunks`].
 pub const CHUNK_BYTES: usize = 1 << 20;
@@ -34,7 +36,7 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 /// another has taken its place.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
-    content: Arc<SnapshotContent>,
+    content: Arc<DropAside<SnapshotContent>>,
 }
 
 #[derive(Debug)]
@@ -155,7 +157,7 @@ impl Drop for SnapshotContent {
 
 /// Reads by position, so that several can read one file.
 struct ContentReader {
-    content: Arc<SnapshotContent>,
+    content: Arc<DropAside<SnapshotContent>>,
     position: u64,
 }
 

@@ -11,7 +11,7 @@ use prometheus_client::registry::{Registry, Unit};
 use super::OfPath;
 use crate::runner::children::RunFigures;
 
-pub(super) fn of_runs(registry: &mut Registry, runs: &[RunFigures]) {
+pub(super) fn of_runs(registry: &mut Registry, runs: &[RunFigures], abilities: NodeAbilities) {
     let [memory, memory_limit]: [Family<OfPath, Gauge>; 2] = Default::default();
     let cpu = Family::<OfPath, Counter<f64, AtomicU64>>::default();
     let cpu_limit = Family::<OfPath, Gauge<f64, AtomicU64>>::default();
@@ -36,8 +36,7 @@ pub(super) fn of_runs(registry: &mut Registry, runs: &[RunFigures]) {
     registry.register_with_unit("child_cpu", "CPU time of the current run of a child on this node", Unit::Seconds, cpu);
     registry.register("child_cpu_limit_cores", "The key cpu of a child on this node", cpu_limit);
 
-    let NodeAbilities { memory, cpu, processes, user, open_files: _ } =
-        crate::cgroups::enforcement().unwrap_or_default().abilities;
+    let NodeAbilities { memory, cpu, processes, user, open_files: _ } = abilities;
     let enforces = Family::<[(&str, &str); 1], Gauge>::default();
     for (key, can) in [("memory", memory), ("cpu", cpu), ("processes", processes), ("user", user)] {
         enforces.get_or_create(&[("key", key)]).set(can.into());

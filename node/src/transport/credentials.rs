@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
+use crate::threads::DiskThreads;
 use crate::wakeups::chore_after;
 
 /// Who this node is on the network, as of now. Cheap to clone.
@@ -106,6 +107,7 @@ impl Credentials {
 
 impl Renewal {
     /// Looks until `stop`.
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub async fn run(mut self, stop: CancellationToken) {
         loop {
             self.warn_of_end();
@@ -115,8 +117,7 @@ impl Renewal {
                 () = chore_after(BETWEEN_LOOKS) => {}
             }
             let folder = self.folder.clone();
-            // It fails only where the runtime is going down.
-            let Ok(read) = tokio::task::spawn_blocking(move || IdentityFiles::read(&folder)).await else { return };
+            let read = DiskThreads::Read.run(move || IdentityFiles::read(&folder)).await;
             let seen = self.look(read);
             let folder = self.folder.display();
             match seen {

@@ -1,4 +1,5 @@
 //! Sends an obituary: blocking, without a runtime or threads, because the guard that sends it has neither.
+#![expect(clippy::disallowed_types, reason = "the guard has no runtime")]
 
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};

@@ -17,7 +17,7 @@ const BRIEF_DETOUR: Duration = Duration::from_secs(3);
 pub async fn look(own: NodeName, disk: Disk, troubles: Troubles) {
     loop {
         chore_after(LOOK_EVERY).await;
-        let slow = Some(disk.delay()).filter(|time| time.as_secs() >= 1).map(|time| {
+        let slow = disk.slowness().map(|time| {
             let (time, folder) = (human::duration(time), disk.folder().display());
             (own.clone(), format!("the disk of {own} is slow: a write to {folder} takes {time}"))
         });

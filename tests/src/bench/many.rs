@@ -134,7 +134,8 @@ async fn take_part(
     let (credentials, _renewal) = Credentials::renewable(identity, (files, own), endpoint.clone(), tuning.clone());
     let peers = Peers::new(endpoint, credentials, &tuning);
     let directory = Directory::new(voters);
-    let (voters, heard, _links) = connect(None, &peers, &directory, &Default::default(), tuning.dial, &stop);
+    let build = pando_node::builds::own(pando_supervision::RULES);
+    let (voters, heard, _links) = connect(None, &build, &peers, &directory, &Default::default(), tuning.dial, &stop);
     let (processes, children) = NoProcesses::new();
     let labels = vec!["starts=nothing".parse().expect("a label")];
     let slots = u32::try_from(CHILDREN).expect("a number of slots");

@@ -22,7 +22,7 @@ use super::{ApiResult, ApiRoutes};
 use crate::api::REQUEST_LIMIT;
 use crate::files::SparingWriter;
 use crate::http::problem::{ProblemKind, malformed};
-use crate::threads::Pool;
+use crate::threads::{DiskThreads, DropAside};
 
 /// The largest backup that a client may send.
 const MAX_BACKUP: u64 = 4 << 30;
@@ -66,10 +66,13 @@ async fn restore_backup(request: ApiRequest, body: Body) -> ApiResult {
     request.caller.may(&Call::Backup)?;
     let (_waiting, file) = (request.may_linger()?, receive(&request, body).await?);
     let unusable = |error| malformed(format!("cannot use the body: {error}"));
-    let mut backup = Pool::Read.blocking(|| VerifiedBackup::read(file)).await.map_err(unusable)?;
+    let mut backup = DiskThreads::Read
+        .run(|| VerifiedBackup::read(file.into_inner()).map(DropAside::new))
+        .await
+        .map_err(unusable)?;
     loop {
         let next;
-        (next, backup) = Pool::Read.blocking(move || (backup.next_request(), backup)).await;
+        (next, backup) = DiskThreads::Read.run(move || (backup.next_request(), backup)).await;
         match next.map_err(unusable)? {
             Some(RestoreRequest::Step(step)) => _ = request.api.change(&request.caller, step).await?,
             Some(RestoreRequest::File(file)) => _ = request.api.reply(&request.caller, Call::Files(file)).await?,
@@ -79,7 +82,7 @@ async fn restore_backup(request: ApiRequest, body: Body) -> ApiResult {
 }
 
 /// Writes the body to the disk, because a backup must be verified to its end before any of it is used.
-async fn receive(request: &ApiRequest, body: Body) -> ApiResult<File> {
+async fn receive(request: &ApiRequest, body: Body) -> ApiResult<DropAside<File>> {
     let no_room = |error| Rejection::NotRestored(format!("{} cannot store it: {error}", request.api.own));
     let stalled = |_| ProblemKind::SlowRequest.because(format!("no part of the body arrived for {REQUEST_LIMIT:?}"));
     let mut file = request.api.files.scratch_file().await.map_err(no_room)?;
@@ -88,8 +91,10 @@ async fn receive(request: &ApiRequest, body: Body) -> ApiResult<File> {
         let Some(part) = timeout(REQUEST_LIMIT, parts.next()).await.map_err(stalled)? else { return Ok(file) };
         let part = part.map_err(|error| malformed(format!("the body cannot be read: {error}")))?;
         length += part.len() as u64;
-        file =
-            Pool::Read.blocking(move || SparingWriter(&file).write_all(&part).map(|()| file)).await.map_err(no_room)?;
+        file = DiskThreads::Bulk
+            .run(move || SparingWriter(&file).write_all(&part).map(|()| file))
+            .await
+            .map_err(no_room)?;
     }
     Err(ProblemKind::TooLarge.because("the backup is larger than 4 GiB: use `pando cluster snapshot restore`"))
 }

@@ -226,7 +226,7 @@ async fn by_bytes_a_snapshot_is_taken_the_log_is_cut_and_a_restart_finds_the_sam
     let again = Node::start(killed.path(), RULES).await;
     assert_eq!(again.state(), before);
     assert!(again.snapshots.current().is_some());
-    assert!(again.log.extent().unwrap().purged.is_some());
+    assert!(again.log.extent().await.unwrap().purged.is_some());
     again.raft.shutdown().await.unwrap();
 }
 

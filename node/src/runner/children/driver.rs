@@ -14,14 +14,17 @@ use tokio::time::timeout;
 use super::guard_link::{Buffer, GuardLink};
 use super::guard_loss;
 use super::guard_queue::GuardQueue;
-use super::preparing::PreparingRuns;
+use super::preparing::{PreparedRun, PreparingRuns};
 use super::table::RunTable;
 use super::{ChildOptions, ChildrenError};
-use crate::guard::GuardLock;
 use crate::guard::sentinel::Sentinel;
 use crate::guard::socket::{self, Parcel};
 use crate::guard::words::{Configuration, FromGuard, ToGuard};
-use crate::runner::messages::{ChildEvent, ChildOrder, RunReport, RunStart};
+use crate::guard::{GuardLock, sweep};
+use crate::runner::messages::{ChildEvent, ChildOrder, RunReport};
+use crate::runner::own_folder;
+use crate::runner::worker::socket::SocketFolder;
+use crate::threads::{DiskThreads, Pool};
 
 /// How long a guard may take to come up.
 const GUARD_START_LIMIT: Duration = Duration::from_secs(10);
@@ -31,7 +34,7 @@ enum DriverInput {
     Order(Option<ChildOrder>),
     Report(Incarnation, RunReport),
     Sent(io::Result<()>),
-    Prepared(Result<RunStart, Box<ChildEvent>>),
+    Prepared(Result<PreparedRun, Box<ChildEvent>>),
     Published,
     NobodyListens,
 }
@@ -77,14 +80,17 @@ impl ChildDriver {
         let cannot = |what| move |source| ChildrenError::Io { what, source };
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
             .map_err(|error| cannot("become a subreaper")(error.into()))?;
+        let sockets = clear_folders(&options).await.map_err(cannot("make the folder of the sockets of workers"))?;
         let (ours, theirs) = socket::pair().map_err(cannot("make a socket for the guard"))?;
-        let pipe = io::pipe().map_err(cannot("make a pipe for the sentinel"))?;
-        let guard = spawn_guard(&options, theirs, pipe.1.try_clone().map_err(cannot("share a pipe with the guard"))?)?;
-        let sentinel = Sentinel::start(options.program.clone(), options.data.clone(), pipe);
+        let (watched, held) = io::pipe().map_err(cannot("make a pipe for the sentinel"))?;
+        let guard = spawn_guard(&options, theirs, held)?;
+        let lock = options.lock.share().map_err(cannot("share the lock with the sentinel"))?;
+        let sentinel = Sentinel::start(&options.program, &options.data, &options.mark, watched, lock);
         raise_open_files();
         let (report, reports) = mpsc::unbounded_channel();
         let configuration = configuration(&options);
         let lock = options.lock.share().map_err(cannot("share the lock with the guard"))?;
+        let table = RunTable::new(&options, report)?;
         let mut runs = Self {
             link: GuardLink::new(ours).map_err(cannot("watch the socket of the guard"))?,
             guard,
@@ -93,8 +99,8 @@ impl ChildDriver {
             renewals,
             events,
             reports,
-            table: RunTable::new(&options, report)?,
-            preparing: PreparingRuns::new(options.files, options.data.join("work")),
+            preparing: PreparingRuns::new(options.files, sockets, options.disk, table.folders.clone()),
+            table,
             lock: Some(options.lock),
             outbox: GuardQueue::default(),
             configuration,
@@ -189,7 +195,7 @@ impl ChildDriver {
             DriverInput::NobodyListens if !self.leaving.is_empty() => self.table.events.clear(),
             DriverInput::Order(None) | DriverInput::NobodyListens => return Some(DriverEnd::NodeGone),
             DriverInput::Report(incarnation, report) => self.table.take_report(incarnation, report, &mut self.outbox),
-            DriverInput::Prepared(Ok(start)) => self.table.start(start, &mut self.outbox),
+            DriverInput::Prepared(Ok((start, socket))) => self.table.start(start, socket, &mut self.outbox),
             DriverInput::Prepared(Err(failure)) => self.table.events.push_back(*failure),
             DriverInput::Published => {}
         }
@@ -203,7 +209,7 @@ impl ChildDriver {
     fn obey(&mut self, order: ChildOrder) {
         let Some(order) = self.preparing.filter(order, &mut self.table.events) else { return };
         match order {
-            ChildOrder::Start(start) => self.table.start(start, &mut self.outbox),
+            ChildOrder::Start(start) => self.table.start(start, None, &mut self.outbox),
             ChildOrder::Adapt(incarnation, spec) => self.table.adapt(incarnation, spec),
             ChildOrder::Stop(incarnation) => self.table.stop(incarnation, None, &mut self.outbox),
             ChildOrder::Deliver(deliveries) => self.table.deliver(deliveries),
@@ -241,25 +247,40 @@ impl ChildDriver {
         // It may hang with a closed socket.
         let _ = self.guard.start_kill();
         let _ = self.guard.wait().await;
+        // The first sweep needs neither the disk nor a free lock, which a process that hangs on the disk would deny.
+        let mark = self.mark.clone();
+        match Pool::Work.blocking(move || sweep(&mark)).await {
+            Ok(found) => {
+                tracing::warn!(found, "cleaned up the processes that the guard left");
+                self.sentinel.kill().await;
+            }
+            Err(_) => self.sentinel.end().await,
+        }
         drop(self.lock.take());
         let reapers = self.table.reapers();
         let (data, mark) = (self.data.clone(), self.mark.clone());
-        let cleaned = tokio::task::spawn_blocking(move || guard_loss::clean_up(&data, &mark, &reapers)).await;
-        match cleaned {
-            Ok(Ok(lock)) => self.lock = Some(lock),
-            Ok(Err(error)) => tracing::error!(%error, "the processes that the guard left could not be removed"),
-            Err(error) => tracing::error!(%error, "the removal of the processes that the guard left was cut short"),
+        match Pool::Work.blocking(move || guard_loss::clean_up(&data, &mark, &reapers)).await {
+            Ok(lock) => self.lock = Some(lock),
+            Err(error) => tracing::error!(%error, "the processes that the guard left could not be removed"),
         }
         self.table.abandon();
         let nothing_left = self.lock.is_some();
-        if nothing_left {
-            self.sentinel.end().await;
-        }
         // Nobody listens if the node is shutting down already.
         let _ = self.events.send(ChildEvent::GuardLost { nothing_left }).await;
         // The lock goes with the process: nobody else may run on this data folder before.
         std::mem::forget(self.lock);
     }
+}
+
+/// Removes the folders of single runs and the sockets that an earlier process of this node has left.
+#[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+async fn clear_folders(options: &ChildOptions) -> io::Result<SocketFolder> {
+    let (data, mark) = (options.data.clone(), options.mark.clone());
+    let clear = move || {
+        own_folder::discard_leftovers(&data.join("work"));
+        SocketFolder::open(&data, &mark)
+    };
+    DiskThreads::Bulk.run(clear).await
 }
 
 fn spawn_guard(

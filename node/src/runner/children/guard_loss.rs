@@ -29,16 +29,16 @@ pub enum LossError {
 ///
 /// # Errors
 /// See [`LossError`].
+#[expect(clippy::disallowed_methods, reason = "on a spare thread, after the children were killed")]
 pub fn clean_up(data: &Path, mark: &str, reapers: &[u32]) -> Result<GuardLock, LossError> {
-    let lock = match GuardLock::acquire(data, REAPERS_LIMIT) {
+    let lock = match GuardLock::acquire_existing(data, REAPERS_LIMIT) {
         Ok(lock) => lock,
         Err(_) => {
             kill_adopted(reapers);
-            GuardLock::acquire(data, KILL_LIMIT)?
+            GuardLock::acquire_existing(data, KILL_LIMIT)?
         }
     };
-    let found = sweep(mark)?;
-    tracing::warn!(found, "cleaned up the processes that the guard left");
+    sweep(mark)?;
     wait_for_adopted(reapers);
     Ok(lock)
 }

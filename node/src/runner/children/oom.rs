@@ -2,6 +2,7 @@
 //!
 //! Only the kernel's log names the victim. The counters of the machine and of the node's cgroup also count other
 //! processes, so they prove nothing about a child.
+#![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Seek, SeekFrom};

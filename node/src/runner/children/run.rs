@@ -1,7 +1,7 @@
 //! One run, and how it is found to be ready.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pando_protocol::cause::ExitHow;
 use pando_protocol::ids::{Incarnation, Path};
@@ -9,6 +9,7 @@ use pando_protocol::mail::Readiness;
 use pando_protocol::spec::{Command, ProcessSpec, Ready, Shutdown};
 use rustix::process::Pid;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::board::{BoardEntry, RunBoard, ShownRun};
@@ -154,7 +155,7 @@ impl LocalRun {
         self.listener =
             self.notify.take().map(|socket| spawn(socket.listen(main, reaper, self.prober(incarnation, reporter))));
         board.ports.show(incarnation, main, &self.ports);
-        let meter = UsageMeter::new(incarnation, reaper, self.spec.resource_limits());
+        let meter = UsageMeter::new(self.setup.cgroup(), reaper, self.spec.resource_limits());
         self.shown = Some(
             board.show(incarnation, ShownRun { path: self.path.clone(), main, notices: self.notices.clone(), meter }),
         );

@@ -7,6 +7,7 @@ use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::spec::{Command, ProcessSpec};
 
 use super::environment::{BaseEnvironment, RunIdentity, Sockets};
+use crate::cgroups::{Cgroups, RunCgroup};
 use crate::guard::words::{Confinement, Outlives, RunId, StartOrder};
 use crate::runner::own_folder;
 
@@ -27,6 +28,7 @@ impl RunSetup {
     pub fn of(
         base: &BaseEnvironment,
         work: &FilePath,
+        cgroups: &Cgroups,
         run: RunIdentity<'_>,
         spec: &ProcessSpec,
         sockets: Sockets<'_>,
@@ -45,12 +47,17 @@ impl RunSetup {
                 umask: spec.umask,
                 env_files: spec.env_files.clone(),
                 limits: spec.resource_limits(),
-                cgroup: crate::cgroups::of_run(run.incarnation),
+                cgroup: cgroups.of_run(run.incarnation),
                 work: work.as_os_str().as_bytes().to_vec(),
                 own_folder,
                 worker_socket: sockets.worker.map(|socket| socket.as_os_str().as_bytes().to_vec()),
             }),
         }
+    }
+
+    /// Its cgroup, if the node has cgroups.
+    pub fn cgroup(&self) -> Option<RunCgroup> {
+        self.confinement.cgroup.clone()
     }
 
     /// The session it belongs to.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
@@ -12,6 +12,7 @@ use pando_protocol::mail::Hand;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Command, MailboxSpec, OnDisconnect, ProcessSpec, Ready, Shutdown, Signal};
 use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 
 use super::environment::{BaseEnvironment, RunIdentity, Sockets};
 use super::guard_queue::GuardQueue;
@@ -22,14 +23,15 @@ use super::probe::{CheckResult, Probe};
 use super::run::{LocalRun, MainProcess};
 use super::setup::RunSetup;
 use super::{ChildOptions, ChildrenError, RunBoard};
+use crate::cgroups::Cgroups;
 use crate::guard::words::{FromGuard, RunEnding, RunId, ToGuard};
 use crate::runner::logs::capture::{Pipes, capture};
 use crate::runner::logs::expiry::LOGS_KEPT_FOR;
 use crate::runner::logs::writer::LogWriter;
 use crate::runner::messages::{ChildEvent, Reporter, RunReport, RunStart, Signalled};
-use crate::runner::own_folder;
+use crate::runner::own_folder::RunFolders;
 use crate::runner::worker::WorkerHandle;
-use crate::runner::worker::socket::SocketFolder;
+use crate::runner::worker::socket::WorkerSocket;
 use crate::runner::worker::state::WorkerLimits;
 use crate::threads::Pool;
 use crate::traces::{Handling, Traces};
@@ -41,7 +43,9 @@ const OLD_LOGS_EVERY: Duration = Duration::from_secs(60 * 60);
 pub struct RunTable {
     base: BaseEnvironment,
     work: PathBuf,
-    sockets: SocketFolder,
+    /// The folders of single runs.
+    pub folders: RunFolders,
+    cgroups: Cgroups,
     logs: LogWriter,
     /// When old logs were removed last, or this began: before that nobody knows what runs here.
     old_logs: Instant,
@@ -61,30 +65,34 @@ pub struct RunTable {
 }
 
 /// What a path needs to remember of runs that are gone.
-#[derive(Default)]
 struct PathMemory {
     newest: Incarnation,
     /// When its last run ended; `None` while one is there.
     ended: Option<Instant>,
-    /// Such paths are forgotten soon after their end, because there is no limit to their number.
     is_on_demand: bool,
+}
+
+impl PathMemory {
+    /// A path of a spec is remembered for as long as its logs are kept. Children on demand are many, and are forgotten sooner.
+    fn is_needed(&self, now: Instant) -> bool {
+        let kept_for = if self.is_on_demand { OLD_LOGS_EVERY } else { LOGS_KEPT_FOR };
+        self.ended.is_none_or(|at| now.duration_since(at) < kept_for)
+    }
 }
 
 impl RunTable {
     /// An empty table.
     ///
     /// # Errors
-    /// Where the thread that writes logs cannot be started, or the folder of sockets not be made.
+    /// The thread that writes logs cannot be started.
     pub fn new(options: &ChildOptions, report: Reporter) -> Result<Self, ChildrenError> {
         let cannot = |what| move |source| ChildrenError::Io { what, source };
-        let sockets = SocketFolder::open(&options.data, &options.mark);
-        let work = options.data.join("work");
-        own_folder::discard_leftovers(&work);
         Ok(Self {
             base: BaseEnvironment::of_node(&options.node, &options.mark, options.program.parent()),
-            work,
-            sockets: sockets.map_err(cannot("make the folder of the sockets of workers"))?,
-            logs: LogWriter::start(options.data.clone(), options.log_file_bytes)
+            work: options.data.join("work"),
+            folders: RunFolders::new(options.data.join("work")),
+            cgroups: options.cgroups.clone(),
+            logs: LogWriter::start(options.disk.clone(), options.log_file_bytes)
                 .map_err(cannot("start the thread that writes logs"))?,
             old_logs: Instant::now(),
             report,
@@ -116,23 +124,25 @@ impl RunTable {
         self.events.clear();
     }
 
-    /// Orders a start.
-    pub fn start(&mut self, start: RunStart, outbox: &mut GuardQueue) {
+    /// Orders a start. A run with a mailbox needs its socket.
+    pub fn start(&mut self, start: RunStart, socket: Option<WorkerSocket>, outbox: &mut GuardQueue) {
         let RunStart { path, incarnation, session, spec } = start;
-        let memory = self.memory_of_paths.entry(path.clone()).or_default();
+        let newest = self.memory_of_paths.get(&path).map(|memory| memory.newest).unwrap_or_default();
         if self.runs.contains_key(&incarnation) {
             return;
         }
-        let restarts = incarnation == memory.newest && spec.on_disconnect == OnDisconnect::Continue;
-        if self.stopping || (incarnation <= memory.newest && !restarts) {
-            own_folder::discard(&self.work, incarnation, &spec);
+        let restarts = incarnation == newest && spec.on_disconnect == OnDisconnect::Continue;
+        if self.stopping || (incarnation <= newest && !restarts) {
+            self.folders.discard(incarnation, &spec);
             self.events.push_back(ChildEvent::Observed(Observation::NeverStarted { path, incarnation }));
             return;
         }
-        *memory = PathMemory { newest: incarnation, ended: None, is_on_demand: spec.on_demand.is_some() };
+        let memory = PathMemory { newest: incarnation, ended: None, is_on_demand: spec.on_demand.is_some() };
+        self.memory_of_paths.insert(path.clone(), memory);
+        self.forget_old_paths();
         // The new process may get the id of an earlier victim.
         self.note_oom_victims();
-        if let Err(why) = self.try_start(&path, incarnation, session, &spec, outbox) {
+        if let Err(why) = self.try_start(&path, incarnation, session, &spec, socket, outbox) {
             self.note_end(&path, incarnation, &spec);
             self.refuse_start(path, incarnation, why);
         }
@@ -144,6 +154,7 @@ impl RunTable {
         incarnation: Incarnation,
         session: SessionId,
         spec: &Arc<ProcessSpec>,
+        socket: Option<WorkerSocket>,
         outbox: &mut GuardQueue,
     ) -> Result<(), String> {
         // The sockets, pipes and tasks of a run belong to other threads than the one that holds the lease.
@@ -154,17 +165,14 @@ impl RunTable {
         let notify = notify.map_err(|error| format!("cannot make its notify socket: {error}"))?;
         let (pipes, ends) =
             Pipes::make(spec.redirect_stderr).map_err(|error| format!("cannot make pipes for its output: {error}"))?;
-        let listen =
-            || if spec.run_as.is_some() { SocketFolder::listen_for_other_user() } else { self.sockets.listen() };
-        let mail = spec.mailbox.as_ref().map(|mailbox| listen().map(|socket| (mailbox, socket)));
-        let mail = mail.transpose().map_err(|error| format!("cannot make the socket for its messages: {error}"))?;
+        let mail = spec.mailbox.as_ref().zip(socket);
         let sockets = Sockets {
             notify: notify.as_ref().map(NotifySocket::name),
             worker: mail.as_ref().map(|(_, socket)| socket.path()),
             ports: Some(&ports),
         };
         let run = RunIdentity { path, incarnation, session };
-        let setup = RunSetup::of(&self.base, &self.work, run, spec, sockets);
+        let setup = RunSetup::of(&self.base, &self.work, &self.cgroups, run, spec, sockets);
         outbox
             .push(&ToGuard::Start(setup.order(0, &spec.command)), ends)
             .map_err(|error| format!("its command and environment cannot be handed over: {error}"))?;
@@ -182,22 +190,16 @@ impl RunTable {
         });
         let run = LocalRun::new(path.clone(), Arc::clone(spec), setup, ports, notify, worker, output);
         self.runs.insert(incarnation, run);
-        self.remove_old_logs();
         Ok(())
     }
 
-    /// Where nothing starts, nothing new is written.
-    fn remove_old_logs(&mut self) {
+    /// Forgets the paths that ended long ago, and removes their logs. Only a start adds a path, so each start calls this.
+    fn forget_old_paths(&mut self) {
         let now = Instant::now();
         if now.duration_since(self.old_logs) >= OLD_LOGS_EVERY {
             self.old_logs = now;
-            self.memory_of_paths.retain(|_, memory| {
-                !memory.is_on_demand || memory.ended.is_none_or(|at| now.duration_since(at) < OLD_LOGS_EVERY)
-            });
-            // What waits for its next run is here, too.
-            let is_here = |memory: &PathMemory| memory.ended.is_none_or(|at| now.duration_since(at) < LOGS_KEPT_FOR);
-            let here = self.memory_of_paths.iter().filter(|(_, memory)| is_here(memory));
-            self.logs.remove_old(here.map(|(path, _)| path.clone()).collect());
+            self.memory_of_paths.retain(|_, memory| memory.is_needed(now));
+            self.logs.remove_old(self.memory_of_paths.keys().cloned().collect());
         }
     }
 
@@ -234,7 +236,7 @@ impl RunTable {
     }
 
     fn note_end(&mut self, path: &Path, incarnation: Incarnation, spec: &ProcessSpec) {
-        own_folder::discard(&self.work, incarnation, spec);
+        self.folders.discard(incarnation, spec);
         if let Some(memory) = self.memory_of_paths.get_mut(path).filter(|memory| memory.newest == incarnation) {
             memory.ended = Some(Instant::now());
         }
@@ -620,4 +622,34 @@ fn limits(path: &Path, mailbox: &MailboxSpec, spec: &ProcessSpec) -> WorkerLimit
     let MailboxSpec { handling_timeout, prefetch, .. } = *mailbox;
     let is_in_pool = path.index().is_some();
     WorkerLimits { handling_timeout, prefetch, is_in_pool, makes_ready: spec.ready == Ready::Started }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::guard::GuardLock;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_path_that_never_runs_again_is_forgotten_with_its_logs() {
+        let data = tempfile::tempdir().unwrap();
+        let lock = GuardLock::acquire(data.path(), Duration::ZERO).unwrap();
+        let options = ChildOptions::new("n1".parse().unwrap(), data.path().into(), "mark".into(), lock).unwrap();
+        let mut table = RunTable::new(&options, tokio::sync::mpsc::unbounded_channel().0).unwrap();
+        let spec = Arc::new(ProcessSpec::new(Command { program: "true".into(), args: Vec::new() }));
+        let mut outbox = GuardQueue::default();
+        let mut start = |table: &mut RunTable, path: &str, number| {
+            let (path, incarnation) = (path.parse().unwrap(), Incarnation(number));
+            table.start(RunStart { path, incarnation, session: SessionId(1), spec: spec.clone() }, None, &mut outbox);
+        };
+        let paths = |table: &RunTable| table.memory_of_paths.keys().map(Path::to_string).collect::<Vec<_>>();
+        start(&mut table, "/deleted/a", 1);
+        start(&mut table, "/running/a", 2);
+        table.not_started(Incarnation(1));
+        tokio::time::advance(LOGS_KEPT_FOR / 2).await;
+        start(&mut table, "/running/b", 3);
+        assert_eq!(paths(&table), ["/deleted/a", "/running/a", "/running/b"]);
+        tokio::time::advance(LOGS_KEPT_FOR).await;
+        start(&mut table, "/running/c", 4);
+        assert_eq!(paths(&table), ["/running/a", "/running/b", "/running/c"]);
+    }
 }

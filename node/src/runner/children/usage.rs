@@ -3,15 +3,15 @@
 use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use pando_protocol::ids::Incarnation;
 use pando_protocol::live::ResourceUsage;
 use pando_protocol::spec::ResourceLimits;
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::Pid;
+use tokio::time::Instant;
 
-use crate::cgroups;
+use crate::cgroups::RunCgroup;
 use crate::guard::procfs::{self, Stat};
 
 /// A measurement is reused for this long. CPU time has steps of 10 ms, so a shorter interval would be inexact.
@@ -20,7 +20,7 @@ const FRESH_FOR: Duration = Duration::from_secs(1);
 /// The measurements of one run.
 #[derive(Debug)]
 pub struct UsageMeter {
-    incarnation: Incarnation,
+    cgroup: Option<RunCgroup>,
     reaper: Pid,
     limits: ResourceLimits,
     /// The last measurement and its time, or the time of the start.
@@ -29,8 +29,8 @@ pub struct UsageMeter {
 
 impl UsageMeter {
     /// The meter of a run that has just started.
-    pub fn new(incarnation: Incarnation, reaper: Pid, limits: ResourceLimits) -> Self {
-        Self { incarnation, reaper, limits, last: Mutex::new((Instant::now(), None)) }
+    pub fn new(cgroup: Option<RunCgroup>, reaper: Pid, limits: ResourceLimits) -> Self {
+        Self { cgroup, reaper, limits, last: Mutex::new((Instant::now(), None)) }
     }
 
     /// Returns `None` if the run is gone. This reads files.
@@ -40,7 +40,7 @@ impl UsageMeter {
         if before.is_some() && passed < FRESH_FOR {
             return before;
         }
-        let of_cgroup = cgroups::of_run(self.incarnation).and_then(|cgroup| cgroup.usage());
+        let of_cgroup = self.cgroup.as_ref().and_then(RunCgroup::usage);
         let (memory_bytes, cpu) = of_cgroup.or_else(|| processes.sum_below(self.reaper))?;
         // In `/proc` the time of a process can vanish with it, but a counter must not fall.
         let earlier = before.map_or(0, |before| before.cpu_ms);

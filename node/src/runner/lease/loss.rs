@@ -1,6 +1,7 @@
 //! Why a running node lost its lease, as far as the node itself can tell.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use pando_protocol::ids::NodeName;
@@ -17,6 +18,8 @@ pub enum LeaseLoss {
     MajorityUnreachable,
     /// A majority received the beats, but no leader answered.
     LeaderSilent,
+    /// No leader answered while this voter's own disk was slow, and an election waits for the disks.
+    DiskStalled,
     /// The leader said that the session is over.
     EndedByLeader,
 }
@@ -34,11 +37,14 @@ pub struct Circumstances {
     pub unreachable: Vec<NodeName>,
     /// The number of all voters.
     pub voters: usize,
+    /// If this node is a voter: its data folder, and the longest recent operation there.
+    pub disk: Option<(PathBuf, Duration)>,
 }
 
 impl LeaseLoss {
     /// Every reason.
-    pub const ALL: [Self; 4] = [Self::NodeStalled, Self::MajorityUnreachable, Self::LeaderSilent, Self::EndedByLeader];
+    pub const ALL: [Self; 5] =
+        [Self::NodeStalled, Self::MajorityUnreachable, Self::LeaderSilent, Self::DiskStalled, Self::EndedByLeader];
 
     /// The value of the label `reason`.
     pub fn as_str(self) -> &'static str {
@@ -46,6 +52,7 @@ impl LeaseLoss {
             Self::NodeStalled => "node_stalled",
             Self::MajorityUnreachable => "majority_unreachable",
             Self::LeaderSilent => "leader_silent",
+            Self::DiskStalled => "disk_stalled",
             Self::EndedByLeader => "ended_by_leader",
         }
     }
@@ -54,7 +61,7 @@ impl LeaseLoss {
 impl Circumstances {
     /// The reason, and a sentence for the log that says what to check.
     pub fn judge(&self) -> (LeaseLoss, String) {
-        let Self { lease, pause, ran_out, unreachable, voters } = self;
+        let Self { lease, pause, ran_out, unreachable, voters, disk } = self;
         if *pause > *lease / 2 {
             let why = format!(
                 "this node did not run for {pause:.1?}: check its CPU limit, swapping, and pauses of the machine"
@@ -68,6 +75,15 @@ impl Circumstances {
             let names = unreachable.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ");
             let why = format!("this node could not reach {names}: check those voters and the network");
             return (LeaseLoss::MajorityUnreachable, why);
+        }
+        // A pause of the whole node also lengthens the operation that it interrupts.
+        if let Some((folder, delay)) = disk.as_ref().filter(|(_, delay)| *delay > (*lease / 8).max(*pause * 2)) {
+            let why = format!(
+                "no leader answered, and an election waits for the disks of the voters: an operation in {} took \
+                 {delay:.1?}; check that disk",
+                folder.display()
+            );
+            return (LeaseLoss::DiskStalled, why);
         }
         let why = "a majority of the voters got the beats, but no leader answered: check the logs of the voters";
         (LeaseLoss::LeaderSilent, why.into())
@@ -83,11 +99,24 @@ mod tests {
         let reason = |pause, ran_out, unreachable: &[&str]| {
             let unreachable = unreachable.iter().map(|name| name.parse().unwrap()).collect();
             let (lease, pause) = (Duration::from_secs(2), Duration::from_millis(pause));
-            Circumstances { lease, pause, ran_out, unreachable, voters: 3 }.judge().0
+            Circumstances { lease, pause, ran_out, unreachable, voters: 3, disk: None }.judge().0
         };
         assert_eq!(reason(1_900, true, &["n2", "n3"]), LeaseLoss::NodeStalled);
         assert_eq!(reason(200, true, &["n2", "n3"]), LeaseLoss::MajorityUnreachable);
         assert_eq!(reason(200, true, &["n2"]), LeaseLoss::LeaderSilent);
         assert_eq!(reason(200, false, &[]), LeaseLoss::EndedByLeader);
+    }
+
+    #[test]
+    fn a_slow_disk_is_named_unless_a_pause_of_the_node_explains_it() {
+        let judge = |pause, delay| {
+            let [lease, pause, delay] = [2_000, pause, delay].map(Duration::from_millis);
+            let disk = Some(("/data".into(), delay));
+            Circumstances { lease, pause, ran_out: true, unreachable: Vec::new(), voters: 3, disk }.judge()
+        };
+        let (reason, why) = judge(200, 1_500);
+        assert!(reason == LeaseLoss::DiskStalled && why.contains("an operation in /data took 1.5s"), "{why}");
+        assert_eq!(judge(200, 20).0, LeaseLoss::LeaderSilent);
+        assert_eq!(judge(900, 900).0, LeaseLoss::LeaderSilent);
     }
 }

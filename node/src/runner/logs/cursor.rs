@@ -1,4 +1,5 @@
 //! Reads the log of one child in the order of its files, and notices if a part of it is gone.
+#![expect(clippy::disallowed_methods, reason = "the lint checks the callers of `LogReader`")]
 
 use std::io;
 use std::os::unix::fs::MetadataExt;

@@ -1,4 +1,5 @@
 //! Removes the logs of children that were renamed, deleted or moved, so that they do not fill the disk.
+#![expect(clippy::disallowed_methods, reason = "on the thread `pando-logs`")]
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

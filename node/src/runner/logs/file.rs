@@ -10,6 +10,7 @@
 //!
 //! A file without a header begins a new series, which is named by a checksum of its first record. Older builds can
 //! read these files too: they skip the header and take the plus sign as part of the number.
+#![expect(clippy::disallowed_methods, reason = "the lint checks the callers of `LogReader`")]
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};

@@ -2,6 +2,7 @@
 //!
 //! The reader works in rounds. A round reads each log up to the end that it had when the round began. A follower begins
 //! a new round after each one, and finds the logs of new children then.
+#![expect(clippy::disallowed_methods, reason = "the lint checks the callers of `LogReader`")]
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};

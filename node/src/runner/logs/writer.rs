@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use super::expiry::{self, LOGS_KEPT_FOR};
 use super::file::{self, LogFile, LogRecord};
 use super::{LOG_FILES, log_folder, unwritten};
-use crate::disk::remedy;
+use crate::disk::{Disk, remedy};
 use crate::threads;
 
 /// Batches that wait for the disk. Each comes from one read of a pipe. They take some 30 MiB if the disk hangs and the
@@ -71,9 +71,10 @@ impl LogWriter {
     ///
     /// # Errors
     /// No thread can be started.
-    pub fn start(data: PathBuf, file_bytes: u64) -> io::Result<Self> {
+    pub fn start(disk: Disk, file_bytes: u64) -> io::Result<Self> {
         let (queue, jobs) = channel(WAITING_BATCHES);
-        let thread = LogThread { data: data.clone(), file_bytes };
+        let data = disk.folder().to_owned();
+        let thread = LogThread { disk, file_bytes };
         std::thread::Builder::new().name("pando-logs".into()).spawn(move || thread.run(jobs))?;
         Ok(Self { queue, data })
     }
@@ -125,7 +126,7 @@ impl LogWriter {
 }
 
 struct LogThread {
-    data: PathBuf,
+    disk: Disk,
     file_bytes: u64,
 }
 
@@ -143,8 +144,8 @@ impl LogThread {
     }
 
     fn remove_old(&self, running: &BTreeSet<Path>) {
-        let (folder, before) = (self.data.join("logs"), SystemTime::now() - LOGS_KEPT_FOR);
-        let alive = running.iter().map(|path| log_folder(&self.data, path)).collect();
+        let (folder, before) = (self.disk.folder().join("logs"), SystemTime::now() - LOGS_KEPT_FOR);
+        let alive = running.iter().map(|path| log_folder(self.disk.folder(), path)).collect();
         unwritten::retain(&folder, &alive);
         match expiry::remove(&folder, &alive, before) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -155,7 +156,8 @@ impl LogThread {
     }
 
     fn write(&self, batch: &LogBatch) {
-        let folder = log_folder(&self.data, &batch.path);
+        let _operation = self.disk.operation();
+        let folder = log_folder(self.disk.folder(), &batch.path);
         let lost_before = unwritten::count(&folder);
         let Err(error) = self.append(&folder, records(batch, lost_before + batch.lost)) else {
             return unwritten::subtract(&folder, lost_before);
@@ -169,6 +171,7 @@ impl LogThread {
         unwritten::add(folder, batch.lost + batch.lines.len() as u64);
     }
 
+    #[expect(clippy::disallowed_methods, reason = "on the thread `pando-logs`")]
     fn append(&self, folder: &FilePath, mut bytes: Vec<u8>) -> io::Result<()> {
         let mut newest = open_newest(folder)?;
         let mut length = newest.metadata()?.len();
@@ -188,11 +191,13 @@ impl LogThread {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "on the thread `pando-logs`")]
 fn open_newest(folder: &FilePath) -> io::Result<File> {
     let open = || File::options().create(true).read(true).append(true).open(file::name(folder, 0));
     open().or_else(|_| fs::create_dir_all(folder).and_then(|()| open()))
 }
 
+#[expect(clippy::disallowed_methods, reason = "on the thread `pando-logs`")]
 fn rotate(folder: &FilePath) -> io::Result<()> {
     for number in (1..LOG_FILES).rev() {
         match fs::rename(file::name(folder, number - 1), file::name(folder, number)) {

@@ -17,6 +17,7 @@
 //! **A new boot of the same machine** proves that everything is gone, without a lock and a sweep. It counts as the same machine
 //! where both were outside any container, `/etc/machine-id` is there and the same, and the lock file has the same inode. That
 //! assumes that no two machines share a machine id: whoever clones a disk must give the clone a new one.
+#![expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 
 use std::fs;
 use std::io;

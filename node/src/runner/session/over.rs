@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_protocol::ids::SessionId;
-use pando_protocol::session::{Observation, RunnerWord};
+use pando_protocol::session::{NodeRole, Observation, RunnerWord};
 
 use super::asking::PendingSession;
 use super::surviving::{Adoption, SurvivingRuns};
@@ -54,7 +54,9 @@ impl<P: Processes> Runner<P> {
         let now = self.processes.now();
         let (unreachable, voters) = self.voters.unreachable();
         let (pause, ran_out) = (session.lease.longest_pause(now), now >= session.lease.kill_at());
-        let (reason, why) = Circumstances { lease: self.pace.lease, pause, ran_out, unreachable, voters }.judge();
+        let disk = self.record.disk();
+        let disk = (self.facts.role == NodeRole::Voter).then(|| (disk.folder().into(), disk.delay()));
+        let (reason, why) = Circumstances { lease: self.pace.lease, pause, ran_out, unreachable, voters, disk }.judge();
         tracing::error!(session = %session.id, reason = reason.as_str(), why, "this node lost its lease");
         *self.losses.entry(reason).or_default() += 1;
     }

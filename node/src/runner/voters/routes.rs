@@ -30,7 +30,7 @@ impl VoterLink {
             }
         };
         if channel == Channel::Session && !writer.is_for_version_1() {
-            writer.send(&RunnerWord::Build(crate::builds::announced())).await?;
+            writer.send(&RunnerWord::Build(self.build.clone())).await?;
         }
         Ok((writer, reader))
     }

@@ -31,7 +31,8 @@ async fn neither_words_that_nobody_takes_nor_a_flood_of_others_holds_up_a_beat_o
     let voter: NodeName = "n2".parse().unwrap();
     let directory = Directory::new(BTreeMap::from([(voter.clone(), far.address.clone())]));
     let stop = CancellationToken::new();
-    let (voters, mut heard, _tasks) = connect(None, &near.peers, &directory, &Detours::default(), LIMIT, &stop);
+    let (voters, mut heard, _tasks) =
+        connect(None, &crate::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
     let mut streams: Vec<IncomingStream> = Vec::new();
     while streams.len() < 3 {
         streams.push(timeout(LIMIT, far.streams.recv()).await.expect("three streams").unwrap());
@@ -74,7 +75,8 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
     let voter: NodeName = "n2".parse().unwrap();
     let directory = Directory::new(BTreeMap::from([(voter, far.address.clone())]));
     let stop = CancellationToken::new();
-    let (voters, mut heard, _tasks) = connect(None, &near.peers, &directory, &Detours::default(), LIMIT, &stop);
+    let (voters, mut heard, _tasks) =
+        connect(None, &crate::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
     let mut streams: BTreeMap<u8, IncomingStream> = BTreeMap::new();
     while streams.len() < 3 {
         let stream = timeout(LIMIT, far.streams.recv()).await.expect("three streams").unwrap();
@@ -95,7 +97,7 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
         assert_eq!(timeout(LIMIT, lease.reader.expect::<RunnerWord>()).await.expect("a beat").unwrap(), beat());
     }
     let session = streams.get_mut(&(Channel::Session as u8)).unwrap();
-    assert_eq!(session.reader.expect::<RunnerWord>().await.unwrap(), RunnerWord::Build(crate::builds::own().clone()));
+    assert_eq!(session.reader.expect::<RunnerWord>().await.unwrap(), RunnerWord::Build(crate::builds::own(1)));
     let holds = RunnerWord::Holds { session: SESSION, hand: 3, window: None };
     voters.say(&holds);
     for channel in [Channel::Mail, Channel::Session] {
@@ -111,7 +113,8 @@ async fn what_should_run_arrives_whole_where_no_frame_takes_all_of_it() {
     let (near, mut far) = (cluster.node("n1"), cluster.node("n2"));
     let directory = Directory::new(BTreeMap::from([("n2".parse().unwrap(), far.address.clone())]));
     let stop = CancellationToken::new();
-    let (_voters, mut heard, _tasks) = connect(None, &near.peers, &directory, &Detours::default(), LIMIT, &stop);
+    let (_voters, mut heard, _tasks) =
+        connect(None, &crate::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
     let mut streams: Vec<IncomingStream> = Vec::new();
     while streams.len() < 3 {
         streams.push(timeout(LIMIT, far.streams.recv()).await.expect("three streams").unwrap());

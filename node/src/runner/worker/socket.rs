@@ -1,17 +1,27 @@
 //! The sockets of workers: one a run, in a folder that only the node's user may enter, gone with the run.
+//!
+//! A socket has a name in a file system, so the disk threads make and remove it.
 
 use std::fs::{self, DirBuilder};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use tokio::net::{UnixListener, UnixSocket, UnixStream};
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
+use tokio::net::{UnixListener, UnixStream};
+
+use super::stream::WorkerListener;
+use crate::disk::Disk;
+use crate::threads::DiskThreads;
 
 /// Most bytes of a socket's path: what the kernel takes, without the zero at its end.
 const MAX_SOCKET_PATH: usize = 107;
 /// Characters of a socket's name.
 const NAME: usize = 16;
+/// A run has one connection.
+const BACKLOG: i32 = 1;
 
 /// The folder of all sockets of a node.
 #[derive(Debug, Clone)]
@@ -22,9 +32,11 @@ pub struct SocketFolder {
 impl SocketFolder {
     /// Below the data folder, or where its path is too long, in the folder for temporary files under a name that belongs to this
     /// data folder. What a former node process left in it is removed: whoever calls this holds the lock of the data folder.
+    /// It blocks on the disk.
     ///
     /// # Errors
     /// It cannot be made, or it is somebody else's.
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     pub fn open(data: &Path, mark: &str) -> io::Result<Self> {
         let data = std::path::absolute(data)?;
         let below = data.join("sockets");
@@ -39,14 +51,13 @@ impl SocketFolder {
         Ok(Self { path })
     }
 
-    /// Makes the socket of a run, under a name that nobody guesses.
+    /// Makes the socket of a run, under a name that nobody guesses. The socket belongs to the caller's runtime.
     ///
     /// # Errors
     /// The folder is gone, its path is too long, or no descriptor is left.
-    pub fn listen(&self) -> io::Result<WorkerSocket> {
+    pub async fn listen(&self, disk: &Disk) -> io::Result<WorkerSocket> {
         let path = self.path.join(format!("{:0NAME$x}", rand::random::<u64>()));
-        let listener = UnixListener::bind(&path)?;
-        Ok(WorkerSocket { listener, path })
+        WorkerSocket::register(disk.run(|| bind(path)).await?)
     }
 
     /// Makes the socket of a run with another user, who may not be able to reach the data folder. The reaper gives the
@@ -54,16 +65,26 @@ impl SocketFolder {
     ///
     /// # Errors
     /// `/tmp` cannot be written, or no descriptor is left.
-    pub fn listen_for_other_user() -> io::Result<WorkerSocket> {
+    pub async fn listen_for_other_user() -> io::Result<WorkerSocket> {
         let path = PathBuf::from(format!("/tmp/pando-{:032x}", rand::random::<u128>()));
-        let socket = UnixSocket::new_stream()?;
-        socket.bind(&path)?;
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
-        Ok(WorkerSocket { listener: socket.listen(1)?, path })
+        WorkerSocket::register(DiskThreads::Small.run(|| bind(path)).await?)
     }
 }
 
+/// Nobody can connect before the socket listens, and by then only its owner may.
+#[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+fn bind(path: PathBuf) -> io::Result<(OwnedFd, SocketName)> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    rustix::net::bind(&socket, &SocketAddrUnix::new(&path)?)?;
+    let name = SocketName(path);
+    fs::set_permissions(&name.0, fs::Permissions::from_mode(0o600))?;
+    rustix::net::listen(&socket, BACKLOG)?;
+    Ok((socket, name))
+}
+
 /// Takes over a folder that is there: our own, and nobody else's to enter.
+#[expect(clippy::disallowed_methods, reason = "on the disk threads")]
 fn claim(path: &Path) -> io::Result<()> {
     let found = fs::symlink_metadata(path)?;
     if !found.is_dir() || found.uid() != rustix::process::geteuid().as_raw() {
@@ -81,28 +102,38 @@ fn claim(path: &Path) -> io::Result<()> {
 #[derive(Debug)]
 pub struct WorkerSocket {
     listener: UnixListener,
-    path: PathBuf,
+    name: SocketName,
 }
 
 impl WorkerSocket {
-    /// The value of `$PANDO_SOCKET`.
-    pub fn path(&self) -> &Path {
-        &self.path
+    fn register((socket, name): (OwnedFd, SocketName)) -> io::Result<Self> {
+        Ok(Self { listener: UnixListener::from_std(socket.into())?, name })
     }
 
-    /// The first that connects.
-    ///
-    /// # Errors
-    /// What the kernel says.
-    pub async fn accept(&self) -> io::Result<UnixStream> {
+    /// The value of `$PANDO_SOCKET`.
+    pub fn path(&self) -> &Path {
+        &self.name.0
+    }
+}
+
+impl WorkerListener for WorkerSocket {
+    type Stream = UnixStream;
+
+    async fn accept(&self) -> io::Result<UnixStream> {
         Ok(self.listener.accept().await?.0)
     }
 }
 
-impl Drop for WorkerSocket {
+/// The name of a socket in the file system. It is removed soon after it is dropped.
+#[derive(Debug)]
+struct SocketName(PathBuf);
+
+impl Drop for SocketName {
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     fn drop(&mut self) {
-        // Gone already with the data folder, perhaps.
-        _ = fs::remove_file(&self.path);
+        let path = std::mem::take(&mut self.0);
+        // It may be gone already with the data folder.
+        DiskThreads::Small.detach(|| _ = fs::remove_file(path));
     }
 }
 
@@ -119,7 +150,10 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let folder = SocketFolder::open(data.path(), "0123456789abcdef0123").unwrap();
         assert_eq!(fs::metadata(&folder.path).unwrap().permissions().mode() & 0o777, 0o700);
-        let (one, two) = (folder.listen().unwrap(), folder.listen().unwrap());
+        let (one, two) = (
+            folder.listen(&Disk::new(data.path())).await.unwrap(),
+            folder.listen(&Disk::new(data.path())).await.unwrap(),
+        );
         assert_ne!(one.path(), two.path());
         drop(one);
         assert_eq!(files(&folder), 1);
@@ -135,7 +169,7 @@ mod tests {
         fs::create_dir(&long).unwrap();
         let mark = format!("{:032x}", rand::random::<u128>());
         let folder = SocketFolder::open(&long, &mark).unwrap();
-        let socket = folder.listen().unwrap();
+        let socket = folder.listen(&Disk::new(data.path())).await.unwrap();
         assert!(socket.path().as_os_str().len() <= MAX_SOCKET_PATH && !socket.path().starts_with(&long));
         drop(socket);
         fs::remove_dir(&folder.path).unwrap();

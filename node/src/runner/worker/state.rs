@@ -9,12 +9,13 @@
 //! It decides when a run must be killed. The run table does the killing.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pando_protocol::mail::{Hand, MAX_FAILURE, Readiness, Settlement, Word};
 use pando_protocol::worker::{
     FromWorker, Line, MAX_LINE, Message, NONSENSE_IN_A_ROW, NONSENSE_IN_A_RUN, READY_WITHIN, ToWorker,
 };
+use tokio::time::Instant;
 
 use super::window::{DeliveryWindow, Load};
 

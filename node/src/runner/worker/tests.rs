@@ -4,6 +4,7 @@ use pando_protocol::mail::{Headers, Readiness, Word};
 use pando_protocol::worker::{FromWorker, Line, MAX_LINE_TO_WORKER, ToWorker};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
+use tokio::net::UnixStream;
 
 use super::socket::SocketFolder;
 use super::state::KillReason;
@@ -28,7 +29,11 @@ impl Played {
     /// A worker that is connected and said this.
     async fn with(limits: WorkerLimits, said: &str) -> Self {
         let data = tempfile::tempdir().unwrap();
-        let socket = SocketFolder::open(data.path(), "mark").unwrap().listen().unwrap();
+        let socket = SocketFolder::open(data.path(), "mark")
+            .unwrap()
+            .listen(&crate::disk::Disk::new(data.path()))
+            .await
+            .unwrap();
         let (path, (report, reports)) = (socket.path().to_owned(), mpsc::unbounded_channel());
         let held_up = watch::Sender::new(false);
         let handle = WorkerHandle::open(socket, limits, RUN, report, held_up.subscribe(), Handling::new(Traces::off()));
@@ -227,7 +232,8 @@ async fn there_is_one_connection_and_the_socket_is_gone_with_it() {
 #[tokio::test]
 async fn a_worker_that_never_came_leaves_no_socket() {
     let data = tempfile::tempdir().unwrap();
-    let socket = SocketFolder::open(data.path(), "mark").unwrap().listen().unwrap();
+    let socket =
+        SocketFolder::open(data.path(), "mark").unwrap().listen(&crate::disk::Disk::new(data.path())).await.unwrap();
     let (path, (report, mut reports)) = (socket.path().to_owned(), mpsc::unbounded_channel());
     let handle =
         WorkerHandle::open(socket, limits(SOON), RUN, report, watch::channel(false).1, Handling::new(Traces::off()));
@@ -242,7 +248,8 @@ async fn a_worker_that_never_came_leaves_no_socket() {
 async fn the_rust_client_works_through_what_it_is_given() {
     use pando_protocol::worker::{Failure, Worker};
     let data = tempfile::tempdir().unwrap();
-    let socket = SocketFolder::open(data.path(), "mark").unwrap().listen().unwrap();
+    let socket =
+        SocketFolder::open(data.path(), "mark").unwrap().listen(&crate::disk::Disk::new(data.path())).await.unwrap();
     let (path, (report, mut reports)) = (socket.path().to_owned(), mpsc::unbounded_channel());
     let handle =
         WorkerHandle::open(socket, limits(SOON), RUN, report, watch::channel(false).1, Handling::new(Traces::off()));

@@ -7,7 +7,9 @@
 //! A worker need not declare its concurrency. The node then finds it by a trial: it gives a second message to the
 //! busy worker and sees whether the worker starts it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// A worker that takes longer for a message gains little from spare ones.
 const FAST: Duration = Duration::from_millis(5);

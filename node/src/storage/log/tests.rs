@@ -2,15 +2,20 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
+use openraft::EntryPayload;
 use openraft::storage::RaftLogStorageExt;
 use pando_protocol::ids::{ClientId, TreeName};
 use pando_protocol::message::{Change, Write};
-use pando_supervision::{Batch, Stamp};
+use pando_supervision::{Batch, Command, Stamp};
 use tempfile::TempDir;
 
+use super::files::forget_cached;
 use super::*;
+use crate::raft::sealed::Sealed;
 use crate::raft::types::{LeaderId, Types};
+use crate::storage::damage;
+use crate::storage::wal::Records;
 
 fn id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId { term, node_id: 7 }, index)
@@ -249,10 +254,10 @@ async fn a_read_for_replication_is_bounded_in_bytes_and_never_empty() {
 async fn purging_gives_space_back_and_the_rest_survives() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = long_log(folder.path()).await;
-    let before = log.extent().unwrap();
+    let before = log.extent().await.unwrap();
     purge(&mut log, id(1, 300)).await;
     append(&mut log, vec![entry(1, 400, 1)]).await;
-    let after = log.extent().unwrap();
+    let after = log.extent().await.unwrap();
     assert!(after.files.len() < before.files.len() / 2, "{after:?}");
     assert_eq!((after.purged, after.last), (Some(300), Some(400)));
     assert!(log.ensure_follows(Some(300)).is_ok());
@@ -260,7 +265,7 @@ async fn purging_gives_space_back_and_the_rest_survives() {
     drop(log);
     let mut log = open(folder.path()).unwrap();
     assert_eq!(all(&mut log).await.len(), 100);
-    assert_eq!(log.extent().unwrap().purged, Some(300));
+    assert_eq!(log.extent().await.unwrap().purged, Some(300));
 }
 
 #[tokio::test]
@@ -280,7 +285,7 @@ async fn an_empty_log_beside_a_snapshot_is_refused() {
 async fn a_log_in_use_is_refused_until_its_last_handle_is_gone() {
     let folder = tempfile::tempdir().unwrap();
     let log = open(folder.path()).unwrap();
-    assert!(log.is_pristine().unwrap());
+    assert!(log.is_pristine());
     let other = log.clone();
     drop(log);
     assert!(matches!(open(folder.path()), Err(StorageError::InUse(_))));
@@ -307,11 +312,7 @@ async fn a_log_whose_newest_entry_is_of_a_newer_format_is_refused_in_words_and_s
     let (id, RecordedPayload(payload)) = record(&entry(1, 1, 1)).unwrap();
     let mut newer = payload.to_vec();
     newer[0] = pando_protocol::codec::EXTENDED_VERSION + 1;
-    {
-        let mut log = log.lock().unwrap();
-        log.append([(id, RecordedPayload(newer.into()))]).unwrap();
-        log.flush(true, None).unwrap();
-    }
+    log.write(&mut log.state(), LogChange::Append(vec![(id, RecordedPayload(newer.into()))]), drop);
     drop(log);
     let path = only_file(folder.path());
     let before = fs::read(&path).unwrap();
@@ -324,13 +325,61 @@ async fn a_log_whose_newest_entry_is_of_a_newer_format_is_refused_in_words_and_s
 }
 
 #[tokio::test]
-async fn a_flush_that_is_given_up_is_answered_with_an_error() {
+async fn after_a_failed_write_the_log_takes_no_more_and_names_the_first_reason() {
     let folder = tempfile::tempdir().unwrap();
-    let log = open(folder.path()).unwrap();
-    let (answer, answered) = tokio::sync::oneshot::channel();
-    drop(log.answer(|result| drop(answer.send(result))));
-    let error = answered.await.expect("an answer").unwrap_err().to_string();
-    assert!(error.contains("write the log in"), "{error}");
+    let mut log = long_log(&folder.path().join("log")).await;
+    fs::rename(folder.path().join("log"), folder.path().join("moved")).unwrap();
+    // The change fills the newest file, and the next file cannot be made.
+    log.write(&mut log.state(), LogChange::Append(vec![record(&entry(1, 400, 2_000)).unwrap()]), drop);
+    let first = format!("{:#}", anyhow::Error::new(log.sync().await.unwrap_err()));
+    assert!(first.contains("cannot write the log in") && first.contains("No such file"), "{first}");
+    fs::rename(folder.path().join("moved"), folder.path().join("log")).unwrap();
+    let vote = Vote { leader_id: LeaderId { term: 2, node_id: 7 }, committed: false };
+    assert_eq!(format!("{:#}", anyhow::Error::new(log.save_vote(&vote).await.unwrap_err())), first);
+}
+
+#[tokio::test]
+async fn while_the_disk_hangs_changes_return_and_can_be_read_until_too_much_is_unsynced() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = Disk::new(folder.path());
+    let options = LogOptions { flush_queue_bytes: 10_000, ..options() };
+    let mut log = LogStore::open(folder.path(), &options).unwrap().on(disk.clone());
+    let (thaw, frozen) = std::sync::mpsc::channel::<()>();
+    log.shared.thread.queue(move |_| _ = frozen.recv());
+    let mut changes = log.clone();
+    let at_once = async {
+        changes.append((0..4).map(|index| entry(1, index, 1)), IOFlushed::noop()).await.unwrap();
+        changes.save_committed(Some(id(1, 1))).await.unwrap();
+        changes.truncate_after(Some(id(1, 2))).await.unwrap();
+        changes.append([entry(2, 3, 1)], IOFlushed::noop()).await.unwrap();
+        changes.purge(id(1, 0)).await.unwrap();
+        changes.limited_get_log_entries(1, 9).await.unwrap()
+    };
+    let mut expected = vec![entry(1, 1, 1), entry(1, 2, 1), entry(2, 3, 1)];
+    assert_eq!(at_once.now_or_never().as_ref(), Some(&expected));
+    let mut large = Box::pin(changes.append([entry(2, 4, 2_000)], IOFlushed::noop()));
+    assert!(tokio::time::timeout(Duration::from_millis(50), &mut large).await.is_err());
+    assert!(disk.delay() >= Duration::from_millis(50));
+    drop(thaw);
+    large.await.unwrap();
+    drop(changes);
+    expected.push(entry(2, 4, 2_000));
+    assert_eq!(all(&mut log).await, expected);
+    drop(log);
+    let mut log = open(folder.path()).unwrap();
+    assert_eq!((all(&mut log).await, log.read_committed().await.unwrap()), (expected, Some(id(1, 1))));
+}
+
+#[tokio::test]
+async fn committed_entries_are_never_cut_and_the_refusal_says_that_the_cluster_has_lost_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut log = open(folder.path()).unwrap();
+    append(&mut log, (0..6).map(|index| entry(1, index, 1)).collect()).await;
+    log.save_committed(Some(id(1, 4))).await.unwrap();
+    let refused = log.truncate_after(Some(id(1, 1))).await.unwrap_err().to_string();
+    assert!(refused.starts_with("the cluster has lost acknowledged changes: the entries 2 to 4 in "), "{refused}");
+    drop(log);
+    assert_eq!(all(&mut open(folder.path()).unwrap()).await.len(), 6);
 }
 
 #[tokio::test]

@@ -13,6 +13,7 @@ use super::format::{self, Header, ReadError, Reader};
 use super::{Snapshot, SnapshotBytes, SnapshotContent};
 use crate::storage::error::StorageError;
 use crate::storage::folder;
+use crate::threads::DropAside;
 
 const CURRENT: &str = "snapshot";
 const UNFINISHED_PREFIX: &str = "snapshot-";
@@ -34,7 +35,10 @@ pub struct SnapshotStore {
 struct Shared {
     /// `None`: in memory.
     folder: Option<PathBuf>,
+    /// The main thread takes this lock, so nobody holds it while waiting for the disk.
     current: Mutex<Option<Snapshot>>,
+    /// Held while a snapshot becomes the current one.
+    adopting: Mutex<()>,
     made: AtomicU64,
 }
 
@@ -61,7 +65,14 @@ impl SnapshotStore {
     }
 
     fn new(folder: Option<PathBuf>, current: Option<Snapshot>) -> Self {
-        Self { shared: Arc::new(Shared { folder, current: Mutex::new(current), made: AtomicU64::new(0) }) }
+        Self {
+            shared: Arc::new(Shared {
+                folder,
+                current: Mutex::new(current),
+                adopting: Mutex::new(()),
+                made: AtomicU64::new(0),
+            }),
+        }
     }
 
     /// Whether it blocks on a disk.
@@ -96,7 +107,7 @@ impl SnapshotStore {
     /// # Errors
     /// [`StorageError::Io`].
     pub fn receive(&self) -> Result<SnapshotReceiver, StorageError> {
-        Ok(SnapshotReceiver { unfinished: self.unfinished()?, received: 0 })
+        Ok(SnapshotReceiver { unfinished: DropAside::new(self.unfinished()?), received: 0 })
     }
 
     /// Makes `snapshot` the current one, durably, unless the current one is as new or newer. Does not verify it: what
@@ -105,8 +116,8 @@ impl SnapshotStore {
     /// # Errors
     /// [`StorageError::Io`]; then either is the current one, and both are whole.
     pub fn adopt(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        let mut current = self.lock();
-        if current.as_ref().is_some_and(|current| current.header().applied >= snapshot.header().applied) {
+        let _adopting = self.shared.adopting.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.current().is_some_and(|current| current.header().applied >= snapshot.header().applied) {
             return Ok(());
         }
         if let (Some(folder), SnapshotBytes::File { unadopted, .. }) = (&self.shared.folder, &snapshot.content.source) {
@@ -118,7 +129,7 @@ impl SnapshotStore {
                 folder::sync(folder).map_err(StorageError::io("sync the folder", folder))?;
             }
         }
-        *current = Some(snapshot.clone());
+        *self.lock() = Some(snapshot.clone());
         Ok(())
     }
 
@@ -140,7 +151,7 @@ impl SnapshotStore {
 /// Takes the pieces of a snapshot from another node, in order. Dropped unfinished, it leaves nothing behind.
 #[derive(Debug)]
 pub struct SnapshotReceiver {
-    unfinished: Unfinished,
+    unfinished: DropAside<Unfinished>,
     received: u64,
 }
 
@@ -168,7 +179,7 @@ impl SnapshotReceiver {
     /// # Errors
     /// [`StorageError::BadTransfer`] with the place; [`StorageError::Io`].
     pub fn finish(self) -> Result<Snapshot, StorageError> {
-        let unverified = self.unfinished.into_snapshot(Header::default())?;
+        let unverified = self.unfinished.into_inner().into_snapshot(Header::default())?;
         match unverified.verify() {
             Ok(header) => Ok(unverified.with_header(header)),
             Err(StorageError::Damaged { offset, place, what, .. }) => {
@@ -230,7 +241,7 @@ impl Unfinished {
                 )
             }
         };
-        Ok(Snapshot { content: Arc::new(SnapshotContent { header, bytes, source }) })
+        Ok(Snapshot { content: Arc::new(DropAside::new(SnapshotContent { header, bytes, source })) })
     }
 }
 
@@ -282,7 +293,8 @@ fn open_current(path: &Path) -> Result<Option<Snapshot>, StorageError> {
     };
     let bytes = file.metadata().map_err(StorageError::io("read the size of", path))?.len();
     let source = SnapshotBytes::File { file, unadopted: Mutex::new(None), adopted: path.to_owned() };
-    let snapshot = Snapshot { content: Arc::new(SnapshotContent { header: Header::default(), bytes, source }) };
+    let snapshot =
+        Snapshot { content: Arc::new(DropAside::new(SnapshotContent { header: Header::default(), bytes, source })) };
     let header = read_header(snapshot.reader()).map_err(|error| snapshot.refused(error))?;
     Ok(Some(snapshot.with_header(header)))
 }
