@@ -99,6 +99,7 @@ pub(super) fn a_run_starts_only_while_its_dependencies_are_ready(
         };
         if free(after).is_some()
             && free(after) != free(before)
+            && !crate::rules::unreachable::is_taken_back(before, after, path)
             && let Some(missing) = after.missing_dependency(path)
         {
             return Err(format!("{path} may start while {missing} is not ready"));

@@ -118,7 +118,10 @@ fn those_placed_in_one_go_are_spread(step: Step<'_>) -> Result<(), String> {
         // A member of a group gives up another place for the node on which it has just ended.
         let returns = |path: &Path| {
             let last_node = step.before.run(path).map(|run| &run.node);
+            // A child with a copy returns to the node of that copy.
+            let of_copy = step.before.copy_of(path).map(|copy| &copy.node);
             step.after.run(path).is_none() && last_node == whereabouts(step.after, path)
+                || of_copy.is_some() && of_copy == whereabouts(step.after, path)
         };
         let is_new = |path: &Path| {
             whereabouts(step.after, path) != whereabouts(step.before, path) && !runs_on(path) && !returns(path)
