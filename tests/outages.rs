@@ -64,9 +64,12 @@ fn a_web_pool_serves_every_machine_while_all_links_are_cut() {
             client.next_answer().await;
             assert_eq!(client.failures(), [""; 0]);
         }
+        // A leader that was cut off must not have given up the nodes meanwhile.
+        let events = cluster.events().await;
+        assert!(!events.iter().any(|event| event.text.contains("silent beyond its lease")), "{events:#?}");
         for worker in before {
             let now = cluster.row(worker.path.as_str()).await;
-            assert_eq!((now.incarnation, now.pid), (worker.incarnation, worker.pid), "{:#?}", cluster.events().await);
+            assert_eq!((now.incarnation, now.pid), (worker.incarnation, worker.pid));
         }
     });
 }

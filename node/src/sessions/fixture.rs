@@ -178,6 +178,11 @@ impl Plane {
         proposed.iter().filter_map(nonce).collect()
     }
 
+    /// The leader loses its majority, or has it back.
+    pub fn set_followed(&self, is_followed: bool) {
+        self.led.send_modify(|led| led.without_since = (!is_followed).then(tokio::time::Instant::now));
+    }
+
     /// Another leadership of the same node begins.
     pub fn lead_again(&self) {
         self.led.send_modify(|led| led.round += 1);

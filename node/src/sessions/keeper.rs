@@ -114,6 +114,10 @@ impl LeaseKeeper {
         loop {
             let now = Instant::now();
             leases.look(now);
+            // The silence may be this leader's own. An end that it proposed now would take effect when the nodes are back.
+            if leadership.borrow().without_since.is_some() {
+                leases.count_afresh(now);
+            }
             if agree_at <= now {
                 agree_at = now + leases.longest_gap();
                 leases.agree(now, self.sessions());

@@ -50,11 +50,16 @@ impl Leases {
         let paused = now.saturating_duration_since(self.last_look) > self.lease / 5;
         self.last_look = now;
         if paused {
-            let full = now + self.lease + MARGIN;
-            for state in self.states.values_mut() {
-                if let LeaseState::Until(until) = state {
-                    *until = full;
-                }
+            self.count_afresh(now);
+        }
+    }
+
+    /// Gives a full lease to every session that was not found over.
+    pub fn count_afresh(&mut self, now: Instant) {
+        let full = now + self.lease + MARGIN;
+        for state in self.states.values_mut() {
+            if let LeaseState::Until(until) = state {
+                *until = full;
             }
         }
     }

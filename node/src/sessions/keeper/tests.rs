@@ -107,3 +107,18 @@ fn a_new_leadership_gives_every_session_a_full_lease() {
         assert!(!plane.stands(session));
     });
 }
+
+#[test]
+fn a_leader_without_a_majority_ends_no_session_and_counts_afresh_when_it_is_back() {
+    simulated(async {
+        let plane = Plane::start();
+        let session = plane.grant(1).await;
+        plane.set_followed(false);
+        tokio::time::sleep(LEASE * 10).await;
+        plane.set_followed(true);
+        tokio::time::sleep(LEASE - BEAT).await;
+        assert_eq!(plane.ends_proposed(), 0);
+        tokio::time::sleep(MARGIN + BEAT * 2).await;
+        assert!(!plane.stands(session));
+    });
+}
