@@ -116,6 +116,26 @@ fn large_messages_cross_thin_links_and_cost_no_child() {
 }
 
 #[test]
+fn large_replies_cross_thin_links() {
+    on_thin_links("large_replies_cross_thin_links", async {
+        let cluster = with_children(thin_link::lay(3, 0)).await;
+        let command = format!("['{}', 'work', '--', 'cat']", programs::folder().join("pando").display());
+        let spec = format!("name = 'w'\n[[children]]\nid = 'echo'\ncommand = {command}\nmailbox = {{}}\n");
+        cluster.apply_once_rules_are_raised(&spec).await;
+        cluster.whole("/w").await;
+        cluster.make_leader(&cluster.others(&cluster.home("/w/echo").await)[0]).await;
+        let nodes = cluster.others("");
+        let before = survivors(&cluster, &nodes).await;
+        nodes.iter().for_each(|node| thin_link::limit(node, 10, 20));
+        fs::write(cluster.folder().join("payload"), vec![b'x'; MIB]).unwrap();
+        for _ in 0..if is_long() { 3 } else { 1 } {
+            assert_eq!(cluster.done(&["ask", "/w/echo", "--file", "payload"]).trim().len(), MIB);
+        }
+        assert_survived(&cluster, &before).await;
+    });
+}
+
+#[test]
 fn a_follower_on_a_thin_link_catches_up() {
     on_thin_links("a_follower_on_a_thin_link_catches_up", async {
         let cluster = with_workers(thin_link::lay(3, 0)).await;

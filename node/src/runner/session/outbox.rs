@@ -3,12 +3,19 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use pando_protocol::mail::Settlement;
 use pando_protocol::session::Observation;
 
 use crate::guard::BootTime;
 
 /// Observations that are said again at once, so that many of them do not crowd out beats.
 const SAID_AT_ONCE: usize = 256;
+/// Results get [`TRAVEL`] more time for each so many bytes that are unconfirmed. Copies would only fill a thin link.
+const TRAVEL_BYTES: usize = 64 << 10;
+/// The time in which those bytes reach the leader and the other voters over links of 10 Mbit/s.
+const TRAVEL: Duration = Duration::from_millis(250);
+/// That time doubles with each repetition, up to this limit. A new stream or another leader gets the results at once.
+const LONGEST_TRAVEL: Duration = Duration::from_secs(20);
 
 /// Observations that the cluster was not told of, or has not confirmed.
 #[derive(Debug, Default)]
@@ -25,13 +32,20 @@ struct SentObservation {
     observation: Observation,
     /// When it was said last.
     at: BootTime,
+    /// How often it was overdue.
+    repeats: u32,
 }
 
 impl Outbox {
     /// Numbers an observation and keeps it; it is said at `now`.
     pub fn push(&mut self, observation: Observation, now: BootTime) -> (u64, Observation) {
         self.last += 1;
-        self.waiting.push_back(SentObservation { number: self.last, observation: observation.clone(), at: now });
+        self.waiting.push_back(SentObservation {
+            number: self.last,
+            observation: observation.clone(),
+            at: now,
+            repeats: 0,
+        });
         (self.last, observation)
     }
 
@@ -68,10 +82,16 @@ impl Outbox {
 
     /// The oldest of those that were said at least `after` ago without being confirmed, in order; they are said again now.
     pub fn overdue(&mut self, now: BootTime, after: Duration) -> Vec<(u64, Observation)> {
-        let overdue = self.waiting.iter_mut().take(SAID_AT_ONCE).filter(|said| now.since(said.at) >= after);
+        let mut bytes = 0;
+        let overdue = self.waiting.iter_mut().take(SAID_AT_ONCE).filter(|said| {
+            let Observation::Settled(results) = &said.observation else { return now.since(said.at) >= after };
+            bytes += results.iter().map(Settlement::weight).sum::<usize>();
+            let travel = TRAVEL * (bytes / TRAVEL_BYTES) as u32 * (1 << said.repeats.min(8));
+            now.since(said.at) >= after + travel.min(LONGEST_TRAVEL)
+        });
         overdue
             .map(|said| {
-                said.at = now;
+                (said.at, said.repeats) = (now, said.repeats + 1);
                 (said.number, said.observation.clone())
             })
             .collect()
@@ -109,6 +129,15 @@ mod tests {
         }
         outbox.applied(2);
         assert_eq!(outbox.unconfirmed().map(|(number, _)| number).collect::<Vec<_>>(), [3]);
+    }
+
+    #[test]
+    fn a_large_result_has_time_to_travel_before_it_is_sent_again() {
+        let mut outbox = Outbox::default();
+        let word = pando_protocol::mail::Word::Done { reply: Some(vec![0; 1 << 20].into()) };
+        outbox.push(Observation::Settled(vec![Settlement { hand: 1, word }]), at(0));
+        let is_repeated = |ms: &u64| !outbox.overdue(at(*ms), Duration::from_millis(200)).is_empty();
+        assert_eq!((0..50_000).step_by(200).filter(is_repeated).collect::<Vec<_>>(), [4_200, 12_400, 28_600, 48_800]);
     }
 
     #[test]
