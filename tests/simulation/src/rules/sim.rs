@@ -180,19 +180,15 @@ impl Sim {
         if was_stopped {
             request.stopped.clone_from(&request.proven_over);
         }
-        let granted = self.step(Command::GrantSession(request))?.outcome;
+        let command = match self.announces_versions {
+            true => Command::GrantKnownSession { request, rules: pando_supervision::RULES, enforces: None },
+            false => Command::GrantSession(request),
+        };
+        let granted = self.step(command)?.outcome;
         let (Ok(Done::Granted(session)), Some(runner)) = (&granted, self.runners.get_mut(node)) else {
             return Err(format!("{node} gets no session: {granted:?}"));
         };
         runner.begin(*session);
-        if self.announces_versions {
-            self.step(Command::NodeKnows {
-                node: node.clone(),
-                session: *session,
-                rules: pando_supervision::RULES,
-                enforces: None,
-            })?;
-        }
         Ok(())
     }
 
