@@ -94,8 +94,8 @@ impl StartedNode {
             let follow = traces::follow(control, resources.traces.clone(), resources.cluster.clone(), stop.clone());
             tasks.spawn_on(follow, &Pool::Work.handle());
         }
-        tasks.spawn(troubles::watch(&resources, control));
         let runner = RunnerParts::start(claim, sessions.clone(), &resources, &mut tasks).await?;
+        tasks.spawn(troubles::watch(&resources, control, runner.handle.clone()));
         let local = LocalChildren::new(
             config.name.clone(),
             resources.disk.clone(),

@@ -394,26 +394,33 @@ impl VoterLink {
 
     /// Carries words both ways until the stream of beats ends, or another one cannot be made again.
     async fn streams(&self, route: &Route, lease: Stream, said: &mut VoterQueues) -> io::Result<()> {
-        let (session, mail) =
-            tokio::try_join!(biased; self.open(route, Channel::Session), self.open(route, Channel::Mail))?;
         let note_reach = self.watch_beats(self.first_hop(route).await?);
         let _in_use = match route {
             Route::Direct => None,
             Route::Via(via, _) => Some(self.detours.begin(&self.name, via.clone())),
         };
         said.forget();
-        _ = self.heard.send(Heard::Connected(self.name.clone())).await;
         let beating = async {
             match &self.own {
                 Some(own) => self.beat_here(own, &mut said.lease).await,
                 None => self.carry(lease, &mut said.lease, note_reach).await,
             }
         };
+        // On a detour these streams may need a handshake, and the lease cannot wait for that.
+        let others = async {
+            let (session, mail) =
+                tokio::try_join!(biased; self.open(route, Channel::Session), self.open(route, Channel::Mail))?;
+            _ = self.heard.send(Heard::Connected(self.name.clone())).await;
+            tokio::select! {
+                biased;
+                ended = self.keep(route, Channel::Session, session, &mut said.session) => ended,
+                ended = self.keep(route, Channel::Mail, mail, &mut said.mail) => ended,
+            }
+        };
         tokio::select! {
             biased;
             ended = beating => ended,
-            ended = self.keep(route, Channel::Session, session, &mut said.session) => ended,
-            ended = self.keep(route, Channel::Mail, mail, &mut said.mail) => ended,
+            ended = others => ended,
         }
     }
 

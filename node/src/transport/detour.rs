@@ -79,7 +79,8 @@ pub async fn serve(
     let hop = timeout(SETUP_LIMIT, stream.reader.expect::<Hop>()).await??;
     let (Hop::To { channel, .. } | Hop::From { channel, .. }) = hop;
     let (channel, lane) = match Channel::from_byte(channel) {
-        Some(channel @ Channel::Lease) => (channel, Lane::ForwardedBeats),
+        // This connection is open already, so the first beat waits for no handshake.
+        Some(channel @ Channel::Lease) => (channel, Lane::Session),
         Some(channel @ (Channel::Session | Channel::Mail | Channel::Peer)) => (channel, Lane::Forwarded),
         _ => return Err(io::Error::other(format!("channel {channel} is not forwarded"))),
     };

@@ -53,14 +53,12 @@ pub enum Lane {
     Probe,
     /// The streams that this voter passes on for other nodes, except their beats.
     Forwarded,
-    /// The beats that this voter passes on for other nodes.
-    ForwardedBeats,
 }
 
 impl Lane {
     fn purpose(self) -> Purpose {
         match self {
-            Self::Raft | Self::Session | Self::Forwarded | Self::ForwardedBeats => Purpose::Cluster,
+            Self::Raft | Self::Session | Self::Forwarded => Purpose::Cluster,
             Self::Heartbeat => Purpose::Heartbeats,
             Self::Call | Self::Probe => Purpose::Requests,
             Self::Bulk => Purpose::Bulk,

@@ -97,6 +97,7 @@ impl Comparison {
 pub async fn compare(
     own: NodeName,
     control: Option<Control>,
+    has_joined: impl Fn() -> bool,
     troubles: Troubles,
     peers: impl OtherNodes,
     directory: Directory,
@@ -111,7 +112,8 @@ pub async fn compare(
         let pause = if is_settled_agent { AGENTS_ASK_EVERY } else { VOTERS_ASK_EVERY };
         let is_news = matches!(verdict, ClockVerdict::Wrong(..)) != was_wrong;
         let is_new_leader = round.is_some() && clock.comparison().asked_in != round;
-        if is_news || is_new_leader || asked.is_none_or(|asked| asked.elapsed() >= pause) {
+        let is_due = is_news || asked.is_none_or(|asked| asked.elapsed() >= pause);
+        if is_new_leader || (is_due && has_joined()) {
             asked = Some(Instant::now());
             ask_voters(clock, &own, &peers, &directory).await;
             clock.comparison().asked_in = round;
