@@ -180,7 +180,7 @@ impl Plane {
 
     /// The leader loses its majority, or has it back.
     pub fn set_followed(&self, is_followed: bool) {
-        self.led.send_modify(|led| led.without_since = (!is_followed).then(tokio::time::Instant::now));
+        self.led.send_modify(|led| led.without_since = (!is_followed).then(Instant::now));
     }
 
     /// Another leadership of the same node begins.

@@ -177,7 +177,9 @@ impl Peers {
     ) -> io::Result<(FrameWriter, FrameReader)> {
         let end = Instant::now() + limit;
         let connection = self.connection(lane, name, address, limit).await?;
-        if matches!(channel, Channel::Session | Channel::Lease | Channel::Mail) && self.is_too_old_to_vote(lane, name) {
+        if matches!(channel, Channel::Session | Channel::Lease | Channel::Mail | Channel::Forward)
+            && self.is_too_old_to_vote(lane, name)
+        {
             return Err(refused(name, address, "its build has no cluster id, so it is not a voter of this cluster"));
         }
         let opened = timeout_at(end, frames::open(&connection, channel)).await;
