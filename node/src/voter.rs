@@ -117,7 +117,7 @@ impl ControlPlane {
         tasks.spawn(watch_over(raft.clone(), peers.clone(), beginning, retention, follow, fail, stop.clone()));
         let name = config.name.clone();
         let service = Service::new(raft.clone(), snapshots, name, directory.clone(), evidence, rules.known);
-        let service = service.sharing(election);
+        let service = service.sharing(election).protecting(log.clone());
         Ok(Self { control, service, raft, log, failed, tasks })
     }
 

@@ -34,6 +34,7 @@ use super::wire::{
     SnapshotProgress,
 };
 use crate::directory::Directory;
+use crate::storage::log::LogStore;
 use crate::threads::Pool;
 use crate::transport::server::IncomingStream;
 
@@ -69,6 +70,7 @@ pub struct Service<SM: RaftStateMachine<Types>, St> {
     evidence: Evidence,
     rules: u32,
     election: Election,
+    log: Option<LogStore>,
 }
 
 /// Whether anything that came to this process shows that a cluster exists. Cheap to clone; once it is so, it stays so.
@@ -90,7 +92,7 @@ impl Evidence {
 // By hand, because a derive would ask `SM` for it.
 impl<SM: RaftStateMachine<Types>, St: Clone> Clone for Service<SM, St> {
     fn clone(&self) -> Self {
-        let Self { raft, store, own, directory, evidence, rules, election } = self;
+        let Self { raft, store, own, directory, evidence, rules, election, log } = self;
         let (raft, store, own) = (raft.clone(), store.clone(), own.clone());
         Self {
             raft,
@@ -100,6 +102,7 @@ impl<SM: RaftStateMachine<Types>, St: Clone> Clone for Service<SM, St> {
             evidence: evidence.clone(),
             rules: *rules,
             election: election.clone(),
+            log: log.clone(),
         }
     }
 }
@@ -119,12 +122,22 @@ where
         evidence: Evidence,
         rules: u32,
     ) -> Self {
-        Self { raft, store, own, directory, evidence, rules, election: Election::default() }
+        Self { raft, store, own, directory, evidence, rules, election: Election::default(), log: None }
     }
 
     /// Refuses pre-votes while `election` is under way.
     pub fn sharing(self, election: Election) -> Self {
         Self { election, ..self }
+    }
+
+    /// The same service, which refuses a leader that contradicts the committed entries of this log.
+    #[must_use]
+    pub fn protecting(self, log: LogStore) -> Self {
+        Self { log: Some(log), ..self }
+    }
+
+    fn check_history(&self, leader: &Vote, named: impl IntoIterator<Item = LogId>) -> io::Result<()> {
+        self.log.as_ref().map_or(Ok(()), |log| Ok(log.ensure_agrees(leader, named)?))
     }
 
     /// Serves one stream of [`pando_protocol::message::Channel::RaftAppend`] until its leader ends it or leads no more.
@@ -240,7 +253,10 @@ where
             };
             entries.push(entry.map_err(|error| senseless(error.to_string()))?);
         }
-        Ok(Some(wire::append_request(header, entries)))
+        let request = wire::append_request(header, entries);
+        let ids = request.entries.iter().map(|entry| entry.log_id);
+        self.check_history(&request.vote, request.prev_log_id.into_iter().chain(ids))?;
+        Ok(Some(request))
     }
 
     async fn answer(&self, to: Option<RaftId>, request: Request, peer: &PeerName) -> io::Result<Answer> {
@@ -342,6 +358,7 @@ where
     ) -> io::Result<Vote> {
         self.check(peer, header.vote.leader.node, to)?;
         let (vote, meta) = header.into_parts().map_err(|error| senseless(error.to_string()))?;
+        self.check_history(&vote, meta.last_log_id)?;
         let mut sink = self.store.begin(&meta).await?;
         loop {
             reader.limit_silence(Some(STEP));

@@ -127,6 +127,8 @@ struct StateInMemory {
     /// The commit index, if it has moved since the last change. The next change takes it along.
     unwritten_commit: Option<StoredLogId>,
     tail: Tail,
+    /// The first and last index of committed entries that a leader was found to lack.
+    lost: Option<(u64, u64)>,
 }
 
 /// How large the log is, file by file.
@@ -157,7 +159,8 @@ impl LogStore {
     /// process, or another handle of this one, has it open; [`StorageError::NewerFormat`].
     pub fn open(folder: &Path, options: &LogOptions) -> Result<Self, StorageError> {
         let (files, cuts) = LogFiles::open(folder, options)?;
-        let state = StateInMemory { positions: files.positions(), unwritten_commit: None, tail: Tail::default() };
+        let state =
+            StateInMemory { positions: files.positions(), unwritten_commit: None, tail: Tail::default(), lost: None };
         let thread = StorageThread::start(files).map_err(StorageError::io("start a thread for the log in", folder))?;
         let shared = Shared {
             folder: folder.into(),
@@ -223,11 +226,35 @@ impl LogStore {
         checked.recv().map_err(|_| self.unreadable(thread::ended()))?
     }
 
+    /// Refuses a leader that names an entry of a later term in the place of a committed one. Openraft assumes that this cannot
+    /// happen, and would continue on top of a different history.
+    ///
+    /// # Errors
+    /// [`StorageError::LostByCluster`]. From then on [`Self::extent`] fails too, which ends the node.
+    pub fn ensure_agrees(&self, leader: &Vote, named: impl IntoIterator<Item = LogId>) -> Result<(), StorageError> {
+        let (leader, mut state) = (StoredVote::from(leader), self.state());
+        let LogPositions { vote: Some(vote), committed: Some(committed), .. } = state.positions else { return Ok(()) };
+        // A former leader may have such entries, and Raft refuses it anyway.
+        if (leader.term, leader.node) >= (vote.term, vote.node)
+            && let Some(other) =
+                named.into_iter().find(|id| id.index <= committed.index && StoredLogId::from(id) > committed)
+        {
+            state.lost.get_or_insert((other.index, committed.index));
+        }
+        self.ensure_nothing_lost(&state)
+    }
+
+    fn ensure_nothing_lost(&self, state: &StateInMemory) -> Result<(), StorageError> {
+        let Some((first, last)) = state.lost else { return Ok(()) };
+        Err(StorageError::LostByCluster { path: self.shared.folder.to_path_buf(), first, last })
+    }
+
     /// How large the log is, once the storage thread has taken all earlier changes.
     ///
     /// # Errors
-    /// The storage thread has panicked.
+    /// The storage thread has panicked, or [`Self::ensure_agrees`] has failed.
     pub async fn extent(&self) -> Result<LogExtent, StorageError> {
+        self.ensure_nothing_lost(&self.state())?;
         self.shared.thread.ask(|files| Ok(files.extent())).await.map_err(|error| self.unreadable(error))
     }
 

@@ -383,6 +383,21 @@ async fn committed_entries_are_never_cut_and_the_refusal_says_that_the_cluster_h
 }
 
 #[tokio::test]
+async fn a_current_leader_with_another_entry_in_the_place_of_a_committed_one_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut log = open(folder.path()).unwrap();
+    let leader = |term| Vote { leader_id: LeaderId { term, node_id: 7 }, committed: true };
+    log.save_vote(&leader(4)).await.unwrap();
+    append(&mut log, (0..6).map(|index| entry(1, index, 1)).collect()).await;
+    log.save_committed(Some(id(1, 4))).await.unwrap();
+    log.ensure_agrees(&leader(5), [id(1, 2), id(1, 4), id(5, 5)]).unwrap();
+    log.ensure_agrees(&leader(3), [id(3, 4)]).expect("a former leader proves nothing");
+    let refused = log.ensure_agrees(&leader(5), [id(1, 2), id(5, 3)]).unwrap_err();
+    assert!(matches!(refused, StorageError::LostByCluster { first: 3, last: 4, .. }), "{refused}");
+    assert_eq!(log.extent().await.unwrap_err().to_string(), refused.to_string());
+}
+
+#[tokio::test]
 async fn a_log_is_read_from_the_disk_and_not_from_the_page_cache() {
     let read_from_disk = || {
         let counters = fs::read_to_string("/proc/thread-self/io").ok()?;
