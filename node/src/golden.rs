@@ -197,12 +197,7 @@ fn words_between_nodes(golden: &mut Golden) {
     );
     let obituary = Obituary { node: "n1".parse().unwrap(), session: SessionId(3), how: "signal 9".into() };
     golden.values("FirstWord", &[FirstWord::Hold, FirstWord::Obituary(obituary)]);
-    let member = pando_protocol::session::Member {
-        name: "n1".parse().unwrap(),
-        raft_id: 5,
-        address: "n1:1".into(),
-        votes: true,
-    };
+    let member = session::Member { name: "n1".parse().unwrap(), raft_id: 5, address: "n1:1".into(), votes: true };
     let (cluster, address) = (Some(pando_protocol::ids::ClusterId(300)), Some("n1:2".into()));
     golden.values(
         "Card",

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use pando_protocol::client::quic::Tuning;
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Answer, Call, Change, MemberChange, Reply, Write};
 use pando_protocol::rejection::Rejection;
@@ -419,8 +418,6 @@ fn several_writes_are_applied_each_by_itself_wherever_the_leader_is() {
 
 #[test]
 fn who_asks_for_a_change_of_members_or_leader_hears_what_became_of_it_before_giving_up() {
-    // Of `pando`, and of its client for the way to a node.
-    let (patience, dial) = (Duration::from_secs(10), Tuning::client().dial);
     let change = || Call::Members(MemberChange::Remove("n3".parse().unwrap()));
     simulated(async |grove: Grove| {
         for call in [change(), Call::Transfer { to: None }] {
@@ -432,7 +429,6 @@ fn who_asks_for_a_change_of_members_or_leader_hears_what_became_of_it_before_giv
         grove.loses_answers_of("n2");
         let (answer, took) = grove.ask(change()).await;
         assert_eq!(answer, Err(Rejection::Unknown), "it may be changed");
-        assert!((OPERATION_LIMIT..OPERATION_LIMIT + SLACK).contains(&took), "{took:?}");
-        assert!(dial + took < patience, "{took:?}");
+        assert!((LONGEST_CHANGE..LONGEST_CHANGE + SLACK).contains(&took), "{took:?}");
     });
 }

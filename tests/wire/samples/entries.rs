@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pando_protocol::ids::SessionId;
 use pando_protocol::message::Changed;
+use pando_protocol::spec::Enforcement;
 use pando_supervision::command::EndProof;
 use pando_supervision::{Batch, Command, Done, Outcome, Stamp};
 
@@ -25,7 +26,11 @@ pub fn batches() -> Vec<Batch> {
         Command::Tick,
         super::schedules::command(),
         Command::GrantSession(session_request()),
-        Command::GrantKnownSession { request: session_request(), rules: 7, enforces: None },
+        Command::GrantKnownSession {
+            request: session_request(),
+            rules: 7,
+            enforces: Some(Enforcement { abilities: Default::default(), cgroup_problem: None }.into()),
+        },
         Command::EndSession { node: node(), session: SessionId(3), proof: EndProof::Lease },
         Command::EndSession { node: node(), session: SessionId(3), proof: EndProof::Obituary("killed".into()) },
         Command::RaiseRules(2),

@@ -169,17 +169,23 @@ impl Runner {
         let runs = &self.runs;
         self.outbox.retain(|(_, word)| about(word).is_some_and(|incarnation| runs.contains_key(&incarnation)));
         self.restart_what_continues();
-        for run in self.runs.values_mut() {
-            if let (OnDisconnect::StopAfter(time), Some(spec)) = (run.on_disconnect(), &run.spec) {
-                run.kill_at.get_or_insert(self.now + time + spec.shutdown.limit().expect("it is finite"));
-            }
-        }
+        self.last_renewal_was(Duration::ZERO);
         match self.runs.is_empty() {
             true => {
                 self.over.append(&mut self.former);
                 self.over.insert(session);
             }
             false => _ = self.former.insert(session),
+        }
+    }
+
+    /// Begins the countdown of the runs with `stop_after` that have none yet. It counts from this long ago.
+    pub fn last_renewal_was(&mut self, ago: Duration) {
+        for run in self.runs.values_mut() {
+            if let (OnDisconnect::StopAfter(time), Some(spec)) = (run.on_disconnect(), &run.spec) {
+                let end = self.now + time + spec.shutdown.limit().expect("it is finite");
+                run.kill_at.get_or_insert(end.saturating_sub(ago));
+            }
         }
     }
 

@@ -201,7 +201,11 @@ impl Sim {
         let Some(runner) = self.runners.get_mut(node) else { return Ok(()) };
         let sessions: Vec<SessionId> = runner.former.iter().copied().chain(runner.session).collect();
         match proof {
-            EndProof::Lease | EndProof::Silence(_) => runner.fall_silent(&mut self.copies),
+            EndProof::Lease => runner.fall_silent(&mut self.copies),
+            EndProof::Silence(time) => {
+                runner.last_renewal_was(time);
+                runner.fall_silent(&mut self.copies);
+            }
             EndProof::Obituary(_) => runner.die(&mut self.copies),
         }
         for session in sessions {
