@@ -247,6 +247,7 @@ fn mail_bytes(command: &Command) -> Option<u64> {
         | Command::SendDue { .. }
         | Command::GrantSession(_)
         | Command::GrantKnownSession { .. }
+        | Command::RestartCountdowns
         | Command::EndSession { .. }
         | Command::Observe { .. }
         | Command::RaiseRules(_)

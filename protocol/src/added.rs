@@ -164,6 +164,8 @@ pub const LIMITS_KNOWN: Feature = Feature { since: 5, name: "recording the limit
 /// The routes that the leader sends to the nodes, and the questions about ports.
 pub const SERVICES: Feature = Feature { since: 5, name: "showing the ports of children" };
 
+/// The command with which a new leader restarts the waits of `stop_after`.
+pub const FRESH_COUNTDOWNS: Feature = Feature { since: 7, name: "restarting the waits of stop_after" };
 /// The end of a session that says for how long its lease was not renewed.
 pub const TIMED_SILENCE: Feature = Feature { since: 7, name: "recording how long a node was silent" };
 

@@ -88,6 +88,7 @@ fn kind(command: &Command) -> String {
         Command::EndSession { .. } => "end_session".into(),
         Command::Observe { observation, .. } => format!("observe/{}", observation_name(observation)),
         Command::RaiseRules(_) => "raise_rules".into(),
+        Command::RestartCountdowns => "restart_countdowns".into(),
         Command::Identify(_) => "identify".into(),
         Command::NodeKnows { .. } => "node knows".into(),
         Command::Stand(_) => "stand".into(),

@@ -74,8 +74,8 @@ async fn a_corrected_address_and_loosely_written_variables_work() {
     command.envs(empty.iter().chain(&loose).map(|(name, value)| (format!("PANDO_NODE_{name}"), value)));
     let mut right = start(command.env("PANDO_LOG", "verbose").stderr(fs::File::create(&log).unwrap()));
     wait_until("n1 to join", SOON, async || pando(&cluster, "node ls"), |ran| ran.stdout.contains("disk=ssd")).await;
-    let member = &pando(&cluster, "cluster members --output json").json()[0];
-    assert_eq!(member["address"], address);
+    let member = async || pando(&cluster, "cluster members --output json").json()[0].clone();
+    let member = wait_until("the new address", SOON, member, |member| member["address"] == address).await;
     assert_eq!(member["raft_id_text"], member["raft_id"].as_u64().unwrap().to_string());
     right.wait().unwrap();
     let log = fs::read_to_string(log).unwrap();

@@ -10,7 +10,7 @@ use pando_protocol::session::Observation;
 use pando_protocol::spec::{Signal, TreeSpec, Work};
 use pando_protocol::view::State;
 use pando_supervision::nodes::cut_off::restarts_locally;
-use pando_supervision::{Command, EndProof, ReportedLeadership, report};
+use pando_supervision::{Command, EndProof, report};
 use pando_tests::rules::specs::{ms, path, written};
 use pando_tests::rules::world::World;
 
@@ -75,6 +75,7 @@ pub fn story() -> Vec<(pando_supervision::Stamp, Command)> {
     come_back(&mut world, "n1");
     world.join("n2", 4, &[]);
     cut_off(&mut world, "n1");
+    world.command(Command::RestartCountdowns);
     world.advance(ms(60_000));
     come_back(&mut world, "n1");
     world.sim.log
@@ -189,9 +190,6 @@ fn a_temporary_child_that_continues_is_not_given_up_until_it_is_stopped() {
 fn is_replaced_after(world: &mut World, seconds: u64) {
     world.advance(Duration::from_secs(seconds));
     assert_eq!((run_of(world), world.row("/t/a").state), (("n1".into(), 1), State::Unreachable));
-    // The fake guard counts from the end of the lease, and a real one from its beginning.
-    let runner = world.sim.runners.get_mut(&node("n1")).unwrap();
-    runner.guard(world.sim.now + LEASE, &mut world.sim.copies);
     world.advance(ms(1_000));
     assert_eq!((run_of(world), world.is_ready("/t/a")), (("n2".into(), 2), true));
 }
@@ -215,8 +213,17 @@ fn a_new_leader_counts_afresh() {
     let mut world = world(PATIENT, &["n2"]);
     cut_off(&mut world, "n1");
     world.advance(ms(20_000));
-    world.command(Command::Stand(ReportedLeadership { leader: Some(node("n2")), ..Default::default() }));
+    assert!(world.sim.cluster.has_countdowns());
+
+    // The first stamp of the new leader may lie beyond the end of the old wait.
+    let (mut jumped, stamp) = (world.sim.cluster.clone(), pando_supervision::Stamp { at: ms(600_000), wall: 0 });
+    pando_supervision::apply(&mut jumped, stamp, Command::RestartCountdowns);
+    pando_supervision::apply(&mut jumped, stamp, Command::Tick);
+    assert_eq!(jumped.run(&path("/t/a")).unwrap().node, node("n1"));
+
+    world.command(Command::RestartCountdowns);
     is_replaced_after(&mut world, 35);
+    assert!(!world.sim.cluster.has_countdowns());
 }
 
 #[test]

@@ -44,6 +44,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         Command::Tick
         | Command::GrantSession(_)
         | Command::GrantKnownSession { .. }
+        | Command::RestartCountdowns
         | Command::Observe { .. }
         | Command::RaiseRules(_)
         | Command::Stand(_)

@@ -131,6 +131,7 @@ impl Proposer {
         let mut waiting: Vec<Proposal> = Vec::new();
         let mut last_tick = clock.now();
         let mut is_turn_of_others = false;
+        let mut has_old_countdowns = self.published.borrow().cluster.has_countdowns();
         loop {
             let is_over = {
                 let led = self.leadership.borrow();
@@ -139,6 +140,10 @@ impl Proposer {
             if is_over || self.stop.is_cancelled() {
                 waiting.into_iter().for_each(|proposal| answer(proposal.reply, Err(NotProposed::NotLeader)));
                 return;
+            }
+            if has_old_countdowns {
+                has_old_countdowns = !self.restart_countdowns(&clock, &id).await;
+                continue;
             }
             let left_over = waiting.len();
             let mut is_tick = false;
@@ -174,6 +179,18 @@ impl Proposer {
             is_turn_of_others = others > 0 && waiting.len() == others;
             clock.keep_up_with(self.published.borrow().cluster.head.now);
         }
+    }
+
+    /// Makes the waits of `stop_after` count on this leader's clock. Returns whether that is in the log.
+    async fn restart_countdowns(&self, clock: &Clock, id: &CommittedLeaderId) -> bool {
+        let (reply, outcome) = oneshot::channel();
+        let proposal = Proposal { command: Command::RestartCountdowns, round: None, reply, room: None };
+        self.write(clock, id, &mut vec![proposal]).await;
+        let is_written = matches!(outcome.await, Ok(Ok(_)));
+        if !is_written {
+            tokio::time::sleep(TICK_GAP).await;
+        }
+        is_written
     }
 
     /// Answers the writes for which a voter has no memory.
@@ -355,6 +372,7 @@ fn weight(command: &Command) -> usize {
         Command::Tick
         | Command::GrantSession(_)
         | Command::GrantKnownSession { .. }
+        | Command::RestartCountdowns
         | Command::EndSession { .. }
         | Command::RaiseRules(_)
         | Command::Stand(_)

@@ -98,7 +98,8 @@ pub(super) async fn answer(
 
 /// Returns whether a stream may be served. It waits if only one of the two nodes has a cluster id so far.
 ///
-/// Raft does not wait, because it brings the id to a new voter. Its messages name the Raft id of their receiver.
+/// Raft does not wait, because it brings the id to a new voter. Its messages name the Raft id of their receiver. Nor do the
+/// requests that a new node passes on, so that its clients learn at once that it has not joined.
 pub(super) async fn admit(
     affiliation: &Affiliation,
     channel: Channel,
@@ -106,10 +107,13 @@ pub(super) async fn admit(
     stated: &watch::Sender<Stated>,
 ) -> bool {
     let is_raft = matches!(channel, Channel::RaftAppend | Channel::RaftCall);
+    let is_request = channel == Channel::Client;
     let decided = || match *stated.borrow() {
         Stated::Nothing => Some(true),
         Stated::Foreign => Some(false),
-        Stated::Cluster(theirs) => (is_raft || theirs == affiliation.id()).then_some(true),
+        Stated::Cluster(theirs) => {
+            (is_raft || (is_request && theirs.is_none()) || theirs == affiliation.id()).then_some(true)
+        }
     };
     if let Some(is_admitted) = decided() {
         return is_admitted;

@@ -31,6 +31,7 @@ pub const DIFFERENCE_BYTES: usize = 2 << 20;
 pub fn apply(cluster: &mut Cluster, stamp: Stamp, command: Command) -> Applied {
     // The commands of one entry share a stamp. Only the first of them takes a step of the work that is due.
     let takes_step = stamp.at > cluster.head.now || matches!(command, Command::Tick) || !cluster.follows(RULES_3);
+    let takes_step = takes_step && !matches!(command, Command::RestartCountdowns);
     // A stamp from a leader whose clock lags never turns time back.
     cluster.head.now = cluster.head.now.max(stamp.at);
     let mut events = if takes_step { timers::run(cluster, stamp.wall) } else { Vec::new() };
@@ -107,6 +108,10 @@ impl Transition<'_> {
             Command::EndSession { node, session, proof } => Ok(self.session_over(&node, session, proof)),
             Command::Observe { node, session, number, observation } => {
                 self.observe(&node, session, number, observation)
+            }
+            Command::RestartCountdowns => {
+                self.restart_countdowns();
+                Ok(Done::Ticked)
             }
             Command::RaiseRules(version) => Ok(self.raise_rules(version)),
             Command::Identify(id) => {

@@ -95,6 +95,9 @@ pub enum Command {
         /// The limits that it can enforce.
         enforces: Option<Arc<Enforcement>>,
     },
+    /// Gives each unreachable run with `stop_after` its whole wait again. A leader proposes it before anything else, and no timer
+    /// runs before it.
+    RestartCountdowns,
 }
 
 /// How it is known that nothing of a session runs any more.

@@ -47,6 +47,7 @@ impl Command {
             Self::EndSession { proof: EndProof::Silence(_), .. } => Some(added::TIMED_SILENCE),
             Self::Tick | Self::GrantSession(_) | Self::EndSession { .. } | Self::RaiseRules(_) | Self::Stand(_) => None,
             Self::NodeKnows { .. } => Some(added::NODE_KNOWS),
+            Self::RestartCountdowns => Some(added::FRESH_COUNTDOWNS),
             Self::Identify(_) => Some(added::CLUSTER_ID),
             Self::GrantKnownSession { .. } => Some(added::KNOWN_SESSIONS),
             Self::SendDue { .. } => Some(added::SCHEDULING),

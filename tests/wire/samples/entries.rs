@@ -34,6 +34,7 @@ pub fn batches() -> Vec<Batch> {
         Command::EndSession { node: node(), session: SessionId(3), proof: EndProof::Lease },
         Command::EndSession { node: node(), session: SessionId(3), proof: EndProof::Obituary("killed".into()) },
         Command::RaiseRules(2),
+        Command::RestartCountdowns,
         Command::Stand(standing()),
         Command::Identify(pando_protocol::ids::ClusterId(300)),
         Command::NodeKnows { node: node(), session: SessionId(3), enforces: None, rules: 4 },

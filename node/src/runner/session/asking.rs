@@ -182,11 +182,12 @@ impl<P: Processes> Runner<P> {
         if self.newest_begun >= Some(id) {
             return; // Told again of a session that was begun.
         }
-        if let SessionState::Asking(asking) = &mut self.state
-            && asking.nonce == nonce
-        {
-            // Never begun, also when it is granted once more.
-            (asking.nonce, asking.first) = ((self.dice)(), None);
+        if let SessionState::Asking(asking) = &mut self.state {
+            // The session must never begin, even if it is granted once more.
+            asking.earlier.retain(|earlier| *earlier != nonce);
+            if asking.nonce == nonce {
+                (asking.nonce, asking.first) = ((self.dice)(), None);
+            }
         }
         tracing::info!(session = %id, "a session was granted too late or during shutdown: the node does not use it");
         self.voters.say(&RunnerWord::Observe { session: id, number: 1, observation: Observation::Left });

@@ -1,4 +1,4 @@
-//! Who leads, and who votes: in the state so that events tell of it, and so that a new leader counts `stop_after` afresh.
+//! Who leads, and who votes: in the state only so that events tell of it. Nothing is decided by it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,6 @@ impl Transition<'_> {
         {
             let after = before.leader.as_ref().map(|before| format!(", after {before}")).unwrap_or_default();
             self.event(EventKind::LeaderElected, None, Some(leader), format!("{leader} leads{after}"));
-            self.restart_countdowns();
         }
         let is_first = before.members.is_empty();
         let names: BTreeSet<_> = before.members.keys().chain(now.members.keys()).filter(|_| !is_first).collect();

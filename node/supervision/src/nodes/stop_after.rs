@@ -5,8 +5,8 @@
 //!   cluster                ├─ lease ─┤ unreachable ├────── the rest, and a margin ──────┤ lost
 //! ```
 //!
-//! The wait is a timer in cluster time. A leader continues that time from the moment at which it applied the last stamp, so
-//! cluster time is never faster than the clock of a leader.
+//! The wait is a timer in cluster time. That time may jump when another voter leads, so each leadership begins by starting all
+//! these timers again.
 
 use std::time::Duration;
 
@@ -15,13 +15,20 @@ use pando_protocol::ids::Path;
 use crate::endings::causes::RunEnd;
 use crate::nodes::loss::LEASE_EXPIRED;
 use crate::placement::brake::further_brakes;
-use crate::state::cluster::Run;
+use crate::state::cluster::{Cluster, Run};
 use crate::state::transition::Transition;
 
 /// The time for the kernel to schedule the guard, and for SIGKILL to take effect.
 const KILL_MARGIN: Duration = Duration::from_millis(150);
 /// Two clocks may each be wrong by 0.1 %. The wait grows by its length divided by this.
 const DRIFT: u32 = 500;
+
+impl Cluster {
+    /// Whether any unreachable run waits for the end of its `stop_after`.
+    pub fn has_countdowns(&self) -> bool {
+        self.timers.iter().any(|(_, path)| self.run(path).is_some_and(|run| run.stop_after().is_some()))
+    }
+}
 
 impl Transition<'_> {
     /// Starts the timer of a run that has become unreachable. Returns the wait, or `None` if the run has no `stop_after`.
@@ -33,7 +40,7 @@ impl Transition<'_> {
     }
 
     /// A new leader trusts no time that another one has measured, and gives each run its whole wait again.
-    pub(super) fn restart_countdowns(&mut self) {
+    pub(crate) fn restart_countdowns(&mut self) {
         for (_, path) in self.cluster.timers.clone() {
             if let Some(wait) = self.cluster.run(&path).and_then(|run| wait_for_end(run, Duration::ZERO)) {
                 self.set_lost_at(&path, Some(self.now().saturating_add(wait)));

@@ -71,6 +71,11 @@ impl Transition<'_> {
         if let Some(session) = self.session(&node, id) {
             session.add_run(path, slots);
         }
+        // The report may have been on its way until the lease of the new session had ended too.
+        if self.cluster.session(&node, id).is_some_and(|session| session.silent) && self.begin_countdown(path).is_some()
+        {
+            return;
+        }
         if was_silent {
             let text = format!("{path} goes on on {node} as incarnation {incarnation}: {node} is back");
             self.event(EventKind::ChildReachable, Some(path), Some(&node), text);

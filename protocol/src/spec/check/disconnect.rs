@@ -5,16 +5,20 @@ use crate::ids::Path;
 use crate::spec::{MIN_STOP_AFTER, OnDisconnect, ProcessSpec, Shutdown};
 
 impl Check {
-    pub(super) fn on_disconnect(&mut self, at: &Path, spec: &ProcessSpec) {
-        let choice = spec.on_disconnect;
-        if !choice.outlives_lease() {
-            return;
-        }
-        if spec.mailbox.is_some() {
+    /// Refusals are replicated state, so this mistake must stay the first one of a worker.
+    pub(super) fn worker_on_disconnect(&mut self, at: &Path, choice: OnDisconnect) {
+        if choice.outlives_lease() {
             let what = format!(
                 "{choice} is not possible for a worker: what it holds is handed out again once its node is silent; use \"stop\""
             );
             self.refuse(at, "on_disconnect", what);
+        }
+    }
+
+    pub(super) fn on_disconnect(&mut self, at: &Path, spec: &ProcessSpec) {
+        let choice = spec.on_disconnect;
+        if !choice.outlives_lease() {
+            return;
         }
         if spec.abandon_after().is_some() && choice != OnDisconnect::Keep {
             let what = format!(

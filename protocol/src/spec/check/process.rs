@@ -10,6 +10,7 @@ use crate::spec::{Attempts, Command, Label, MAX_COMMAND_BYTES, MIN_BACKOFF, Proc
 impl Check {
     pub(super) fn process(&mut self, at: &Path, spec: &ProcessSpec) {
         if let Some(mailbox) = &spec.mailbox {
+            self.worker_on_disconnect(at, spec.on_disconnect);
             self.mailbox(at, mailbox);
         }
         self.command(at, "command", &spec.command);

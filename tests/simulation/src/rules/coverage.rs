@@ -91,7 +91,8 @@ impl Coverage {
                 }
             }
             Command::RaiseRules(_) => self.count("command raise_rules".into()),
-            Command::NodeKnows { .. } | Command::Identify(_) | Command::SendDue { .. } => {}
+            Command::RestartCountdowns | Command::NodeKnows { .. } | Command::Identify(_) | Command::SendDue { .. } => {
+            }
             Command::Stand(_) => self.count("command stand".into()),
         }
     }

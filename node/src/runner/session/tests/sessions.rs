@@ -92,6 +92,24 @@ fn a_late_session_whose_beats_get_no_answer_is_left_and_one_that_was_begun_never
 }
 
 #[test]
+fn a_late_session_that_was_declined_gets_no_beat_if_it_is_granted_again() {
+    play(Guard::Works, async |world| {
+        let first = world.asked().await;
+        let newer =
+            |word| if let RunnerWord::Ask(later) = word { (later.nonce != first.nonce).then_some(later) } else { None };
+        let second = world.pass(LEASE * 2).await.into_iter().find_map(newer).expect("a second request");
+        world.answers = false;
+        world.granted(&first, FIRST).await;
+        world.granted(&second, SECOND).await;
+        world.over(FIRST).await;
+        world.granted(&second, SECOND).await;
+        let words = world.pass(LEASE).await;
+        assert!(words.contains(&RunnerWord::Observe { session: SECOND, number: 1, observation: Observation::Left }));
+        assert!(!words.iter().any(|word| matches!(word, RunnerWord::Beat { session: SECOND, .. })), "{words:?}");
+    });
+}
+
+#[test]
 fn an_observation_is_said_again_until_it_is_applied() {
     play(Guard::Works, async |world| {
         world.runs(&[1]).await;

@@ -67,6 +67,7 @@ impl Books {
             | Command::RaiseRules(_)
             | Command::Stand(_)
             | Command::Identify(_)
+            | Command::RestartCountdowns
             | Command::NodeKnows { .. } => Ok(None),
         }
     }
