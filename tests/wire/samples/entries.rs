@@ -29,7 +29,7 @@ pub fn batches() -> Vec<Batch> {
         Command::GrantKnownSession {
             request: session_request(),
             rules: 7,
-            enforces: Some(Enforcement { abilities: Default::default(), cgroup_problem: None }.into()),
+            enforces: Some(Enforcement { abilities: Default::default(), cgroup_problem: Some("none".into()) }.into()),
         },
         Command::EndSession { node: node(), session: SessionId(3), proof: EndProof::Lease },
         Command::EndSession { node: node(), session: SessionId(3), proof: EndProof::Obituary("killed".into()) },
