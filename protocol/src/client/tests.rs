@@ -561,16 +561,19 @@ async fn a_change_is_repeated_until_its_node_is_no_longer_busy() {
 
 #[tokio::test]
 async fn an_answer_comes_in_parts_up_to_its_limit() {
-    let folder = TempDir::new().unwrap();
-    let (mut writer, mut reader, _, _open) = stream_pair(folder.path()).await;
     // The version and the length of the text take six bytes.
     let length = codec::ANSWER_LIMIT - 6;
     let largest = codec::encode::<{ codec::ANSWER_LIMIT }>(&"x".repeat(length)).unwrap();
     assert_eq!(largest.len(), codec::ANSWER_LIMIT);
+    // Each connection is made just before its use, because it would time out while this thread encodes or decodes so much.
+    let folder = TempDir::new().unwrap();
+    let (mut writer, mut reader, _, _open) = stream_pair(folder.path()).await;
     let (sent, read) = tokio::join!(writer.send_answer(largest.into()), reader.expect_answer::<String>());
     assert_eq!((sent.is_ok(), read.unwrap().len()), (true, length));
 
     let too_large = vec![0; codec::ANSWER_LIMIT + 1];
+    let folder = TempDir::new().unwrap();
+    let (mut writer, mut reader, _, _open) = stream_pair(folder.path()).await;
     let (_, read) = tokio::join!(writer.send_answer(too_large.into()), reader.expect_answer::<String>());
     assert!(matches!(read, Err(FrameError::Codec(CodecError::TooLarge { .. }))));
 }
