@@ -1,7 +1,7 @@
 //! Which cluster this node belongs to, and whether another node belongs to the same one.
 //!
 //! Certificates prove only the name of a cluster. Two clusters can share a name, so nodes also compare a random id. Each node
-//! describes itself in a [`Card`], and [`super::greeting`] exchanges the cards. See `docs/design.md#cluster-ids`.
+//! describes itself in a [`Card`], and `greeting` exchanges the cards. See `docs/design.md#cluster-ids`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

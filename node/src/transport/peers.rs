@@ -9,7 +9,7 @@
 //! time would never end.
 //!
 //! A node may have moved. So a dial also tries the address that the node last advertised, and the one in `--voters`. It ends with
-//! a [`super::greeting`], which refuses a node of another cluster.
+//! a `greeting`, which refuses a node of another cluster.
 
 use std::collections::HashMap;
 use std::io;

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! It does not look into streams beyond the first byte, and leaves permissions to the code that serves a stream. Streams of a
-//! node of another cluster are not handed on: see [`super::greeting`].
+//! node of another cluster are not handed on: see `greeting`.
 
 use std::time::Duration;
 
