@@ -6,10 +6,13 @@
 //!   a URL ──────────► files/cache ───────────────┘
 //! ```
 
+mod awaited;
 mod download;
 mod folder;
 mod install;
+mod proxies;
 pub mod upkeep;
+mod web;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,12 +24,13 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use pando_protocol::files::{Checksum, ChildFile};
-use pando_protocol::ids::NodeName;
+use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::spec::ProcessSpec;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
+pub use self::awaited::AwaitedFiles;
 use self::download::Downloads;
 pub use self::folder::FileFolder;
 pub(crate) use self::folder::SparingWriter;
@@ -63,6 +67,8 @@ pub enum PeerFileAnswer {
 /// The files of this node. It is cheap to clone.
 #[derive(Clone)]
 pub struct NodeFiles {
+    /// The runs that wait for a download.
+    pub awaited: AwaitedFiles,
     data: PathBuf,
     stored: FileFolder,
     cache: FileFolder,
@@ -81,6 +87,7 @@ impl NodeFiles {
     pub fn new(data: &FilePath) -> Self {
         let cache = FileFolder::cache(data);
         Self {
+            awaited: AwaitedFiles::default(),
             data: data.to_owned(),
             stored: FileFolder::stored(data),
             downloads: Downloads::new(cache.clone()),
@@ -148,12 +155,18 @@ impl NodeFiles {
     ///
     /// # Errors
     /// A file cannot be obtained or written. The text is the cause of the failed start.
-    pub async fn install(&self, child: &str, spec: Arc<ProcessSpec>) -> Result<(), String> {
+    pub async fn install(
+        &self,
+        (path, run): (&Path, Incarnation),
+        child: &str,
+        spec: Arc<ProcessSpec>,
+    ) -> Result<(), String> {
         let missing = match spec.on_demand {
             Some(_) => spec.files.to_vec(),
             None => self.in_folder(child, move |folder| folder.update_list(&spec.files)).await?,
         };
         for file in missing {
+            let _shown = file.url.is_some().then(|| self.awaited.add(path, run, &file.to));
             // A damaged source is deleted when it is read, so the second try gets a new one.
             if self.copy(child, &file, self.source(&file).await?).await.is_err() {
                 self.copy(child, &file, self.source(&file).await?).await?;

@@ -99,7 +99,7 @@ async fn files_stay_out_of_the_log_and_survive_the_replacement_of_all_voters() {
     prints(&cluster, "one on n2").await;
 }
 
-/// Serves a script at `/run`, never finishes `/slow`, and lists the paths that were requested.
+/// Serves a script at `/run`, and at `/shaky` from the third try on, never finishes `/slow`, and lists the paths that were requested.
 fn serve() -> (String, Arc<Mutex<Vec<String>>>) {
     let (listener, asked) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(Mutex::new(Vec::new())));
     let server = (format!("http://{}", listener.local_addr().unwrap()), asked.clone());
@@ -110,7 +110,11 @@ fn serve() -> (String, Arc<Mutex<Vec<String>>>) {
                 BufReader::new(&stream).lines().map_while(Result::ok).take_while(|l| !l.is_empty()).collect();
             let (path, body) = (head[0].split(' ').nth(1).unwrap(), script("downloaded"));
             asked.lock().unwrap().push(path.to_owned());
+            let tries = asked.lock().unwrap().iter().filter(|earlier| *earlier == path).count();
             _ = match path {
+                "/shaky" if tries == 1 => write!(stream, "HTTP/1.1 408 Request Timeout\r\nContent-Length: 0\r\n\r\n"),
+                "/shaky" if tries == 2 => write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf"),
+                "/shaky" => write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len()),
                 "/run" => write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len()),
                 "/slow" => write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n"),
                 "/huge" => write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: 9000000000\r\n\r\n"),
@@ -159,6 +163,18 @@ async fn a_url_is_downloaded_once_and_a_wrong_one_stops_nothing() {
 
     cluster.apply(&use_url("/run", "downloaded")).await;
     refused(&cluster, "revert t", "answered with 404");
+}
+
+#[tokio::test]
+async fn a_download_that_stalls_is_named_and_tried_again() {
+    let (cluster, (server, asked)) = (one_voter(0).await, serve());
+    let sum = Checksum::of(script("downloaded").as_bytes());
+    write_spec(&cluster, &format!("files = [{{ from = '{server}/shaky', to = 'run', sha256 = '{sum}', mode = 755 }}]"));
+    cluster.apply_once_rules_are_raised(&fs::read_to_string(cluster.folder().join("t.toml")).unwrap()).await;
+    let explain = async || done(&cluster, "explain /t/a");
+    wait_until("the reason", SOON, explain, |text| text.contains("waits: n1 downloads \"run\"")).await;
+    wait_until("the third try", SOON * 2, async || asked.lock().unwrap().len(), |tries| *tries == 3).await;
+    prints(&cluster, "downloaded on n1").await;
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::live::LiveRun;
 use pando_protocol::message::{Found, Query};
-use pando_protocol::view::TreeRow;
+use pando_protocol::view::{State, TreeRow};
 use pando_supervision::Cluster;
 use pando_supervision::cluster::{Body, Member, Process, ProcessPhase};
 use tokio::sync::Mutex;
@@ -54,6 +54,20 @@ impl LiveRuns {
         for row in rows_of(found) {
             row.live = row.incarnation.and_then(|run| self.0.get(&run)).cloned().map(Box::new);
         }
+        let explained =
+            if let Found::Explanation(explanation) = found { explanation.row.waiting.clone() } else { None };
+        // The status of a run without a process comes from its node, and says what the start waits for.
+        for row in rows_of(found).iter_mut().filter(|row| row.pid.is_none() && row.state == State::Starting) {
+            let status = row.live.take().and_then(|live| live.status);
+            if let Some((node, status)) = row.node.as_ref().zip(status) {
+                row.waiting = Some(format!("{node} {status}"));
+            }
+        }
+        if let Found::Explanation(explanation) = found
+            && let Some((before, now)) = explained.zip(explanation.row.waiting.as_ref())
+        {
+            explanation.next = explanation.next.replace(&before, now);
+        }
     }
 }
 
@@ -65,13 +79,21 @@ impl<N: OtherNodes> Api<N> {
     /// Completes a short answer.
     pub(super) async fn add_live_runs(&self, cluster: &Cluster, scope: LiveScope, found: &mut Found) {
         let notifies = |row: &TreeRow| cluster.process(&row.path).is_some_and(|process| process.spec.notifies());
-        let rows = rows_of(found).iter().filter(|row| row.pid.is_some() && (scope.with_usage || notifies(row)));
+        let downloads = |row: &TreeRow| {
+            let has_url = |process: &Process| process.spec.files.iter().any(|file| file.url.is_some());
+            row.state == State::Starting && cluster.process(&row.path).is_some_and(has_url)
+        };
+        let rows = rows_of(found)
+            .iter()
+            .filter(|row| if row.pid.is_some() { scope.with_usage || notifies(row) } else { downloads(row) });
         let nodes = rows.filter_map(|row| row.node.clone()).collect();
         self.ask_for_live_runs(cluster, nodes, scope).await.add_to(found);
     }
 
     pub(super) async fn own_live_runs(&self, below: Option<Path>, with_usage: bool) -> Vec<(Incarnation, LiveRun)> {
-        self.children.board().read(below, with_usage).await.into_iter().map(|(_, run, live)| (run, live)).collect()
+        let waiting = self.files.awaited.statuses(below.as_ref());
+        let running = self.children.board().read(below, with_usage).await;
+        waiting.into_iter().chain(running.into_iter().map(|(_, run, live)| (run, live))).collect()
     }
 
     async fn ask_for_live_runs(&self, cluster: &Cluster, nodes: BTreeSet<NodeName>, scope: LiveScope) -> LiveRuns {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use pando_protocol::files::{Checksum, ChildFile};
 use tokio::sync::{Semaphore, watch};
-use ureq::tls::{RootCerts, TlsConfig};
 
+use super::web::{self, DOWNLOAD_LIMIT, SILENCE_LIMIT};
 use super::{FileFolder, QUESTION_LIMIT, on_own_thread};
 use crate::threads::{DiskThreads, Pool};
 
@@ -16,10 +16,6 @@ use crate::threads::{DiskThreads, Pool};
 const MAX_DOWNLOAD: u64 = 2 << 30;
 /// Further downloads wait.
 const AT_ONCE: usize = 4;
-/// A server has this long for each step before the content.
-const ANSWER_LIMIT: Duration = Duration::from_secs(15);
-/// A download that takes longer fails.
-const DOWNLOAD_LIMIT: Duration = Duration::from_secs(10 * 60);
 /// The pauses before further tries, if the failure may pass.
 const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
 
@@ -80,9 +76,16 @@ fn download(file: Checksum, url: &str, cache: &FileFolder) -> Result<(), String>
     while !cache.renew(file) {
         let Err(error) = request(file, url, cache) else { break };
         let (may_pass, why) = match error {
-            ureq::Error::StatusCode(code) => (code >= 500 || code == 429, format!("the server answered with {code}")),
+            ureq::Error::StatusCode(code) => {
+                (code >= 500 || matches!(code, 408 | 429), format!("the server answered with {code}"))
+            }
             ureq::Error::Io(error) => (error.kind() != io::ErrorKind::InvalidData, error.to_string()),
             ureq::Error::BodyExceedsLimit(_) => (false, format!("it is larger than {} GiB", MAX_DOWNLOAD >> 30)),
+            ureq::Error::Timeout(ureq::Timeout::Global) => {
+                (false, format!("it takes longer than {} minutes", DOWNLOAD_LIMIT.as_secs() / 60))
+            }
+            ureq::Error::Timeout(_) => (true, format!("the server was silent for {SILENCE_LIMIT:?}")),
+            ureq::Error::ConnectionFailed => (true, "no connection could be made".into()),
             other => (false, other.to_string()),
         };
         std::thread::sleep(pauses.next().filter(|_| may_pass).ok_or(why)?);
@@ -91,19 +94,7 @@ fn download(file: Checksum, url: &str, cache: &FileFolder) -> Result<(), String>
 }
 
 fn request(file: Checksum, url: &str, cache: &FileFolder) -> Result<(), ureq::Error> {
-    let tls = TlsConfig::builder()
-        .root_certs(RootCerts::PlatformVerifier)
-        .unversioned_rustls_crypto_provider(pando_protocol::client::tls::provider().into());
-    let is_local = matches!(host(url).split(':').next(), Some("127.0.0.1" | "localhost"));
-    let config = ureq::Agent::config_builder()
-        .tls_config(tls.build())
-        .proxy(ureq::Proxy::try_from_env().filter(|_| !is_local))
-        .user_agent("pando")
-        .timeout_resolve(Some(ANSWER_LIMIT))
-        .timeout_connect(Some(ANSWER_LIMIT))
-        .timeout_recv_response(Some(ANSWER_LIMIT))
-        .timeout_global(Some(DOWNLOAD_LIMIT));
-    let body = config.build().new_agent().get(url).call()?.into_body();
+    let body = web::get(url, &|name| std::env::var(name).ok())?;
     if body.content_length().is_some_and(|length| length > MAX_DOWNLOAD) {
         return Err(ureq::Error::BodyExceedsLimit(MAX_DOWNLOAD));
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::cause::{Exit, ExitHow};
-use pando_protocol::ids::Incarnation;
+use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{OnDisconnect, ProcessSpec};
 use tokio::task::{AbortHandle, JoinSet};
@@ -100,16 +100,21 @@ impl PreparingRuns {
         let folder = own_folder::name(&path, incarnation, &spec);
         let prepare = async move {
             sources.folders.deleted(incarnation).await;
-            (incarnation, sources.prepare(&folder, spec).await)
+            (incarnation, sources.prepare((&path, incarnation), &folder, spec).await)
         };
         self.waiting.insert(incarnation, (start, self.tasks.spawn_on(prepare, &Pool::Work.handle())));
     }
 }
 
 impl RunSources {
-    async fn prepare(&self, folder: &str, spec: Arc<ProcessSpec>) -> Result<Option<WorkerSocket>, String> {
+    async fn prepare(
+        &self,
+        run: (&Path, Incarnation),
+        folder: &str,
+        spec: Arc<ProcessSpec>,
+    ) -> Result<Option<WorkerSocket>, String> {
         if !spec.files.is_empty() {
-            self.files.install(folder, spec.clone()).await?;
+            self.files.install(run, folder, spec.clone()).await?;
         }
         let socket = match (&spec.mailbox, &spec.run_as) {
             (None, _) => return Ok(None),

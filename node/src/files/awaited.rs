@@ -1,0 +1,42 @@
+//! Remembers which download each starting run waits for, so that `pando explain` can name it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::live::LiveRun;
+
+/// The child and the name of the file for each waiting run.
+type WaitingRuns = BTreeMap<Incarnation, (Path, String)>;
+
+/// The runs that wait for a download. Clones share them.
+#[derive(Clone, Default)]
+pub struct AwaitedFiles(Arc<Mutex<WaitingRuns>>);
+
+/// Keeps a run in the list until it is dropped.
+pub(super) struct AwaitedFile(AwaitedFiles, Incarnation);
+
+impl AwaitedFiles {
+    pub(super) fn add(&self, child: &Path, run: Incarnation, file: &str) -> AwaitedFile {
+        self.runs().insert(run, (child.clone(), file.to_owned()));
+        AwaitedFile(self.clone(), run)
+    }
+
+    /// A status for each waiting run at and below a path. Such a run has no process yet that could send its own.
+    pub fn statuses(&self, below: Option<&Path>) -> Vec<(Incarnation, LiveRun)> {
+        let runs = self.runs();
+        let asked = runs.iter().filter(|(_, (child, _))| below.is_none_or(|top| child.is_within(top)));
+        let status = |file| LiveRun { status: Some(format!("downloads {file:?}")), ..LiveRun::default() };
+        asked.map(|(run, (_, file))| (*run, status(file))).collect()
+    }
+
+    fn runs(&self) -> MutexGuard<'_, WaitingRuns> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for AwaitedFile {
+    fn drop(&mut self) {
+        self.0.runs().remove(&self.1);
+    }
+}
