@@ -6,6 +6,7 @@ use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Change, Write};
 use pando_protocol::token::{MAX_TOKENS, TokenChange, TokenHash, TokenRefusal, TokenRole};
 use pando_supervision::parts::{from_parts, parts};
+use pando_supervision::state::events::{AUTHORED_KEPT, EVENTS_KEPT};
 use pando_supervision::{Applied, Cluster, Command, EventKind, RULES, Stamp, apply};
 
 const DAY: u64 = 86_400_000;
@@ -90,4 +91,26 @@ fn by_ada(sequence: u64, change: TokenChange) -> Command {
 
 fn at(wall: u64) -> Stamp {
     Stamp { at: Duration::ZERO, wall }
+}
+
+#[test]
+fn events_with_an_author_outlive_the_others_from_version_7_on() {
+    for (rules, requests, kept) in [(6, 3, 0), (RULES, 3, 3), (RULES, AUTHORED_KEPT as u64 + 6, AUTHORED_KEPT)] {
+        let mut cluster = Cluster::default();
+        apply(&mut cluster, at(0), Command::RaiseRules(rules));
+        for sequence in 1..=requests {
+            let change = if sequence % 2 == 1 { create("ci", 1) } else { TokenChange::Revoke("ci".parse().unwrap()) };
+            apply(&mut cluster, at(0), by_ada(sequence, change)).outcome.unwrap();
+        }
+        let newest = cluster.events.values().last().unwrap().clone();
+        for sequence in 0..EVENTS_KEPT as u64 + 20 {
+            let change = if sequence % 2 == 0 { create("x", 2) } else { TokenChange::Revoke("x".parse().unwrap()) };
+            let Command::Write(write) = by_ada(requests + 1 + sequence, change) else { unreachable!() };
+            apply(&mut cluster, at(0), Command::Write(Write { by: None, ..write })).outcome.unwrap();
+        }
+        let authored: Vec<_> = cluster.events.values().filter(|event| event.by.is_some()).collect();
+        assert_eq!((authored.len(), cluster.events.values().count()), (kept, EVENTS_KEPT + kept));
+        assert_eq!(authored.last().copied(), (kept > 0).then_some(&newest));
+        assert_eq!(from_parts(parts(&cluster)).unwrap(), cluster);
+    }
 }

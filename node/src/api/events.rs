@@ -29,8 +29,14 @@ impl NodeApi {
         let end = control.published.borrow().cluster.head.next_event;
         let mut next = first_of_last(&control.cluster(), after.saturating_add(1), last);
         let mut published = control.published.clone();
+        let mut is_in_gap = false;
         loop {
-            let items = events_from(&control.cluster(), &mut next);
+            let cluster = control.cluster();
+            let mut items = events_from(&cluster, &mut next);
+            // The older events with an author may take several rounds, and one note covers them all.
+            items.retain(|item| !(is_in_gap && matches!(item, Item::Note(_))));
+            is_in_gap = cluster.events.first_number().is_some_and(|oldest| next < oldest);
+            drop(cluster);
             sink.send(items).await?;
             tokio::task::yield_now().await;
             if !follow && next >= end {
@@ -46,7 +52,7 @@ impl NodeApi {
 /// From where on the `last` events are, of those from `next` on.
 fn first_of_last(cluster: &Cluster, next: u64, last: Option<u32>) -> u64 {
     match last.map(|last| last as usize) {
-        Some(last) if last < cluster.events.count() => next.max(cluster.head.next_event - last as u64),
+        Some(last) if last <= cluster.events.count() => next.max(cluster.head.next_event - last as u64),
         Some(_) | None => next,
     }
 }
@@ -56,13 +62,17 @@ fn events_from(cluster: &Cluster, next: &mut u64) -> Vec<Item> {
     let mut items = Vec::new();
     let oldest = cluster.events.first_number().unwrap_or(cluster.head.next_event);
     if *next < oldest && oldest > 1 && *next > 1 {
-        items.push(Item::Note(format!("events {next} to {} are no longer kept", oldest - 1)));
+        let has_authored = cluster.events.since(*next).next().is_some_and(|event| event.number < oldest);
+        let except = if has_authored { ", except those with an author" } else { "" };
+        items.push(Item::Note(format!("events {next} to {} are no longer kept{except}", oldest - 1)));
     }
     for event in cluster.events.since(*next).take(EVENTS_AT_ONCE) {
         items.push(Item::Event(report::event_row(event)));
         *next = event.number + 1;
     }
-    *next = (*next).max(oldest);
+    if cluster.events.since(*next).next().is_none_or(|event| event.number >= oldest) {
+        *next = (*next).max(oldest);
+    }
     items
 }
 

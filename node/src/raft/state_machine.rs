@@ -97,6 +97,21 @@ impl EventFeed {
     }
 }
 
+/// Writes who did what into the log of the node, which outlives the events.
+fn log_requests(events: &[Event]) {
+    // After a start, the node applies entries again whose events it has logged before.
+    static STARTED: std::sync::LazyLock<u64> = std::sync::LazyLock::new(pando_protocol::human::now);
+    let started = STARTED.saturating_sub(LOGGED_AGAIN_MS);
+    for Event { number, kind, text, by, .. } in events.iter().filter(|event| event.wall >= started) {
+        if let Some(by) = by {
+            tracing::info!(%by, event = number, kind = kind.as_str(), what = ?text, "a request has changed the cluster");
+        }
+    }
+}
+
+/// Events from this long before the start of the node are still logged, because clocks differ.
+const LOGGED_AGAIN_MS: u64 = 5_000;
+
 /// The state machine.
 #[derive(Debug)]
 pub struct StateMachine {
@@ -197,6 +212,7 @@ impl StateMachine {
                 responder.send(outcomes);
             }
             if !events.is_empty() {
+                log_requests(&events);
                 self.events.tell(events);
             }
             self.rules.check((self.rules.version)(&self.cluster))?;

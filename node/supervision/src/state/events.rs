@@ -1,4 +1,4 @@
-//! The newest events. Nearly every command adds one while a clone of the state exists, so adding one must copy little.
+//! The newest events, and older ones that have an author. Nearly every command adds one while a clone of the state exists, so adding one must copy little.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,30 +11,38 @@ use crate::command::Event;
 
 /// Events that the state keeps.
 pub const EVENTS_KEPT: usize = 4_096;
+/// Older events that the state also keeps, because they say who made a request.
+pub const AUTHORED_KEPT: usize = 1_024;
 /// Events that are stored and dropped together.
 const BLOCK: usize = 16;
 
 type Block = Arc<Vec<Arc<Event>>>;
 
-/// The last [`EVENTS_KEPT`] events in the order of their numbers. They are stored and compared as a map.
+/// The last [`EVENTS_KEPT`] events, and before them up to [`AUTHORED_KEPT`] with an author. They are stored and compared as one map.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<u64, Arc<Event>>", into = "BTreeMap<u64, Arc<Event>>")]
 pub struct EventLog {
     /// The full blocks, by the number of their last event. The first one may begin with events that are no longer kept.
     full: OrdMap<u64, Block>,
     newest: Block,
+    /// The events with an author that are older than all others.
+    authored: OrdMap<u64, Arc<Event>>,
 }
 
 impl EventLog {
-    /// The number of kept events.
+    /// The number of recent events.
     pub fn count(&self) -> usize {
         self.stored().min(EVENTS_KEPT)
     }
 
-    /// The number of the oldest kept event.
+    /// The number of the oldest recent event. No event after it is missing.
     pub fn first_number(&self) -> Option<u64> {
+        self.first().map(|event| event.number)
+    }
+
+    fn first(&self) -> Option<&Arc<Event>> {
         let block = self.full.get_min().map_or(&self.newest, |(_, block)| block);
-        block.get(self.stored() - self.count()).map(|event| event.number)
+        block.get(self.stored() - self.count())
     }
 
     /// All events, the oldest first.
@@ -42,15 +50,30 @@ impl EventLog {
         self.since(0)
     }
 
-    /// The events from this number on.
+    /// The events from this number on, including the older ones with an author.
     pub fn since(&self, number: u64) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
         let first = number.max(self.first_number().unwrap_or(0));
         let blocks = self.full.range(first..).map(|(_, block)| block).chain([&self.newest]);
-        blocks.flat_map(|block| block.iter()).filter(move |event| event.number >= first)
+        let recent = blocks.flat_map(|block| block.iter()).filter(move |event| event.number >= first);
+        self.authored.range(number..).map(|(_, event)| event).chain(recent)
     }
 
     /// Adds an event with a higher number than all others.
     pub fn push(&mut self, event: Arc<Event>) {
+        let leaving = self.first().filter(|first| self.count() == EVENTS_KEPT && first.by.is_some());
+        if let Some(leaving) = leaving.cloned() {
+            self.authored.insert(leaving.number, leaving);
+            if self.authored.len() > AUTHORED_KEPT
+                && let Some(&(oldest, _)) = self.authored.get_min()
+            {
+                self.authored.remove(&oldest);
+            }
+        }
+        self.push_and_forget(event);
+    }
+
+    /// Works like [`Self::push`], but drops the oldest event even if it has an author. The rules before version 7 do that.
+    pub(crate) fn push_and_forget(&mut self, event: Arc<Event>) {
         let number = event.number;
         match Arc::get_mut(&mut self.newest) {
             Some(newest) => newest.push(event),
@@ -81,7 +104,8 @@ impl EventLog {
 
 impl PartialEq for EventLog {
     fn eq(&self, other: &Self) -> bool {
-        (self.full.ptr_eq(&other.full) && self.newest == other.newest) || self.values().rev().eq(other.values().rev())
+        (self.full.ptr_eq(&other.full) && self.newest == other.newest && self.authored == other.authored)
+            || self.values().rev().eq(other.values().rev())
     }
 }
 

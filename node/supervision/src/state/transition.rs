@@ -171,7 +171,10 @@ impl Cluster {
         self.head.next_event += 1;
         let event =
             Event { number, at: self.head.now, wall, path: path.cloned(), node: node.cloned(), kind, text, by: None };
-        self.events.push(Arc::new(event.clone()));
+        match self.follows(crate::versions::RULES_7) {
+            true => self.events.push(Arc::new(event.clone())),
+            false => self.events.push_and_forget(Arc::new(event.clone())),
+        }
         event
     }
 }
