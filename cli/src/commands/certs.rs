@@ -25,9 +25,9 @@ pub struct CertsCommand {
     /// Folder of the CA. Anyone who has its key controls the whole cluster
     #[arg(long, value_name = "DIR", required = true, value_parser = values::folder())]
     ca: Option<PathBuf>,
-    /// Name of the cluster; every certificate contains it
-    #[arg(long, value_name = "NAME", default_value = "pando")]
-    cluster: String,
+    /// Name of the cluster; every certificate contains it. Default: the name in an existing CA, or else pando
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
     /// A node to make a certificate for; repeatable. Default folder: NAME beside the CA's folder
     #[arg(long = "node", value_name = "NAME[=DIR]", value_parser = holder)]
     nodes: Vec<Holder>,
@@ -95,10 +95,13 @@ impl CertsCommand {
             )));
         }
         let had_authority = ca.join("ca.pem").exists();
-        let authority = Authority::create_or_load(ca, &self.cluster).map_err(failure)?;
-        let authority = authority.with_validity(self.validity.duration());
+        let authority = match &self.cluster {
+            None if had_authority => Authority::open(ca),
+            named => Authority::create_or_load(ca, named.as_deref().unwrap_or("pando")),
+        };
+        let authority = authority.map_err(failure)?.with_validity(self.validity.duration());
         let done = if had_authority { Issued::AlreadyThere } else { Issued::Made };
-        report(&format!("CA of cluster {}", self.cluster), ca, done)?;
+        report(&format!("CA of cluster {}", authority.cluster()), ca, done)?;
         let beside = ca.parent().map(Path::to_owned).unwrap_or_default();
         let named = [(Role::Node, &self.nodes), (Role::Viewer, &self.viewers), (Role::Producer, &self.producers)];
         for (role, holders) in named {
@@ -112,7 +115,7 @@ impl CertsCommand {
         let folder = folder.unwrap_or_else(|| beside.join(ADMIN));
         let done = authority.issue(&admin_name()?, Role::Admin, &folder).map_err(failure)?;
         report("admin", &folder, done)?;
-        if target.endpoints.is_empty() { Ok(()) } else { remember(target, &self.cluster, &folder) }
+        if target.endpoints.is_empty() { Ok(()) } else { remember(target, authority.cluster(), &folder) }
     }
 }
 
@@ -233,7 +236,16 @@ mod tests {
         let nodes = vec![holder("n1").unwrap(), holder(&format!("n2={}", folder.join("elsewhere").display())).unwrap()];
         let (viewers, producers) = (vec![holder("eve").unwrap()], vec![holder("till").unwrap()]);
         let (ca, validity) = (Some(folder.join("ca")), Validity { days: 365 });
-        CertsCommand { verb: None, ca, cluster: "grove".into(), nodes, admin: Some(None), viewers, producers, validity }
+        CertsCommand {
+            verb: None,
+            ca,
+            cluster: Some("grove".into()),
+            nodes,
+            admin: Some(None),
+            viewers,
+            producers,
+            validity,
+        }
     }
 
     #[test]
@@ -247,6 +259,15 @@ mod tests {
         assert_eq!(made, names.map(certificate));
         let role = |name: &str| Identity::load(&folder.path().join(name)).unwrap().role();
         assert_eq!(names.map(role), [Role::Node, Role::Node, Role::Admin, Role::Viewer, Role::Producer]);
+    }
+
+    #[test]
+    fn an_existing_ca_gives_the_name_of_the_cluster() {
+        let folder = tempfile::tempdir().unwrap();
+        certs(folder.path()).run(&Target::default()).unwrap();
+        let later = CertsCommand { cluster: None, nodes: vec![holder("n4").unwrap()], ..certs(folder.path()) };
+        later.run(&Target::default()).unwrap();
+        assert_eq!(Identity::load(&folder.path().join("n4")).unwrap().cluster(), "grove");
     }
 
     #[test]

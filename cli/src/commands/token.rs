@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use pando_protocol::ids::{Path, TokenName};
 use pando_protocol::json::NewTokenJson;
-use pando_protocol::message::Change;
+use pando_protocol::message::{Change, Freshness};
 use pando_protocol::role::Role;
 use pando_protocol::token::{self, DEFAULT_TOKEN_DAYS, MAX_TOKEN_DAYS, TokenChange, TokenHash, TokenRole, TokenRow};
 
@@ -12,6 +12,9 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, Cell, OutputFormat, Style, Table};
 use crate::{human, stderr, timestamp, values};
+
+/// `revoke --all` reads the list of tokens at most this often.
+const REVOCATION_ROUNDS: usize = 5;
 
 /// Creates, lists and revokes tokens for the HTTP API and the web page
 #[derive(Debug, Args)]
@@ -27,10 +30,14 @@ enum TokenVerb {
     /// Lists the tokens without their secrets
     #[command(alias = "list")]
     Ls(Reading),
-    /// Revokes a token
+    /// Revokes a token, or all tokens
     Revoke {
         /// Name of the token
-        name: TokenName,
+        #[arg(required_unless_present = "all")]
+        name: Option<TokenName>,
+        /// Revoke every token, for example after an admin's key or token has leaked
+        #[arg(long, conflicts_with = "name")]
+        all: bool,
     },
 }
 
@@ -68,13 +75,34 @@ impl TokenCommand {
                 }
                 reading.judge(&read.view)
             }
-            TokenVerb::Revoke { name } => {
+            TokenVerb::Revoke { name: None, .. } => revoke_all(target).await,
+            TokenVerb::Revoke { name: Some(name), .. } => {
                 let change = Change::Token(TokenChange::Revoke(name.clone()));
                 with(target, async |connection| connection.change(change).await).await?;
                 output::emit(&format!("token {name} is revoked\n"))
             }
         }
     }
+}
+
+/// Revokes tokens until the leader confirms that none is left, because an admin's token can create others meanwhile.
+async fn revoke_all(target: &Target) -> Result<(), Failure> {
+    with(target, async |connection| {
+        for _ in 0..REVOCATION_ROUNDS {
+            let read = connection.tokens(Freshness::Linearizable).await?;
+            if read.value.is_empty() && read.view.confirmed {
+                return output::emit("no token is left\n");
+            }
+            for TokenRow { name, .. } in read.value {
+                connection.change(Change::Token(TokenChange::Revoke(name.clone()))).await?;
+                output::emit(&format!("token {name} is revoked\n"))?;
+            }
+        }
+        Err(Failure::failed(anyhow::anyhow!(
+            "tokens may be left, because there is no leader or somebody creates new ones: check `pando status` and `pando events`"
+        )))
+    })
+    .await
 }
 
 async fn create(creation: TokenCreation, target: &Target) -> Result<(), Failure> {
