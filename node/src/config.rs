@@ -15,6 +15,7 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::input;
 use pando_protocol::spec::Label;
 
+pub(crate) use self::values::switch;
 use self::values::{AddressOrOff, CommaList};
 use crate::storage::retention::DEFAULT_LOG_BYTES;
 use crate::traces::Collector;
@@ -35,8 +36,8 @@ pub struct Arguments {
     /// Folder with ca.pem, cert.pem and key.pem, as `pando certs` makes it
     #[arg(long, env = "PANDO_NODE_IDENTITY", value_name = "DIR", value_parser = values::folder())]
     identity: PathBuf,
-    /// Address to listen on, UDP and TCP
-    #[arg(long, env = "PANDO_NODE_LISTEN", default_value = "0.0.0.0:7400", value_parser = values::listen)]
+    /// Address to listen on, UDP and TCP. Without a host, the node listens on all IPv4 and IPv6 addresses
+    #[arg(long, env = "PANDO_NODE_LISTEN", default_value = ":7400", value_parser = values::listen_to_nodes)]
     listen: SocketAddr,
     /// host:port at which the other nodes reach this one
     #[arg(long, env = "PANDO_NODE_ADVERTISE", value_name = "HOST:PORT", value_parser = input::address)]
@@ -76,6 +77,9 @@ pub struct Arguments {
     /// Private key of --https-cert, in PEM
     #[arg(long, env = "PANDO_NODE_HTTPS_KEY", value_name = "FILE", requires = "https_cert")]
     https_key: Option<PathBuf>,
+    /// Serve /metrics only to callers with the token or certificate of a viewer or admin
+    #[arg(long, env = "PANDO_NODE_PRIVATE_METRICS", value_parser = values::switch)]
+    private_metrics: bool,
     /// Requests per second that one IP address may make to the HTTP API and the web page
     #[arg(long, env = "PANDO_NODE_HTTP_RATE", default_value_t = 5_000, value_name = "N", value_parser = values::rate)]
     http_rate: u32,
@@ -195,6 +199,8 @@ pub struct Config {
     pub http: Option<SocketAddr>,
     /// The HTTP port with TLS, if there is one.
     pub https: Option<HttpsConfig>,
+    /// Whether metrics need credentials.
+    pub private_metrics: bool,
     /// The requests per second that one address may make over HTTP.
     pub http_rate: u32,
     /// Where DNS queries are answered; `None`: nowhere.
@@ -226,6 +232,17 @@ impl Config {
     /// Whether it has a control plane: as a voter from the beginning, or as one that waits to be added.
     pub fn takes_part(&self) -> bool {
         self.joins || self.voters.contains_key(&self.name)
+    }
+
+    /// Says so if the node listens only on IPv4, but has to use an IPv6 address.
+    pub fn family_warning(&self) -> Option<String> {
+        let mut addresses = std::iter::once(&self.advertise).chain(self.voters.values());
+        let unusable = addresses.find(|address| self.listen.is_ipv4() && address.starts_with('['))?;
+        Some(format!(
+            "the node listens only on IPv4 ({}), so it cannot use {unusable}: write --listen :{}, and enable IPv6 on this machine",
+            self.listen,
+            self.listen.port()
+        ))
     }
 }
 
@@ -294,6 +311,7 @@ impl Arguments {
             https,
             https_cert,
             https_key,
+            private_metrics,
             http_rate,
             dns,
             otlp,
@@ -345,6 +363,7 @@ impl Arguments {
             rules: pando_supervision::RULES,
             http,
             https,
+            private_metrics,
             http_rate,
             dns,
             collector: otlp.map(|url| Collector { url, share: otlp_share }),
@@ -415,6 +434,15 @@ mod tests {
         let config = parse(&[THREE[0], THREE[1], "--lease", "4000"]).unwrap();
         assert_eq!(config.times, Times { lease: Duration::from_secs(4), ..Times::of(NetworkProfile::Lan) });
         assert_eq!(config.voters.len(), 3);
+    }
+
+    #[test]
+    fn an_ipv6_voter_works_by_default_and_gets_a_warning_if_the_node_listens_on_ipv4() {
+        let voters = ["--voters", "n1=h1:7400,n2=[fd00::2]:7400,n3=h3:7400"];
+        let has_ipv6 = std::net::UdpSocket::bind("[::]:0").is_ok();
+        assert_eq!(parse(&voters).unwrap().family_warning().is_none(), has_ipv6);
+        let narrow = parse(&[voters[0], voters[1], "--listen", "0.0.0.0:7400"]).unwrap();
+        assert!(narrow.family_warning().unwrap().contains("cannot use [fd00::2]:7400: write --listen :7400"));
     }
 
     #[test]

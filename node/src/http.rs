@@ -8,6 +8,7 @@
 //!
 //! The routes only translate. Permissions, forwarding and freshness belong to [`crate::api`].
 
+mod credentials;
 mod health;
 mod listener;
 mod problem;
@@ -18,16 +19,17 @@ mod v1;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use axum::Router;
 use axum::middleware::from_fn_with_state;
 use axum::routing::any;
+use axum::{Extension, Router};
 use futures_util::future::join_all;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use self::credentials::ViewerCheck;
 pub use self::health::{HttpState, PATIENCE};
 pub use self::listener::HttpPeer;
-use self::problem::ProblemKind;
+use self::problem::{HttpProblem, ProblemKind};
 use self::rate::RequestRate;
 use self::tls::HttpsAcceptor;
 pub use self::v1::openapi;
@@ -70,12 +72,15 @@ impl HttpPorts {
         stop: CancellationToken,
     ) {
         let health = health::routes(node_state);
-        let private = private_routes(&api, dashboard)
-            .layer(from_fn_with_state(Arc::new(RequestRate::new(self.rate)), rate::limit));
+        let rate = Arc::new(RequestRate::new(self.rate));
+        let private = private_routes(&api, dashboard).layer(from_fn_with_state(rate.clone(), rate::limit));
         let ports = self.ports.into_iter().map(|(port, tls)| {
             let is_loopback = port.local_addr().is_ok_and(|address| address.ip().to_canonical().is_loopback());
-            let further = if tls.is_some() || is_loopback { private.clone() } else { refusals() };
-            listener::accept(port, tls, health.clone().merge(further), stop.clone())
+            let takes_credentials = tls.is_some() || is_loopback;
+            let further = if takes_credentials { private.clone() } else { refusals() };
+            let check = ViewerCheck { api: api.clone(), rate: rate.clone(), takes_credentials };
+            let routes = health.clone().layer(Extension(check)).merge(further).fallback(no_route);
+            listener::accept(port, tls, routes, stop.clone())
         });
         join_all(ports).await;
     }
@@ -84,6 +89,11 @@ impl HttpPorts {
 /// The routes that take credentials, which must not cross a network unencrypted.
 fn private_routes(api: &Arc<NodeApi>, dashboard: Arc<Dashboard>) -> Router {
     v1::router(api.clone()).merge(web::router(dashboard))
+}
+
+async fn no_route() -> HttpProblem {
+    ProblemKind::NoRoute
+        .because("there is no such route: a node has /healthz, /readyz, /metrics, /ui/ and the API below /v1/")
 }
 
 fn refusals() -> Router {

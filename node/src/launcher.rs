@@ -78,8 +78,9 @@ impl Launcher {
             self.wait(None);
         }
         if let Some(signal) = self.ended.and_then(WaitStatus::terminating_signal) {
+            let priority = crate::systemd::priority(tracing::Level::ERROR);
             say(&format!(
-                "pando-node launch: signal {signal} ended the node; its guard kills the children and reports that, \
+                "{priority}pando-node launch: signal {signal} ended the node; its guard kills the children and reports that, \
                  then the launcher exits with {KILLED} so that it is restarted\n"
             ));
         }

@@ -2,11 +2,15 @@
 
 mod backlog;
 
+use std::io::{self, Write};
 use std::time::Duration;
 
+use tracing::{Level, Metadata};
 use tracing_subscriber::filter::{Directive, LevelFilter};
+use tracing_subscriber::fmt::MakeWriter;
 
 use self::backlog::Backlog;
+use crate::systemd;
 
 /// Standard error belongs to the whole process, and so do the lines that wait for it.
 static BACKLOG: Backlog = Backlog::new();
@@ -37,13 +41,41 @@ pub fn start(warn: impl Fn(String)) -> FlushOnDrop {
     let filter = filter(&std::env::var("PANDO_LOG").unwrap_or_default(), &warn);
     crate::guard::sys::use_one_c_heap();
     let thread = std::thread::Builder::new().name("pando-stderr".into());
-    if let Err(error) = thread.spawn(|| BACKLOG.copy_to(std::io::stderr())) {
+    if let Err(error) = thread.spawn(|| BACKLOG.copy_to(io::stderr())) {
         warn(format!("the node logs nothing, because it cannot start a thread: {error}"));
     }
-    let logging = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| &BACKLOG).with_ansi(false);
+    let logging =
+        tracing_subscriber::fmt().with_env_filter(filter).with_writer(LineWriter(Level::INFO)).with_ansi(false);
     // Otherwise a line that cannot be formatted is reported with `eprintln!`, which may block or panic.
     logging.log_internal_errors(false).init();
     FlushOnDrop(())
+}
+
+/// Adds the lines of one level to the backlog, each with its priority for the journal.
+struct LineWriter(Level);
+
+impl MakeWriter<'_> for LineWriter {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        Self(self.0)
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
+        Self(*event.level())
+    }
+}
+
+impl Write for LineWriter {
+    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
+        let priority = systemd::priority(self.0).as_bytes();
+        let lines = text.split_inclusive(|byte| *byte == b'\n').flat_map(|line| [priority, line]);
+        (&BACKLOG).write_all(&lines.collect::<Vec<_>>().concat()).map(|()| text.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Waits until all logged lines are written, for at most [`FLUSH_LIMIT`]. Call it before the process ends or is replaced.
@@ -71,7 +103,6 @@ fn filter(wanted: &str, warn: impl Fn(String)) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::io;
     use std::sync::{Arc, Mutex};
 
     use super::*;
@@ -79,7 +110,7 @@ mod tests {
     #[derive(Clone, Default)]
     struct Written(Arc<Mutex<Vec<u8>>>);
 
-    impl io::Write for Written {
+    impl Write for Written {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().write(bytes)
         }

@@ -35,6 +35,7 @@ use crate::runner::voters::{OwnVoter, connect};
 use crate::runner::{ChildEvent, Facts, Feeds, LeaseTimes, Runner, RunnerHandle};
 use crate::services::{self, DnsSockets, UnservedAddresses};
 use crate::sessions::{KeeperHandle, LeaseKeeper, take_beat};
+use crate::systemd;
 use crate::threads::Pool;
 use crate::traces;
 use crate::transport::{liveness, server};
@@ -102,6 +103,8 @@ impl StartedNode {
             runner.handle.clone(),
             runner.children.board(),
         );
+        let report = systemd::report(local.clone(), resources.troubles.clone());
+        tasks.spawn(stop.clone().run_until_cancelled_owned(report).map(drop));
         let (api, dashboard) = serve_api(voter.as_ref(), sessions, &local, &resources, &mut tasks);
         let forward = services::serve(&resources, local.board().ports.clone(), api.unserved.clone(), dialled);
         tasks.spawn_on(forward, &Pool::Work.handle());
@@ -211,6 +214,7 @@ fn serve_http(
         state: api.control.clone().zip(api.freshness.clone()),
         memory: memory.clone(),
         scrapes: ReadQueue::new(http::PATIENCE),
+        private_metrics: config.private_metrics,
         children: api.children.clone(),
         troubles: resources.troubles.clone(),
         lease: config.times.lease,

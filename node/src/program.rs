@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Parser;
 use rustix::process::{Resource, getrlimit};
+use tracing::Level;
 
 use crate::config::{Arguments, Config, environment};
 use crate::{builds, guard, launcher, logging, node, systemd, threads, upgrade};
@@ -60,7 +61,7 @@ pub fn main(rules: u32) -> ExitCode {
         Some("run") => {
             if let Some(advice) = systemd::missing_certificate() {
                 systemd::notify(&format!("STATUS={advice}"));
-                _ = writeln!(io::stderr(), "pando-node: {advice}");
+                complain(&advice);
                 return ExitCode::from(NOT_SET_UP);
             }
             let words: Vec<_> = std::iter::once(program).chain(words).collect();
@@ -81,13 +82,19 @@ pub fn main(rules: u32) -> ExitCode {
 }
 
 fn warn(what: String) {
-    _ = writeln!(io::stderr(), "pando-node: warning: {what}");
+    _ = writeln!(io::stderr(), "{}pando-node: warning: {what}", systemd::priority(Level::WARN));
+}
+
+fn complain(why: &str) {
+    _ = writeln!(io::stderr(), "{}pando-node: {why}", systemd::priority(Level::ERROR));
 }
 
 /// Running nodes of earlier builds read this output before they switch to this program, so it must stay as it is.
 fn check(arguments: Arguments, rules: u32) -> ExitCode {
     let checked = || {
-        node::own_identity(&arguments.check()?)?;
+        let config = arguments.check()?;
+        node::own_identity(&config)?;
+        config.family_warning().into_iter().for_each(warn);
         anyhow::Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&builds::own(rules))?)?)
     };
     let Err(error) = checked() else { return ExitCode::SUCCESS };
@@ -106,7 +113,7 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
     let config = match arguments.check() {
         Ok(config) => Config { rules, ..config },
         Err(error) => {
-            _ = writeln!(io::stderr(), "pando-node: {}", environment::name_variables::<Arguments>(error.to_string()));
+            complain(&environment::name_variables::<Arguments>(error.to_string()));
             return ExitCode::from(USAGE);
         }
     };
@@ -130,7 +137,7 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
             let why = format!("{error:#}");
             tracing::error!(why, "the node ends");
             logging::flush();
-            _ = writeln!(io::stderr(), "pando-node: {why}");
+            complain(&why);
             ExitCode::from(if IS_RESTART_FORBIDDEN.load(Ordering::Relaxed) { USAGE } else { START_AGAIN })
         }
     }

@@ -6,10 +6,78 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
+use std::sync::LazyLock;
+use std::time::Duration;
 
 use pando_protocol::client::identity::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
+use pando_protocol::safe_text::one_line;
+use tracing::Level;
+
+use crate::local::LocalChildren;
+use crate::threads::Pool;
+use crate::troubles::Troubles;
 
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
+/// The node renews its status and feeds the watchdog this often, unless the watchdog needs more.
+const REPORT_EVERY: Duration = Duration::from_secs(2);
+
+/// Tells systemd that the node listens, and starts the watchdog again if an upgrade has paused it.
+pub fn ready() {
+    let watchdog = watchdog().map(|limit| format!("\nWATCHDOG_USEC={}", limit.as_micros()));
+    notify(&format!("READY=1{}", watchdog.unwrap_or_default()));
+}
+
+/// Pauses the watchdog. The program that replaces this one may take long to start, or may not know the watchdog.
+pub fn pause_watchdog() {
+    if watchdog().is_some() {
+        notify("WATCHDOG_USEC=0");
+    }
+}
+
+/// The `WatchdogSec` of the unit. `$WATCHDOG_PID` names the launcher, so it is not compared.
+fn watchdog() -> Option<Duration> {
+    std::env::var("WATCHDOG_USEC").ok()?.parse().ok().filter(|micros| *micros > 0).map(Duration::from_micros)
+}
+
+/// Keeps the status text current, and feeds the watchdog while the threads of the node run.
+///
+/// A missing leader or a slow disk does not starve the watchdog, because a restart would cure neither.
+pub async fn report(children: LocalChildren, troubles: Troubles) {
+    if std::env::var_os(SOCKET_VARIABLE).is_none() {
+        return;
+    }
+    let pause = watchdog().map_or(REPORT_EVERY, |limit| REPORT_EVERY.min(limit / 4));
+    loop {
+        let (node, presence) = (children.node(), children.presence());
+        let mut status = match presence.session {
+            Some(_) => format!("node {node} is up; children: {}", presence.children),
+            None => format!("node {node} holds no session: no leader has granted one"),
+        };
+        if let Some(trouble) = troubles.all().first() {
+            status += &format!("; warning: {}", one_line(&trouble.message));
+        }
+        notify(&format!("STATUS={status}{}", if watchdog().is_some() { "\nWATCHDOG=1" } else { "" }));
+        tokio::time::sleep(pause).await;
+        for pool in [Pool::Lease, Pool::Work] {
+            _ = pool.handle().spawn(async {}).await;
+        }
+    }
+}
+
+/// What a line on standard error begins with, so that the journal knows its priority. It is empty for other outputs.
+pub fn priority(level: Level) -> &'static str {
+    static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
+        let own = rustix::fs::fstat(rustix::stdio::stderr()).map(|file| format!("{}:{}", file.st_dev, file.st_ino));
+        own.is_ok_and(|own| std::env::var("JOURNAL_STREAM") == Ok(own))
+    });
+    match level {
+        _ if !*IS_JOURNAL => "",
+        Level::ERROR => "<3>",
+        Level::WARN => "<4>",
+        Level::INFO => "<6>",
+        _ => "<7>",
+    }
+}
 
 /// Sends lines such as `READY=1` to systemd, if it has asked for them. This never blocks.
 pub fn notify(lines: &str) {

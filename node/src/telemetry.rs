@@ -1,6 +1,7 @@
 //! Metrics. They are read off the replicated state when they are asked for, so that every voter tells the same.
 
 mod mail;
+mod nodes;
 mod policies;
 mod strain;
 mod suspects;
@@ -89,6 +90,7 @@ pub fn metrics(state: Option<(&Control, &FreshnessView)>, here: &Here) -> String
         if view.leader.is_some() {
             of_members(&mut registry, &cluster);
             of_cluster(&mut registry, &cluster);
+            nodes::of_nodes(&mut registry, &cluster, control);
             suspects::of_suspects(&mut registry, &cluster);
             policies::of_policies(&mut registry, &cluster);
             mail::of_mailboxes(&mut registry, &cluster);
@@ -278,11 +280,28 @@ fn of_node(registry: &mut Registry, Here { presence, lease, room, certificate_en
     registry.register("node_children", "Children that have a process on this node", running);
 }
 
+/// Why a health check fails.
+#[derive(Debug)]
+pub struct Unreadiness {
+    /// The part that anybody may see.
+    pub status: String,
+    /// The rest of the sentence. It may quote a child or its checks.
+    pub cause: String,
+}
+
+impl From<String> for Unreadiness {
+    fn from(status: String) -> Self {
+        Self { status, cause: String::new() }
+    }
+}
+
 /// A sentence for each tree that has failed.
-pub fn failed_trees(control: &Control) -> Vec<String> {
+pub fn failed_trees(control: &Control) -> Vec<Unreadiness> {
     let cluster = control.cluster();
     let failure = |tree: &TreeName| match &cluster.supervisor(&Path::root(tree))?.phase {
-        SupervisorPhase::Failed(cause) => Some(format!("tree {tree} has failed: {cause}")),
+        SupervisorPhase::Failed(cause) => {
+            Some(Unreadiness { status: format!("tree {tree} has failed"), cause: format!(": {cause}") })
+        }
         SupervisorPhase::Down(_)
         | SupervisorPhase::Delayed { .. }
         | SupervisorPhase::Up { .. }
@@ -295,18 +314,19 @@ pub fn failed_trees(control: &Control) -> Vec<String> {
 ///
 /// # Errors
 /// The sentence for the answer's body.
-pub fn tree_ready(control: &Control, tree: &str) -> Result<(), String> {
+pub fn tree_ready(control: &Control, tree: &str) -> Result<(), Unreadiness> {
     let path = format!("/{tree}").parse().map_err(|error| format!("{error}"))?;
     let cluster = control.cluster();
     if let Some(SupervisorPhase::Failed(cause)) = cluster.supervisor(&path).map(|root| &root.phase) {
-        return Err(format!("failed: {cause}"));
+        return Err(Unreadiness { status: "failed".into(), cause: format!(": {cause}") });
     }
     match report::settled(&cluster, &path) {
-        None => Err(format!("there is no tree {tree}")),
+        None => Err(format!("there is no tree {tree}").into()),
         Some(settled) if settled.whole => Ok(()),
-        Some(settled) => {
-            Err(format!("{} of {} ready; {}", settled.ready, settled.configured, settled.missing.join("; ")))
-        }
+        Some(settled) => Err(Unreadiness {
+            status: format!("{} of {} ready", settled.ready, settled.configured),
+            cause: format!("; {}", settled.missing.join("; ")),
+        }),
     }
 }
 

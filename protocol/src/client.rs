@@ -9,6 +9,7 @@
 //!
 //! It does not look for the leader: any node passes a request on.
 
+pub mod addresses;
 pub mod certs;
 mod error;
 pub mod frames;

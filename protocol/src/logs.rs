@@ -119,6 +119,11 @@ impl LogProgress {
         request
     }
 
+    /// Where a stream would continue after the items that have arrived.
+    pub fn position(&self) -> &LogResume {
+        &self.resume
+    }
+
     /// Records an item, and adds it to `new` unless it has arrived before or was not asked for.
     pub fn receive(&mut self, item: Item, new: &mut Vec<Item>) {
         match &item {

@@ -38,6 +38,8 @@ pub const MAX_BATCH: usize = 10_000;
 pub const MAX_BATCH_BYTES: usize = 2 << 20;
 /// The reason in a rejection begins with these words if the mailbox does not know a message id.
 pub const UNKNOWN_MESSAGE: &str = "knows no message";
+/// The reason in a rejection begins with these words if a message cannot be shown because a worker has finished it.
+pub const FINISHED_MESSAGE: &str = "has finished message";
 
 /// Bytes that nobody but sender and worker reads.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default)]

@@ -29,6 +29,8 @@ mod json;
 mod keys;
 mod mistake;
 mod places;
+#[cfg(feature = "json")]
+mod schema;
 mod size;
 mod sources;
 mod spelling;
@@ -41,6 +43,8 @@ mod walk;
 
 pub(crate) use keys::is_member_key;
 pub use mistake::Mistake;
+#[cfg(feature = "json")]
+pub use schema::json_schemas;
 pub(crate) use spelling::nearest as nearest_word;
 #[cfg(feature = "json")]
 pub use task::{read_task, task_path};

@@ -6,6 +6,8 @@ mod access;
 mod client;
 #[path = "http/document.rs"]
 mod document;
+#[path = "http/input.rs"]
+mod input;
 #[path = "http/limits.rs"]
 mod limits;
 #[path = "http/routes.rs"]

@@ -1,7 +1,8 @@
 //! `pando logs`, and the text of children in the output of other commands.
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
@@ -133,7 +134,8 @@ async fn a_follower_gets_each_line_once_while_nodes_join_and_restart() {
 
 #[tokio::test]
 async fn text_of_children_and_messages_neither_forges_lines_nor_controls_the_terminal() {
-    let cluster = Cluster::with(Options { voters: 1, http: true, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options { voters: 1, http: true, ..Options::default() }).await;
+    let address = cluster.node("n1").http().unwrap().to_owned();
     let check = |line: &str, text: &str| {
         assert!(text.contains("forged") && !text.contains("\nforged"), "{line}: {text:?}");
         assert!(!text.contains(['\x1b', '\x07', '\r', '\u{202e}']), "{line}: {text:?}");
@@ -164,7 +166,16 @@ async fn text_of_children_and_messages_neither_forges_lines_nor_controls_the_ter
     ] {
         run(line);
     }
+    let token = wait_until_blocking(
+        "a token",
+        SOON,
+        || pando(&cluster, "token create eye --role viewer"),
+        |ran| ran.code == Some(0),
+    );
     for route in ["/readyz", "/readyz/t"] {
-        check(route, &cluster.get("n1", route).await.unwrap().body);
+        let (mut stream, mut answer) = (TcpStream::connect(&address).unwrap(), String::new());
+        write!(stream, "GET {route} HTTP/1.0\r\nAuthorization: Bearer {}\r\n\r\n", token.stdout.trim()).unwrap();
+        stream.read_to_string(&mut answer).unwrap();
+        check(route, answer.split_once("\r\n\r\n").unwrap().1);
     }
 }

@@ -1,6 +1,8 @@
 //! The flags and variables of `pando-node` as people write them.
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Command, Stdio};
 
 use pando_tests::cluster::{Cluster, Options, SOON, free_address};
@@ -82,4 +84,72 @@ async fn a_corrected_address_and_loosely_written_variables_work() {
     for expected in ["PANDO_NODE_SLOT is ignored", "\"verbose\" is ignored", "knows this node at", "is corrected"] {
         assert!(log.contains(expected), "{expected}: {log}");
     }
+}
+
+#[tokio::test]
+async fn other_users_cannot_read_the_data_of_a_new_or_an_earlier_node() {
+    let mut cluster = Cluster::with(Options { voters: 1, ..Options::default() }).await;
+    let data = cluster.node("n1").data();
+    let rights_of_others = |name: &str| fs::metadata(data.join(name)).unwrap().mode() & 0o077;
+    assert_eq!(["log", "logs"].map(rights_of_others), [0, 0]);
+    for (mode, left) in [(0o755, 0), (0o750, 0o050)] {
+        cluster.node("n1").kill();
+        fs::set_permissions(&data, PermissionsExt::from_mode(mode)).unwrap();
+        for name in ["log", "logs", "files"] {
+            fs::create_dir_all(data.join(name)).unwrap();
+            fs::set_permissions(data.join(name), PermissionsExt::from_mode(0o755)).unwrap();
+        }
+        cluster.node("n1").start();
+        let rights = async || ["log", "logs", "files"].map(rights_of_others);
+        wait_until("closed folders", SOON, rights, |rights| *rights == [left; 3]).await;
+    }
+}
+
+#[tokio::test]
+async fn without_a_host_a_node_listens_on_both_families() {
+    if std::net::UdpSocket::bind("[::1]:0").is_err() {
+        return eprintln!("skipped: this machine has no IPv6");
+    }
+    let mut cluster = unstarted();
+    let port = cluster.address("n1").rsplit(':').next().unwrap().to_owned();
+    let address = format!("[::1]:{port}");
+    let mut running = start(node(&mut cluster, &address).env("PANDO_NODE_LISTEN", format!(":{port}")));
+    for endpoint in [address, format!("127.0.0.1:{port}")] {
+        let nodes = async || pando(&cluster, &format!("node ls --endpoints {endpoint}"));
+        wait_until("n1 to be up", SOON, nodes, |ran| ran.code == Some(0) && ran.stdout.contains(" up ")).await;
+        std::net::TcpStream::connect(&endpoint).unwrap();
+    }
+    running.wait().unwrap();
+}
+
+#[tokio::test]
+async fn systemd_gets_the_status_signs_of_life_and_the_priority_of_each_line() {
+    let mut cluster = unstarted();
+    let (address, log) = (cluster.address("n1").to_owned(), cluster.node("n1").log());
+    let (socket, journal) = (cluster.folder().join("notify"), fs::File::create(&log).unwrap());
+    let (systemd, stream) = (UnixDatagram::bind(&socket).unwrap(), journal.metadata().unwrap());
+    systemd.set_read_timeout(Some(SOON)).unwrap();
+    let mut command = node(&mut cluster, &address);
+    command.env("NOTIFY_SOCKET", socket).env("WATCHDOG_USEC", "2000000").env("PANDO_NODE_SLOT", "3");
+    let mut running =
+        start(command.env("JOURNAL_STREAM", format!("{}:{}", stream.dev(), stream.ino())).stderr(journal));
+    let wait_for = |words: &str| {
+        let (mut buffer, end) = ([0; 1_024], std::time::Instant::now() + SOON);
+        while !systemd
+            .recv(&mut buffer)
+            .map(|length| String::from_utf8_lossy(&buffer[..length]).contains(words))
+            .expect(words)
+        {
+            assert!(std::time::Instant::now() < end, "{words}");
+        }
+    };
+    ["READY=1\nWATCHDOG_USEC=2000000", "STATUS=node n1 is up; children: 0", "\nWATCHDOG=1"]
+        .into_iter()
+        .for_each(wait_for);
+    drop(running.stdin.take());
+    wait_for("WATCHDOG_USEC=0");
+    running.wait().unwrap();
+    let log = fs::read_to_string(log).unwrap();
+    assert!(log.starts_with("<4>pando-node: warning: PANDO_NODE_SLOT"), "{log}");
+    assert!(log.lines().any(|line| line.starts_with("<6>") && line.contains("the node starts")), "{log}");
 }

@@ -234,9 +234,7 @@ command = {command}
     for node in ["n1", "n2", "n3"] {
         let ready = cluster.get(node, "/readyz").await.expect("an answer");
         assert_eq!(ready.status, 503, "the readiness of the cluster fails: {ready:?}");
-        let why = "tree ladder has failed: /ladder: 3 crashes in 1 m, because /ladder/pool: 3 crashes in 1 m, because \
-                   /ladder/pool/worker: exit code 7";
-        assert!(ready.body.starts_with(why), "{ready:?}");
+        assert_eq!(ready.body, "tree ladder has failed\n");
     }
     // Cleared by an operator, it begins again with all its budgets.
     cluster.done(&["restart", "/ladder"]);

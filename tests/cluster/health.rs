@@ -191,8 +191,8 @@ async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_t
     // A failed tree: the cluster is not ready and says why, the other tree is, and so are the agents.
     cluster.apply(BROKEN).await;
     for voter in voters {
-        until(&cluster, voter, "/readyz", 503, "tree broken has failed: /broken: 2 crashes").await;
-        until(&cluster, voter, "/readyz/broken", 503, "failed: /broken: 2 crashes").await;
+        until(&cluster, voter, "/readyz", 503, "tree broken has failed").await;
+        until(&cluster, voter, "/readyz/broken", 503, "failed").await;
         until(&cluster, voter, "/readyz/shop", 200, "ok").await;
         sample(&cluster, voter, r#"pando_tree_failed{tree="broken"}"#, |failed| failed == Some(1.0)).await;
         sample(&cluster, voter, r#"pando_tree_failed{tree="shop"}"#, |failed| failed == Some(0.0)).await;
@@ -210,6 +210,10 @@ async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_t
     for voter in [leader.as_str(), others[1]] {
         let losses = format!(r#"pando_node_losses_total{{node="{}"}}"#, others[0]);
         sample(&cluster, voter, &losses, |losses| losses == Some(1.0)).await;
+        for (node, role, up) in [(others[0], "voter", 0.0), (others[1], "voter", 1.0), ("n4", "agent", 1.0)] {
+            let series = format!(r#"pando_node_up{{node="{node}",role="{role}"}}"#);
+            sample(&cluster, voter, &series, |value| value == Some(up)).await;
+        }
         until(&cluster, voter, "/readyz/shop", 200, "ok").await;
     }
     assert_eq!(cluster.row("/shop/web").await.restarts, 1);

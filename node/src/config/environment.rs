@@ -2,6 +2,7 @@
 
 use std::env;
 use std::ffi::{OsStr, OsString};
+use std::io::Write;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, Command, Parser};
@@ -21,7 +22,19 @@ pub fn parse<T: Parser>(words: &[OsString], warn: impl Fn(String)) -> T {
         }
     }
     let parsed = command.try_get_matches_from_mut(words).and_then(|matches| T::from_arg_matches(&matches));
-    parsed.unwrap_or_else(|error| with_variables(error, &command, words).exit())
+    parsed.unwrap_or_else(|error| exit(&with_variables(error, &command, words)))
+}
+
+#[expect(clippy::disallowed_methods, reason = "before a node starts")]
+fn exit(error: &clap::Error) -> ! {
+    let priority = crate::systemd::priority(tracing::Level::ERROR);
+    if priority.is_empty() || !error.use_stderr() {
+        error.exit();
+    }
+    for line in error.to_string().lines().filter(|line| !line.is_empty()) {
+        _ = writeln!(std::io::stderr(), "{priority}{line}");
+    }
+    std::process::exit(error.exit_code())
 }
 
 const LABEL: &str = "PANDO_NODE_LABEL";

@@ -1,6 +1,6 @@
 //! Parsers for the values of single flags. They ignore blanks around a value.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::PathBuf;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
@@ -46,6 +46,16 @@ pub fn listen(text: &str) -> Result<SocketAddr, String> {
     }
     let found = input::address(text)?.to_socket_addrs().ok().and_then(|all| all.min_by_key(SocketAddr::is_ipv6));
     found.ok_or_else(|| format!("{text:?} cannot be resolved: write an address such as 127.0.0.1:7400 or :7400"))
+}
+
+/// Works like [`listen`], but `:7400` also includes IPv6 if the machine has it.
+pub fn listen_to_nodes(text: &str) -> Result<SocketAddr, String> {
+    let mut address = listen(text)?;
+    let has_no_host = text.trim().starts_with(':');
+    if has_no_host && UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok() {
+        address.set_ip(Ipv6Addr::UNSPECIFIED.into());
+    }
+    Ok(address)
 }
 
 /// An address to listen on, or `None` for "off". The alias keeps clap from treating the flag as optional.

@@ -32,7 +32,7 @@ mod driver;
 mod exec;
 mod lock;
 mod obituary;
-mod ownership;
+pub(crate) mod ownership;
 pub(crate) mod procfs;
 mod reaper;
 mod rules;

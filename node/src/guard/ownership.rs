@@ -35,12 +35,31 @@ pub fn open_way(work: &Path, own: &str) -> io::Result<OwnedFd> {
     Ok(folder)
 }
 
+/// Closes the specs, messages, files and logs in a data folder to other users. Earlier releases left them open.
+pub fn hide_private_data(data: &Path) -> io::Result<()> {
+    let closed = closed_bits(fs::metadata(data)?.mode());
+    // The first line of output would create this folder with the usual mode. A full disk must not keep the node from starting.
+    _ = fs::create_dir(data.join("logs"));
+    for path in ["log", "snapshot", "files", "logs"].map(|name| data.join(name)) {
+        match fs::metadata(&path).map(|found| found.mode()) {
+            Ok(mode) if mode & closed != 0 => fs::set_permissions(&path, Permissions::from_mode(mode & !closed))?,
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// The permissions to take away in a data folder with this mode. If its administrator has let only the group read it, for
+/// example for the logs, the group keeps its rights. The usual mode 755 shows no such choice.
+fn closed_bits(mode: u32) -> u32 {
+    if mode & 0o044 == 0o040 { 0o007 } else { 0o077 }
+}
+
 /// Closes everything beside `work` to other users, and then lets them pass through the data folder.
 pub fn hide_all_but(work: &Path) -> io::Result<()> {
     let Some(data) = work.parent() else { return Ok(()) };
     let mode = fs::metadata(data)?.mode();
-    // If the administrator has let the group in, for example to read logs, the group keeps its rights.
-    let closed = if mode & 0o040 == 0 { 0o077 } else { 0o007 };
+    let closed = closed_bits(mode);
     // The first line of output would create this folder with the usual mode.
     fs::create_dir_all(data.join("logs"))?;
     for entry in fs::read_dir(data)? {

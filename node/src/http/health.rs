@@ -3,28 +3,32 @@
 //! `/healthz`: this process runs. `/readyz`: a voter whose state a leader with a majority confirms, while the log moves and no tree is
 //! failed; any other node that holds a session. `/readyz/<tree>`: confirmed, and that tree is not failed and whole; on voters only.
 //! `/metrics`: for Prometheus.
+//!
+//! The cause of a failure may quote a child or its checks, so only a caller who may read the tree gets it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Query;
 use pando_protocol::safe_text::one_line;
 use pando_protocol::trouble::Trouble;
 
+use super::credentials::ViewerCheck;
 use crate::api::reports;
 use crate::control::Control;
 use crate::freshness::{FreshnessTracker, FreshnessView};
 use crate::local::LocalChildren;
 use crate::memory::Memory;
 use crate::read_queue::{Busy, ReadQueue};
-use crate::telemetry;
+use crate::telemetry::{self, Unreadiness};
 use crate::transport::Credentials;
 use crate::troubles::{TroubleKind, Troubles};
 
@@ -51,6 +55,8 @@ pub struct HttpState {
     pub memory: Memory,
     /// Scrapes and probes have a queue of their own, so that clients cannot crowd them out.
     pub scrapes: ReadQueue,
+    /// Whether `/metrics` needs the credentials of a viewer.
+    pub private_metrics: bool,
 }
 
 pub(super) fn routes(node_state: HttpState) -> Router {
@@ -73,7 +79,11 @@ impl HttpState {
     }
 }
 
-async fn ready(State(node_state): State<Arc<HttpState>>) -> Response {
+async fn ready(
+    State(node_state): State<Arc<HttpState>>,
+    Extension(check): Extension<ViewerCheck>,
+    parts: Parts,
+) -> Response {
     // A voter that is cut off from the leader alone serves its clients like an agent.
     let voting = node_state.voting().filter(|_| !node_state.troubles.detours.is_leader_indirect());
     let Some((control, freshness)) = voting else { return holds_a_session(&node_state) };
@@ -88,8 +98,20 @@ async fn ready(State(node_state): State<Arc<HttpState>>) -> Response {
     };
     match telemetry::failed_trees(control).as_slice() {
         [] => format!("ok: {leader} leads\n").into_response(),
-        failed => not_ready_for(failed),
+        failed => not_ready_for(&lines_for(&check, &parts, None, failed).await),
     }
+}
+
+/// One line for each reason. It has the cause only if the caller may read the trees at `at`.
+async fn lines_for(
+    check: &ViewerCheck,
+    parts: &Parts,
+    at: Option<pando_protocol::ids::Path>,
+    reasons: &[Unreadiness],
+) -> Vec<String> {
+    let has_causes = reasons.iter().any(|reason| !reason.cause.is_empty());
+    let shows_causes = has_causes && check.allows(parts, Query::Tree(at)).await.is_ok();
+    reasons.iter().map(|Unreadiness { status, cause }| status.clone() + if shows_causes { cause } else { "" }).collect()
 }
 
 /// What a node without a state knows is whether the cluster lets it run anything.
@@ -102,7 +124,13 @@ fn holds_a_session(node_state: &HttpState) -> Response {
     }
 }
 
-async fn tree_ready(State(node_state): State<Arc<HttpState>>, Path(tree): Path<String>) -> Response {
+async fn tree_ready(
+    State(node_state): State<Arc<HttpState>>,
+    Extension(check): Extension<ViewerCheck>,
+    Path(tree): Path<String>,
+    parts: Parts,
+) -> Response {
+    let root = format!("/{tree}").parse().ok();
     let Some((control, freshness)) = node_state.voting() else {
         let why = format!("{} is not a voter and holds no state: ask a voter\n", node_state.node);
         return (StatusCode::NOT_FOUND, why).into_response();
@@ -111,14 +139,14 @@ async fn tree_ready(State(node_state): State<Arc<HttpState>>, Path(tree): Path<S
         Ok(_) if is_large(control, &tree) => {
             let control = control.clone();
             let ready = node_state.scrapes.alone(move || telemetry::tree_ready(&control, &tree)).await;
-            ready.unwrap_or_else(|busy| Err(node_state.busy(busy)))
+            ready.unwrap_or_else(|busy| Err(node_state.busy(busy).into()))
         }
         Ok(_) => telemetry::tree_ready(control, &tree),
-        Err(why) => Err(why),
+        Err(why) => Err(why.into()),
     };
     match ready {
         Ok(()) => "ok\n".into_response(),
-        Err(why) => not_ready(&why),
+        Err(why) => not_ready_for(&lines_for(&check, &parts, root, &[why]).await),
     }
 }
 
@@ -126,7 +154,16 @@ fn is_large(control: &Control, tree: &str) -> bool {
     format!("/{tree}").parse().is_ok_and(|root| reports::is_long(&control.cluster(), &Query::Settled(root)))
 }
 
-async fn metrics(State(node_state): State<Arc<HttpState>>) -> Response {
+async fn metrics(
+    State(node_state): State<Arc<HttpState>>,
+    Extension(check): Extension<ViewerCheck>,
+    parts: Parts,
+) -> Response {
+    if node_state.private_metrics
+        && let Err(refusal) = check.allows(&parts, Query::Tree(None)).await
+    {
+        return refusal.into_response();
+    }
     let here = telemetry::Here {
         abilities: node_state.abilities,
         presence: node_state.children.presence(),
@@ -171,5 +208,5 @@ fn not_ready(why: &str) -> Response {
 /// Gives each reason one line. A reason may quote a child.
 fn not_ready_for(reasons: &[String]) -> Response {
     let body: String = reasons.iter().map(|why| one_line(why).into_owned() + "\n").collect();
-    (StatusCode::SERVICE_UNAVAILABLE, body).into_response()
+    (StatusCode::SERVICE_UNAVAILABLE, [(CACHE_CONTROL, "no-store")], body).into_response()
 }

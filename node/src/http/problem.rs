@@ -30,6 +30,19 @@ pub struct HttpProblem {
     /// The mistakes in a spec.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     mistakes: Vec<MistakeJson>,
+    /// What became of the message that `GET /v1/message/{path}` cannot show.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    fate: Option<MessageFate>,
+}
+
+/// What became of a message. One that is `gone` was purged, or is done and no longer remembered, or never existed.
+#[derive(Debug, Clone, Copy, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum MessageFate {
+    Done,
+    Dead,
+    Gone,
 }
 
 /// A mistake in a spec. Lines and columns count from 1.
@@ -82,7 +95,7 @@ problem_kinds! {
 impl ProblemKind {
     pub(super) fn because(self, detail: impl Display) -> HttpProblem {
         let (status, r#type, title) = PROBLEMS[self as usize];
-        HttpProblem { r#type, title, status, detail: detail.to_string(), mistakes: Vec::new() }
+        HttpProblem { r#type, title, status, detail: detail.to_string(), mistakes: Vec::new(), fate: None }
     }
 }
 
@@ -94,6 +107,10 @@ pub(super) fn malformed(detail: impl Display) -> HttpProblem {
 impl HttpProblem {
     pub(super) fn is_not_found(&self) -> bool {
         self.status == 404
+    }
+
+    pub(super) fn with_fate(self, fate: MessageFate) -> Self {
+        Self { fate: Some(fate), ..self }
     }
 
     /// Whether the same request may succeed in a moment.

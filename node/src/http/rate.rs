@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use tokio::time::Instant;
 
 use super::HttpPeer;
-use super::problem::ProblemKind;
+use super::problem::{HttpProblem, ProblemKind};
 
 /// Counts the requests of the current second. Older counts are dropped, so the memory is bounded.
 pub(super) struct RequestRate {
@@ -23,6 +23,16 @@ pub(super) struct RequestRate {
 impl RequestRate {
     pub(super) fn new(limit: u32) -> Self {
         Self { limit, second: Mutex::new((Instant::now(), HashMap::new())) }
+    }
+
+    /// Counts a request, and refuses it if its address has made too many.
+    pub(super) fn admit(&self, peer: &HttpPeer) -> Result<(), HttpProblem> {
+        let (address, limit) = (peer.address.ip().to_canonical(), self.limit);
+        if self.admits(address, Instant::now()) {
+            return Ok(());
+        }
+        let why = format!("{address} makes more requests than the {limit} a second that --http-rate allows: slow down");
+        Err(ProblemKind::RateLimited.because(why))
     }
 
     fn admits(&self, address: IpAddr, now: Instant) -> bool {
@@ -42,13 +52,10 @@ pub(super) async fn limit(
     request: Request,
     next: Next,
 ) -> Response {
-    let address = peer.address.ip();
-    if rate.admits(address, Instant::now()) {
-        return next.run(request).await;
+    match rate.admit(&peer) {
+        Ok(()) => next.run(request).await,
+        Err(problem) => problem.into_response(),
     }
-    let why =
-        format!("{address} makes more requests than the {} a second that --http-rate allows: slow down", rate.limit);
-    ProblemKind::RateLimited.because(why).into_response()
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ mod request;
 mod scheduled;
 mod sending;
 mod specs;
+mod streams;
 mod tokens;
 mod trees;
 
@@ -38,7 +39,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 pub use self::document::openapi;
-use self::request::RouteState;
+use self::request::{RouteState, without_unread_body};
 use super::problem::{HttpProblem, ProblemKind};
 use crate::api::NodeApi;
 
@@ -85,9 +86,10 @@ fn described() -> ApiRoutes {
     subjects.into_iter().fold(single, |all, subject| all.merge(subject()))
 }
 
-/// Turns a panic into a problem, and keeps browsers and proxies from storing or interpreting an answer.
+/// Refuses a body that nobody would read, turns a panic into a problem, and keeps browsers and proxies from storing or interpreting an answer.
 async fn guarded(request: Request, next: Next) -> impl IntoResponse {
-    let answered = AssertUnwindSafe(next.run(request)).catch_unwind().await;
+    let answer = async { ApiResult::Ok(next.run(without_unread_body(request).await?).await) };
+    let answered = AssertUnwindSafe(answer).catch_unwind().await;
     let bug = |_| ProblemKind::Internal.because("internal error: please report this with the log of the node");
     ([(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], answered.map_err(bug))
 }

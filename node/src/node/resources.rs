@@ -18,14 +18,14 @@ use crate::config::{Config, NetworkProfile};
 use crate::directory::Directory;
 use crate::disk::{Disk, remedy};
 use crate::files::NodeFiles;
-use crate::guard::{GuardLock, mark, sweep};
+use crate::guard::{GuardLock, mark, ownership, sweep};
 use crate::http::HttpPorts;
 use crate::memory::Memory;
 use crate::runner::record::SessionRecord;
 use crate::runner::record::scope::ProcessScope;
 use crate::storage::identity::DataFolder;
 use crate::traces::Traces;
-use crate::transport::{Credentials, Peers};
+use crate::transport::{Credentials, Peers, tcp};
 use crate::troubles::Troubles;
 use crate::upgrade::Upgrade;
 
@@ -84,6 +84,13 @@ impl Resources {
         let cluster = identity.cluster().to_owned();
         let folder = DataFolder::open(&config.data, &cluster, &config.name, || rand::rng().next_u64())
             .context("cannot use the data folder")?;
+        if let Err(error) = ownership::hide_private_data(&config.data) {
+            let data = config.data.display();
+            tracing::warn!(%error, "other users may be able to read the specs and messages in {data}: make this user their owner");
+        }
+        if let Some(warning) = config.family_warning() {
+            tracing::warn!("{warning}");
+        }
         let tuning = match config.network {
             NetworkProfile::Lan => Tuning::lan(),
             NetworkProfile::Wan => Tuning::wan(),
@@ -157,8 +164,7 @@ impl FolderClaim {
 
 /// Opens the TCP port for other nodes, and the HTTP ports if there are any.
 pub(super) async fn listen(config: &Config, cluster: &str) -> Result<(TcpListener, Option<HttpPorts>)> {
-    let tcp =
-        TcpListener::bind(config.listen).await.with_context(|| format!("cannot listen on {}, TCP", config.listen))?;
+    let tcp = tcp::listen(config.listen).with_context(|| format!("cannot listen on {}, TCP", config.listen))?;
     Ok((tcp, HttpPorts::open(config, cluster).await?))
 }
 

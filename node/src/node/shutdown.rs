@@ -36,7 +36,7 @@ impl StartedNode {
         let mut requests =
             StopRequests::listen(config.exit_with_stdin, upgrade.clone()).context("cannot listen for signals")?;
         // The first node of a new cluster has no majority, and systemd must not give up on it.
-        systemd::notify(&format!("READY=1\nSTATUS=node {} listens on {}", config.name, config.listen));
+        systemd::ready();
         let mut ended = until_the_end(&mut requests, runner, feeds, voter.as_mut(), &mut tasks).await;
         match &ended {
             Ok(since) => {
@@ -58,6 +58,7 @@ impl StartedNode {
         }
         _ = tokio::time::timeout(GUARD_LIMIT, async { while tasks.join_next().await.is_some() {} }).await;
         Pool::Work.blocking(move || traces.close()).await;
+        systemd::pause_watchdog();
         ended.map(|_| upgrade.after_shutdown())
     }
 }

@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -55,7 +56,10 @@ impl BackupArguments {
             data.display()
         );
         let mut writer = BackupWriter::create(file)?;
-        let scratch = tempfile::Builder::new().prefix(".pando-log-").tempdir_in(target.unwrap_or_default())?;
+        let scratch = tempfile::Builder::new()
+            .prefix(".pando-log-")
+            .permissions(PermissionsExt::from_mode(0o700))
+            .tempdir_in(target.unwrap_or_default())?;
         let state = read_state(node, data, scratch.path())
             .await
             .with_context(|| format!("cannot read the copy of {} that was made for the backup", data.display()))?;

@@ -35,7 +35,7 @@ const MOST_SPARE: usize = 256;
 pub type Tunnel = Box<TlsStream<BufferedSocket>>;
 
 pub async fn dial(node: &RouteNode, identity: &Identity, cluster: Option<ClusterId>) -> io::Result<Tunnel> {
-    let mut socket = TcpStream::connect(&node.address).await?;
+    let mut socket = crate::transport::tcp::connect(&node.address).await?;
     socket.set_nodelay(true)?;
     notice_lost_machines(&socket)?;
     socket.write_u8(TUNNEL_MARK).await?;

@@ -1,18 +1,19 @@
 //! Folders that are there after a power failure.
 #![expect(clippy::disallowed_methods, reason = "at the start of a node, and for snapshots on the disk threads")]
 
-use std::fs::{self, File};
+use std::fs::{DirBuilder, File};
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-/// Makes `folder` and those above it where they are missing, durably.
+/// Makes `folder` and those above it if they are missing, durably. Only this user may enter the new ones.
 pub(crate) fn make(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
     }
     let above = above(folder);
     make(above)?;
-    match fs::create_dir(folder) {
+    match DirBuilder::new().mode(0o700).create(folder) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !folder.is_dir() => return Err(error),
         _ => {}
     }

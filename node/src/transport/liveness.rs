@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_protocol::client::addresses::first_to_answer;
 use pando_protocol::client::frames::FrameBuffer;
 use pando_protocol::client::identity::{Identity, PeerName, Role};
 use pando_protocol::client::tls;
@@ -234,19 +235,15 @@ impl Held {
 }
 
 async fn make(credentials: &Credentials, name: &NodeName, address: &str) -> io::Result<Held> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for peer in tokio::net::lookup_host(address).await? {
+    let timed = |peer: SocketAddr| async move {
         let begun = Instant::now();
-        match TcpStream::connect(peer).await {
-            Ok(socket) => {
-                let rtt = begun.elapsed();
-                let stream = greet(&credentials.now(), name, socket).await?;
-                return Ok(Held { credentials: credentials.clone(), name: name.clone(), stream, peer, rtt });
-            }
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
+        io::Result::Ok((TcpStream::connect(peer).await?, peer, begun.elapsed()))
+    };
+    let connected = first_to_answer(tokio::net::lookup_host(address).await?, timed).await;
+    let (socket, peer, rtt) =
+        connected.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name has no address"))??;
+    let stream = greet(&credentials.now(), name, socket).await?;
+    Ok(Held { credentials: credentials.clone(), name: name.clone(), stream, peer, rtt })
 }
 
 async fn greet(identity: &Identity, name: &NodeName, socket: TcpStream) -> io::Result<client::TlsStream<TcpStream>> {

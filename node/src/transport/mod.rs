@@ -20,6 +20,7 @@ pub mod obituary;
 pub mod peers;
 mod round_trip;
 pub mod server;
+pub(crate) mod tcp;
 
 pub use affiliation::Affiliation;
 pub use credentials::Credentials;

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use pando_protocol::ids::NodeName;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use super::{TroubleKind, Troubles};
@@ -99,7 +98,7 @@ pub async fn check(
 }
 
 async fn try_port(failing: &FailingNodes, peers: &Peers, name: &NodeName, address: &str, dial: Duration) {
-    if let Ok(Ok(_)) = timeout(dial, TcpStream::connect(address)).await {
+    if let Ok(Ok(_)) = timeout(dial, crate::transport::tcp::connect(address)).await {
         failing.nodes().retain(|other, node| other != name || node.since.elapsed() < SHORTEST_PAUSE);
         failing.nodes().entry(name.clone()).and_modify(|node| node.blocked = 0);
         return;

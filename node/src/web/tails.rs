@@ -1,6 +1,7 @@
 //! Follows the logs that open pages show. All pages of one path share one stream.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ const RETRY: Duration = Duration::from_secs(2);
 pub struct LogTail {
     /// Counts up with each item, from a random number.
     pub version: u64,
-    /// Lines and notes, each with its version.
+    /// Lines and notes, each with the key by which a browser recognizes it.
     pub items: imbl::Vector<(u64, Arc<Item>)>,
 }
 
@@ -98,9 +99,17 @@ impl LogTail {
             _ => return,
         }
         self.version += 1;
-        self.items.push_back((self.version, Arc::new(item)));
+        self.items.push_back((key_of(&item).unwrap_or(self.version), Arc::new(item)));
         if self.items.len() > LINES_KEPT {
             self.items.pop_front();
         }
     }
+}
+
+/// A key that all voters give to the same line, because a proxy may send each request of a page to another voter.
+fn key_of(item: &Item) -> Option<u64> {
+    let Item::Log(line) = item else { return None };
+    let (position, mut hasher) = (line.position?, DefaultHasher::new());
+    (&line.node, &line.path, position.series, position.offset).hash(&mut hasher);
+    Some(hasher.finish())
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quinn::congestion::CubicConfig;
@@ -16,6 +16,7 @@ use ring::hmac;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::time::Instant;
 
+use super::addresses::first_to_answer;
 use super::identity::Identity;
 use super::tls;
 
@@ -258,11 +259,11 @@ impl From<DialError> for io::Error {
     }
 }
 
-/// Dials `host:port`, resolved now, and verifies that the certificate there carries `server_name`. Each address of the host
-/// gets its share of the time.
+/// Dials `host:port`, resolved now, and verifies that the certificate there carries `server_name`. The addresses of the host
+/// are tried side by side.
 ///
 /// # Errors
-/// [`DialError`] of the last address tried.
+/// No address has answered in time, or each has refused.
 pub async fn dial(
     endpoint: &Endpoint,
     address: &str,
@@ -276,22 +277,21 @@ pub async fn dial(
         .map_err(|_| unresolved(format!("no answer within {limit:.1?}")))?
         .map_err(|e| unresolved(e.to_string()))?
         .collect();
-    let mut last = unresolved("the name has no address".to_owned());
-    for (turn, peer) in addresses.iter().enumerate() {
-        let left = u32::try_from(addresses.len() - turn).unwrap_or(u32::MAX);
-        let share = end.saturating_duration_since(Instant::now()) / left;
-        last = match tokio::time::timeout(share, connect(endpoint, *peer, server_name)).await {
-            Ok(Ok(connection)) => return Ok(connection),
-            Ok(Err(why)) => DialError::Failed(why),
-            Err(_) => DialError::Silent(limit),
-        };
+    // A refusal says more than the silence of another address, so it is kept.
+    let refusal = OnceLock::new();
+    let attempt = |peer| {
+        let refusal = &refusal;
+        async move {
+            let connecting = endpoint.connect(peer, server_name).map_err(|e| e.to_string())?;
+            connecting.await.map_err(|lost| refusal.get_or_init(|| describe(&lost)).clone())
+        }
+    };
+    match tokio::time::timeout_at(end, first_to_answer(addresses, attempt)).await {
+        Ok(Some(Ok(connection))) => Ok(connection),
+        Ok(Some(Err(why))) => Err(DialError::Failed(refusal.get().cloned().unwrap_or(why))),
+        Ok(None) => Err(unresolved("the name has no address".to_owned())),
+        Err(_) => Err(refusal.get().cloned().map_or(DialError::Silent(limit), DialError::Failed)),
     }
-    Err(last)
-}
-
-async fn connect(endpoint: &Endpoint, peer: SocketAddr, server_name: &str) -> Result<Connection, String> {
-    let connecting = endpoint.connect(peer, server_name).map_err(|e| e.to_string())?;
-    connecting.await.map_err(|lost| describe(&lost))
 }
 
 /// Why this side closes a connection, as a code for programs; the reason beside it is for people.

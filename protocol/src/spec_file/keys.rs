@@ -1,6 +1,6 @@
 //! The list of all spec keys. A row makes a key known and says how its value is read, so no key can go unread.
 //!
-//! To add a key, add its field to the spec and one row here.
+//! To add a key, add its field to the spec and one row here. If its value needs a new method, describe that in `schema.rs` too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +20,26 @@ use crate::spec::{
 pub(super) struct SpecKey<T> {
     pub name: &'static str,
     pub read: fn(&mut SpecReader<'_>, &Element, &mut T),
+    #[cfg_attr(not(feature = "json"), expect(dead_code, reason = "only the JSON schema needs it"))]
+    pub shape: fn() -> ValueShape,
+}
+
+/// What the value of a key looks like.
+#[cfg_attr(not(feature = "json"), expect(dead_code, reason = "only the JSON schema needs it"))]
+pub(super) enum ValueShape {
+    /// It is one of these words.
+    Words(Vec<&'static str>),
+    /// It is what the method of [`SpecReader`] with this name reads.
+    ReadBy(&'static str),
+}
+
+macro_rules! shape {
+    (choice($choices:expr)) => {
+        || ValueShape::Words($choices.iter().map(|(word, _)| *word).collect())
+    };
+    ($method:ident $arguments:tt) => {
+        || ValueShape::ReadBy(stringify!($method))
+    };
 }
 
 /// `key!("name" => field = method(arguments))` reads the value with that method of [`SpecReader`] and stores it in the
@@ -33,6 +53,7 @@ macro_rules! key {
                     target.$($field).+ = value.into();
                 }
             },
+            shape: shape!($method($($argument),*)),
         }
     };
 }
@@ -162,7 +183,11 @@ pub(super) const MAILBOX: &[SpecKey<MailboxSpec>] = &[
     key!("max_bytes" => max_bytes = mailbox_bytes()),
     key!("suspect_after" => suspect_after = integer(1..=MAX_ATTEMPTS)),
     key!("max_node_losses" => max_node_losses = integer(1..=MAX_ATTEMPTS)),
-    SpecKey { name: "schedule", read: |reader, element, _| reader.collect_schedules(element) },
+    SpecKey {
+        name: "schedule",
+        read: |reader, element, _| reader.collect_schedules(element),
+        shape: shape!(collect_schedules()),
+    },
 ];
 
 pub(super) const SCHEDULE: &[SpecKey<ScheduleSpec>] = &[
@@ -228,7 +253,7 @@ pub(crate) fn is_member_key(name: &str) -> bool {
 
 /// A key that is read before all others, because mistakes are recorded under the member's path.
 const fn part_of_path(name: &'static str) -> SpecKey<MemberKeys> {
-    SpecKey { name, read: |_, _, _| () }
+    SpecKey { name, read: |_, _, _| (), shape: shape!(string()) }
 }
 
 /// The values of [`MEMBER`].

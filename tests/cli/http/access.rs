@@ -36,7 +36,7 @@ async fn a_token_allows_only_its_role_and_path_on_voters_and_agents() {
             "POST /v1/restart/t/a",
             vec![
                 "POST /v1/stop/t",
-                "GET /v1/tree",
+                "GET /v1/tree/t",
                 "GET /v1/logs/t",
                 "DELETE /v1/specs/t",
                 "POST /v1/tokens/x?role=admin",
@@ -73,6 +73,38 @@ async fn a_token_allows_only_its_role_and_path_on_voters_and_agents() {
     let is_stored =
         |text: &str| Command::new("grep").args(["-rqF", text]).arg(cluster.folder()).status().unwrap().success();
     assert!(is_stored("token team") && !is_stored(&admin.flags[1]));
+}
+
+#[tokio::test]
+async fn health_checks_quote_a_child_only_to_a_viewer_and_metrics_can_be_private() {
+    let Some((mut cluster, admin)) = start(Options { flags: vec!["--private-metrics".into()], ..one_voter() }).await
+    else {
+        return;
+    };
+    let check = "ready = { exec = ['sh', '-c', 'echo swordfish; exit 1'], within = '1s' }";
+    let spec =
+        format!("name = 'db'\nintensity.max_restarts = 0\n[[children]]\nid = 'a'\ncommand = ['sleep', '99']\n{check}");
+    admin.send("PUT /v1/specs/db", spec).ok();
+    let nobody = Curl::default().at(&mut cluster, "n1");
+    let strangers = [
+        nobody.with(&["--oauth2-bearer", "wrong"]),
+        Curl::with_token(&mut cluster, "n1", "till --role producer"),
+        Curl::with_token(&mut cluster, "n1", "team --role viewer --path /t"),
+        nobody,
+    ];
+    for (line, status) in [("GET /readyz", "tree db has failed\n"), ("GET /readyz/db", "failed\n")] {
+        wait_until_blocking("the cause", SOON, || admin.call(line), |answer| answer.text.contains("swordfish"));
+        for curl in &strangers {
+            let answer =
+                wait_until_blocking("the failure", SOON, || curl.call(line), |one| one.text.contains("failed"));
+            assert_eq!((answer.status, answer.text.as_str()), (503, status));
+        }
+    }
+    assert_eq!(strangers.map(|curl| curl.call("GET /metrics").status), [401, 403, 403, 401]);
+    assert!(admin.call("GET /metrics").text.contains("pando_node_up{node=\"n1\",role=\"voter\"} 1"));
+
+    assert_eq!(pando(&cluster, "token revoke --all").with_code(0).stdout.matches("is revoked").count(), 3);
+    admin.call("GET /v1/tree").problem("unauthenticated");
 }
 
 #[tokio::test]

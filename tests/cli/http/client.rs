@@ -23,6 +23,8 @@ pub struct Curl {
 #[derive(Debug)]
 pub struct CurlAnswer {
     pub status: u16,
+    /// The path of the request.
+    path: String,
     head: String,
     pub text: String,
 }
@@ -67,7 +69,8 @@ impl Curl {
         let output = String::from_utf8_lossy(&curl.wait_with_output().unwrap().stdout).into_owned();
         let (head, text) = output.split_once("\r\n\r\n").unwrap_or_default();
         let status = head.split(' ').nth(1).map_or(0, |status| status.parse().unwrap());
-        let answer = CurlAnswer { status, head: head.into(), text: text.into() };
+        let path = line.split([' ', '?']).nth(1).unwrap().into();
+        let answer = CurlAnswer { status, path, head: head.into(), text: text.into() };
         if status != 0 && line.contains(" /v1") {
             self.succeeded.borrow_mut().extend(document::check(line, &answer));
         }
@@ -102,7 +105,7 @@ impl CurlAnswer {
 
     /// The request for the next page.
     pub fn next(&self) -> Option<String> {
-        Some(format!("GET {}", self.header("link")?.strip_prefix('<')?.strip_suffix(">; rel=\"next\"")?))
+        Some(format!("GET {}?{}", self.path, self.header("link")?.strip_prefix("<?")?.strip_suffix(">; rel=\"next\"")?))
     }
 
     #[track_caller]

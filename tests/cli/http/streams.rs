@@ -1,5 +1,7 @@
 //! Event streams and waits, also while nodes fail.
 
+use std::collections::BTreeSet;
+
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Call, Change, Write};
 use pando_supervision::state::events::EVENTS_KEPT;
@@ -11,7 +13,7 @@ use super::{one_voter, start};
 
 #[tokio::test]
 async fn a_wait_ends_only_for_its_path_and_lost_events_are_reported() {
-    let Some((cluster, curl)) = start(one_voter()).await else { return };
+    let Some((mut cluster, curl)) = start(one_voter()).await else { return };
     let now = curl.call("GET /v1/events?path=/t/a&after=latest");
     assert_eq!(now.ok(), json!([]));
     let mut waiting = curl.stream(&(now.next().unwrap() + "&wait=1m&limit=1"));
@@ -34,7 +36,58 @@ async fn a_wait_ends_only_for_its_path_and_lost_events_are_reported() {
     for id in ["Last-Event-ID: 1", "Last-Event-ID: 999999"] {
         curl.with(&["-H", id]).call("GET /v1/events/stream?after=latest").problem("too-old");
     }
-    assert_eq!(curl.ok("GET /v1/events?limit=10000").as_array().unwrap().len(), EVENTS_KEPT);
+
+    // The older events with an author are left, and the links lead across the gaps between them.
+    let all = curl.ok("GET /v1/events?limit=10000").as_array().unwrap().clone();
+    let older = &all[..all.len() - EVENTS_KEPT];
+    assert!(older.iter().all(|event| event["by"].is_string()), "{older:?}");
+    assert!(older.iter().any(|event| event["kind"] == "member_restarted" && event["by"] == "token root"), "{older:?}");
+    let pages = std::iter::successors(Some(curl.call("GET /v1/events?limit=1")), |page| Some(curl.call(&page.next()?)));
+    assert!(pages.map(|page| page.ok()[0].clone()).take(older.len() + 2).eq(all[..older.len() + 2].iter().cloned()));
+    assert!(crate::pando(&cluster, "events").with_code(0).stdout.contains("(by token root)"));
+    let log = std::fs::read_to_string(cluster.node("n1").log()).unwrap();
+    assert!(log.lines().any(|line| line.contains("by=token root") && line.contains("member_restarted")));
+}
+
+#[tokio::test]
+async fn a_stream_of_logs_passes_proxies_and_resumes_exactly() {
+    let Some((mut cluster, curl)) = start(Options::default()).await else { return };
+    let spec = "name = 'n'\n[[children]]\nid = 'a'\ncount = 2\ncommand = ['sh', '-c', 'seq 3; exec sleep 999']";
+    curl.send("PUT /v1/specs/n", spec).ok();
+    let events = curl.with(&["-H", "Accept: text/event-stream"]);
+    let lines = |text: &str| -> Vec<(String, String)> {
+        let events = text.split("\n\n").filter_map(|event| event.strip_prefix("id: ")?.split_once("\ndata: "));
+        events.map(|(id, data)| (id.into(), data.into())).collect()
+    };
+    let all =
+        wait_until_blocking("the lines", SOON, || lines(&events.call("GET /v1/logs/n").text), |all| all.len() == 6);
+    for (index, (id, _)) in all.iter().enumerate() {
+        let resumed = events.at(&mut cluster, "n2").with(&["-H", &format!("Last-Event-ID: {id}")]);
+        let data = |lines: &[(String, String)]| lines.iter().map(|(_, data)| data.clone()).collect::<BTreeSet<_>>();
+        assert_eq!(data(&lines(&resumed.call("GET /v1/logs/n").text)), data(&all[index + 1..]));
+    }
+    events.with(&["-H", "Last-Event-ID: 17"]).call("GET /v1/logs/n").problem("bad-request");
+    for line in ["GET /v1/logs/n", "GET /v1/backup"] {
+        assert_eq!(curl.call(line).header("x-accel-buffering"), Some("no"));
+    }
+
+    // A proxy may send each request of the web page to another voter.
+    let page = curl.with(&["-b", &format!("pando-token-test={}", curl.flags[1])]);
+    let [first, second] = ["n1", "n2"].map(|node| {
+        let page = page.at(&mut cluster, node);
+        let keys = || {
+            let text = page.call("GET /ui/log?path=/n").text;
+            text.split_once("role=\"log\"")
+                .expect(&text)
+                .1
+                .split(" data-key=\"")
+                .skip(1)
+                .map(|rest| rest.split('"').next().unwrap().to_owned())
+                .collect::<BTreeSet<_>>()
+        };
+        wait_until_blocking("the lines on the page", SOON, keys, |keys| keys.len() == 6)
+    });
+    assert_eq!(first, second);
 }
 
 #[tokio::test]

@@ -4,8 +4,6 @@ use std::fs::File;
 use std::io::{self, Write};
 
 use axum::body::{Body, HttpBody};
-use axum::http::header::CONTENT_TYPE;
-use axum::response::IntoResponse;
 use futures_util::{StreamExt, stream};
 use pando_protocol::backup::BackupSummary;
 use pando_protocol::backup::file::BackupEncoder;
@@ -18,6 +16,7 @@ use utoipa_axum::routes;
 use super::reading::outcome;
 use super::request::ApiRequest;
 use super::sending::RawBytes;
+use super::streams::streamed;
 use super::{ApiResult, ApiRoutes};
 use crate::api::REQUEST_LIMIT;
 use crate::files::SparingWriter;
@@ -52,7 +51,7 @@ async fn save_backup(request: ApiRequest) -> ApiResult {
         }
         _ => Ok(Vec::new()),
     });
-    Ok(([(CONTENT_TYPE, "application/octet-stream")], Body::from_stream(body)).into_response())
+    Ok(streamed("application/octet-stream", body))
 }
 
 /// Restores the backup in the body into an empty cluster, like `pando cluster snapshot restore`.

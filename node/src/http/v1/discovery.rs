@@ -77,7 +77,7 @@ struct ChildTargetParams {
 )]
 async fn discover_children(request: ApiRequest) -> ApiResult {
     let ChildTargetParams { path, port, add_index, port_name } = request.params()?;
-    let path = parsed(path.as_deref(), input::path)?;
+    let path = parsed(path.as_deref(), input::path)?.or_else(|| request.caller.within.clone());
     let query = Query::Tree(path.clone());
     let rows = match request.api.query(&request.caller, query, Freshness::Linearizable).await {
         Ok((Found::Tree(rows), _)) => rows,
@@ -87,7 +87,7 @@ async fn discover_children(request: ApiRequest) -> ApiResult {
         Err(refusal) => return Err(refusal.into()),
     };
     // A caller who may see a child may also know its node.
-    let nodes = nodes(&request, &Caller { within: None, ..request.caller.clone() }).await?;
+    let nodes = nodes(&request, &request.unlimited()).await?;
     let named = match port_name.filter(|_| !rows.is_empty()) {
         Some(name) => Some(named_ports(&request, path, &name.to_ascii_lowercase()).await?),
         None => None,

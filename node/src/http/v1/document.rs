@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use axum::http::Method;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
+use pando_protocol::spec_file;
 use serde_json::{Value, json};
 use utoipa::OpenApi;
 
@@ -27,19 +28,36 @@ pub async fn get_openapi() -> impl IntoResponse {
     ([(CONTENT_TYPE, "application/json")], openapi())
 }
 
-/// The names of the query parameters that a route documents.
-pub fn parameters_of(method: &Method, route: &str) -> &'static [String] {
-    static NAMES: LazyLock<HashMap<String, Vec<String>>> = LazyLock::new(|| {
-        let names = |operation: &Value| {
-            let all = operation["parameters"].as_array().into_iter().flatten();
-            all.filter(|one| one["in"] == "query").filter_map(|one| one["name"].as_str().map(String::from)).collect()
+/// What a route documents as its input.
+pub struct RouteInputs {
+    /// The names of its query parameters.
+    pub parameters: Vec<String>,
+    /// Those of them that are true or false.
+    pub switches: Vec<String>,
+    pub has_body: bool,
+}
+
+/// The inputs of a route, or `None` if there is no such route with this method.
+pub fn inputs_of(method: &Method, route: &str) -> Option<&'static RouteInputs> {
+    static INPUTS: LazyLock<HashMap<String, RouteInputs>> = LazyLock::new(|| {
+        let inputs = |operation: &Value| {
+            let all = operation["parameters"].as_array().into_iter().flatten().filter(|one| one["in"] == "query");
+            let name = |one: &Value| one["name"].as_str().map(String::from);
+            RouteInputs {
+                parameters: all.clone().filter_map(name).collect(),
+                switches: all
+                    .filter(|one| one["schema"]["type"].to_string().contains("boolean"))
+                    .filter_map(name)
+                    .collect(),
+                has_body: operation.get("requestBody").is_some(),
+            }
         };
         operations(&generated())
-            .map(|(route, method, operation)| (format!("{} {route}", method.to_uppercase()), names(operation)))
+            .map(|(route, method, operation)| (format!("{} {route}", method.to_uppercase()), inputs(operation)))
             .collect()
     });
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
-    NAMES.get(&format!("{method} {route}")).map_or(&[], Vec::as_slice)
+    INPUTS.get(&format!("{method} {route}"))
 }
 
 fn generated() -> Value {
@@ -57,6 +75,15 @@ fn document() -> Value {
     let (generated, mut paths) = (generated(), json!({}));
     for (route, method, operation) in operations(&generated) {
         paths[route.replace('*', "")][method] = completed(route, operation.clone());
+    }
+    for (route, name) in [("/v1/specs/{tree}", "Spec"), ("/v1/tasks/{tree}", "SpecTask")] {
+        let body = &mut paths[route]["put"]["requestBody"]["content"]["application/json"];
+        body["schema"]["$ref"] = format!("#/components/schemas/{name}").into();
+    }
+    let mut schemas = generated["components"]["schemas"].clone();
+    bound_tuples(&mut schemas);
+    for (name, schema) in spec_file::json_schemas() {
+        schemas[name] = schema;
     }
     let problem = |lowest: u16| {
         let kinds = PROBLEMS.iter().filter(|(status, ..)| (lowest..lowest + 100).contains(status));
@@ -76,7 +103,7 @@ fn document() -> Value {
         "paths": paths,
         "x-problem-types": statuses,
         "components": {
-            "schemas": generated["components"]["schemas"],
+            "schemas": schemas,
             "responses": { "Refused": problem(400), "Unavailable": problem(500) },
             "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": "From `pando token create`." } },
         },
@@ -94,7 +121,10 @@ fn completed(route: &str, mut operation: Value) -> Value {
     let success = &mut responses["200"];
     success["description"] = "The request succeeded.".into();
     if takes("limit") {
-        success["headers"]["Link"] = header("string", "The next page, if there is one: `<URL>; rel=\"next\"`.");
+        success["headers"]["Link"] = header(
+            "string",
+            "The next page, if there is one: `<?QUERY>; rel=\"next\"`. It is relative to the URL of the request.",
+        );
     }
     if takes("stale") {
         success["headers"]["Pando-View-Age-Ms"] =
@@ -115,4 +145,19 @@ fn completed(route: &str, mut operation: Value) -> Value {
     }
     operation["parameters"] = parameters.into();
     operation
+}
+
+/// Bounds each tuple by its length. Common generators of clients cannot read the equivalent `"items": false`.
+fn bound_tuples(schema: &mut Value) {
+    if let Some(fields) = schema.as_object_mut()
+        && let Some(length) = fields.get("prefixItems").and_then(Value::as_array).map(Vec::len)
+    {
+        fields.remove("items");
+        fields.extend([("minItems".into(), length.into()), ("maxItems".into(), length.into())]);
+    }
+    match schema {
+        Value::Object(fields) => fields.values_mut().for_each(bound_tuples),
+        Value::Array(items) => items.iter_mut().for_each(bound_tuples),
+        _ => {}
+    }
 }

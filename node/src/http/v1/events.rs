@@ -3,15 +3,13 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::http::header::CONTENT_TYPE;
-use axum::response::IntoResponse;
 use futures_util::stream::unfold;
 use pando_protocol::ids::Path;
 use pando_protocol::json::EventJson;
 use pando_protocol::message::{Call, Freshness, Item, Query};
 use pando_protocol::view::EventRow;
 use pando_protocol::{input, sentences};
+use pando_supervision::state::events::EVENTS_KEPT;
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 use utoipa::IntoParams;
@@ -20,12 +18,11 @@ use utoipa_axum::routes;
 use super::pages::PageParams;
 use super::reading::json_line;
 use super::request::{ApiRequest, parsed, wait_limit};
+use super::streams::{EVENT_STREAM, KEEP_ALIVE, streamed};
 use super::{ApiResult, ApiRoutes};
-use crate::api::{Caller, ItemStream};
+use crate::api::ItemStream;
 use crate::http::problem::{HttpProblem, ProblemKind, malformed};
 
-/// A silent stream sends a comment this often, so that proxies keep it open.
-const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// A client may know an event before this node does. The node has this long to catch up.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
@@ -48,6 +45,9 @@ struct EventParams {
 struct PollParams {
     /// If there is no such event yet, wait this long for one, such as `30s`. The most is `5m`.
     wait: Option<String>,
+    /// Continue even if some events after `after` are no longer kept. Links have it while they lead through the oldest events.
+    #[serde(default)]
+    skip_gaps: bool,
 }
 
 /// Lists events, the oldest first, or waits for the next ones. The header `Link` always leads to those that follow.
@@ -58,8 +58,9 @@ struct PollParams {
 )]
 async fn list_events(request: ApiRequest) -> ApiResult {
     let limit = request.params::<PageParams>()?.limit()? as usize;
-    let wait = wait_limit(request.params::<PollParams>()?.wait.as_deref(), Duration::ZERO)?;
-    let mut cursor = EventCursor::of(&request, None).await?;
+    let PollParams { wait, skip_gaps } = request.params()?;
+    let wait = wait_limit(wait.as_deref(), Duration::ZERO)?;
+    let mut cursor = EventCursor { skips_gaps: skip_gaps, ..EventCursor::of(&request, None).await? };
     let mut rows = cursor.stored(&request, limit).await?;
     if rows.is_empty() && !wait.is_zero() {
         let (_waiting, end) = (request.may_linger()?, Instant::now() + wait);
@@ -71,7 +72,9 @@ async fn list_events(request: ApiRequest) -> ApiResult {
         }
     }
     let rows: Vec<_> = rows.into_iter().map(EventJson::from).collect();
-    Ok(request.linked(request.json(&rows)?, Some(cursor.after)))
+    // Of the events before the newest ones, only those with an author are left.
+    let gaps = if cursor.after + (EVENTS_KEPT as u64) < cursor.latest { "&skip_gaps=true" } else { "" };
+    Ok(request.linked(request.json(&rows)?, Some(format!("{}{gaps}", cursor.after))))
 }
 
 /// Streams server-sent events. The `id` of each is its number, and its `data` is the event as JSON.
@@ -96,7 +99,7 @@ async fn stream_events(request: ApiRequest) -> ApiResult {
         };
         Some((Ok::<_, Infallible>(text), state))
     });
-    Ok(([(CONTENT_TYPE, "text/event-stream")], [("x-accel-buffering", "no")], Body::from_stream(body)).into_response())
+    Ok(streamed(EVENT_STREAM, body))
 }
 
 /// How far a client has come. It also moves past events that are filtered out, so a quiet path does not fall behind.
@@ -106,6 +109,7 @@ struct EventCursor {
     /// The newest event when the request came.
     latest: u64,
     path: Option<Path>,
+    skips_gaps: bool,
 }
 
 impl EventCursor {
@@ -124,13 +128,13 @@ impl EventCursor {
             && timeout_at(Instant::now() + CATCH_UP, newest_event(request, after - 1, true)).await.is_err()
         {
             // If this node is cut off, the event may well exist.
-            let (_, view) = request.api.query(&unlimited(request), Query::Cluster, Freshness::Linearizable).await?;
+            let (_, view) = request.api.query(&request.unlimited(), Query::Cluster, Freshness::Linearizable).await?;
             return Err(match view.confirmed {
                 true => too_old(&format!("there is no event {after}, and the newest is {latest}")),
                 false => ProblemKind::NoLeader.because(sentences::unconfirmed(&view)),
             });
         }
-        Ok(Self { after, latest, path })
+        Ok(Self { after, latest, path, skips_gaps: false })
     }
 
     async fn open(&self, request: &ApiRequest, follow: bool) -> ApiResult<ItemStream> {
@@ -159,7 +163,7 @@ impl EventCursor {
                     self.after = row.number;
                     rows.extend(self.matches(&row).then_some(row));
                 }
-                Item::Note(gap) => return Err(too_old(&gap)),
+                Item::Note(gap) if !self.skips_gaps => return Err(too_old(&gap)),
                 Item::Failed(refusal) => return Err(refusal.into()),
                 _ => {}
             }
@@ -189,17 +193,12 @@ impl EventCursor {
 
 /// The number of the newest event above `after`. With `follow`, this waits until there is one.
 async fn newest_event(request: &ApiRequest, after: u64, follow: bool) -> ApiResult<u64> {
-    let mut items = request.api.items(&unlimited(request), Call::Events { after, last: Some(1), follow }).await?;
+    let mut items = request.api.items(&request.unlimited(), Call::Events { after, last: Some(1), follow }).await?;
     match items.next().await.and_then(|mut batch| batch.pop()) {
         Some(Item::Event(row)) => Ok(row.number),
         Some(Item::Failed(refusal)) => Err(refusal.into()),
         _ => Ok(after),
     }
-}
-
-/// The caller without its limit to a path. Only positions are read in this way.
-fn unlimited(request: &ApiRequest) -> Caller {
-    Caller { within: None, ..request.caller.clone() }
 }
 
 fn too_old(why: &str) -> HttpProblem {

@@ -1,7 +1,8 @@
 //! Reads, pauses and purges mailboxes.
 
-use pando_protocol::mail::{MailboxRow, MessageRow};
-use pando_protocol::message::{Change, MailChanged, Query};
+use pando_protocol::mail::{FINISHED_MESSAGE, MailboxRow, MessageRow, UNKNOWN_MESSAGE};
+use pando_protocol::message::{Change, Found, MailChanged, Query};
+use pando_protocol::rejection::Rejection;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
@@ -12,7 +13,7 @@ use super::reading::{StaleParams, outcome, read};
 use super::request::ApiRequest;
 use super::{ApiResult, ApiRoutes};
 use crate::api::mismatch;
-use crate::http::problem::malformed;
+use crate::http::problem::{HttpProblem, MessageFate, malformed};
 
 pub fn routes() -> ApiRoutes {
     ApiRoutes::default()
@@ -31,7 +32,7 @@ pub fn routes() -> ApiRoutes {
     responses((status = 200, body = Vec<MailboxRow>))
 )]
 async fn list_mailboxes(request: ApiRequest) -> ApiResult {
-    let (rows, view) = read!(request, Query::Mailboxes(None), Mailboxes);
+    let (rows, view) = read!(request, Query::Mailboxes, Mailboxes, at None);
     request.page(rows, |row| row.path.as_str(), &view)
 }
 
@@ -83,16 +84,30 @@ pub struct IdParams {
     pub id: String,
 }
 
-/// Shows one message that is scheduled, waits or is in flight.
+/// Shows one message that is scheduled, waits or is in flight. For any other, the problem has the field `fate`.
 #[utoipa::path(
     get, path = "/v1/message/{*path}", tag = "mailboxes",
     params(IdParams, StaleParams),
     responses((status = 200, body = MessageRow))
 )]
 async fn get_message(request: ApiRequest) -> ApiResult {
-    let IdParams { id } = request.params()?;
-    let (rows, view) = read!(request, Query::Message { of: request.path()?, id }, Messages);
-    request.show(rows.first().ok_or_else(mismatch)?, &view)
+    let (IdParams { id }, of) = (request.params()?, request.path()?);
+    let refusal = match request.try_read(&request.caller, Query::Message { of: of.clone(), id: id.clone() }).await? {
+        Ok((Found::Messages(rows), view)) => return request.show(rows.first().ok_or_else(mismatch)?, &view),
+        Ok(_) => mismatch(),
+        Err(refusal) => refusal,
+    };
+    let fate = match &refusal {
+        Rejection::WrongState { why, .. } if why.starts_with(FINISHED_MESSAGE) => MessageFate::Done,
+        Rejection::WrongState { why, .. } if why.starts_with(UNKNOWN_MESSAGE) => MessageFate::Gone,
+        Rejection::WrongState { .. } => match request.try_read(&request.caller, Query::DeadLetter { of, id }).await? {
+            Ok(_) => MessageFate::Dead,
+            Err(Rejection::WrongState { .. }) => MessageFate::Gone,
+            Err(other) => return Err(other.into()),
+        },
+        _ => return Err(refusal.into()),
+    };
+    Err(HttpProblem::from(refusal).with_fate(fate))
 }
 
 #[derive(IntoParams)]

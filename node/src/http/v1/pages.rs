@@ -62,11 +62,14 @@ impl ApiRequest {
     }
 
     /// Adds the link to the page after this name, path or number. None of them needs escaping in a query.
+    ///
+    /// The link has only a query, so it stays right behind a proxy that adds a prefix to the path.
     pub fn linked(&self, response: Response, after: Option<impl Display>) -> Response {
         let Some(after) = after else { return response };
         let given = self.uri.query().unwrap_or_default().split('&');
+        let is_position = |pair: &str| pair.starts_with("after=") || pair.starts_with("skip_gaps=");
         let kept: String =
-            given.filter(|pair| !pair.is_empty() && !pair.starts_with("after=")).flat_map(|pair| [pair, "&"]).collect();
-        ([(LINK, format!("<{}?{kept}after={after}>; rel=\"next\"", self.uri.path()))], response).into_response()
+            given.filter(|pair| !pair.is_empty() && !is_position(pair)).flat_map(|pair| [pair, "&"]).collect();
+        ([(LINK, format!("<?{kept}after={after}>; rel=\"next\""))], response).into_response()
     }
 }

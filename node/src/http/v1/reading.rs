@@ -3,14 +3,16 @@
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use bytes::Bytes;
+use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Freshness, Query, ViewAge};
+use pando_protocol::rejection::Rejection;
 use pando_protocol::sentences::unconfirmed;
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
 
 use super::ApiResult;
 use super::request::ApiRequest;
-use crate::api::LARGE;
+use crate::api::{Caller, LARGE};
 use crate::http::problem::ProblemKind;
 use crate::memory::Reserved;
 
@@ -23,7 +25,14 @@ pub struct StaleParams {
 }
 
 /// Reads a query, and evaluates to the content of this variant of [`Found`] and the age of the view.
+/// With `at PATH`, it reads a list like [`ApiRequest::read_list`].
 macro_rules! read {
+    ($request:expr, $query:expr, $variant:ident, at $at:expr) => {
+        match $request.read_list($at, $query, pando_protocol::message::Found::$variant(Vec::new())).await? {
+            (pando_protocol::message::Found::$variant(found), view) => (found, view),
+            _ => return Err(crate::api::mismatch().into()),
+        }
+    };
     ($request:expr, $query:expr, $variant:ident) => {
         match $request.read($query).await? {
             (pando_protocol::message::Found::$variant(found), view) => (found, view),
@@ -36,13 +45,38 @@ pub(super) use read;
 impl ApiRequest {
     /// Reads a query. Data that no leader has confirmed is an error, unless the client asked for it.
     pub async fn read(&self, query: Query) -> ApiResult<(Found, ViewAge)> {
+        Ok(self.try_read(&self.caller, query).await??)
+    }
+
+    /// Works like [`Self::read`], but leaves a refusal of the cluster to the route.
+    pub async fn try_read(&self, caller: &Caller, query: Query) -> ApiResult<Result<(Found, ViewAge), Rejection>> {
         let StaleParams { stale } = self.params()?;
         let freshness = if stale { Freshness::Stale } else { Freshness::Linearizable };
-        let (found, view) = self.api.query(&self.caller, query, freshness).await?;
-        if !view.confirmed && !stale {
-            return Err(ProblemKind::NoLeader.because(unconfirmed(&view)));
+        match self.api.query(caller, query, freshness).await {
+            Ok((_, view)) if !view.confirmed && !stale => Err(ProblemKind::NoLeader.because(unconfirmed(&view))),
+            answer => Ok(answer),
         }
-        Ok((found, view))
+    }
+
+    /// Reads a list at a path. Without a path it has all rows that the caller may see, which may be none.
+    pub async fn read_list(
+        &self,
+        at: Option<Path>,
+        query: fn(Option<Path>) -> Query,
+        none: Found,
+    ) -> ApiResult<(Found, ViewAge)> {
+        let (None, Some(within)) = (&at, &self.caller.within) else { return self.read(query(at)).await };
+        match self.read(query(Some(within.clone()))).await {
+            Err(problem) if problem.is_not_found() => {
+                Ok((none, self.try_read(&self.unlimited(), Query::Cluster).await??.1))
+            }
+            found => found,
+        }
+    }
+
+    /// The caller without its limit to a path. Use it only for facts that say nothing about other paths.
+    pub fn unlimited(&self) -> Caller {
+        Caller { within: None, ..self.caller.clone() }
     }
 
     /// Answers with data that was read.

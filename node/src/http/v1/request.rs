@@ -6,15 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
-use axum::extract::{FromRequestParts, Query, RawPathParams};
-use axum::http::header::{AUTHORIZATION, CONTENT_ENCODING, ORIGIN};
+use axum::extract::{FromRequestParts, Query, RawPathParams, Request};
+use axum::http::header::CONTENT_ENCODING;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Uri};
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use pando_protocol::ids::Path;
 use pando_protocol::rejection::Rejection;
-use pando_protocol::token::TokenRefusal;
 use pando_protocol::{human, input};
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -22,7 +21,8 @@ use tokio::time::{Instant, error::Elapsed, timeout_at};
 
 use super::{ApiResult, document};
 use crate::api::{Caller, NodeApi, REQUEST_LIMIT};
-use crate::http::HttpPeer;
+use crate::config::switch;
+use crate::http::credentials::authenticate;
 use crate::http::problem::{HttpProblem, ProblemKind, malformed};
 use crate::memory::Reserved;
 
@@ -30,6 +30,9 @@ use crate::memory::Reserved;
 const MAX_WAITING: usize = 256;
 /// The longest wait that a request may ask for.
 pub const MAX_WAIT: Duration = Duration::from_secs(300);
+
+/// A route without a body reads this much of one, to see whether it has content.
+const MAX_IDLE_BODY: usize = 64;
 
 /// What the routes share.
 pub struct RouteState {
@@ -86,7 +89,9 @@ impl ApiRequest {
 
     /// A group of query parameters.
     pub fn params<T: DeserializeOwned>(&self) -> ApiResult<T> {
-        Query::try_from_uri(&self.uri).map(|Query(params)| params).map_err(|error| {
+        let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(&self.parameters).finish();
+        let uri: Uri = format!("/?{query}").parse().map_err(malformed)?;
+        Query::try_from_uri(&uri).map(|Query(params)| params).map_err(|error| {
             let why = std::error::Error::source(&error).map_or_else(|| error.body_text(), ToString::to_string);
             malformed(format!("a query parameter is wrong: {why}"))
         })
@@ -118,7 +123,7 @@ impl ApiRequest {
             Ok(Ok(collected)) => Ok((collected, reserved)),
             Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
             Ok(Err(error)) => Err(malformed(format!("the body cannot be read: {error}"))),
-            Err(_) => Err(ProblemKind::SlowRequest.because(format!("the body made no progress for {REQUEST_LIMIT:?}"))),
+            Err(late) => Err(stalled(late)),
         }
     }
 
@@ -150,25 +155,6 @@ pub fn from_json<T: DeserializeOwned>(body: &[u8]) -> ApiResult<T> {
         .map_err(|error| malformed(format!("the JSON in the body is wrong: {error}")))
 }
 
-async fn authenticate(parts: &Parts, api: &Arc<NodeApi>) -> ApiResult<Caller> {
-    let missing = || {
-        let advice = "send the header `Authorization: Bearer TOKEN` with a token from `pando token create`, or use TLS with the \
-            certificate of an admin, viewer or producer";
-        ProblemKind::Unauthenticated.because(format!("the request has no credentials: {advice}"))
-    };
-    if let Some(header) = parts.headers.get(AUTHORIZATION) {
-        let words = header.to_str().ok().and_then(|text| text.split_once(' '));
-        let (_, secret) = words.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).ok_or_else(missing)?;
-        return Ok(api.authenticate(secret).await?.ok_or(Rejection::Token(TokenRefusal::Invalid))?);
-    }
-    let holder = parts.extensions.get::<HttpPeer>().and_then(|peer| peer.certificate.clone()).ok_or_else(missing)?;
-    // A browser adds its certificate to the requests of any site.
-    if parts.headers.contains_key(ORIGIN) {
-        return Err(ProblemKind::Forbidden.because("a web page cannot use a certificate for the API: send a token"));
-    }
-    Ok(holder)
-}
-
 /// The pattern of the route that matched. Every route has at most one parameter, which follows `/v1/KIND/`.
 fn route_of(uri: &Uri, in_route: &RawPathParams) -> String {
     let parts: Vec<_> = uri.path().splitn(5, '/').skip(2).collect();
@@ -182,9 +168,10 @@ fn route_of(uri: &Uri, in_route: &RawPathParams) -> String {
 
 /// Refuses unknown and empty parameters. If a mistyped filter or `dry_run` were ignored, a request would do more than was meant.
 fn documented_parameters(parts: &Parts, route: &str) -> ApiResult<Vec<(String, String)>> {
-    let Query(given) = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri).map_err(malformed)?;
-    for (name, value) in &given {
-        let known = document::parameters_of(&parts.method, route);
+    let Query(mut given) = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri).map_err(malformed)?;
+    let Some(inputs) = document::inputs_of(&parts.method, route) else { return Ok(given) };
+    for (name, value) in &mut given {
+        let known = &inputs.parameters;
         if !known.contains(name) {
             let known = if known.is_empty() { "none".into() } else { known.join(", ") };
             return Err(malformed(format!("unknown parameter {name:?}: this route takes {known}")));
@@ -192,8 +179,39 @@ fn documented_parameters(parts: &Parts, route: &str) -> ApiResult<Vec<(String, S
         if value.is_empty() {
             return Err(malformed(format!("the parameter {name} has no value: write {name}=VALUE, with %23 for a #")));
         }
+        if inputs.switches.contains(name) {
+            *value =
+                switch(value).map_err(|why| malformed(format!("the parameter {name} is wrong: {why}")))?.to_string();
+        }
     }
     Ok(given)
+}
+
+/// Refuses a body with content if the route reads none. Such a body most likely holds parameters that would narrow the request.
+pub async fn without_unread_body(request: Request) -> ApiResult<Request> {
+    if request.body().is_end_stream() {
+        return Ok(request);
+    }
+    let (mut parts, body) = request.into_parts();
+    let in_route = RawPathParams::from_request_parts(&mut parts, &()).await.map_err(malformed)?;
+    let inputs = document::inputs_of(&parts.method, &route_of(&parts.uri, &in_route));
+    let Some(inputs) = inputs.filter(|inputs| !inputs.has_body) else { return Ok(Request::from_parts(parts, body)) };
+    if let Ok(text) = collect(Limited::new(body, MAX_IDLE_BODY)).await.map_err(stalled)? {
+        let marks: Vec<u8> =
+            input::without_bom(&text).iter().copied().filter(|one| !one.is_ascii_whitespace()).collect();
+        if matches!(&marks[..], b"" | b"{}" | b"null") {
+            return Ok(Request::from_parts(parts, Body::empty()));
+        }
+    }
+    let advice = match inputs.parameters.join(", ") {
+        names if names.is_empty() => "it has no parameters either, so leave the body out".into(),
+        names => format!("put its parameters ({names}) into the query, as in ?NAME=VALUE"),
+    };
+    Err(malformed(format!("this route takes no body: {advice}; nothing was changed")))
+}
+
+fn stalled(_: Elapsed) -> HttpProblem {
+    ProblemKind::SlowRequest.because(format!("the body made no progress for {REQUEST_LIMIT:?}"))
 }
 
 /// Reads a body for as long as it makes progress.

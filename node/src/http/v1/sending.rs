@@ -85,7 +85,7 @@ async fn send_message(request: ApiRequest, body: Body) -> ApiResult {
 #[utoipa::path(
     post, path = "/v1/lines/{*path}", tag = "messages",
     params(MessageParams, WhenParams, KeyParams),
-    request_body(content = String, content_type = "text/plain"),
+    request_body(content((String = "text/plain"), (RawBytes = "application/octet-stream"))),
     responses((status = 200, body = SentJson))
 )]
 async fn send_lines(request: ApiRequest, body: Body) -> ApiResult {

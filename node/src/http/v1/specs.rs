@@ -15,6 +15,7 @@ use super::children::{ChangedJson, changed};
 use super::files::await_downloads;
 use super::reading::{StaleParams, outcome, read};
 use super::request::ApiRequest;
+use super::sending::RawBytes;
 use super::{ApiResult, ApiRoutes};
 use crate::http::problem::{ProblemKind, malformed};
 
@@ -56,7 +57,7 @@ struct AppliedJson {
 #[utoipa::path(
     put, path = "/v1/specs/{tree}", tag = "specs",
     params(ApplyParams, LeftoverParams),
-    request_body(content((Object = "application/json"), (String = "text/plain"))),
+    request_body(content((Object = "application/json"), (String = "text/plain"), (RawBytes = "application/octet-stream"))),
     responses((status = 200, body = AppliedJson))
 )]
 async fn apply(request: ApiRequest, body: Body) -> ApiResult {

@@ -63,8 +63,8 @@ async fn get_tree(request: ApiRequest) -> ApiResult {
 }
 
 async fn tree_page(request: &ApiRequest, at: Option<Path>) -> ApiResult {
-    let query = if request.params::<UsageParams>()?.usage { Query::Usage(at) } else { Query::Tree(at) };
-    let (rows, view) = read!(request, query, Tree);
+    let query = if request.params::<UsageParams>()?.usage { Query::Usage } else { Query::Tree };
+    let (rows, view) = read!(request, query, Tree, at at);
     request.page(rows, |row| row.path.as_str(), &view)
 }
 
@@ -89,7 +89,7 @@ async fn get_instances(request: ApiRequest) -> ApiResult {
 }
 
 async fn instance_page(request: &ApiRequest, at: Option<Path>) -> ApiResult {
-    let (rows, view) = read!(request, Query::Where(at), Instances);
+    let (rows, view) = read!(request, Query::Where, Instances, at at);
     request.page(rows, |row| row.path.as_str(), &view)
 }
 

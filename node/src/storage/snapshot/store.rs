@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -137,7 +138,7 @@ impl SnapshotStore {
         let Some(folder) = &self.shared.folder else { return Ok(Unfinished::Memory(vec![])) };
         let number = self.shared.made.fetch_add(1, Ordering::Relaxed);
         let path = folder.join(format!("{UNFINISHED_PREFIX}{number}{UNFINISHED_SUFFIX}"));
-        let opened = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path);
+        let opened = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path);
         let file = opened.map_err(StorageError::io("create", &path))?;
         Ok(Unfinished::File { file, path: Some(path), unsynced: 0 })
     }

@@ -2,7 +2,8 @@
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{
-    AttemptEnd, AttemptRow, DeadLetterRow, Letters, MailboxRow, MessageRow, MessageState, Shown, WorkerRow,
+    AttemptEnd, AttemptRow, DeadLetterRow, FINISHED_MESSAGE, Letters, MailboxRow, MessageRow, MessageState, Shown,
+    WorkerRow,
 };
 use pando_protocol::message::Asked;
 use pando_protocol::rejection::Rejection;
@@ -16,6 +17,7 @@ use super::{Attempt, Content, DeadLetter, Mailbox, Message, Payer, State, Worker
 use crate::state::cluster::Cluster;
 use crate::state::schedules::{NextTime, Schedule};
 use crate::state::text::{first_few, human};
+use crate::versions::RULES_4;
 
 /// Most dead letters that one question is answered with.
 pub const LETTERS_SHOWN: usize = 1_000;
@@ -268,7 +270,14 @@ pub fn message(cluster: &Cluster, of: &Path, id: &str) -> Result<MessageRow, Rej
         Some(message) => Some(message_row(of, number, message, true)),
         None => Some(scheduled_row(of, number, mailbox.scheduled.messages.get(&number)?, true)),
     });
-    found.ok_or_else(|| not_found(of, mailbox, id, "it cannot be shown"))
+    found.ok_or_else(|| match mailbox.ids.get(id) {
+        // A purge frees the id at once, so an id without a message belongs to one that is done.
+        Some(number) if cluster.follows(RULES_4) && !mailbox.dead.contains_key(number) => {
+            let why = format!("{FINISHED_MESSAGE} {id:?}: it is done, and its content is no longer kept");
+            Rejection::WrongState { path: of.clone(), why }
+        }
+        _ => not_found(of, mailbox, id, "it cannot be shown"),
+    })
 }
 
 fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> MessageRow {

@@ -1,0 +1,60 @@
+//! Tries the addresses of a host side by side.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+
+/// Each address has this head start before the next one is tried too.
+const HEAD_START: Duration = Duration::from_millis(25);
+
+/// Returns the first attempt that succeeds, or else the last failure. It is `None` if there is no address.
+///
+/// A name often has an IPv6 address on which nobody answers. That costs only a short head start.
+pub async fn first_to_answer<T, E, F: Future<Output = Result<T, E>>>(
+    addresses: impl IntoIterator<Item = SocketAddr>,
+    attempt: impl Fn(SocketAddr) -> F,
+) -> Option<Result<T, E>> {
+    let (mut addresses, mut attempts, mut last) =
+        (Vec::from_iter(addresses).into_iter(), FuturesUnordered::new(), None);
+    loop {
+        attempts.extend(addresses.next().map(&attempt));
+        let ended = match addresses.len() {
+            0 => Ok(attempts.next().await),
+            _ => tokio::time::timeout(HEAD_START, attempts.next()).await,
+        };
+        match ended {
+            Ok(Some(Ok(answer))) => return Some(Ok(answer)),
+            Ok(Some(Err(error))) => last = Some(error),
+            Ok(None) => return last.map(Err),
+            Err(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_address_costs_only_its_head_start() {
+        // The port says after how many milliseconds the attempt ends. Odd ports fail.
+        let attempt = |address: SocketAddr| async move {
+            sleep(Duration::from_millis(address.port().into())).await;
+            if address.port().is_multiple_of(2) { Ok(address.port()) } else { Err(address.port()) }
+        };
+        for (ports, answer, millis) in [
+            (&[60_000, 2][..], Some(Ok(2)), 27),
+            (&[1, 2], Some(Ok(2)), 3),
+            (&[100, 1], Some(Ok(100)), 100),
+            (&[1, 3], Some(Err(3)), 4),
+            (&[], None, 0),
+        ] {
+            let (begun, addresses) = (Instant::now(), ports.iter().map(|port| ([127, 0, 0, 1], *port).into()));
+            assert_eq!((first_to_answer(addresses, attempt).await, begun.elapsed().as_millis()), (answer, millis));
+        }
+    }
+}

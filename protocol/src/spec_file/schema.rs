@@ -1,0 +1,124 @@
+//! Describes spec files as JSON schemas. The keys come from the lists that the reader uses, so none can be missing.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+
+use super::keys::{self, MemberKind, SpecKey, ValueShape};
+use super::task::REFUSED;
+
+/// The schemas of a spec, of a task and of their tables, by name. They refer to each other as components of an OpenAPI document.
+///
+/// They give the keys and their types. Only reading a spec checks ranges and the keys that exclude each other.
+pub fn json_schemas() -> BTreeMap<String, Value> {
+    let mut all = SpecSchemas::default();
+    all.table("Spec", MemberKind::Root.keys());
+    all.table("SpecChild", MemberKind::Undecided.keys());
+    all.table("SpecTask", MemberKind::Process.keys().filter(|key| !REFUSED.contains(&key.name)));
+    for (name, required, text) in [
+        ("Spec", "name", "A tree. It has the same keys as a spec file."),
+        ("SpecChild", "id", "A process if it has `command`, or a supervisor if it has `children`."),
+        ("SpecTask", "command", "A process that runs once."),
+    ] {
+        let schema = all.0.entry(name.into()).or_default();
+        (schema["required"], schema["description"]) = (json!([required]), text.into());
+    }
+    all.0
+}
+
+#[derive(Default)]
+struct SpecSchemas(BTreeMap<String, Value>);
+
+impl SpecSchemas {
+    /// Adds the schema of a table, and returns a reference to it.
+    fn table<T: 'static>(&mut self, name: &str, keys: impl IntoIterator<Item = &'static SpecKey<T>>) -> Value {
+        let properties: Map<_, _> = keys.into_iter().map(|key| (key.name.into(), self.value((key.shape)()))).collect();
+        self.0.insert(name.into(), json!({ "type": "object", "properties": properties }));
+        reference(name)
+    }
+
+    fn value(&mut self, shape: ValueShape) -> Value {
+        let [text, integer, boolean] = ["string", "integer", "boolean"].map(|kind| json!({ "type": kind }));
+        let method = match shape {
+            ValueShape::Words(all) => return words(&all),
+            ValueShape::ReadBy(method) => method,
+        };
+        match method {
+            "string" | "working_folder" | "checksum" | "port_name" | "ip_address" => text,
+            "duration" => text_like("10s"),
+            "shutdown" => text_like("5s"),
+            "memory" | "mailbox_bytes" => text_like("64MiB"),
+            "umask" => text_like("027"),
+            "file_mode" => text_like("755"),
+            "integer" => integer,
+            "boolean" => boolean,
+            "signal" | "account" | "http" => either([text, integer]),
+            "tcp" => either([text, integer, boolean]),
+            "millicores" => either([text, json!({ "type": "number" })]),
+            "attempts" | "node_losses" => either([integer, words(&["unlimited"])]),
+            "command" | "labels" | "parameters" => list(text),
+            "codes" => list(integer),
+            "dependencies" => either([list(text.clone()), text]),
+            "children" => list(reference("SpecChild")),
+            "environment" => map(either([text, self.table("SpecVariable", keys::VARIABLE)])),
+            "named_ports" => map(either([integer, words(&["auto"])])),
+            "files" => list(either([text, self.table("SpecFile", keys::FILES)])),
+            "exit_rules" => list(self.table("SpecExitRule", keys::ON_EXIT)),
+            "intensity" => either([self.table("SpecIntensity", keys::INTENSITY), words(&["unlimited"])]),
+            "on_disconnect" => {
+                either([self.table("SpecStopAfter", keys::ON_DISCONNECT), words(&["stop", "keep", "continue"])])
+            }
+            "service" => either([self.table("SpecService", keys::SERVICE), integer]),
+            "collect_schedules" => {
+                let one = self.table("SpecSchedule", keys::SCHEDULE);
+                either([list(one.clone()), one])
+            }
+            "backoff" => self.table("SpecBackoff", keys::BACKOFF),
+            "ready" => self.table("SpecReady", keys::READY),
+            "alive" => self.table("SpecAlive", keys::ALIVE),
+            "update" => self.table("SpecUpdate", keys::UPDATE),
+            "place" => self.table("SpecPlace", keys::PLACE),
+            "mailbox" => self.table("SpecMailbox", keys::MAILBOX),
+            // This allows any value. A test asks for a better line above.
+            _ => json!({}),
+        }
+    }
+}
+
+fn reference(name: &str) -> Value {
+    json!({ "$ref": format!("#/components/schemas/{name}") })
+}
+
+fn text_like(example: &str) -> Value {
+    json!({ "type": "string", "description": format!("A text such as `{example}`.") })
+}
+
+fn words(all: &[&str]) -> Value {
+    json!({ "type": "string", "enum": all })
+}
+
+fn either<const N: usize>(choices: [Value; N]) -> Value {
+    json!({ "oneOf": Vec::from(choices) })
+}
+
+fn list(item: Value) -> Value {
+    json!({ "type": "array", "items": item })
+}
+
+fn map(value: Value) -> Value {
+    json!({ "type": "object", "additionalProperties": value })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_key_has_a_type() {
+        for (table, schema) in json_schemas() {
+            for (key, value) in schema["properties"].as_object().unwrap() {
+                assert_ne!(*value, json!({}), "{table}.{key} has no type: add its method to `SpecSchemas::value`");
+            }
+        }
+    }
+}
