@@ -484,3 +484,62 @@ tests:
       - eval_time: 15m
         alertname: PandoLeaseLost
         exp_alerts: []
+  # One voter dies and stays dead. After two hours the others die too, while another cluster keeps running.
+  - interval: 1m
+    input_series:
+      - { series: 'pando_node_up{job="a",instance="n1",node="n1",role="voter"}', values: "1x120 stale" }
+      - { series: 'pando_node_up{job="a",instance="n1",node="n2",role="voter"}', values: "1x120 stale" }
+      - { series: 'pando_node_up{job="a",instance="n1",node="n3",role="voter"}', values: "1x20 0x99 stale" }
+      - { series: 'pando_leads{job="a",instance="n1"}', values: "1x120 stale" }
+      - { series: 'pando_session_held{job="a",instance="n1"}', values: "1x120 stale" }
+      - { series: 'up{job="a",instance="n3"}', values: "1x20 0x1800" }
+      - { series: 'pando_leads{job="b",instance="m1"}', values: "1x1800" }
+      - { series: 'pando_node_up{job="b",instance="m1",node="m1",role="voter"}', values: "1x1800" }
+      - { series: 'up{job="other",instance="x"}', values: "0x1800" }
+    alert_rule_test:
+      - { eval_time: 20m, alertname: PandoNodeDown, exp_alerts: [] }
+      - { eval_time: 20m, alertname: PandoNoSpareVoter, exp_alerts: [] }
+      - { eval_time: 119m, alertname: PandoNoVoter, exp_alerts: [] }
+      - eval_time: 119m
+        alertname: PandoNodeDown
+        exp_alerts:
+          - exp_labels: { job: a, node: n3, role: voter, severity: warning }
+            exp_annotations:
+              summary: the voter n3 is down
+              todo: start it again; if it is gone for good, run pando node remove n3, and replace it if it is a voter
+      - eval_time: 119m
+        alertname: PandoNoSpareVoter
+        exp_alerts:
+          - exp_labels: { job: a, severity: critical }
+            exp_annotations:
+              summary: "only 2 voters are up: if one more is lost, the cluster has no majority"
+              todo: pando cluster members shows which are missing; start or replace them
+      - eval_time: 119m
+        alertname: PandoNotScraped
+        exp_alerts:
+          - exp_labels: { job: a, instance: n3, severity: warning }
+            exp_annotations:
+              summary: Prometheus gets no metrics from n3
+              todo: if pando node ls shows the node as up, check its --http or --https, the firewall and the token of Prometheus
+      - eval_time: 123m
+        alertname: PandoNoVoter
+        exp_alerts: &no_voter
+          - exp_labels: { job: a, severity: critical }
+            exp_annotations:
+              summary: "no voter of the job a answers: the cluster is down or cannot be reached, and its other alerts are silent"
+              todo: pando status shows whether the cluster runs; start the voters, or repair the scrapes
+      - { eval_time: 29h, alertname: PandoNoVoter, exp_alerts: *no_voter }
+      - { eval_time: 29h, alertname: PandoNoMetrics, exp_alerts: [] }
+  # Prometheus starts while the cluster is dead, so it finds no node.
+  - interval: 1m
+    input_series:
+      - { series: 'pando_leads{job="a",instance="n1"}', values: "_x10 1" }
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: PandoNoMetrics
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: Prometheus knows no voter of any Pando cluster, so all other alerts are silent
+              todo: check that the cluster runs, and that service discovery finds its nodes
+      - { eval_time: 11m, alertname: PandoNoMetrics, exp_alerts: [] }

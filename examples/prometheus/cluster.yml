@@ -89,6 +89,21 @@ groups:
         annotations:
           summary: "{{ $labels.node }} was lost: its children were started elsewhere"
           todo: "pando events tells how (process died, silent); pando node ls shows whether it is back"
+      - alert: PandoNodeDown
+        expr: max by (cluster, job, node, role) (pando_node_up) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "the {{ $labels.role }} {{ $labels.node }} is down"
+          todo: "start it again; if it is gone for good, run pando node remove {{ $labels.node }}, and replace it if it is a voter"
+      - alert: PandoNotScraped
+        # Most alerts about a node need its own metrics.
+        expr: up == 0 and on (cluster, job) pando_session_held
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Prometheus gets no metrics from {{ $labels.instance }}"
+          todo: "if pando node ls shows the node as up, check its --http or --https, the firewall and the token of Prometheus"
       - alert: PandoNoSession
         expr: pando_session_held == 0
         for: 1m
@@ -131,6 +146,34 @@ groups:
           todo: "pando certs renew; the node loads the new certificate without a restart"
   - name: pando-cluster
     rules:
+      - alert: PandoNoVoter
+        # Every voter reports pando_leads, with or without a majority. The second line keeps the alert firing for as long as the
+        # job has targets.
+        expr: |
+          (group by (cluster, job) (last_over_time(pando_leads[1d]))
+            or (group by (cluster, job) (ALERTS{alertname="PandoNoVoter"}) and on (cluster, job) up))
+          unless on (cluster, job) pando_leads
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "no voter of the job {{ $labels.job }} answers: the cluster is down or cannot be reached, and its other alerts are silent"
+          todo: "pando status shows whether the cluster runs; start the voters, or repair the scrapes"
+      - alert: PandoNoMetrics
+        expr: absent(pando_leads) unless on () ALERTS{alertname="PandoNoVoter"}
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus knows no voter of any Pando cluster, so all other alerts are silent"
+          todo: "check that the cluster runs, and that service discovery finds its nodes"
+      - alert: PandoNoSpareVoter
+        expr: |
+          sum by (cluster, job) (max by (cluster, job, node) (pando_node_up{role="voter"}))
+            <= (floor((count by (cluster, job) (group by (cluster, job, node) (pando_node_up{role="voter"})) > 2) / 2) + 1)
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "only {{ $value }} voters are up: if one more is lost, the cluster has no majority"
+          todo: "pando cluster members shows which are missing; start or replace them"
       - alert: PandoNoMajority
         expr: pando_view_age_seconds > 5
         for: 30s
