@@ -17,6 +17,8 @@ mod changing;
 mod dev;
 #[path = "cli/exit_codes.rs"]
 mod exit_codes;
+#[path = "cli/failed_messages.rs"]
+mod failed_messages;
 #[path = "cli/health_checks.rs"]
 mod health_checks;
 #[path = "cli/http.rs"]

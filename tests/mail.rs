@@ -62,40 +62,35 @@ fn mailboxes_keep_their_books_whatever_happens_and_drain_once_all_is_well() {
     }
 }
 
-#[test]
-fn a_failing_worker_that_has_also_crashed_recovers() {
-    run(218).unwrap_or_else(|broken| panic!("{broken}"));
-}
-
 /// What the books tell apart.
 const REACHED: [&str; 29] = [
+    "a last attempt at a sick worker",
     "a message killed its node",
-    "a probe crashed",
-    "back from the dead",
+    "a node showed that it is alive",
     "crashed alone",
-    "did it again",
     "died of a lower limit",
     "died of attempts",
     "died of losses",
     "died with its mailbox",
+    "died without messages too",
     "ended by a rule",
     "failed",
     "known by its id",
+    "lost before its node showed that it is alive",
     "lost with its node",
-    "nothing left to try",
     "opened while it was closed",
     "purged while waiting",
     "purged with its mailbox",
+    "recycled",
     "redriven",
     "rejected",
-    "replaced in doubt",
     "replaced while sick",
     "returned",
     "returned by a stop",
-    "several accused",
-    "sick of failures",
+    "several suspected",
+    "sick",
+    "survived without messages",
     "swept in steps",
-    "taken for sick",
-    "the budget pays late",
+    "two payers",
     "well again",
 ];

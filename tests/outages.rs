@@ -75,6 +75,22 @@ fn a_web_pool_serves_every_machine_while_all_links_are_cut() {
 }
 
 #[test]
+fn one_outage_does_not_turn_a_harmless_job_into_a_dead_letter() {
+    on_three_machines(async |cluster| {
+        let pando = pando_tests::programs::folder().join("pando");
+        let pool = format!("id = 'pool'\ncount = 3\ncommand = [{pando:?}, 'work', '--', 'sleep', '7']\nmailbox = {{}}");
+        cluster.bring_up(&format!("name = 't'\n[[children]]\n{pool}\nplace = {{ spread = 'host' }}")).await;
+        cluster.done(&["send", "t/pool", "job"]);
+        NODES.into_iter().for_each(cut_off);
+        pass(LEASE + Duration::from_secs(1)).await;
+        NODES.into_iter().for_each(heal);
+        assert_eq!(cluster.done(&["mailbox", "wait", "t/pool", "--timeout", "2m"]), "/t/pool is empty\n");
+        let ledger = cluster.done(&["mailbox", "t/pool"]);
+        assert!(ledger.contains("1 done + 0 dead") && ledger.contains("handed out again"), "{ledger}");
+    });
+}
+
+#[test]
 fn the_last_voter_serves_its_clients_and_restarts_a_worker_that_crashes_or_hangs() {
     on_three_machines(async |mut cluster| {
         let worker = worker_on(&web_pool(&cluster).await, "n3").clone();
@@ -99,7 +115,7 @@ fn the_last_voter_serves_its_clients_and_restarts_a_worker_that_crashes_or_hangs
         let name = worker.path.as_str();
         let is_known = |row: &TreeRow| (row.state, row.pid) == (State::Running, Some(pid));
         let row = wait_until("the cluster to hear of it", SOON, async || cluster.row(name).await, is_known).await;
-        assert_eq!((row.incarnation, row.restarts), (worker.incarnation, 0));
+        assert_eq!((row.incarnation, row.restarts), (worker.incarnation, 2));
         let mut history = cluster.history(name).await;
         history.retain(|entry| entry.payer == "nobody: its node was cut off");
         let causes: Vec<_> = history.iter().map(|entry| (entry.cause.class, entry.incarnation)).collect();

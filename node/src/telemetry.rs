@@ -123,6 +123,12 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
         "Restarts that counted against a restart budget, by member and class of cause",
         restarts.clone(),
     );
+    let all_restarts = Family::<OfCause, Counter>::default();
+    registry.register(
+        "all_restarts",
+        "Restarts, whoever paid for them, by member and class of cause",
+        all_restarts.clone(),
+    );
     registry.register(
         "endings",
         "Runs that ended (restarted or not) and escalations of supervisors, by member and class of cause",
@@ -176,6 +182,7 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
         match row.kind {
             Kind::Process => {
                 FAULTS.into_iter().for_each(|class| _ = restarts.get_or_create(&of(class)));
+                _ = all_restarts.get_or_create(&of(CauseClass::Crash));
                 _ = endings.get_or_create(&of(CauseClass::Crash));
                 _ = exits.get_or_create(&of_exit(ExitKind::OutOfMemory));
             }
@@ -184,7 +191,12 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
         for (kind, count) in &member.exits {
             exits.get_or_create(&of_exit(*kind)).inc_by(*count);
         }
-        for (family, counts) in [(&restarts, &member.restarts), (&endings, &member.endings)] {
+        for (family, counts) in [
+            (&restarts, &member.restarts),
+            (&all_restarts, &member.restarts),
+            (&all_restarts, &member.free_restarts),
+            (&endings, &member.endings),
+        ] {
             for (class, count) in counts {
                 family.get_or_create(&of(*class)).inc_by(*count);
             }

@@ -48,6 +48,15 @@ fields! {
     63 SentDuplicates: Detail since 4, "the states of messages that were sent again";
     64 RefusedLine: Detail since 4, "the last line of a worker that was refused";
     65 DeliveryWindow: Detail since 5, "the memory of a node for delivered messages";
+    66 Unstarted: Detail since 7, "the messages that a dying worker had not started";
+    67 Searcher: Detail since 7, "the worker that searches for a poison message";
+    68 NextLastAttempt: Detail since 7, "the time of the next last attempt at a sick worker";
+    69 MessageSuspicion: Detail since 7, "the part of a message in a crash";
+    70 WorkerSetbacks: Detail since 7, "the failures and crashes of a worker";
+    71 WorkerQuiet: Detail since 7, "the test of a worker without messages";
+    72 RunHasHandled: Detail since 7, "whether a run has handled a message";
+    73 DeliveryIsProbe: Detail since 7, "a delivery that only tests its node";
+    74 FreeRestarts: Detail since 7, "the restarts that no budget paid for";
 
     // Logs: 80 to 99.
     80 LogCallOptions: Detail since 4, "the options of a client's request for logs";

@@ -40,6 +40,9 @@ pub struct Exit {
     /// The resource limit that it ran into.
     #[serde(default, with = "added::ExitLimit")]
     pub limit: Option<ReachedLimit>,
+    /// For a worker that had room to start a message: the deliveries that it had got and not started.
+    #[serde(default, with = "added::Unstarted")]
+    pub unstarted: Vec<u64>,
 }
 
 impl Exit {
@@ -55,6 +58,7 @@ impl Exit {
             probe_failure: None,
             refused_line: None,
             limit: None,
+            unstarted: Vec::new(),
         }
     }
 }

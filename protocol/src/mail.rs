@@ -36,6 +36,8 @@ pub const MAX_FAILURE: usize = 4 << 10;
 pub const MAX_BATCH: usize = 10_000;
 /// Most bytes of messages in one request: with it, no request comes near the bound of a frame.
 pub const MAX_BATCH_BYTES: usize = 2 << 20;
+/// A delivery has this header if its message may have run before. A line to a worker has a field of its own for it.
+pub const REDELIVERED: &str = "pando-redelivered";
 /// The reason in a rejection begins with these words if the mailbox does not know a message id.
 pub const UNKNOWN_MESSAGE: &str = "knows no message";
 /// The reason in a rejection begins with these words if a message cannot be shown because a worker has finished it.
@@ -305,6 +307,18 @@ pub struct Hand {
     pub payload: Payload,
 }
 
+impl Hand {
+    /// A delivery without content. The runner returns it at once, which shows that its node is alive.
+    pub fn into_probe(self) -> Self {
+        Self { attempt: 0, headers: Headers::new(), payload: Payload::default(), ..self }
+    }
+
+    /// Whether the runner must return it as [`Word::Untouched`].
+    pub fn is_probe(&self) -> bool {
+        self.attempt == 0
+    }
+}
+
 /// What a worker, or its runner for it, says of a message that it holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settlement {
@@ -382,9 +396,9 @@ pub struct MailboxRow {
     pub purged: u64,
     /// Of the waiting ones, those in a retry delay or a redrive's turn.
     pub delayed: u64,
-    /// Of the waiting ones, those whose charges wait for the verdict on a worker.
+    /// Of the waiting ones, those that wait until it is known whether their worker also dies without them.
     pub undecided: u64,
-    /// Of the waiting ones, those that are handed out alone, since they are accused of a crash together with others.
+    /// Of the waiting ones, those that are kept apart from others, because they may crash workers or nodes.
     pub suspects: u64,
     /// Attempts that messages were charged with.
     pub charged: u64,
@@ -436,9 +450,9 @@ pub struct WorkerRow {
     pub prefetch: u32,
     /// Messages that it has done.
     pub done: u64,
-    /// Different messages that it crashed on with no success between.
+    /// Different messages that it failed or crashed on since its last success.
     pub streak: u32,
-    /// Whether it is taken for sick: it gets one message at a time, and crashes are its own.
+    /// Whether it is sick. It then gets one message at a time, with pauses.
     pub sick: bool,
 }
 

@@ -97,9 +97,9 @@ pub struct TreeRow {
     /// Its status and resource usage, if its node was asked and has answered.
     #[serde(default, with = "added::RowLive")]
     pub live: Option<Box<LiveRun>>,
-    /// Charged restarts since it was added.
+    /// Its restarts after it had ended by itself, whoever paid for them. Stops and node losses do not count.
     pub restarts: u64,
-    /// Charged restarts in the last 60 s; of a supervisor: of all below it.
+    /// Those of the last 60 s, without normal exits that cost nothing. A supervisor has the sum of all below it.
     pub restart_rate: u32,
     /// Ready children at and below it.
     pub alive: u32,

@@ -351,6 +351,7 @@ impl Bed {
             probe_failure: None,
             limit: None,
             refused_line: None,
+            unstarted: Vec::new(),
             stderr,
         };
         self.observe_of(text, |path, incarnation| Observation::Exited { path, incarnation, exit, started })

@@ -163,7 +163,7 @@ async fn many_kills_leave_no_overlap_no_orphan_and_exact_counts() {
             assert_eq!(overlap(&lives), None, "{path}: {lives:#?}");
             let expected = crashes.get(path.as_str()).copied().unwrap_or(0);
             let row = cluster.row(&path).await;
-            assert_eq!(row.restarts, expected, "it pays for its own crashes and for nothing else: {row:?}");
+            assert_eq!(row.restarts, expected, "only its own crashes count: {row:?}");
             let history = cluster.history(&path).await;
             let charged: u64 = history.iter().filter(|entry| entry.charged).map(|entry| entry.count).sum();
             assert_eq!(charged, expected, "{history:#?}");

@@ -47,7 +47,7 @@ mailbox = { max_attempts = 3 }
         cluster.all_up().await;
         cluster.whole("/t").await;
         // A further loss during a trial could not be told from a message that kills nodes.
-        let are_over = |row: &MailboxRow| row.suspects == 0 && row.in_flight == 0;
+        let are_over = |row: &MailboxRow| row.waiting == 0 && row.in_flight == 0;
         wait_until("the trials to end", SOON, async || row(&cluster).await, are_over).await;
     }
     let is_settled = |row: &MailboxRow| row.waiting == 0 && row.in_flight == 0;
@@ -66,8 +66,8 @@ mailbox = { max_attempts = 3 }
         assert_eq!(letter.payload, format!("abort {}", letter.id));
     }
     for index in 0..3 {
-        let worker = cluster.row(&format!("/t/pool/{index}")).await;
-        assert_eq!(worker.restarts, 0, "the messages pay, and no budget: {worker:#?}");
+        let history = cluster.history(&format!("/t/pool/{index}")).await;
+        assert!(history.iter().all(|ending| !ending.charged), "the messages pay, and no budget: {history:#?}");
     }
 }
 

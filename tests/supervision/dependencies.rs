@@ -42,7 +42,7 @@ fn if_the_dependency_only_looks_ready_one_child_at_a_time_tries_it_and_pays() {
     let (mut world, workers) = twenty_clients();
     workers.iter().for_each(|worker| world.crash(worker, 1));
     for tries in 1..=3 {
-        assert_eq!((ready_after(&mut world, 500), world.row("/t/w").restart_rate), (1, tries));
+        assert_eq!((ready_after(&mut world, 500), world.charged("/t/w")), (1, tries));
         let scout = workers.iter().find(|worker| world.is_ready(worker)).unwrap();
         world.crash(scout, 1);
     }

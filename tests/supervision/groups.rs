@@ -149,7 +149,7 @@ fn a_group_restart_is_charged_once_whatever_else_ends_meanwhile() {
     world.crash("/g/a", 1);
     world.crash("/g/c", 1);
     world.advance(Duration::from_secs(1));
-    assert_eq!(world.row("/g").restart_rate, 1);
+    assert_eq!(world.charged("/g"), 1);
     assert_eq!(world.last("/g/a").payer, "nobody: its group restarts");
     assert!(ALL.iter().all(|path| world.is_ready(path)));
 }
@@ -166,7 +166,7 @@ fn an_earlier_member_that_fails_widens_a_running_restart_at_no_further_charge() 
         story(&world, told),
         ["b ended", "a ended", "c ended", "a started", "a ready", "b started", "b ready", "c started", "c ready"]
     );
-    assert_eq!(world.row("/g").restart_rate, 1);
+    assert_eq!(world.charged("/g"), 1);
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn an_earlier_member_that_fails_while_its_group_waits_out_its_delay_costs_nothin
     assert_eq!(world.last("/g/a").payer, "nobody: its group restarts already, and that is paid for");
     world.advance(Duration::from_secs(1));
     assert!(ALL.iter().all(|path| world.is_ready(path)));
-    assert_eq!(world.row("/g").restart_rate, 1);
+    assert_eq!(world.charged("/g"), 1);
     world.crash("/g/a", 1);
     assert!(world.last("/g/a").charged, "the new generation had begun");
 }
@@ -198,7 +198,7 @@ fn a_crash_that_costs_nothing_is_followed_by_a_delay_all_the_same() {
     assert_eq!(world.last("/g/a").decision.split(" after ").next(), Some("/g restarts with it"));
     world.advance(Duration::from_secs(1));
     assert!(ALL.iter().all(|path| world.is_ready(path)));
-    assert_eq!(world.row("/g").restart_rate, 1);
+    assert_eq!(world.charged("/g"), 1);
 }
 
 #[test]

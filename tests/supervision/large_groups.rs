@@ -123,6 +123,7 @@ fn exits(world: &mut World, path: &Path) {
         probe_failure: None,
         limit: None,
         refused_line: None,
+        unstarted: Vec::new(),
         stderr: None,
     };
     let number = world.sim.cluster.session(&run.node, run.session).expect("it is up").observed + 1;

@@ -1,17 +1,20 @@
-//! Who pays for a crash: a message, one of several, the worker's budget, or nobody.
+//! Who pays if a worker or a node dies with messages. Sick workers are in `mail_failures`.
 
 use std::time::Duration;
 
-use pando_protocol::mail::{DeathKind, NewMessage, Settlement, Word};
+use pando_protocol::mail::{DeathKind, NewMessage, REDELIVERED, Settlement, Word};
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Attempts, ExitAction, ExitMatch, ExitRule, Intensity};
-use pando_supervision::EventKind;
-use pando_supervision::mail::Payer;
+use pando_protocol::view::Verdict;
+use pando_supervision::mail::{Payer, deliveries};
 use pando_supervision::probes::looks;
+use pando_supervision::{EventKind, report};
 use pando_tests::mail::sim::{Wanted, at};
 use pando_tests::mail::story::Story;
-use pando_tests::rules::specs::{budget, path};
+use pando_tests::rules::specs::{budget, ms, path};
+
+const SECOND: Duration = Duration::from_secs(1);
 
 /// One worker that says what it starts, and these many messages in its hands.
 fn one_worker(messages: usize) -> Story {
@@ -34,50 +37,6 @@ fn of_several_started_messages_the_one_that_kills_alone_pays() {
     assert_eq!((story.dead(), story.row().done, story.paid(0)), (vec![2], 2, 0));
 }
 
-#[test]
-fn where_no_suspect_did_it_the_budget_of_the_worker_pays_late() {
-    let mut story = one_worker(2);
-    story.crash(0, &[1, 2]);
-    assert_eq!(story.paid(0), 0, "nobody yet");
-    story.until_ready(0);
-    story.done(1);
-    assert_eq!(story.paid(0), 0);
-    story.done(2);
-    assert_eq!((story.paid(0), story.dead().len(), story.row().done), (1, 0, 2));
-}
-
-#[test]
-fn a_worker_that_crashes_with_nothing_started_pays_itself() {
-    let mut story = one_worker(3);
-    story.crash(0, &[]);
-    assert_eq!((story.paid(0), story.row().charged, story.row().waiting), (1, 0, 3));
-}
-
-#[test]
-fn a_bad_deploy_leaves_every_message_and_spends_the_budget_and_the_fix_charges_nobody() {
-    let wanted = Wanted { intensity: budget(5, 60), ..Wanted::default() };
-    let mut story = Story::with(&["n1"], 1, wanted, |mailbox| {
-        mailbox.max_attempts = Attempts::Limited(1);
-        mailbox.prefetch = 1;
-    });
-    story.send(100);
-    for _ in 0..11 {
-        story.until_ready(0);
-        let number = story.holds(0)[0];
-        story.crash(0, &[number]);
-    }
-    let row = story.row();
-    assert_eq!((row.dead, row.charged, row.waiting + row.in_flight), (0, 0, 100), "{row:?}");
-    let worker = &row.workers[0];
-    assert!(worker.sick && worker.streak == 5, "{worker:?}");
-    let escalated = story.sim.cluster.events.values().any(|event| event.kind == EventKind::Escalated);
-    assert!(escalated, "five probes were paid by the budget, and the sixth crash spent it");
-    story.set(|wanted| wanted.version = 2);
-    story.until_ready(0);
-    story.all_done();
-    assert_eq!((story.row().done, story.row().dead, story.row().charged), (100, 0, 0));
-}
-
 /// The worker crashes on whatever it gets, so many times.
 fn crashes_on_all(story: &mut Story, index: u32, times: usize) {
     for _ in 0..times {
@@ -88,73 +47,11 @@ fn crashes_on_all(story: &mut Story, index: u32, times: usize) {
 }
 
 #[test]
-fn a_bad_deploy_leaves_a_short_backlog_where_it_is() {
-    let mut story = one_worker(8);
-    crashes_on_all(&mut story, 0, 20);
-    story.until_ready(0);
-    let row = story.row();
-    assert_eq!((row.dead, row.charged, row.workers[0].sick), (0, 0, true), "{row:?}");
-    assert!(row.blocked.is_some_and(|why| why.contains("a spec that mends it")));
-    story.set(|wanted| wanted.version = 2);
-    story.until_ready(0);
-    story.all_done();
-    assert_eq!((story.row().done, story.row().dead, story.row().charged), (8, 0, 0));
-}
-
-#[test]
-fn a_bad_deploy_leaves_messages_that_come_one_at_a_time() {
-    let mut story = Story::new(&["n1"], 1, |_| {});
-    for _ in 0..12 {
-        story.send(1);
-        for _ in 0..12 {
-            if let Some(number) = story.holds(0).first().copied() {
-                story.crash(0, &[number]);
-            }
-            story.advance(Duration::from_millis(100));
-        }
-    }
-    let row = story.row();
-    assert_eq!((row.dead, row.waiting + row.in_flight, row.workers[0].sick), (0, 12, true), "{row:?}");
-    let sick = story.sim.cluster.events.values().find(|event| event.kind == EventKind::WorkerSick).expect("it is told");
-    assert!(sick.text.contains("4 that were dead letters for it are back"), "{}", sick.text);
-    story.set(|wanted| wanted.version = 2);
-    story.until_ready(0);
-    story.all_done();
-    assert_eq!((story.row().done, story.row().dead), (12, 0));
-}
-
-#[test]
-fn what_a_broken_worker_crashed_on_waits_for_a_peer_that_is_busy() {
-    let mut story = Story::new(&["n1"], 2, |mailbox| mailbox.prefetch = 1);
-    story.send(5);
-    let busy = story.holds(1)[0];
-    for _ in 0..4 {
-        story.until_ready(0);
-        let number = story.holds(0)[0];
-        story.crash(0, &[number]);
-    }
-    story.until_ready(0);
-    assert_eq!((story.holds(0), story.holds(1), story.row().waiting), (vec![], vec![busy], 4));
-    story.all_done();
-    assert_eq!((story.row().done, story.row().dead, story.row().charged), (5, 0, 0));
-}
-
-#[test]
 fn few_messages_that_crash_whoever_works_on_them_are_dead_after_all_their_attempts_though_nothing_else_is_there() {
     let mut story = Story::new(&["n1"], 1, |_| {});
     story.send(4);
     crashes_on_all(&mut story, 0, 12);
     assert_eq!((story.dead(), story.row().charged, story.paid(0)), (vec![1, 2, 3, 4], 12, 0));
-}
-
-#[test]
-fn nobody_pays_for_the_crashes_of_a_worker_that_is_replaced_before_it_succeeds() {
-    let mut story = one_worker(9);
-    crashes_on_all(&mut story, 0, 4);
-    story.set(|wanted| wanted.version = 2);
-    story.until_ready(0);
-    story.all_done();
-    assert_eq!((story.row().done, story.row().dead, story.row().charged), (9, 0, 0));
 }
 
 #[test]
@@ -167,41 +64,8 @@ fn where_a_rule_of_on_exit_says_what_follows_no_message_pays() {
         let history = story.sim.cluster.member(&path("/w/p/0")).expect("it is there").history.clone();
         assert_eq!(history.last().map(|entry| entry.charged), Some(is_paid), "{history:?}");
         assert_eq!((story.row().charged, story.attempts(1)[0].payer), (0, Payer::Nobody));
-        assert!(story.mailbox().streaks.is_empty(), "and none is in doubt for it");
+        assert_eq!(story.row().workers[0].streak, 0);
     }
-}
-
-#[test]
-fn nobody_pays_where_what_a_sick_worker_needs_is_there_again() {
-    let mut story = one_worker(5);
-    crashes_on_all(&mut story, 0, 6);
-    story.until_ready(0);
-    story.all_done();
-    assert_eq!((story.row().done, story.row().dead, story.row().charged), (5, 0, 0));
-}
-
-#[test]
-fn a_message_that_crashed_a_worker_which_is_well_says_nothing_of_others_later() {
-    let mut story = Story::new(&["n1"], 1, |mailbox| {
-        mailbox.prefetch = 1;
-        mailbox.retry_delay = Duration::from_secs(60);
-    });
-    story.send(20);
-    for number in (1..=20).step_by(2) {
-        story.until_ready(0);
-        story.crash(0, &[number]);
-        story.until_ready(0);
-        story.done(number + 1);
-    }
-    assert_eq!((story.row().delayed, story.row().charged), (10, 10));
-    for _ in 0..20 {
-        while story.holds(0).is_empty() {
-            story.advance(Duration::from_secs(10));
-        }
-        let number = story.holds(0)[0];
-        story.crash(0, &[number]);
-    }
-    assert_eq!((story.dead().len(), story.row().charged, story.paid(0)), (10, 30, 0), "exactly three each");
 }
 
 /// Two workers with a prefetch of 100, of which the first is quick and holds messages ahead of it.
@@ -215,20 +79,6 @@ fn one_is_quick() -> Story {
     assert!((110..=140).contains(&story.holds(0).len()), "{:?}", story.holds(0));
     assert_eq!(story.holds(1).len(), 100);
     story
-}
-
-#[test]
-fn a_quick_worker_leaves_the_queue_to_one_that_crashed() {
-    let mut story = one_is_quick();
-    let (quick, number) = (story.holds(0), story.holds(1)[0]);
-    story.crash(1, &[number]);
-    story.done(quick[0]);
-    assert_eq!(story.holds(0), quick[1..], "nothing more is handed ahead while that is unexplained");
-    story.until_ready(1);
-    story.done(story.holds(1)[1]);
-    assert_eq!(story.charged(number), 1, "it is well, so the message did it");
-    story.done(quick[1]);
-    assert!(story.holds(0).len() > quick.len() - 2, "and the quick one goes on: {:?}", story.holds(0));
 }
 
 #[test]
@@ -273,32 +123,6 @@ fn what_was_handed_ahead_to_a_worker_that_became_slow_goes_to_others_and_nothing
 }
 
 #[test]
-fn a_sick_worker_gets_one_new_message_from_the_far_end_and_its_success_lets_those_before_go_free_once() {
-    let mut story = Story::new(&["n1"], 1, |mailbox| {
-        mailbox.max_attempts = Attempts::Limited(1);
-        mailbox.suspect_after = 2;
-    });
-    story.send(10);
-    story.crash(0, &[1]);
-    story.until_ready(0);
-    assert_eq!(story.charged(1), 0, "its charge is undecided");
-    story.crash(0, &[2]);
-    story.until_ready(0);
-    assert_eq!(story.holds(0), [10]);
-    story.crash(0, &[10]);
-    assert_eq!(story.attempts(10)[0].payer, Payer::Worker);
-    story.until_ready(0);
-    assert_eq!((story.holds(0), story.paid(0), story.charged(10)), (vec![9], 1, 0));
-    story.done(9);
-    assert_eq!((story.dead(), story.holds(0)[0]), (vec![], 1));
-    story.crash(0, &[1]);
-    assert_eq!((story.dead(), story.paid(0)), (vec![1], 1), "again, and now the worker is known to be well");
-    story.until_ready(0);
-    story.all_done();
-    assert_eq!((story.row().done, story.row().dead), (9, 1));
-}
-
-#[test]
 fn one_broken_worker_among_healthy_peers_empties_nothing() {
     let mut story = Story::new(&["n1"], 3, |mailbox| {
         mailbox.max_attempts = Attempts::Limited(2);
@@ -322,17 +146,19 @@ fn one_broken_worker_among_healthy_peers_empties_nothing() {
 #[test]
 fn a_message_that_ends_every_node_it_is_on_is_set_aside_by_the_loss_that_finds_it_alone() {
     let mut story = Story::new(&["n1", "n2", "n3"], 1, |mailbox| mailbox.prefetch = 2);
-    story.send(3);
+    story.send(2);
     for expected in [vec![1, 2], vec![1]] {
         story.until_ready(0);
         assert_eq!((story.holds(0), story.dead()), (expected, vec![]), "it costs two nodes");
         let node = story.node_of(0);
         story.lose(&node);
         story.join(&node);
+        story.advance(SECOND);
     }
     story.until_ready(0);
     assert_eq!((story.dead(), story.mailbox().dead[&1].kind), (vec![1], DeathKind::NodeLosses));
     assert_eq!((story.holds(0), story.row().charged), (vec![2], 0), "its neighbour is tried alone too");
+    story.send(1);
     story.done(2);
     assert_eq!(story.holds(0), [3]);
     story.done(3);
@@ -350,6 +176,7 @@ fn while_a_message_is_tried_alone_on_a_node_the_others_flow_on_the_other_nodes()
         (0..4).filter(|index| story.node_of(*index) == node).flat_map(|index| story.holds(index)).collect();
     story.lose(&node);
     story.join(&node);
+    story.advance(SECOND);
     (0..4).for_each(|index| story.until_ready(index));
     // All of them may run on the other node by now: the first of the accused gets a node as soon as there is an empty one.
     for _ in 0..20 {
@@ -401,6 +228,7 @@ fn losses_of_nodes_never_count_as_attempts() {
     for _ in 0..4 {
         story.lose(&node);
         story.join(&node);
+        story.advance(SECOND);
         story.until_ready(0);
     }
     assert_eq!((story.row().charged, story.row().dead), (0, 0));
@@ -441,35 +269,6 @@ fn a_crash_charged_to_a_message_leaves_the_budget_of_the_pool_whole() {
     );
 }
 
-#[test]
-fn what_was_accused_is_kept_from_a_worker_in_doubt_while_another_one_is_well() {
-    let mut story = Story::new(&["n1"], 2, |mailbox| mailbox.prefetch = 2);
-    story.send(4);
-    let (first, second) = (story.holds(0), story.holds(1));
-    story.crash(0, &first[..1]);
-    story.until_ready(0);
-    // Its neighbour and nothing else: the accused one waits for the other worker.
-    assert_eq!((story.holds(0), story.holds(1)), (vec![first[1]], second.clone()));
-    story.done(second[0]);
-    assert_eq!(story.holds(1), [first[0], second[1]]);
-    story.all_done();
-    assert_eq!((story.row().done, story.row().dead), (4, 0));
-}
-
-#[test]
-fn where_no_worker_is_well_the_one_in_doubt_gets_what_was_accused() {
-    let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.prefetch = 2);
-    story.send(3);
-    story.crash(0, &[1]);
-    story.until_ready(0);
-    assert_eq!(story.holds(0), [2, 3], "what is accused of nothing tells more of it");
-    story.crash(0, &[2]);
-    story.until_ready(0);
-    assert_eq!(story.holds(0).len(), 2);
-    story.all_done();
-    assert_eq!(story.row().done, 3);
-}
-
 /// How many looks it takes to choose what is handed out beside so many suspects, where every worker holds something.
 fn looks_beside(suspects: usize) -> u64 {
     let mut story = Story::new(&["n1"], 2, |mailbox| mailbox.prefetch = 10_000);
@@ -480,7 +279,7 @@ fn looks_beside(suspects: usize) -> u64 {
     let holds = story.holds(0);
     story.crash(0, &holds);
     story.until_ready(0);
-    assert!(story.row().suspects as usize >= holds.len() - 1, "{:?}", story.row());
+    assert!(story.row().suspects as usize >= holds.len() / 2, "{:?}", story.row());
     let before = looks();
     story.send(1);
     looks() - before
@@ -492,62 +291,152 @@ fn a_hand_out_costs_as_much_beside_thousands_of_suspects_as_beside_ten() {
     assert!(many <= few + 4, "{few} looks beside ten suspects, {many} beside five thousand");
 }
 
-/// Whether a budget paid for each ending in the history of a worker, and the payer in words.
-fn payers(story: &Story, index: u32) -> Vec<(bool, String)> {
-    let history = &story.sim.cluster.member(&story.worker(index)).expect("it is there").history;
-    history.iter().map(|entry| (entry.charged, entry.payer.clone())).collect()
-}
-
 #[test]
-fn history_and_ledger_agree_if_the_same_worker_handles_the_message_after_a_crash() {
-    let mut story = Story::new(&["n1"], 1, |_| {});
-    story.send(1);
-    story.crash(0, &[1]);
-    assert!(payers(&story, 0)[0].1.starts_with("nobody yet") && story.row().charged == 0);
-    story.until_ready(0);
-    story.done(1);
-    assert_eq!(payers(&story, 0), [(false, "nobody: message #1 of /w/p, which it worked on, pays".into())]);
-    assert_eq!((story.row().charged, story.paid(0)), (1, 0));
-}
-
-#[test]
-fn the_budget_pays_if_another_worker_handles_the_message_and_can_be_spent_that_way() {
-    let mut story = Story::with(&["n1"], 2, Wanted { intensity: budget(1, 60), ..Wanted::default() }, |_| {});
-    for number in 1..=2 {
-        story.until_ready(0);
-        story.send(1);
-        story.crash(0, &[number]);
-        assert_eq!(story.holder(number), Some(1));
-        story.done(number);
-    }
-    let payers = payers(&story, 0);
-    assert!(payers[0].0 && payers[0].1.ends_with("because another worker handled #1 of /w/p"), "{payers:?}");
-    assert!(payers[1].0 && payers[1].1.contains("which is spent"), "{payers:?}");
-    assert!(story.sim.cluster.events.values().any(|event| event.kind == EventKind::Escalated));
-    assert_eq!(story.row().charged, 0);
-}
-
-#[test]
-fn a_crash_on_several_messages_is_one_ending_in_the_history() {
-    let mut story = one_worker(2);
-    story.crash(0, &[1, 2]);
-    story.until_ready(0);
-    story.all_done();
-    assert!(matches!(payers(&story, 0)[..], [(true, _)]), "{:?}", payers(&story, 0));
-}
-
-#[test]
-fn a_message_that_is_alone_costs_exactly_max_node_losses_nodes() {
-    for most in 1..=3 {
+fn only_a_trial_convicts_a_message_of_node_losses() {
+    for (most, lost) in [(1, 2), (2, 2), (3, 3)] {
         let mut story = Story::new(&["n1", "n2"], 1, |mailbox| mailbox.max_node_losses = most);
         story.send(1);
-        for _ in 0..most {
+        for _ in 0..lost {
             story.until_ready(0);
             assert_eq!(story.holds(0), [1]);
             let node = story.node_of(0);
             story.lose(&node);
             story.join(&node);
+            story.advance(SECOND);
         }
         assert_eq!(story.dead(), [1]);
     }
+}
+
+#[test]
+fn a_node_that_died_in_the_same_outage_convicts_nothing() {
+    for (most, until_next_report) in [(1, ms(100)), (2, ms(100)), (2, SECOND * 30), (3, SECOND * 30)] {
+        let mut story = Story::new(&["n1", "n2", "n3"], 3, |mailbox| mailbox.max_node_losses = most);
+        story.send(1);
+        let nodes = [0, 1, 2].map(|index| story.node_of(index));
+        nodes.iter().for_each(|node| story.sim.lose(node, None).expect("it holds"));
+        for node in &nodes {
+            story.join(node);
+            story.advance(until_next_report);
+        }
+        story.advance(SECOND * 2);
+        assert_eq!((story.dead(), story.attempts(1).len()), (vec![], 1));
+        story.done(1);
+    }
+}
+
+/// A pool whose workers each start 32 messages at once.
+fn concurrent(workers: u32) -> Story {
+    Story::new(&["n1"], workers, |mailbox| mailbox.prefetch = 32)
+}
+
+#[test]
+fn the_search_halves_the_suspects_on_one_worker_while_the_others_keep_their_speed() {
+    let mut story = concurrent(3);
+    story.send(600);
+    let poison = story.holds(0)[20];
+    let mut rounds = Vec::new();
+    while story.charged(poison) == 0 {
+        story.until_ready(0);
+        let round = story.holds(0);
+        rounds.push(round.len());
+        match round.contains(&poison) {
+            true => story.crash(0, &round),
+            false => round.into_iter().for_each(|number| story.done(number)),
+        }
+        for other in [1, 2].into_iter().filter(|_| story.charged(poison) == 0).collect::<Vec<_>>() {
+            story.done(story.holds(other)[0]);
+            assert!(story.holds(other).len() >= 32, "{other} gets new messages");
+        }
+    }
+    assert_eq!(rounds, [32, 16, 16, 8, 4, 4, 2, 1]);
+    assert_eq!((story.row().charged, story.paid(0), story.row().workers[0].sick), (1, 0, false));
+}
+
+#[test]
+fn a_culprit_is_retried_alone_so_no_second_search_is_needed() {
+    let mut story = concurrent(1);
+    story.send(40);
+    story.crash(0, &[1]);
+    story.until_ready(0);
+    story.holds(0).into_iter().for_each(|number| story.done(number));
+    assert_eq!(story.holds(0), [1]);
+}
+
+#[test]
+fn a_message_that_kills_its_worker_before_it_is_started_becomes_a_dead_letter() {
+    let mut story = Story::with(&["n1"], 1, Wanted { intensity: budget(0, 60), ..Wanted::default() }, |_| {});
+    story.send(4);
+    let mut crashes = 0;
+    while story.row().done + story.row().dead < 4 {
+        match story.holds(0).first() {
+            Some(1) => {
+                story.crash(0, &[]);
+                story.until_ready(0);
+                story.advance(ms(990));
+                assert_eq!(story.holds(0), [0; 0], "the next run gets nothing for a second");
+                crashes += 1;
+            }
+            Some(number) => story.done(*number),
+            None => story.advance(ms(10)),
+        }
+    }
+    assert_eq!((story.dead(), story.charged(1), story.paid(0)), (vec![1], 3, 0));
+    assert_eq!(crashes, 2 + 3, "two rounds of the search, and three attempts");
+}
+
+#[test]
+fn if_the_next_run_dies_too_the_budget_pays_and_no_message_is_suspect() {
+    let mut story = one_worker(1);
+    for paid in 0..4 {
+        story.until_ready(0);
+        story.crash(0, &[]);
+        assert_eq!(story.paid(0), paid);
+    }
+    story.until_ready(0);
+    story.advance(SECOND);
+    assert_eq!((story.row().charged, story.row().suspects, story.attempts(1)[0].payer), (0, 0, Payer::Worker));
+    story.done(1);
+}
+
+#[test]
+fn a_normal_exit_is_free_only_after_a_handled_message() {
+    let mut story = one_worker(9);
+    for number in 1..=8 {
+        story.until_ready(0);
+        story.done(number);
+        story.exit(0, &[], 0);
+    }
+    story.until_ready(0);
+    story.done(9);
+    let row = &report::tree(&story.sim.cluster, Some(&story.worker(0)))[0];
+    assert_eq!((story.paid(0), story.row().charged, row.restarts, row.verdict), (0, 0, 8, Verdict::Healthy));
+    for paid in [0, 1] {
+        story.until_ready(0);
+        story.exit(0, &[], 0);
+        assert_eq!(story.paid(0), paid);
+    }
+}
+
+#[test]
+fn a_restart_that_a_message_paid_for_shows_in_the_tree() {
+    let mut story = one_worker(1);
+    story.crash(0, &[1]);
+    story.until_ready(0);
+    let rows = report::tree(&story.sim.cluster, None);
+    assert_eq!((rows[0].verdict, rows[2].restarts, rows[2].restart_rate, story.paid(0)), (Verdict::Churning, 1, 1, 0));
+}
+
+#[test]
+fn a_handler_sees_that_a_message_may_have_run_before_a_deploy() {
+    let mut story = one_worker(1);
+    let seen = |story: &Story| {
+        let run = story.sim.cluster.run(&story.worker(0)).expect("it runs");
+        let hand = deliveries(&story.sim.cluster, &run.node, run.session, 0, 1 << 20).remove(0);
+        (hand.attempt, hand.headers.contains_key(REDELIVERED))
+    };
+    assert_eq!(seen(&story), (1, false));
+    story.set(|wanted| wanted.version = 2);
+    story.until_ready(0);
+    assert_eq!(seen(&story), (1, true));
 }

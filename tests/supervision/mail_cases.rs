@@ -96,7 +96,7 @@ fn t15_only_the_started_message_is_charged_and_its_neighbours_are_done() {
         story.crash(0, &[4]);
         story.until_ready(0);
         if crash == 1 {
-            (5..=9).for_each(|number| story.done(number));
+            (5..=10).for_each(|number| story.done(number));
         }
     }
     story.all_done();

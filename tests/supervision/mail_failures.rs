@@ -1,13 +1,15 @@
-//! Workers that report failures: outages, bad messages, and the events about them.
+//! Workers that fail or crash on many messages: outages, bad messages, and the events about them.
 
 use std::time::Duration;
 
 use pando_protocol::mail::Word;
+use pando_protocol::message::Change;
 use pando_protocol::spec::Attempts;
 use pando_protocol::view::Verdict;
 use pando_supervision::{EventKind, report};
+use pando_tests::mail::sim::{Wanted, at};
 use pando_tests::mail::story::Story;
-use pando_tests::rules::specs::ms;
+use pando_tests::rules::specs::{budget, ms};
 
 /// The workers run for this many seconds, and fail on the messages for which `fails` is true.
 fn work(story: &mut Story, seconds: u32, fails: impl Fn(&Story, u64) -> bool) {
@@ -27,47 +29,105 @@ fn events(story: &Story, kind: EventKind) -> Vec<&str> {
 }
 
 #[test]
-fn an_outage_makes_the_workers_sick_and_leaves_no_dead_letters() {
-    for (workers, prefetch, attempts, messages) in [(1, 1, 3, 60), (1, 16, 1, 8), (3, 16, 3, 60), (3, 1, 3, 6)] {
+fn an_outage_costs_what_the_workers_held_and_one_dead_letter_a_minute() {
+    for (workers, prefetch, attempts, dead) in [(1, 1, 3, 0), (3, 16, 3, 0), (1, 1, 1, 5 + 2), (1, 16, 1, 4 + 16 + 2)] {
         let mut story = Story::new(&["n1"], workers, |mailbox| {
             (mailbox.prefetch, mailbox.max_attempts) = (prefetch, Attempts::Limited(attempts));
         });
-        story.send(messages);
-        work(&mut story, 30, |_, _| true);
+        story.send(200);
+        work(&mut story, 70, |_, _| true);
         let row = story.row();
-        assert!(row.dead == 0 && row.workers.iter().all(|worker| worker.sick) && row.blocked.is_some(), "{row:?}");
-        assert!(row.redelivered < 70 * u64::from(workers), "sick workers are tried slowly: {row:?}");
+        assert!(row.dead == dead && row.workers.iter().all(|worker| worker.sick) && row.blocked.is_some(), "{row:?}");
+        assert!(row.charged < 110 * u64::from(workers), "sick workers are tried slowly: {row:?}");
         assert_eq!(report::tree(&story.sim.cluster, None)[0].verdict, Verdict::Looping);
         let sick = events(&story, EventKind::WorkerSick);
         assert!(sick.len() == workers as usize && sick[0].ends_with("the database is down"), "{sick:?}");
         story.sim.replay(story.sim.log.len() - 1).expect("a snapshot has the same");
-        work(&mut story, 2, |_, _| false);
-        assert_eq!((story.row().done, story.paid(0)), (messages as u64, 0));
+        work(&mut story, if attempts == 1 { 60 } else { 2 }, |_, _| false);
+        assert_eq!((story.row().done, story.row().dead, story.paid(0)), (200 - dead, dead, 0));
+        let advice = format!("{dead} messages of /w/p became dead letters meanwhile: `pando dead-letters redrive /w/p");
+        assert_eq!(events(&story, EventKind::WorkerWell)[0].contains(&advice), dead > 0);
     }
 }
 
 #[test]
-fn bad_messages_do_not_hide_that_the_worker_has_recovered() {
-    let mut story = Story::new(&["n1"], 1, |_| {});
-    story.send(8);
-    work(&mut story, 30, |_, _| true);
-    work(&mut story, 10, |_, number| number != 4);
-    assert_eq!((story.row().done, story.row().dead, story.row().workers[0].sick), (1, 7, false));
+fn with_one_attempt_no_message_runs_twice_and_a_restart_ends_the_pause() {
+    let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.max_attempts = Attempts::Limited(1));
+    for _ in 0..12 {
+        story.send(1);
+        work(&mut story, 2, |_, _| true);
+    }
+    let row = story.row();
+    assert_eq!((row.dead, row.charged, row.redelivered, row.waiting), (6, 6, 0, 6));
+    story.change(Change::Restart(at())).expect("it restarts");
+    work(&mut story, 2, |_, _| false);
+    assert_eq!((story.row().done, story.row().dead), (6, 6));
 }
 
 #[test]
-fn retries_of_bad_messages_do_not_make_the_worker_sick() {
-    let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.retry_delay = Duration::from_secs(1));
-    story.send(20);
-    work(&mut story, 6, |_, number| number % 2 == 1);
-    assert_eq!((story.row().dead, story.row().charged, events(&story, EventKind::WorkerSick).len()), (10, 30, 0));
+fn a_new_message_is_tried_within_a_second_however_many_bad_ones_wait() {
+    let mut story = Story::new(&["n1"], 1, |_| {});
+    story.send(80);
+    work(&mut story, 30, |_, _| true);
+    story.send(1);
+    work(&mut story, 2, |_, number| number <= 80);
+    assert_eq!(story.row().done, 1);
+}
+
+/// The first worker crashes on whatever it gets, for this many tenths of a second.
+fn crash_for(story: &mut Story, tenths: u32) {
+    for _ in 0..tenths {
+        if let Some(number) = story.holds(0).first().copied() {
+            story.crash(0, &[number]);
+        }
+        story.advance(ms(100));
+    }
+}
+
+#[test]
+fn five_poison_messages_on_a_quiet_day_stay_dead_and_cost_no_budget() {
+    let mut story = Story::with(&["n1"], 1, Wanted { intensity: budget(0, 60), ..Wanted::default() }, |_| {});
+    for _ in 0..5 {
+        story.send(1);
+        crash_for(&mut story, 10);
+    }
+    assert_eq!((story.row().dead, story.row().charged, story.paid(0)), (5, 15, 0));
+    story.send(1);
+    story.done(6);
+    assert_eq!((story.row().dead, story.row().workers[0].sick), (5, false));
+}
+
+#[test]
+fn a_worker_that_crashes_on_every_new_message_escalates_and_its_fix_handles_the_rest() {
+    let mut story = Story::with(&["n1"], 1, Wanted { intensity: budget(5, 60), ..Wanted::default() }, |_| {});
+    story.send(100);
+    let has_escalated = |story: &Story| !events(story, EventKind::Escalated).is_empty();
+    for _ in 0..100 {
+        if !has_escalated(&story) {
+            crash_for(&mut story, 1);
+        }
+    }
+    assert_eq!((has_escalated(&story), story.row().charged, story.row().dead), (true, 5 + 6, 0));
+    story.set(|wanted| wanted.version = 2);
+    work(&mut story, 2, |_, _| false);
+    assert_eq!((story.row().done, story.row().dead), (100, 0));
+}
+
+#[test]
+fn a_last_attempt_waits_for_a_worker_that_is_well() {
+    let mut story = Story::new(&["n1"], 2, |mailbox| mailbox.prefetch = 1);
+    story.send(5);
+    crash_for(&mut story, 20);
+    assert_eq!((story.row().waiting, story.row().charged, story.row().dead), (4, 8, 0));
+    story.all_done();
+    assert_eq!(story.row().done, 5);
 }
 
 #[test]
 fn messages_that_all_need_their_last_attempt_are_done() {
     let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.retry_delay = ms(100));
     story.send(30);
-    work(&mut story, 20, |story, number| story.charged(number) < 2);
+    work(&mut story, 70, |story, number| story.charged(number) < 2);
     assert_eq!(story.row().done, 30);
 }
 

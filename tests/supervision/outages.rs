@@ -154,7 +154,7 @@ fn a_restart_during_an_outage_keeps_the_incarnation_costs_nothing_and_is_in_the_
             (Some(3), false, "nobody: its node was cut off")
         );
         assert_eq!((run_of(&world).1, world.is_ready("/t/a")), (1 + others.len() as u64, true));
-        assert_eq!(world.row("/t/a").restarts, 0);
+        assert_eq!((world.charged("/t/a"), world.row("/t/a").restarts), (0, 1));
     }
 }
 

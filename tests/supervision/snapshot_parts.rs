@@ -84,6 +84,7 @@ fn pool() -> Member {
     };
     Member {
         fatal_runs: None,
+        free_restarts: Default::default(),
         handover: None,
         exits: Default::default(),
         restart: Restart::Permanent,
@@ -113,6 +114,7 @@ fn node(deliveries: u32) -> Node {
         incarnation: Incarnation(u64::MAX),
         began: u64::MAX,
         at: Duration::MAX,
+        is_probe: false,
     };
     let session = Session {
         nonce: u64::MAX,
@@ -178,11 +180,14 @@ fn full_mailbox(deliveries: u32) -> Mailbox {
             succeeded: false,
             pace: Pace { since: Duration::MAX, settled: u32::MAX, ahead: u32::MAX, known: true },
             held: held.remove(at).unwrap_or_default(),
+            has_handled: true,
         }),
         done: u64::MAX,
         streak: vec![strike; if *at == path(0) { MAX_ATTEMPTS as usize } else { 1 }],
         sick: true,
         failures: None,
+        setbacks: None,
+        quiet: None,
     };
     let accusation = Accusation {
         worker: path(0),

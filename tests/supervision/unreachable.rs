@@ -263,6 +263,7 @@ fn a_lease_that_is_told_over_again_changes_nothing_and_the_last_report_ends_the_
         probe_failure: None,
         limit: None,
         refused_line: None,
+        unstarted: Vec::new(),
         stderr: None,
     };
     let observation =

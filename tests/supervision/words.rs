@@ -28,6 +28,7 @@ fn exited(incarnation: Incarnation) -> Observation {
         probe_failure: None,
         limit: None,
         refused_line: None,
+        unstarted: Vec::new(),
         stderr: None,
     };
     Observation::Exited { path: path("/t/a"), incarnation, exit, started: Vec::new() }
@@ -169,6 +170,7 @@ fn the_largest_numbers_are_taken_like_any_other() {
         probe_failure: None,
         limit: None,
         refused_line: None,
+        unstarted: Vec::new(),
         stderr: Some("\n".repeat(9_999)),
     };
     let exited = |incarnation, exit| Observation::Exited { path: path("/t/a"), incarnation, exit, started: Vec::new() };

@@ -15,7 +15,7 @@ use pando_protocol::spec::{ProcessSpec, Shutdown, Signal, TreePolicies, UpdatePo
 use pando_protocol::view::{BuildRow, ClusterRow, Explanation, NodeRow, StartFailure};
 use pando_protocol::{added, codec};
 use pando_supervision::cluster::{Handover, Head, Member, Node, Refusal, Run};
-use pando_supervision::mail::{EventThrottle, Failures, Mailbox, Worker};
+use pando_supervision::mail::{self, EventThrottle, Failures, Mailbox, Worker};
 use pando_supervision::state::gates::GateStage;
 use pando_supervision::state::suspicion::{FatalRun, LossEvidence, LossWatch};
 use serde::Serialize;
@@ -46,6 +46,16 @@ pub fn compare(golden: &mut Golden) {
     let throttle = EventThrottle { events: 1, next: time, unreported: 2, last: text(), next_sick: time * 2 };
     let failures =
         Failures { messages: [1].into(), last: 2, sick: true, announced: false, pauses: 3, paused_until: Some(time) };
+    let setbacks = mail::Setbacks {
+        messages: [1_u64].into_iter().collect(),
+        since: 300,
+        spent_before: 2,
+        has_crashed: true,
+        is_sick: true,
+        is_announced: false,
+        pauses: 3,
+        paused_until: Some(time),
+    };
     let file = ChildFile { to: text(), checksum: Checksum([7; 32]), mode: 0o755, url: Some(text()) };
     let fatal = FatalRun { node: "n1".parse().unwrap(), at: time * 2, ran: time, alone: true };
     let evidence = LossEvidence { runs: vec![fatal], trials: 2, is_convicted: false };
@@ -71,6 +81,15 @@ pub fn compare(golden: &mut Golden) {
         line(63, |of: Sent| of.duplicates, Duplicates { waiting: 1, in_flight: 2, done: 3, dead: 4, scheduled: 0 }),
         line(64, |of: Exit| of.refused_line, Some(text())),
         line(65, |of| if let RunnerWord::Holds { window, .. } = of { window } else { None }, Some(300)),
+        line(66, |of: Exit| of.unstarted, vec![299, 300]),
+        line(67, |of: Mailbox| of.searcher, Some("/shop/pool/0".parse().unwrap())),
+        line(68, |of: Mailbox| of.next_last_attempt, time),
+        line(69, |of: mail::Trouble| of.suspicion, mail::Suspicion::Among(300)),
+        line(70, |of: Worker| of.setbacks, Some(Arc::new(setbacks))),
+        line(71, |of: Worker| of.quiet, Some(Arc::new(mail::Quiet { messages: vec![1, 300], until: Some(time) }))),
+        line(72, |of: mail::WorkerRun| of.has_handled, true),
+        line(73, |of: mail::Delivery| of.is_probe, true),
+        line(74, |of: Member| of.free_restarts, [(pando_protocol::cause::CauseClass::Crash, 300)].into()),
         line(85, |of: ProcessSpec| of.redirect_stderr, true),
         line(200, |of: pando_protocol::message::Write| of.by, Some(text().into())),
         line(201, |of: pando_supervision::Event| of.by, Some(text().into())),

@@ -64,6 +64,9 @@ struct DeadLetterFilter {
     /// Only dead letters that have been dead for at least this long
     #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]
     older_than: Option<Duration>,
+    /// Only dead letters that were set aside since this time: an age such as 10m, or a time in UTC such as 14:30
+    #[arg(long, value_name = "TIME", value_parser = pando_protocol::timestamp::since)]
+    since: Option<Duration>,
     /// Only dead letters with this text in their reason, in an error, or in a worker's last output
     #[arg(long)]
     text: Option<String>,
@@ -71,8 +74,13 @@ struct DeadLetterFilter {
 
 impl DeadLetterFilter {
     fn letters(&self) -> Letters {
-        let Self { path: _, ids, cause, worker, older_than, text } = self.clone();
+        let Self { path: _, since: _, ids, cause, worker, older_than, text } = self.clone();
         Letters { ids, cause, worker, older_than, text }
+    }
+
+    /// The cluster applies all filters except `--since`.
+    fn is_recent(&self, letter: &DeadLetterRow) -> bool {
+        self.since.is_none_or(|since| Duration::from_millis(letter.died) >= since)
     }
 }
 
@@ -133,6 +141,7 @@ async fn all(
             *view = page.view;
         }
         if is_last {
+            letters.retain(|letter| which.is_recent(letter));
             return Ok(Read { value: letters, view: view.clone() });
         }
     }

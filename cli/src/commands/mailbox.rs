@@ -2,6 +2,7 @@
 
 mod messages;
 pub mod rows;
+mod wait;
 
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
@@ -73,6 +74,7 @@ enum MailboxVerb {
         #[command(flatten)]
         reading: Reading,
     },
+    Wait(wait::Wait),
     /// Stops handing out messages until the mailbox is resumed; workers may finish the messages they hold
     Pause(One),
     /// Lets a paused mailbox hand out messages again
@@ -106,6 +108,7 @@ impl MailboxCommand {
             }
             Some(MailboxVerb::Ls { look: MailboxSelection { path, reading }, .. }) => list(target, path, reading).await,
             Some(MailboxVerb::Show { one, reading }) => show(target, one.path, reading).await,
+            Some(MailboxVerb::Wait(wait)) => wait.run(target).await,
             Some(MailboxVerb::Pause(One { path })) => {
                 let (done, same) = (format!("{path} is paused\n"), format!("{path} is paused already\n"));
                 change(target, Change::Pause(path), done, same).await

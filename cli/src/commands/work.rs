@@ -25,6 +25,7 @@ use crate::values;
 /// The command gets the payload on standard input. Its standard output is the reply. Its environment has
 /// PANDO_MESSAGE_ID, PANDO_ATTEMPT, PANDO_LIFE, and each header as PANDO_HEADER_NAME. Headers such as trace-id and
 /// trace_id share one variable; PANDO_HEADERS has all headers under their exact names, as a JSON object.
+/// PANDO_REDELIVERED is 1 if the message may have run before, and 0 if it has not.
 ///
 /// Exit code 0 means that the message is done. 65 rejects it, and it becomes a dead letter at once. 75 and any other
 /// code mean that the attempt failed: the last lines of standard error are recorded, and the message is retried
@@ -35,7 +36,7 @@ use crate::values;
 /// restart that timeout, it touches or writes to the file in PANDO_PROGRESS: touch "$PANDO_PROGRESS"
 #[derive(Debug, Args)]
 pub struct WorkCommand {
-    /// How many messages are worked on at once
+    /// How many messages are worked on at once; the mailbox's prefetch (16 by default) must be at least as high
     #[arg(long, value_name = "N", default_value = "1", value_parser = concurrency)]
     concurrency: u32,
     /// The command, after `--`

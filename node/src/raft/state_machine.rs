@@ -19,6 +19,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use pando_protocol::codec::CodecError;
 use pando_protocol::rejection::Rejection;
+use pando_protocol::timestamp;
 use pando_supervision::{Applied, Batch, Cluster, Command, Event, EventKind, Outcome, Stamp};
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
@@ -237,6 +238,9 @@ impl StateMachine {
                 let due = result.events.iter().filter(|event| event.kind == EventKind::RulePanicked);
                 for event in due.clone() {
                     tracing::error!(index = log_id.index, path = ?event.path, "a timed action panicked and was left out");
+                }
+                for event in result.events.iter().filter(|event| event.kind == EventKind::TreeFailed) {
+                    tracing::error!(event = event.number, at = %timestamp::full(event.wall), what = ?event.text, "a tree has failed");
                 }
                 self.panics += result.panics.len() as u64 + due.count() as u64;
                 // A stamp that is behind the state's time moves nothing, so what passed since the newest one still counts.

@@ -17,11 +17,12 @@ use std::io;
 use std::time::Duration;
 
 use pando_protocol::ids::Incarnation;
-use pando_protocol::mail::Hand;
+use pando_protocol::mail::{Hand, Settlement, Word};
 use pando_protocol::worker::{Lines, MAX_LINE};
 use tokio::io::Interest;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
+use tracing::Instrument;
 
 use self::state::{Outputs, WorkerLimits, WorkerState};
 use self::stream::{WorkerListener, WorkerStream};
@@ -66,7 +67,7 @@ impl WorkerHandle {
         let connection = SocketState::Awaited(socket);
         let (lines, out) = (Lines::of(MAX_LINE), Vec::new());
         let task = WorkerTask { incarnation, report, state, handling, held_up, connection, lines, out, written: 0 };
-        tokio::spawn(task.run(received));
+        tokio::spawn(task.run(received).instrument(tracing::warn_span!("worker", %incarnation)));
         Self { orders }
     }
 
@@ -150,6 +151,12 @@ impl<L: WorkerListener> WorkerTask<L> {
                 Wakeup::Order(Some(WorkerOrder::Limits(limits))) => self.state.change(limits),
                 Wakeup::Order(Some(WorkerOrder::Begun)) => self.state.begun(now()),
                 Wakeup::Order(Some(WorkerOrder::Deliver(mut deliveries))) => {
+                    let probes = deliveries.extract_if(.., |hand| hand.is_probe());
+                    let answers: Vec<_> =
+                        probes.map(|probe| Settlement { hand: probe.number, word: Word::Untouched }).collect();
+                    if !answers.is_empty() {
+                        self.report(RunReport::Settled(answers));
+                    }
                     self.handling.hand(&mut deliveries);
                     self.state.deliver(deliveries, now());
                 }

@@ -18,7 +18,7 @@ use crate::tree::dependencies::advance_gates;
 use crate::tree::revert::revert;
 use crate::tree::rollouts::advance_rollouts;
 use crate::tree::specs::SpecOrigin;
-use crate::versions::RULES_3;
+use crate::versions::{RULES_3, RULES_7};
 
 /// Bytes of differences in one reply: what stands in it has to fit into a frame.
 pub const DIFFERENCE_BYTES: usize = 2 << 20;
@@ -85,7 +85,7 @@ impl Transition<'_> {
         self.announce_waiting();
         self.begin_step();
         self.mail().settle_mail();
-        self.apply_rulings(); // None of these charges a budget: only results of workers do.
+        self.apply_rulings(); // Only older rules have any, and these charge no budget.
         self.update_index();
         if cfg!(feature = "probes") {
             assert!(self.counted.is_true(self.cluster), "something changed that was counted, and was not noted");
@@ -126,7 +126,15 @@ impl Transition<'_> {
     pub(crate) fn raise_rules(&mut self, version: u32) -> Done {
         if version > self.cluster.head.rules {
             self.mail().skip_used_numbers(version);
+            let ends_legacy_mail = version >= RULES_7 && !self.cluster.follows(RULES_7);
+            if ends_legacy_mail {
+                self.mail().close_legacy_cases();
+                self.apply_rulings();
+            }
             self.cluster.head.rules = version;
+            if ends_legacy_mail {
+                self.mail().settle_mail(); // A backup that is being restored is not settled otherwise.
+            }
             self.reindex_drained();
             self.event(EventKind::RulesRaised, None, None, format!("the rules of version {version} hold from here on"));
         }

@@ -2,5 +2,6 @@
 
 pub mod causes;
 pub(crate) mod exits;
+mod legacy_charges;
 mod liveness;
 mod workers;

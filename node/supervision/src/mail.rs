@@ -3,22 +3,25 @@
 //! ```text
 //!   sending ──► queue ──► delivery ──► (worker) ──► results ──► done: replies, ids
 //!                 ▲                       │            │
-//!                 │           crashes, node_losses  failures
+//!                 │           crashes, node_losses     │ failed
 //!                 │                       ▼            ▼
-//!                 └──────── retry ─────── attempts ────────► dead_letters ──► purging
+//!                 └──────── retry ─────── attempts, sickness ──► dead_letters ──► purging
 //! ```
+//!
+//! The rule of `docs/failed-messages.md` is in `crashes`, `sickness`, `node_losses` and `choice`.
 //!
 //! A message and its attempts change in the same log entry as the run that ended, so no count can be lost with a node.
 
 mod attempts;
+mod choice;
 pub(crate) mod context;
-mod crashes;
+pub(crate) mod crashes;
 mod cron;
 mod dead_letters;
 mod delivery;
 mod events;
-mod failures;
 mod ids;
+mod legacy;
 mod mailboxes;
 mod node_losses;
 mod purging;
@@ -28,6 +31,7 @@ pub mod report;
 mod results;
 mod scheduled;
 mod sending;
+mod sickness;
 mod sweeps;
 mod upkeep;
 mod workers;

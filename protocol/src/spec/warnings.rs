@@ -39,6 +39,7 @@ fn process(at: &Path, spec: &ProcessSpec) -> Vec<SpecMistake> {
     for (name, value) in &spec.env {
         warn(&format!("env.{}", name.escape_debug()), variable(name, value));
     }
+    warn("mailbox.prefetch", spec.mailbox.as_ref().and_then(|mailbox| prefetch(&spec.command, mailbox)));
     warn("mailbox.max_attempts", spec.mailbox.as_ref().and_then(attempts));
     warnings
 }
@@ -79,6 +80,19 @@ fn variable(name: &str, value: &str) -> Option<String> {
     let refers_to = |name: &&str| value.contains(&format!("${name}"));
     let needs_shell = value.starts_with("~/") || ["{", "HOME", "PATH", "PANDO_", name].iter().any(refers_to);
     needs_shell.then(|| "is set exactly as written: ~ and $NAME are not expanded".into())
+}
+
+/// `pando work` cannot handle more messages at once than its mailbox lets it hold.
+fn prefetch(Command { program, args }: &Command, mailbox: &MailboxSpec) -> Option<String> {
+    let is_pando_work = program.rsplit('/').next() == Some("pando") && args.first().is_some_and(|verb| verb == "work");
+    let mut flags = args.iter().take_while(|word| is_pando_work && *word != "--").flat_map(|word| word.splitn(2, '='));
+    flags.find(|word| *word == "--concurrency")?;
+    let (concurrency, prefetch): (u32, u32) = (flags.next()?.parse().ok()?, mailbox.prefetch);
+    (concurrency > prefetch).then(|| {
+        format!(
+            "is {prefetch}, so only {prefetch} messages run at once in spite of --concurrency: set it to {concurrency}"
+        )
+    })
 }
 
 fn attempts(mailbox: &MailboxSpec) -> Option<String> {

@@ -1,11 +1,13 @@
 //! The lines themselves.
 
+use std::collections::BTreeMap;
+
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{MAX_LINE_TO_WORKER, repair};
 use crate::input::{is_wide_text, without_bom};
-use crate::mail::{Headers, MAX_PAYLOAD, Payload};
+use crate::mail::{Headers, MAX_PAYLOAD, Payload, REDELIVERED};
 
 /// A message, as its worker gets it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,6 +22,18 @@ pub struct Message {
     pub payload: Payload,
     /// Its headers.
     pub headers: Headers,
+}
+
+impl Message {
+    /// Whether it may have run before, wholly or in part. Runs that a stop or a crash cut short do not raise `attempt`.
+    pub fn is_redelivered(&self) -> bool {
+        self.headers.contains_key(REDELIVERED)
+    }
+
+    /// The headers that its sender gave it.
+    pub fn sent_headers(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.headers.iter().filter(|(name, _)| *name != REDELIVERED)
+    }
 }
 
 /// A line to a worker.
@@ -92,14 +106,17 @@ impl ToWorker {
     /// # Errors
     /// It is none of these; why, in words.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
-        let LineFields { kind, id, error, attempt, life, payload, payload_base64, headers, .. } =
+        let LineFields { kind, id, error, attempt, life, redelivered, payload, payload_base64, headers, .. } =
             LineFields::parse(line)?;
         match kind.as_deref() {
             Some("message") => {
                 let payload = bytes("payload", payload, payload_base64, MAX_LINE_TO_WORKER)?;
                 let (attempt, life) = (attempt.ok_or(missing("attempt"))?, life.ok_or(missing("life"))?);
                 let id = id.ok_or(missing("id"))?;
-                let (payload, headers) = (payload.unwrap_or_default(), headers.unwrap_or_default());
+                let (payload, mut headers) = (payload.unwrap_or_default(), headers.unwrap_or_default());
+                if redelivered == Some(true) {
+                    headers.insert(REDELIVERED.into(), "true".into());
+                }
                 Ok(Self::Message(Message { id, attempt, life, payload, headers }))
             }
             Some("stop") => Ok(Self::Stop),
@@ -168,6 +185,7 @@ struct LineFields {
     // To the worker.
     attempt: Option<u32>,
     life: Option<u32>,
+    redelivered: Option<bool>,
     payload: Option<String>,
     payload_base64: Option<String>,
     headers: Option<Headers>,
@@ -245,13 +263,18 @@ impl Serialize for ToWorker {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut line = serializer.serialize_map(None)?;
         match self {
-            Self::Message(Message { id, attempt, life, payload, headers }) => {
+            Self::Message(message @ Message { id, attempt, life, payload, headers }) => {
                 line.serialize_entry("type", "message")?;
                 line.serialize_entry("id", id)?;
                 line.serialize_entry("attempt", attempt)?;
                 line.serialize_entry("life", life)?;
                 write_bytes(&mut line, ["payload", "payload_base64"], payload)?;
-                line.serialize_entry("headers", headers)?;
+                if message.is_redelivered() {
+                    line.serialize_entry("headers", &message.sent_headers().collect::<BTreeMap<_, _>>())?;
+                    line.serialize_entry("redelivered", &true)?;
+                } else {
+                    line.serialize_entry("headers", headers)?;
+                }
             }
             Self::Stop => line.serialize_entry("type", "stop")?,
             Self::Error { error } => {

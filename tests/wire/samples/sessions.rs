@@ -123,6 +123,7 @@ pub fn observations() -> Vec<Observation> {
             probe_failure: None,
             limit: None,
             refused_line: None,
+            unstarted: Vec::new(),
             stderr: Some("boom\n".into()),
         },
         started: vec![299, 300],

@@ -171,6 +171,7 @@ fn member(body: Body) -> Member {
     rate.count(Duration::from_secs(61));
     Member {
         fatal_runs: None,
+        free_restarts: Default::default(),
         handover: None,
         exits: Default::default(),
         restart: Restart::Permanent,

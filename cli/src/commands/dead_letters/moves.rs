@@ -90,7 +90,11 @@ impl Purge {
             let path = &which.path;
             if !yes {
                 let some = connection.dead_letters(path, &which.letters(), 0, false, Freshness::Linearizable).await?;
-                let what = human::count(some.value.total, "dead letter");
+                let count = match which.since {
+                    Some(_) => all(connection, &which, false, Freshness::Linearizable).await?.value.len() as u64,
+                    None => some.value.total,
+                };
+                let what = human::count(count, "dead letter");
                 return Err(Failure::usage(anyhow!(
                     "this deletes {what} of {path} for good: preview with --dry-run, or confirm with --yes; nothing \
                      was changed"
@@ -168,11 +172,16 @@ impl DeadLetterBatches<'_> {
             }
             let SomeLetters { letters, .. } = read.value;
             let Some(last) = letters.last() else {
-                return if after == 0 { self.connection.move_messages(change(none)).await } else { Ok(moved) };
+                return if moved == 0 { self.connection.move_messages(change(none)).await } else { Ok(moved) };
             };
             after = last.number;
+            let recent = letters.into_iter().filter(|letter| self.which.is_recent(letter));
+            let ids: Vec<String> = recent.map(|letter| letter.id).collect();
+            // A change without ids would mean all dead letters.
+            if ids.is_empty() {
+                continue;
+            }
             sleep(turn).await;
-            let ids = letters.into_iter().map(|letter| letter.id).collect();
             let count = self.connection.move_messages(change(Letters { ids, ..asked.clone() })).await?;
             moved += count;
             turn = self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs(count) / rate);

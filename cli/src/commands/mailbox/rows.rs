@@ -97,7 +97,7 @@ fn held_back(row: &MailboxRow) -> String {
     let kinds = [
         (row.delayed, "in a delay"),
         (row.undecided, "until a worker is known to be well or sick"),
-        (row.suspects, "to be handed out alone"),
+        (row.suspects, "to be tried apart from the others"),
     ];
     let each: Vec<String> =
         kinds.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")).collect();

@@ -74,8 +74,10 @@ fn prepared(command: &[String], message: &Message) -> Command {
     prepared.process_group(0);
     prepared.env("PANDO_MESSAGE_ID", without_nul(&message.id));
     prepared.env("PANDO_ATTEMPT", message.attempt.to_string()).env("PANDO_LIFE", message.life.to_string());
-    prepared.env("PANDO_HEADERS", serde_json::json!(message.headers).to_string());
-    for (name, value) in &message.headers {
+    prepared.env("PANDO_REDELIVERED", if message.is_redelivered() { "1" } else { "0" });
+    let headers: std::collections::BTreeMap<_, _> = message.sent_headers().collect();
+    prepared.env("PANDO_HEADERS", serde_json::json!(headers).to_string());
+    for (name, value) in headers {
         prepared.env(variable(name), without_nul(value));
     }
     prepared

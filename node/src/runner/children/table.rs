@@ -596,6 +596,7 @@ impl RunTable {
             limit: ending.limit,
             probe_failure: run.unready.and(run.probe_failure.clone()),
             refused_line: run.remains.as_ref().and_then(|remains| remains.refused.clone()),
+            unstarted: run.remains.as_ref().map(|remains| remains.unstarted.clone()).unwrap_or_default(),
             stderr: Some(stderr),
             how: run.how(ending),
         };

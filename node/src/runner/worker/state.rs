@@ -86,6 +86,8 @@ pub struct Remains {
     pub started: Vec<u64>,
     /// Those of them that the verdict blames, where it was killed for one.
     pub blamed: Vec<u64>,
+    /// The deliveries that it had got and not started, if it had room to start one.
+    pub unstarted: Vec<u64>,
     /// The last line that the node refused, and the reason.
     pub refused: Option<String>,
 }
@@ -97,6 +99,8 @@ pub struct WorkerState {
     /// When its process began; the time to be ready counts from there.
     began: Option<Instant>,
     readiness: Option<Readiness>,
+    /// The most messages that it has declared to handle at once, or has done so.
+    concurrency: usize,
     /// Only a worker in a pool that reports its starts has a window.
     window: Option<DeliveryWindow>,
     /// When the worker last settled a message.
@@ -148,6 +152,7 @@ impl WorkerState {
             limits,
             began: None,
             readiness: None,
+            concurrency: 1,
             window: None,
             last_result: None,
             lowered: None,
@@ -343,7 +348,10 @@ impl WorkerState {
         };
         // The verdict on too many invalid lines names the last one already.
         let refused = self.refused.clone().filter(|_| !matches!(self.verdict, Some(KillReason::InvalidLines(_))));
-        Remains { started, blamed, refused }
+        let may_be_the_cause = started.len() < self.concurrency
+            && !matches!(self.verdict, Some(KillReason::Hung { .. } | KillReason::InvalidLines(_)));
+        let given = self.held.iter().filter(|(_, stage)| may_be_the_cause && **stage == DeliveryStage::Given);
+        Remains { started, blamed, unstarted: given.map(|(number, _)| *number).collect(), refused }
     }
 
     fn says_what_it_starts(&self) -> bool {
@@ -427,6 +435,15 @@ impl WorkerState {
                 let prefetch = if starts { prefetch.unwrap_or(u32::MAX) } else { 1 };
                 let readiness = Readiness { starts, prefetch };
                 self.readiness = Some(readiness);
+                self.concurrency = concurrency.filter(|_| starts).unwrap_or(1).max(1) as usize;
+                if let Some(concurrency) = concurrency.filter(|declared| starts && *declared > self.limits.prefetch) {
+                    let prefetch = self.limits.prefetch;
+                    tracing::warn!(
+                        concurrency,
+                        prefetch,
+                        "a worker could handle more messages at once: raise mailbox.prefetch"
+                    );
+                }
                 self.window = (starts && self.limits.is_in_pool).then(|| DeliveryWindow::new(concurrency, now));
                 outputs.ready = Some(readiness);
             }
@@ -473,6 +490,7 @@ impl WorkerState {
             DeliveryStage::Waiting | DeliveryStage::Given => *stage = DeliveryStage::Started { since: now, heard: now },
         }
         self.heard_of.insert((now, number));
+        self.concurrency = self.concurrency.max(self.heard_of.len());
         self.idle_since = None;
         begins
     }

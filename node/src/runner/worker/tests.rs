@@ -177,7 +177,7 @@ async fn a_worker_that_closes_its_socket_is_told_of_and_its_end_names_what_it_st
     assert!(matches!(played.outputs().await, RunReport::Kill(KillReason::Closed)));
     played.handle.ended();
     let RunReport::Closed(remains) = played.outputs().await else { panic!("not closed") };
-    assert_eq!(remains, Remains { started: vec![1], blamed: vec![1], refused: None });
+    assert_eq!(remains, Remains { started: vec![1], blamed: vec![1], unstarted: vec![], refused: None });
 }
 
 #[tokio::test]

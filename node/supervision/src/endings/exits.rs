@@ -64,13 +64,12 @@ impl Transition<'_> {
         let is_ruled = matches!(rule, Some(ExitAction::Stop | ExitAction::Escalate));
         *self.member(path).endings.entry(class).or_default() += 1;
         let cause = chain(cause);
-        let started = if let RunEnd::Exited { started, .. } = &over { started.as_slice() } else { &[] };
         if self.mail().has_succeeded(path, &run) {
             self.member(path).delays = 0; // A worker that was of use begins with the base delay again.
         }
-        let message = self.mail().worker_over(path, &run, started, &cause, is_ruled);
+        let blame = self.mail().worker_over(path, &run, &over, &cause, is_ruled);
         let (kind, brake) = match over {
-            RunEnd::Exited { exit, .. } => (ExitKind::of(&exit, class, message.is_some()), Duration::ZERO),
+            RunEnd::Exited { exit, .. } => (ExitKind::of(&exit, class, blame.messages.is_some()), Duration::ZERO),
             RunEnd::NeverStarted => (ExitKind::Stopped, Duration::ZERO),
             RunEnd::Stopped { brake } => (ExitKind::Stopped, brake),
             RunEnd::Lost { brake, .. } => (ExitKind::NodeLost, brake),
@@ -78,17 +77,23 @@ impl Transition<'_> {
         if self.cluster.follows(RULES_4) {
             *self.member(path).exits.entry(kind).or_default() += 1;
         }
+        let charged = self.member(path).charged_restarts();
         if let Some(why) = self.unwanted(path, &run) {
-            let why = message.as_deref().filter(|_| self.cluster.follows(RULES_4)).unwrap_or(why);
-            return self.stay_down(path, &run, &cause, why, brake);
+            let why = blame.messages.as_deref().filter(|_| self.cluster.follows(RULES_4)).unwrap_or(why);
+            self.stay_down(path, &run, &cause, why, brake);
+            return self.count_free_restart(path, &run, class, charged);
         }
+        let is_restarted = self.member(path).restart == Restart::Permanent || rule == Some(ExitAction::Restart);
         match class {
             CauseClass::Stopped => self.stopped(path, &run, &cause, brake),
             CauseClass::NodeLost => self.lost(path, &run, &cause, brake),
             CauseClass::Normal | CauseClass::Crash | CauseClass::Unhealthy | CauseClass::ReaperLost
-                if let Some(payer) = &message =>
+                if let Some(payer) = blame.messages.as_ref().filter(|_| !blame.is_evidence_against_worker) =>
             {
-                self.restart_uncharged(path, &run, &cause, payer);
+                self.restart_worker(path, &run, &cause, payer);
+            }
+            CauseClass::Normal if blame.is_recycled && is_restarted && !is_ruled => {
+                self.restart_worker(path, &run, &cause, "nobody: it exited normally after it had handled messages");
             }
             CauseClass::Unhealthy if whole_pool_fails(self.cluster, path) => {
                 self.restart_uncharged(path, &run, &cause, "nobody: all workers of its pool fail their liveness check");
@@ -100,6 +105,7 @@ impl Transition<'_> {
             }
             CauseClass::Escalated | CauseClass::AutoShutdown => {} // Of supervisors only.
         }
+        self.count_free_restart(path, &run, class, charged);
         if spec.parameters().is_some() && self.cluster.process(path).is_some_and(Process::has_finished) {
             halt_for_failed_child(self, path);
             self.forget(path);
@@ -372,8 +378,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Restarts a worker after its backoff delay. No budget pays, because a message or a dependency is to blame.
-    fn restart_uncharged(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str) {
+    /// Restarts a child after its backoff delay. No budget pays, because a message or a dependency is to blame.
+    pub(super) fn restart_uncharged(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str) {
         if is_temporary(self.cluster, path) {
             return self.finish(path, cause, payer);
         }
@@ -495,6 +501,6 @@ fn owed(cluster: &Cluster, run: &Run) -> Duration {
 }
 
 /// Whether a run that is over was ever started.
-fn has_begun(run: &Run) -> bool {
+pub(super) fn has_begun(run: &Run) -> bool {
     !matches!(run.stage, Stage::Assigned)
 }

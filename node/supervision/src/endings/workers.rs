@@ -1,25 +1,19 @@
-//! The payer of a worker's crash may become known only later, from the results of messages.
+//! The results that workers report, and restarts that no budget pays for.
 
 use std::sync::Arc;
 
-use pando_protocol::cause::CauseChain;
+use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::Settlement;
-use pando_protocol::spec::Restart;
 
-use crate::endings::exits::OwnCharge;
-use crate::state::transition::{Ruling, Transition};
-use crate::tree::escalation::Escalation;
-
-struct LateCharge {
-    cause: Arc<CauseChain>,
-    payer: String,
-    /// The supervisor whose budget the charge has spent.
-    escalation: Option<(Path, Escalation)>,
-}
+use crate::endings::exits::has_begun;
+use crate::state::cluster::{ProcessPhase, Run};
+use crate::state::groups::is_taken_down;
+use crate::state::transition::Transition;
+use crate::versions::RULES_7;
 
 impl Transition<'_> {
-    /// Applies results of workers, and what these results say about earlier crashes.
+    /// Applies results of workers. Under older rules, a result can also decide who pays for an earlier crash.
     pub fn settled(&mut self, node: &NodeName, session: SessionId, results: Vec<Settlement>) {
         for result in results {
             let Some(delivery) = self.mail().take_delivery(node, session, &result) else { continue };
@@ -31,66 +25,29 @@ impl Transition<'_> {
         }
     }
 
-    /// Writes the payers that became known into the histories, and charges the budgets among them.
-    pub fn apply_rulings(&mut self) {
-        for Ruling { worker, pending, is_for_budget, text } in std::mem::take(&mut self.mail_effects.rulings) {
-            while let Some(member) = self.cluster.member(&worker)
-                && let Some(index) = member.history.iter().position(|entry| entry.payer == pending)
-            {
-                let mut entry = member.history[index].as_ref().clone();
-                let charges = if is_for_budget && member.restart != Restart::Temporary { entry.count } else { 0 };
-                entry.payer =
-                    if is_for_budget { format!("nobody: it was not to run again, and {text}") } else { text.clone() };
-                let mut escalation = None;
-                for _ in 0..charges {
-                    let Some(charge) = self.pay_late(&worker, &entry.cause) else { break };
-                    (entry.charged, entry.payer) = (true, format!("{}, because {text}", charge.payer));
-                    escalation = charge.escalation;
-                    if escalation.is_some() {
-                        break;
-                    }
-                }
-                self.member(&worker).history[index] = Arc::new(entry);
-                if let Some((parent, escalation)) = escalation {
-                    self.escalate(&parent, escalation);
-                }
-            }
+    /// Restarts a worker after its shortest delay. If it is sick, its mailbox slows it down.
+    pub(super) fn restart_worker(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: &str) {
+        if !self.cluster.follows(RULES_7) {
+            return self.restart_uncharged(path, run, cause, payer);
+        }
+        let delays = std::mem::take(&mut self.member(path).delays);
+        self.restart_uncharged(path, run, cause, payer);
+        if self.cluster.member(path).is_some() {
+            self.member(path).delays = delays;
         }
     }
 
-    /// Before version 4 of the rules, a late charge is a second entry in the history.
-    fn charge_late(&mut self, path: &Path, cause: &Arc<CauseChain>) {
-        let Some(LateCharge { cause, payer, escalation }) = self.pay_late(path, cause) else { return };
-        let rest = escalation.as_ref().map(|(parent, _)| format!("; escalated to {parent}")).unwrap_or_default();
-        self.note(path, &cause, true, payer, format!("none of the messages that it worked on did it{rest}"));
-        if let Some((parent, escalation)) = escalation {
-            self.escalate(&parent, escalation);
-        }
-    }
-
-    /// Charges a budget for an earlier crash, unless the worker is gone or its supervisor is not up.
-    fn pay_late(&mut self, path: &Path, cause: &Arc<CauseChain>) -> Option<LateCharge> {
-        let is_there = self.cluster.process(path).is_some() && !self.cluster.member(path)?.removed;
-        let parent = path.parent().filter(|parent| is_there && self.supervisor(parent).is_up())?;
+    /// Counts the restart that follows an ending, unless a budget has paid for more than `charged` restarts by now.
+    pub(super) fn count_free_restart(&mut self, path: &Path, run: &Run, class: CauseClass, charged: u64) {
+        let Some(process) = self.cluster.process(path).filter(|_| self.cluster.follows(RULES_7)) else { return };
+        let is_down = matches!(process.phase, ProcessPhase::Down(_));
+        let starts_again = !is_down || (is_taken_down(self.cluster, path) && !process.has_finished());
         let (now, member) = (self.now(), self.member(path));
-        if let Some(own) = cause.levels.iter().rfind(|level| level.path == *path) {
-            *member.restarts.entry(own.class).or_default() += 1;
-        }
-        member.rate.count(now);
-        let isolated = self.cluster.is_isolated(path).then(|| self.process(path).window.clone());
-        let (paid, cause) = match self.charge_own(path, cause) {
-            // The worker runs again by now. Its budget stays full, so it fails if it crashes again soon.
-            OwnCharge::Passed(..) if let Some(full) = isolated => {
-                self.process(path).window = full;
-                (Ok("its own budget, which is spent".into()), cause.clone())
+        if starts_again && has_begun(run) && member.charged_restarts() == charged {
+            *member.free_restarts.entry(class).or_default() += 1;
+            if matches!(class, CauseClass::Crash | CauseClass::Unhealthy | CauseClass::ReaperLost) {
+                member.rate.count(now);
             }
-            OwnCharge::Paid(payer) => (Ok(payer), cause.clone()),
-            OwnCharge::Passed(cause, _) => (self.charge(&parent, path, cause.clone()), cause),
-        };
-        let (payer, escalation) = match paid {
-            Ok(payer) => (payer, None),
-            Err(escalation) => (format!("budget of {parent}, which is spent"), Some((parent, escalation))),
-        };
-        Some(LateCharge { cause, payer, escalation })
+        }
     }
 }

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_protocol::cause::CauseChain;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_FAILURE, MAX_MAIL_BYTES};
 
 use super::context::Mail;
-use super::{ATTEMPTS_KEPT, Attempt, Delivery, FIRST_KEPT, LIFE_KEPT, Payer, SHORT_WHY, Trouble};
+use super::{ATTEMPT_STDERR, ATTEMPTS_KEPT, Attempt, Delivery, FIRST_KEPT, LIFE_KEPT, Payer, SHORT_WHY, Trouble};
+use crate::state::cluster::Run;
 use crate::state::intensity::dice;
 use crate::state::text::clipped;
 
@@ -21,7 +23,7 @@ impl Mail<'_> {
         why: &str,
         payer: Payer,
     ) -> Attempt {
-        let Delivery { mailbox, message, worker, incarnation, began, at: _ } = held;
+        let Delivery { mailbox, message, worker, incarnation, began, .. } = held;
         let life = self.cluster.mailbox(mailbox).and_then(|mailbox| Some(mailbox.messages.get(*message)?.life()));
         Attempt {
             life: life.unwrap_or(1),
@@ -36,6 +38,17 @@ impl Mail<'_> {
             stderr: String::new(),
             payer,
         }
+    }
+
+    /// An attempt that the end of a run has ended.
+    pub(super) fn crash_attempt(&self, held: &Delivery, run: &Run, cause: &CauseChain, payer: Payer) -> Attempt {
+        let mut attempt = self.attempt(held, &run.node, AttemptEnd::Crashed, "", payer);
+        if let Some(cause) = cause.outermost() {
+            attempt.class = Some(cause.class);
+            attempt.why = cause.message[..cause.message.floor_char_boundary(MAX_FAILURE)].to_owned();
+            attempt.stderr = clipped(&cause.stderr, ATTEMPT_STDERR).to_owned();
+        }
+        attempt
     }
 
     /// Adds an attempt to the evidence of a message.
@@ -89,7 +102,7 @@ impl Mail<'_> {
     }
 
     pub(super) fn put_back_until(&mut self, at: &Path, number: u64, until: Option<Duration>) {
-        let (has_rules_4, mailbox) = (self.has_rules_4(), self.mailbox(at));
+        let (has_rules_4, is_legacy, mailbox) = (self.has_rules_4(), self.is_legacy(), self.mailbox(at));
         mailbox.trouble(number, |trouble| trouble.delivered = true);
         let Some(message) = mailbox.messages.get(number) else { return };
         let charged = message.charged();
@@ -101,7 +114,10 @@ impl Mail<'_> {
             return self.leave_over(at, number);
         }
         let trial_at = mailbox.spec.max_node_losses.saturating_sub(has_rules_4.into()).max(1);
-        let state = mailbox.place_of(number, message, until, trial_at);
+        let state = match is_legacy {
+            true => mailbox.legacy_place_of(number, message, until, trial_at),
+            false => message.place(until, trial_at),
+        };
         mailbox.move_to(number, state);
     }
 

@@ -10,7 +10,7 @@ use crate::command::{Event, EventKind};
 use crate::state::cluster::Cluster;
 use crate::state::subtree::ByText;
 use crate::state::transition::{MailEffects, Transition};
-use crate::versions::RULES_4;
+use crate::versions::{RULES_4, RULES_7};
 
 /// Access to the mailboxes during one command.
 pub(crate) struct Mail<'a> {
@@ -28,6 +28,11 @@ impl Mail<'_> {
 
     pub(super) fn has_rules_4(&self) -> bool {
         self.cluster.follows(RULES_4)
+    }
+
+    /// Whether the cluster still follows the rule in `legacy`.
+    pub(super) fn is_legacy(&self) -> bool {
+        !self.cluster.follows(RULES_7)
     }
 
     /// Panics if `path` has no mailbox.

@@ -1,401 +1,256 @@
-//! Who is to blame when a worker ends: a message that it had started, one of several, or the worker itself.
-//! See `docs/failed-messages.md`.
+//! A worker ends while it holds messages. See `docs/failed-messages.md`.
 //!
 //! ```text
-//!   started  one      ──► a strike of its worker: nobody has paid yet
-//!            several  ──► each is delivered alone; none dies alone ──► the worker's budget pays
-//!            none     ──► the worker's budget pays
-//!
-//!   strikes  their worker succeeds                      ──► the messages pay, and at once when they do it again
-//!            another worker handles the message         ──► the budget of the worker that crashed pays
-//!            a message had all its attempts, and        ──► it pays, and is set aside
-//!            nothing new is left to try workers with
-//!            suspect_after different messages           ──► the worker is taken for sick: its budget pays for what follows, and
-//!                                                           what was set aside for its strikes is back
-//!            the worker is replaced, or succeeds after  ──► nobody pays
-//!            it was taken for sick
+//!   it had started  one message   ──► the message is charged, and is retried alone
+//!                   several       ──► they are suspects, and are retried in two halves
+//!                   none          ──► its next run gets no message for a second
+//!                                       it survives ──► as if it had started what it held
+//!                                       it dies too ──► the budget pays, and the messages go free
 //! ```
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-use pando_protocol::cause::CauseChain;
+use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{AttemptEnd, MAX_FAILURE};
+use pando_protocol::mail::AttemptEnd;
 
 use super::context::Mail;
-use super::{ATTEMPT_STDERR, Accusation, Attempt, Delivery, Mailbox, Message, Payer, State, Strike, Trouble, Worker};
-use crate::command::EventKind;
+use super::{Delivery, Mailbox, Message, Payer, Quiet, Suspicion, Worker};
+use crate::endings::causes::RunEnd;
 use crate::state::cluster::{Run, StopReason};
-use crate::state::text::clipped;
-use crate::state::transition::Ruling;
 
-/// What a trial of a suspect says.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Finding {
-    /// It did no harm alone.
-    Innocent,
-    /// It killed a worker alone.
-    Guilty,
-    /// It cannot be tried any more.
-    Unknown,
+/// A run that lasts this long without messages shows that the worker does not die by itself.
+pub(super) const QUIET_FOR: Duration = Duration::from_secs(1);
+
+/// What the messages of a worker say about the end of its run.
+#[derive(Debug, Default)]
+pub(crate) struct Blame {
+    /// If the ending is blamed on messages: the payer, for the worker's history.
+    pub messages: Option<String>,
+    /// Whether the restart budget pays nevertheless.
+    pub is_evidence_against_worker: bool,
+    /// Whether the run exited normally after it had handled messages.
+    pub is_recycled: bool,
 }
 
 impl Mail<'_> {
-    /// A worker's run is over: what it held goes back, and what it had started is accused where nobody asked for the ending and no rule
-    /// of `on_exit` says what follows from it. Who pays for the ending where it is not the worker.
+    /// A worker's run is over, and its messages return. `is_ruled` says that a rule of `on_exit` stops it or escalates.
     pub fn worker_over(
         &mut self,
         worker: &Path,
         run: &Run,
-        started: &[u64],
+        over: &RunEnd,
         cause: &Arc<CauseChain>,
         is_ruled: bool,
-    ) -> Option<String> {
-        let at = self.mailbox_with(worker)?;
-        let why_free = run.stopping.map(StopReason::as_str).or(is_ruled.then_some("a rule of on_exit is for its exit"));
-        self.mail_changed(&at);
-        let ended = self.mailbox(&at).worker(worker, |worker| {
-            let is_it = worker.run.as_ref().is_some_and(|known| known.incarnation == run.incarnation);
-            if is_it { worker.run.take() } else { None }
-        })?;
-        let started: BTreeSet<&u64> = started.iter().collect();
-        let mut accused = Vec::new();
-        for (delivery, number) in &ended.held {
-            let Some(held) = self
-                .cluster
-                .session_mut(&run.node, run.session)
-                .and_then(|session| session.deliveries.remove(delivery))
-            else {
-                continue;
+    ) -> Blame {
+        let (started, unstarted): (&[u64], &[u64]) = match over {
+            RunEnd::Exited { started, exit } => (started, &exit.unstarted),
+            _ => (&[], &[]),
+        };
+        if self.is_legacy() {
+            return Blame {
+                messages: self.legacy_worker_over(worker, run, started, cause, is_ruled),
+                ..Blame::default()
             };
-            self.end_trial(&at, *number);
-            match (started.contains(delivery), why_free) {
-                (true, None) => accused.push((*number, held)),
-                (true, Some(why)) => {
-                    let attempt = self.attempt(&held, &run.node, AttemptEnd::Returned, why, Payer::Nobody);
-                    self.note_attempt(&at, *number, attempt);
-                    self.put_back(&at, *number, false);
-                }
-                (false, _) => self.put_back(&at, *number, false),
-            }
         }
-        match accused.as_slice() {
-            [] => None,
-            [(number, held)] => self.blame(&at, *number, held, run, cause),
-            several => Some(self.accuse(&at, worker, several, run, cause)),
+        let Some(at) = &self.mailbox_with(worker) else { return Blame::default() };
+        self.mail_changed(at);
+        let class = cause.outermost().map(|cause| cause.class);
+        let excuse = run.stopping.map(StopReason::as_str).or(is_ruled.then_some("a rule of on_exit is for its exit"));
+        if excuse.is_none() && matches!(class, Some(CauseClass::Crash | CauseClass::Normal | CauseClass::Unhealthy)) {
+            self.fail_quiet(at, worker);
+        } else {
+            self.call_off_quiet(at, worker);
+        }
+        let mailbox = self.mailbox(at);
+        let was_searching = mailbox.searcher.take_if(|searcher| searcher == worker).is_some();
+        let ended = mailbox.worker(worker, |worker| worker.run.take_if(|known| known.incarnation == run.incarnation));
+        let Some(ended) = ended else { return Blame::default() };
+        let is_recycled = class == Some(CauseClass::Normal) && ended.has_handled;
+        // If the worker had started nothing, only a crash casts suspicion on its messages. A liveness check does not.
+        let has_crashed = !is_recycled && !ended.stopping && class != Some(CauseClass::ReaperLost);
+        let unstarted = if excuse.is_none() && (has_crashed || !started.is_empty()) { unstarted } else { &[] };
+        let involved: BTreeSet<&u64> = started.iter().chain(unstarted).collect();
+        let (mut suspects, mut has_started) = (Vec::new(), false);
+        for (delivery, number) in &ended.held {
+            let session = self.cluster.session_mut(&run.node, run.session);
+            let Some(held) = session.and_then(|session| session.deliveries.remove(delivery)) else { continue };
+            self.end_trial(at, *number);
+            if involved.contains(delivery) && excuse.is_none() {
+                has_started = has_started || started.contains(delivery);
+                suspects.push(held);
+                continue;
+            }
+            if let Some(why) = excuse.filter(|_| involved.contains(delivery)) {
+                self.note_attempt(
+                    at,
+                    *number,
+                    self.attempt(&held, &run.node, AttemptEnd::Returned, why, Payer::Nobody),
+                );
+            }
+            self.put_back(at, *number, false);
+        }
+        if suspects.is_empty() {
+            return Blame { is_recycled, ..Blame::default() };
+        }
+        let mailbox = self.mailbox(at);
+        if was_searching || mailbox.searcher.is_none() {
+            mailbox.searcher = Some(worker.clone()); // Its next run is empty, so no other worker has to run dry.
+        }
+        // Such a worker cannot say that it has not started the message. Its next run will show whether it is poison.
+        if let [held] = suspects.as_slice()
+            && is_recycled
+            && !ended.readiness.starts
+        {
+            self.excuse_for_now(held, run, cause);
+            return Blame { is_recycled, ..Blame::default() };
+        }
+        self.accuse(&suspects, has_started, run, cause)
+    }
+
+    fn excuse_for_now(&mut self, held: &Delivery, run: &Run, cause: &CauseChain) {
+        let (at, number) = (&held.mailbox, held.message);
+        self.note_attempt(at, number, self.crash_attempt(held, run, cause, Payer::Nobody));
+        self.mailbox(at).trouble(number, |trouble| (trouble.accused, trouble.suspicion) = (true, Suspicion::Among(1)));
+        self.put_back(at, number, false);
+    }
+
+    fn accuse(&mut self, suspects: &[Delivery], has_started: bool, run: &Run, cause: &CauseChain) -> Blame {
+        let Delivery { mailbox: at, worker, message: first, .. } = &suspects[0];
+        let mailbox = self.mailbox(at);
+        let (message, is_alone) = (&mailbox.messages[*first], suspects.len() == 1);
+        let is_evidence_against_worker =
+            is_alone && mailbox.workers[worker].is_sick() && !has_crashed_a_worker(message);
+        let what = match is_alone {
+            true => format!("message {} of {at}", message.content.shown_id(*first)),
+            false => format!("{} messages of {at}", suspects.len()),
+        };
+        for held in suspects {
+            self.note_attempt(at, held.message, self.crash_attempt(held, run, cause, Payer::Undecided));
+            self.mailbox(at).trouble(held.message, |trouble| (trouble.accused, trouble.undecided) = (true, 1));
+        }
+        let messages: Vec<u64> = suspects.iter().map(|held| held.message).collect();
+        let payer = if !has_started {
+            messages.iter().for_each(|number| self.put_back(at, *number, false));
+            self.mailbox(at).worker(worker, |worker| worker.quiet = Some(Arc::new(Quiet { messages, until: None })));
+            format!("nobody: it had got {what} and started none, so its next run gets none for a second")
+        } else {
+            self.convict(at, worker, messages);
+            match is_alone {
+                true => format!("nobody: {what}, which it worked on, pays"),
+                false => format!("nobody: it worked on {what}, and these are retried in two halves"),
+            }
+        };
+        Blame { messages: Some(payer), is_evidence_against_worker, is_recycled: false }
+    }
+
+    /// One of these messages has crashed the worker. Some of them may have been purged since.
+    fn convict(&mut self, at: &Path, worker: &Path, messages: Vec<u64>) {
+        let (payer, suspicion) = match messages.len() {
+            1 => (Payer::Message, Suspicion::Culprit),
+            count => (Payer::OneOfSeveral, Suspicion::Among(u32::try_from(count.div_ceil(2)).unwrap_or(u32::MAX))),
+        };
+        // All rounds of one search that end in crashes in a row have the same oldest message, so they count once.
+        if let Some(oldest) = messages.iter().min() {
+            let trouble = self.mailbox(at).messages.get(*oldest).and_then(|message| message.trouble.as_ref());
+            let why = trouble.and_then(|trouble| trouble.attempts.last()).map(|attempt| attempt.why.clone());
+            self.note_setback(at, worker, *oldest, AttemptEnd::Crashed, &why.unwrap_or_default());
+        }
+        for number in messages {
+            if self.settle_doubt(at, number, payer) {
+                self.mailbox(at).trouble(number, |trouble| trouble.suspicion = suspicion);
+                self.put_back(at, number, payer == Payer::Message);
+            }
         }
     }
 
-    /// A worker ended while it worked on one message.
-    fn blame(&mut self, at: &Path, number: u64, held: &Delivery, run: &Run, cause: &Arc<CauseChain>) -> Option<String> {
-        let worker = &held.worker;
-        self.absolve(at, number, Finding::Guilty);
-        let mailbox = self.cluster.mailbox(at)?;
-        let message = mailbox.messages.get(number)?;
-        let (id, life) = (message.content.shown_id(number), message.life());
-        let payer = if mailbox.workers.get(worker)?.sick {
-            Payer::Worker
-        } else if message.trouble.as_ref().is_some_and(|trouble| trouble.guilty) {
-            Payer::Message
-        } else {
-            Payer::Undecided
-        };
-        let attempt = self.crash_attempt(held, run, cause, payer);
-        self.note_attempt(at, number, attempt);
-        let mailbox = self.mailbox(at);
+    /// Names the payer of a message's last crash. Returns whether that was still open.
+    pub(super) fn settle_doubt(&mut self, at: &Path, number: u64, payer: Payer) -> bool {
+        let (is_legacy, mailbox) = (self.is_legacy(), self.mailbox(at));
+        if is_legacy || mailbox.messages.get(number).is_none_or(|message| message.counted() == message.charged()) {
+            return false;
+        }
         mailbox.trouble(number, |trouble| {
-            trouble.accused = true;
-            trouble.undecided += u32::from(payer == Payer::Undecided);
+            trouble.undecided = 0;
+            trouble.attempts.last_mut().into_iter().for_each(|attempt| Arc::make_mut(attempt).payer = payer);
         });
         match payer {
             Payer::Message => self.charge_message(at, number),
-            Payer::Undecided => mailbox.worker(worker, |worker| worker.strike(number, life)),
-            _ => {}
+            Payer::OneOfSeveral => mailbox.ledger.several += 1,
+            Payer::Worker => mailbox.ledger.worker_paid += 1,
+            _ => mailbox.ledger.unpaid += 1,
         }
-        self.put_back(at, number, true);
-        if payer == Payer::Worker {
-            return None;
-        }
-        self.suspect(at, worker);
-        Some(payer_text(at, &id, if self.has_rules_4() { payer } else { Payer::Message }))
+        true
     }
 
-    /// A worker that crashes on one message after the other is taken for sick, and what it crashed on goes free for now.
-    fn suspect(&mut self, at: &Path, worker: &Path) {
+    /// The worker has survived a second without messages.
+    pub(super) fn pass_quiet(&mut self, at: &Path, worker: &Path) {
+        if let Some(quiet) = self.mailbox(at).worker(worker, |worker| worker.quiet.take()) {
+            self.convict(at, worker, quiet.messages.clone());
+        }
+    }
+
+    /// The worker has died without messages. Its next run must pass the test too.
+    fn fail_quiet(&mut self, at: &Path, worker: &Path) {
+        let quiet = self.mailbox(at).worker(worker, |worker| worker.quiet.as_mut().map(std::mem::take));
+        self.release(at, quiet, Payer::Worker);
+    }
+
+    /// The test has no result, because the worker was stopped or lost.
+    pub(super) fn call_off_quiet(&mut self, at: &Path, worker: &Path) {
+        let quiet = self.mailbox(at).worker(worker, |worker| worker.quiet.take());
+        self.release(at, quiet, Payer::Nobody);
+    }
+
+    fn release(&mut self, at: &Path, quiet: Option<Arc<Quiet>>, payer: Payer) {
+        for number in quiet.iter().flat_map(|quiet| &quiet.messages) {
+            if self.settle_doubt(at, *number, payer) {
+                self.put_back(at, *number, false);
+            }
+        }
+    }
+
+    /// Frees the role of the searcher, so that the next worker that crashes can take it.
+    pub(super) fn end_search_if_over(&mut self, at: &Path) {
+        let Some(mailbox) = self.cluster.mailbox(at).filter(|mailbox| mailbox.queues.suspects.is_empty()) else {
+            return;
+        };
+        let Some(searcher) = &mailbox.searcher else { return };
+        let is_busy = |worker: &Arc<Worker>| worker.quiet.is_some() || worker.run.as_ref().is_some_and(|run| run.alone);
+        if !mailbox.workers.get(searcher).is_some_and(is_busy) {
+            self.mailbox(at).searcher = None;
+        }
+    }
+
+    /// If other workers are ready, no message waits for the next run of a worker that has no place.
+    pub(super) fn stop_waiting_for_absent_workers(&mut self, at: &Path) {
         let Some(mailbox) = self.cluster.mailbox(at) else { return };
-        let Some(known) = mailbox.workers.get(worker) else { return };
-        let different = known.different();
-        let enough = u32::try_from(different).unwrap_or(u32::MAX) >= mailbox.spec.suspect_after;
-        if !enough || known.sick {
-            return;
-        }
-        let streak = known.streak.clone();
-        self.mailbox(at).worker(worker, |worker| worker.sick = true);
-        let back = streak.into_iter().filter(|strike| self.goes_free(at, *strike)).count();
-        let back = if back == 0 { String::new() } else { format!("; {back} that were dead letters for it are back") };
-        let text = format!(
-            "{worker} crashed on {different} different messages of {at} with no success between: it is taken for sick, gets one message \
-             at a time, and pays for its crashes itself until it succeeds or is replaced by another version{back}"
-        );
-        self.event(EventKind::WorkerSick, worker, text);
-    }
-
-    /// What a worker crashed on before it was taken for sick goes on as if it had not. Whether it was a dead letter for that.
-    fn goes_free(&mut self, at: &Path, strike: Strike) -> bool {
-        let Strike { message: number, life, crashes: _ } = strike;
-        let mailbox = self.mailbox(at);
-        if mailbox.closed.is_some() {
-            return false; // Swept with all that is left over.
-        }
-        let waits = |message: &Message| message.life() == life && message.state == State::Undecided;
-        if mailbox.messages.get(number).is_some_and(waits) {
-            self.put_back(at, number, false);
-            return false;
-        }
-        mailbox.dead.get(&number).is_some_and(|letter| letter.trouble.life == life) && mailbox.revive_innocent(number)
-    }
-
-    /// A worker ended while it worked on several messages: each is delivered alone.
-    fn accuse(
-        &mut self,
-        at: &Path,
-        worker: &Path,
-        several: &[(u64, Delivery)],
-        run: &Run,
-        cause: &Arc<CauseChain>,
-    ) -> String {
-        let mailbox = self.mailbox(at);
-        mailbox.accused += 1;
-        let name = mailbox.accused;
-        let open: BTreeSet<u64> = several.iter().map(|(number, _)| *number).collect();
-        let accusation = Accusation { worker: worker.clone(), cause: cause.clone(), open, explained: false };
-        mailbox.accusations.insert(name, Arc::new(accusation));
-        for (number, held) in several {
-            let attempt = self.crash_attempt(held, run, cause, Payer::OneOfSeveral);
-            self.note_attempt(at, *number, attempt);
-            self.mailbox(at).trouble(*number, |trouble| {
-                trouble.accused = true;
-                trouble.accusation = Some(name);
-            });
-            self.put_back(at, *number, false);
-        }
-        if self.has_rules_4() {
-            return several_text(at, name);
-        }
-        let count = several.len();
-        format!("nobody yet: it worked on {count} messages of {at}, and each is handed out alone to see which did it")
-    }
-
-    /// A suspect was alone with a worker, or cannot be any more.
-    pub(super) fn absolve(&mut self, at: &Path, number: u64, verdict: Finding) {
-        let mailbox = self.mailbox(at);
-        let name = mailbox.messages.get(number).and_then(|message| message.trouble.as_ref()?.accusation);
-        let Some(name) = name else { return };
-        mailbox.trouble(number, |trouble| trouble.accusation = None);
-        let Some(accusation) = mailbox.accusations.get_mut(&name) else { return };
-        let accusation = Arc::make_mut(accusation);
-        accusation.open.remove(&number);
-        accusation.explained |= verdict != Finding::Innocent;
-        if !accusation.open.is_empty() {
-            return;
-        }
-        let Accusation { worker, cause, explained, .. } = accusation.clone();
-        mailbox.accusations.remove(&name);
-        if self.has_rules_4() {
-            let text = match explained {
-                true => "nobody: it worked on several messages, and not all of them proved harmless",
-                false => "none of the messages that it worked on crashed a worker alone",
-            };
-            let pending = several_text(at, name);
-            self.effects.rulings.push(Ruling { worker, pending, is_for_budget: !explained, text: text.into() });
-        } else if !explained {
-            self.effects.late_charges.push((worker, cause));
-        }
-    }
-
-    fn crash_attempt(&self, held: &Delivery, run: &Run, cause: &CauseChain, payer: Payer) -> Attempt {
-        let mut attempt = self.attempt(held, &run.node, AttemptEnd::Crashed, "", payer);
-        if let Some(cause) = cause.outermost() {
-            attempt.class = Some(cause.class);
-            attempt.why = cause.message[..cause.message.floor_char_boundary(MAX_FAILURE)].to_owned();
-            attempt.stderr = clipped(&cause.stderr, ATTEMPT_STDERR).to_owned();
-        }
-        attempt
-    }
-
-    /// A worker succeeded: it is well, so the messages that it crashed on pay. Where there were so many that it was taken for sick it
-    /// was hardly they: these go free this time, and pay at once when they do it again.
-    pub(super) fn worker_is_well(&mut self, at: &Path, worker: &Path) {
-        let (streak, was_sick) = self.end_streak(at, worker);
-        for strike in streak {
-            let Strike { message: number, life, crashes } = strike;
-            let mailbox = self.mailbox(at);
-            if mailbox.messages.get(number).is_some_and(|message| message.life() == life) {
-                mailbox.trouble(number, |trouble| trouble.guilty = true);
-            }
-            let payer = if was_sick { Payer::Replaced } else { Payer::Message };
-            let mut payers = vec![(worker.clone(), crashes, payer)];
-            if !was_sick {
-                payers.extend(self.take_strikes(at, number, life));
-            }
-            self.decide(at, strike, &payers);
-        }
-        if was_sick {
-            let text = format!(
-                "{worker} is well again: nobody pays for its crashes, and a message of {at} that does it again pays at once"
-            );
-            self.event(EventKind::WorkerWell, worker, text);
-        }
-    }
-
-    /// What crashed a worker that is well is what crashed others, too: it pays for these, and they are in no doubt for it. What is taken
-    /// for sick says nothing of it.
-    fn take_strikes(&mut self, at: &Path, number: u64, life: u32) -> Vec<(Path, u32, Payer)> {
-        let mailbox = self.mailbox(at);
-        let others = mailbox.crashes_on(number, life).filter(|(_, worker, _)| !worker.sick);
-        let others: Vec<_> = others.map(|(path, _, crashes)| (path.clone(), crashes, Payer::Message)).collect();
-        for (other, ..) in &others {
-            mailbox.worker(other, |worker| worker.streak.retain(|one| (one.message, one.life) != (number, life)));
-        }
-        others
-    }
-
-    /// A worker is replaced by another version, or is gone, and has succeeded with nothing since it crashed: nobody will ever know.
-    pub fn worker_replaced(&mut self, worker: &Path) {
-        let Some(at) = self.mailbox_with(worker) else { return };
-        self.mail_changed(&at);
-        self.mailbox(&at).worker(worker, |worker| worker.failures = None);
-        for strike in self.end_streak(&at, worker).0 {
-            self.decide(&at, strike, &[(worker.clone(), strike.crashes, Payer::Replaced)]);
-        }
-    }
-
-    fn end_streak(&mut self, at: &Path, worker: &Path) -> (Vec<Strike>, bool) {
-        self.mailbox(at).worker(worker, |worker| (std::mem::take(&mut worker.streak), std::mem::take(&mut worker.sick)))
-    }
-
-    /// Says who pays for the crashes of workers on a message.
-    fn decide(&mut self, at: &Path, strike: Strike, crashes: &[(Path, u32, Payer)]) {
-        let Strike { message: number, life, crashes: _ } = strike;
-        let mailbox = self.mailbox(at);
-        if mailbox.messages.get(number).is_none_or(|message| message.life() != life) {
-            mailbox.ledger.unpaid += crashes.iter().map(|(_, crashes, _)| u64::from(*crashes)).sum::<u64>();
-            return; // It was done, set aside, redriven or purged meanwhile.
-        }
-        for (worker, crashes, payer) in crashes {
-            self.assign_crashes(at, number, worker, *crashes, *payer);
-        }
-        let mailbox = self.mailbox(at);
-        match mailbox.messages.get(number).map(|message| message.state) {
-            None | Some(State::Held(_)) => {}         // Looked at when it comes back.
-            Some(_) if mailbox.closed.is_some() => {} // Swept with all that is left over.
-            Some(State::Delayed(until)) => self.put_back_until(at, number, Some(until)),
-            Some(_) => self.put_back(at, number, false),
-        }
-    }
-
-    /// Books crashes of a worker on a message in the evidence, in the ledger and in the worker's history.
-    fn assign_crashes(&mut self, at: &Path, number: u64, worker: &Path, crashes: u32, payer: Payer) {
-        let mailbox = self.mailbox(at);
-        mailbox.trouble(number, |trouble| trouble.decide(worker, crashes, payer));
-        match payer {
-            Payer::Message => mailbox.ledger.charged += u64::from(crashes),
-            Payer::Worker => mailbox.ledger.worker_paid += u64::from(crashes),
-            _ => mailbox.ledger.unpaid += u64::from(crashes),
-        }
-        let id = mailbox.messages[number].content.shown_id(number);
-        let (pending, text) = (payer_text(at, &id, Payer::Undecided), payer_text(at, &id, payer));
-        self.effects.rulings.push(Ruling {
-            worker: worker.clone(),
-            pending,
-            is_for_budget: payer == Payer::Worker,
-            text,
-        });
-    }
-
-    /// A message is about to leave the queue, so each undecided crash on it gets its payer.
-    pub(super) fn close_strikes(&mut self, at: &Path, number: u64, handled_by: Option<&Path>) {
-        let Some(mailbox) = self.cluster.mailbox(at).filter(|mailbox| !mailbox.streaks.is_empty()) else { return };
-        let Some(message) = mailbox.messages.get(number).filter(|_| self.has_rules_4()) else { return };
-        let (life, is_open) = (message.life(), message.counted() > message.charged());
-        let payer = |path: &Path, worker: &Worker| match handled_by {
-            _ if worker.sick => Payer::Replaced,
-            Some(handler) if handler == path => Payer::Message,
-            Some(_) => Payer::Worker,
-            None => Payer::Nobody,
+        let is_absent = |path: &&Path| {
+            self.cluster.run(path).is_none_or(|run| run.stopping.is_some() || self.cluster.is_unreachable(run))
         };
-        let open = mailbox.crashes_on(number, life).filter(|_| is_open);
-        let open: Vec<_> = open.map(|(path, worker, crashes)| (path.clone(), crashes, payer(path, worker))).collect();
-        for (worker, crashes, payer) in open {
-            self.assign_crashes(at, number, &worker, crashes, payer);
-            self.mailbox(at).worker(&worker, |worker| worker.is_decided(number, life));
-        }
-    }
-
-    /// Messages that had all their attempts pay for them once nothing new is left to try the workers with that they crashed, and
-    /// nothing that these hold will tell. The strikes stay: a worker that goes on like that is taken for sick.
-    pub(super) fn judge(&mut self, at: &Path) {
-        let is_due = |mailbox: &&Mailbox| !mailbox.queues.undecided.is_empty() && mailbox.queues.fresh.is_empty();
-        let Some(mailbox) = self.cluster.mailbox(at).filter(is_due) else { return };
-        let mut due = Vec::new();
-        for number in mailbox.queues.undecided.iter() {
-            let Some(life) = mailbox.messages.get(number).map(Message::life) else { continue };
-            let crashes: Vec<_> = mailbox.crashes_on(number, life).collect();
-            if crashes.iter().all(|(_, worker, _)| worker.sick || worker.held() == 0) {
-                let payer = |worker: &Worker| if worker.sick { Payer::Replaced } else { Payer::Message };
-                let crashes = crashes.into_iter().map(|(path, worker, crashes)| (path.clone(), crashes, payer(worker)));
-                due.push((Strike { message: number, life, crashes: 0 }, crashes.collect::<Vec<_>>()));
-            }
-        }
-        for (strike, crashes) in due {
-            self.decide(at, strike, &crashes);
-            for (worker, ..) in &crashes {
-                self.mailbox(at).worker(worker, |worker| worker.is_decided(strike.message, strike.life));
+        let quiet = mailbox.watched.iter().filter(|path| mailbox.workers[*path].quiet.is_some());
+        let absent: Vec<Path> = quiet.chain(&mailbox.searcher).filter(is_absent).cloned().collect();
+        if !absent.is_empty() && mailbox.has_ready_worker() {
+            for worker in absent {
+                self.mailbox(at).searcher.take_if(|searcher| *searcher == worker);
+                if self.mailbox(at).watched.contains(&worker) {
+                    self.call_off_quiet(at, &worker);
+                }
             }
         }
     }
 }
 
-impl Trouble {
-    /// Says who pays for what it did to a worker. Its evidence may not be kept any more; it counts all the same.
-    fn decide(&mut self, worker: &Path, crashes: u32, payer: Payer) {
-        self.undecided -= crashes;
-        self.charged += if payer == Payer::Message { crashes } else { 0 };
-        let life = self.life;
-        let is_its = |attempt: &&mut Arc<Attempt>| {
-            attempt.payer == Payer::Undecided && attempt.life == life && attempt.worker == *worker
-        };
-        self.attempts.iter_mut().filter(is_its).for_each(|attempt| Arc::make_mut(attempt).payer = payer);
+impl Mailbox {
+    fn has_ready_worker(&self) -> bool {
+        self.well > 0 || self.workers.values().any(|worker| worker.is_ready())
     }
 }
 
-impl Worker {
-    fn strike(&mut self, message: u64, life: u32) {
-        match self.streak.iter_mut().find(|strike| (strike.message, strike.life) == (message, life)) {
-            Some(strike) => strike.crashes += 1,
-            None => self.streak.push(Strike { message, life, crashes: 1 }),
-        }
-    }
-
-    /// It is said who pays for its crashes on a message. That it crashed on it still counts.
-    fn is_decided(&mut self, message: u64, life: u32) {
-        let of_it = |strike: &&mut Strike| (strike.message, strike.life) == (message, life);
-        self.streak.iter_mut().filter(of_it).for_each(|strike| strike.crashes = 0);
-    }
-}
-
-/// The payer of a crash on one message, for the worker's history.
-fn payer_text(at: &Path, id: &str, payer: Payer) -> String {
-    match payer {
-        Payer::Message => format!("nobody: message {id} of {at}, which it worked on, pays"),
-        Payer::Undecided => format!("nobody yet: the fault lies with message {id} of {at} or with the worker"),
-        Payer::Worker => format!("another worker handled {id} of {at}"),
-        Payer::Replaced => format!("nobody: it crashed on {id} of {at}, and then turned out sick or was replaced"),
-        _ => format!("nobody: {id} of {at} left the queue before the fault was found"),
-    }
-}
-
-fn several_text(at: &Path, accusation: u64) -> String {
-    format!("nobody yet: it worked on several messages of {at}, and each is retried alone (case {accusation})")
+/// Whether the message has been charged for a crash, in any of its lives.
+fn has_crashed_a_worker(message: &Message) -> bool {
+    let mut attempts = message.trouble.iter().flat_map(|trouble| &trouble.attempts);
+    attempts.any(|attempt| attempt.how == AttemptEnd::Crashed && attempt.payer == Payer::Message)
 }

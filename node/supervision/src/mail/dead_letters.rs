@@ -10,10 +10,9 @@ use pando_protocol::mail::{DeathKind, Leftover, Letters};
 use pando_protocol::rejection::Rejection;
 
 use super::context::Mail;
-use super::crashes::Finding;
 use super::sending::any_mailbox;
 use super::sweeps::CLOSED;
-use super::{DeadLetter, Mailbox, Message, State, Trouble};
+use super::{DeadLetter, Mailbox, Message, Payer, State, Suspicion, Trouble};
 use crate::command::EventKind;
 use crate::probes::look;
 use crate::state::text::quantity;
@@ -35,8 +34,8 @@ impl Mail<'_> {
     /// Sets a message aside, with all its evidence.
     pub(super) fn set_aside(&mut self, at: &Path, number: u64, kind: DeathKind, why: String) {
         let (now, wall) = (self.now(), self.wall);
-        self.absolve(at, number, Finding::Unknown);
-        self.close_strikes(at, number, None);
+        self.legacy_leaves(at, number);
+        self.settle_doubt(at, number, Payer::Nobody);
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.take(number) else { return };
         let Message { content, trouble, state: _ } = message;
@@ -157,22 +156,11 @@ impl Trouble {
         self.life += 1;
         (self.undecided, self.node_losses, self.returns) = (0, 0, 0);
         (self.delivered, self.guilty, self.accusation) = (false, false, None);
-        self.charged = 0;
+        (self.charged, self.suspicion) = (0, Suspicion::None);
     }
 }
 
 impl Mailbox {
-    /// Revives a dead letter whose attempts a sick worker has used up. Returns whether there was one.
-    pub(super) fn revive_innocent(&mut self, number: u64) -> bool {
-        let is_innocent = |letter: &Arc<DeadLetter>| letter.kind == DeathKind::Attempts && !letter.trouble.guilty;
-        let is_back =
-            self.closed.is_none() && self.sweeps.is_empty() && self.dead.get(&number).is_some_and(is_innocent);
-        if is_back {
-            self.revive(number, State::Again);
-        }
-        is_back
-    }
-
     /// A dead letter begins another life.
     pub(super) fn revive(&mut self, number: u64, state: State) {
         let Some(letter) = self.dead.remove(&number) else { return };

@@ -1,67 +1,85 @@
 //! A node is lost while its workers hold messages. See `docs/failed-messages.md`.
 //!
-//! The log does not say which messages a worker had started, so the loss counts for all that it may have reached.
-//! Before a message can reach `max_node_losses`, it is tried alone on a node. If that node is lost too, the message
-//! becomes a dead letter.
+//! The log does not say which messages a worker had started, so the loss accuses all that it may have reached. Before a
+//! message can reach `max_node_losses`, it is tried alone on a node. Only the loss of that node makes it a dead letter.
+//!
+//! The next node may have died in the same outage. So an accused message first goes there as a probe, which the node
+//! returns at once. The loss of a node that holds only the probe does not count.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind};
 
 use super::context::Mail;
 use super::{Delivery, Payer};
+use crate::versions::RULES_7;
 
 /// The last results of a worker are lost with its node, so it may have been this far beyond its prefetch. Trials of
 /// all that a fast worker has buffered would take seconds, and an unrelated loss during a trial makes a dead letter.
-const UNREPORTED: u32 = 64;
+pub(super) const UNREPORTED: u32 = 64;
+/// The nodes of one outage do not fail at the same instant. An accused message waits this long before its probe.
+const OUTAGE_SPREAD: Duration = Duration::from_secs(1);
 
 impl Mail<'_> {
     /// A session ended while its workers held messages.
     pub fn mail_lost(&mut self, node: &NodeName, session: SessionId, how: &str) {
+        if self.is_legacy() {
+            return self.legacy_mail_lost(node, session, how);
+        }
         let Some(session) = self.cluster.session_mut(node, session) else { return };
-        let deliveries: Vec<(u64, Delivery)> = std::mem::take(&mut session.deliveries).into_iter().collect();
-        let before: Vec<u32> = deliveries.iter().map(|(_, held)| self.losses_of(held)).collect();
-        let most = before.iter().copied().max().unwrap_or_default();
-        let is_one = before.iter().filter(|losses| **losses == most).count() == 1;
-        let (has_rules_4, mut positions) = (self.has_rules_4(), BTreeMap::new());
-        for ((delivery, held), before) in deliveries.iter().zip(before) {
+        let (deliveries, mut positions) = (std::mem::take(&mut session.deliveries), BTreeMap::new());
+        for (delivery, held) in &deliveries {
             let Delivery { mailbox: at, message: number, worker, .. } = held;
             self.mail_changed(at);
-            let was_tried = self.end_trial(at, *number);
-            let position = *positions.entry(worker).and_modify(|position| *position += 1).or_insert(0);
-            let spec = &self.mailbox(at).spec;
-            let counts = !has_rules_4 || position < spec.prefetch.saturating_add(UNREPORTED);
-            let losses = before + u32::from(counts);
-            let is_fatal = match has_rules_4 {
-                true => losses >= spec.max_node_losses && (was_tried || deliveries.len() == 1),
-                false => losses > spec.max_node_losses && was_tried && is_one && before == most,
-            };
-            self.mailbox(at).worker(worker, |worker| {
-                if let Some(run) = &mut worker.run {
-                    run.held.remove(delivery);
-                }
-            });
-            let why = format!("node {node} was lost: {how}");
-            let attempt = self.attempt(held, node, AttemptEnd::NodeLost, &why, Payer::NodeLoss);
-            self.note_attempt(at, *number, attempt);
-
-            self.mailbox(at).trouble(*number, |trouble| {
-                trouble.accused = true;
-                trouble.node_losses = losses;
-            });
-            if is_fatal {
-                let why = match losses {
-                    1 => "a node was lost while it held only this message".into(),
-                    _ => {
-                        format!("{losses} nodes were lost while they held it, the last while it was tried alone there")
-                    }
-                };
-                self.die(at, *number, DeathKind::NodeLosses, why);
-            } else {
+            let was_on_trial = self.end_trial(at, *number);
+            self.mailbox(at).worker(worker, |worker| worker.run.as_mut().map(|run| run.held.remove(delivery)));
+            if held.is_probe {
                 self.put_back(at, *number, false);
+                continue;
+            }
+            let why = format!("node {node} was lost: {how}");
+            self.note_attempt(at, *number, self.attempt(held, node, AttemptEnd::NodeLost, &why, Payer::NodeLoss));
+            let position = *positions.entry(worker).and_modify(|position| *position += 1).or_insert(0);
+            let (until, mailbox) = (self.now() + OUTAGE_SPREAD, self.mailbox(at));
+            let counts = position < mailbox.spec.prefetch.saturating_add(UNREPORTED);
+            let losses = mailbox.trouble(*number, |trouble| {
+                trouble.accused = true;
+                trouble.node_losses += u32::from(counts);
+                trouble.node_losses
+            });
+            match losses.filter(|losses| was_on_trial && *losses >= mailbox.spec.max_node_losses) {
+                Some(losses) => {
+                    let why =
+                        format!("{losses} nodes were lost while they held it, the last while it was tried alone there");
+                    self.die(at, *number, DeathKind::NodeLosses, why);
+                }
+                None => self.put_back_until(at, *number, counts.then_some(until)),
             }
         }
+    }
+
+    /// Whether the worker's node must show that it is alive before it gets this message. An older node cannot.
+    pub(super) fn needs_probe(&self, at: &Path, number: u64, worker: &Path) -> bool {
+        let trouble = self.cluster.mailbox(at).and_then(|mailbox| mailbox.messages.get(number)?.trouble.as_ref());
+        let node = || self.cluster.nodes.get(&self.cluster.run(worker)?.node);
+        trouble.is_some_and(|trouble| trouble.node_losses > 0)
+            && !self.is_legacy()
+            && node().is_some_and(|node| node.rules >= RULES_7)
+    }
+
+    /// The node has returned a probe. Returns whether the worker has now got the message itself.
+    pub(super) fn deliver_after_probe(&mut self, probe: &Delivery, delivery: u64) -> bool {
+        let Delivery { mailbox: at, message: number, worker, .. } = probe;
+        let mailbox = self.mailbox(at);
+        let is_open = !mailbox.paused && mailbox.closed.is_none() && mailbox.sweeps.is_empty();
+        let is_spent = mailbox.spec.max_attempts.are_spent(mailbox.messages[*number].charged());
+        if !is_open || is_spent || !mailbox.workers[worker].is_ready() {
+            return false;
+        }
+        mailbox.worker(worker, |worker| worker.run.as_mut().map(|run| run.held.remove(&delivery)));
+        self.hand_over(at, *number, worker, false).is_some()
     }
 
     /// A message leaves its worker. Whether it was tried alone on its node; then other mailboxes may have waited for that.
@@ -87,10 +105,5 @@ impl Mail<'_> {
             .flat_map(|mailbox| mailbox.risky.values())
             .cloned()
             .collect()
-    }
-
-    fn losses_of(&self, held: &Delivery) -> u32 {
-        let message = self.cluster.mailbox(&held.mailbox).and_then(|mailbox| mailbox.messages.get(held.message));
-        message.and_then(|message| message.trouble.as_ref()).map_or(0, |trouble| trouble.node_losses)
     }
 }

@@ -7,11 +7,10 @@ use pando_protocol::mail::Letters;
 use pando_protocol::rejection::Rejection;
 
 use super::context::Mail;
-use super::crashes::Finding;
 use super::dead_letters::MOVED_AT_ONCE;
 use super::ids::not_found;
 use super::sending::any_mailbox;
-use super::{Chore, Mailbox, State};
+use super::{Chore, Mailbox, Payer, State};
 use crate::command::EventKind;
 use crate::state::text::{first_few, quantity};
 
@@ -67,8 +66,8 @@ impl Mail<'_> {
     }
 
     pub(super) fn purge(&mut self, at: &Path, number: u64) {
-        self.absolve(at, number, Finding::Unknown);
-        self.close_strikes(at, number, None);
+        self.legacy_leaves(at, number);
+        self.settle_doubt(at, number, Payer::Nobody);
         self.end_message(at, number, Err("it was purged by an operator".into()), true);
         self.mailbox(at).ledger.purged += 1;
     }

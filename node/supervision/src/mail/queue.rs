@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::ids::Path;
-
-use super::{Content, Mailbox, Message, Queues, State, Trouble, Worker};
+use super::{Content, Mailbox, Message, Queues, State, Suspicion, Trouble};
 
 impl Queues {
-    fn insert(&mut self, number: u64, state: State) {
-        match state {
+    fn insert(&mut self, number: u64, message: &Message) {
+        match message.state {
             State::Fresh => _ = self.fresh.insert(number),
-            State::Again => _ = self.again.insert(number),
+            State::Again => {
+                self.again.insert(number);
+                self.again_by_attempts.insert((message.charged(), number));
+            }
+            State::Culprit => _ = self.culprits.insert((message.charged(), number)),
             State::Risky => _ = self.risky.insert(number),
             State::Suspect => _ = self.suspects.insert(number),
             State::Delayed(until) => _ = self.delayed.insert((until, number)),
@@ -20,10 +22,14 @@ impl Queues {
         }
     }
 
-    fn remove(&mut self, number: u64, state: State) {
-        match state {
+    fn remove(&mut self, number: u64, message: &Message) {
+        match message.state {
             State::Fresh => _ = self.fresh.remove(number),
-            State::Again => _ = self.again.remove(number),
+            State::Again => {
+                self.again.remove(number);
+                self.again_by_attempts.remove(&(message.charged(), number));
+            }
+            State::Culprit => _ = self.culprits.remove(&(message.charged(), number)),
             State::Risky => _ = self.risky.remove(number),
             State::Suspect => _ = self.suspects.remove(number),
             State::Delayed(until) => _ = self.delayed.remove(&(until, number)),
@@ -43,21 +49,21 @@ impl Mailbox {
     /// Puts a new message in, where it is to stand.
     pub(super) fn put(&mut self, number: u64, message: Message) {
         self.bytes += message.weight();
-        self.queues.insert(number, message.state);
+        self.queues.insert(number, &message);
         self.messages.insert(number, message);
     }
 
     /// Takes back a message from a snapshot, which counted it already.
     pub fn take_back(&mut self, number: u64, message: Message) {
         self.ids.extend(message.content.id().cloned().map(|id| (id, number)));
-        self.queues.insert(number, message.state);
+        self.queues.insert(number, &message);
         self.messages.insert(number, message);
     }
 
     /// Takes a message out, wherever it stands.
     pub(super) fn take(&mut self, number: u64) -> Option<Message> {
         let message = self.messages.remove(number)?;
-        self.queues.remove(number, message.state);
+        self.queues.remove(number, &message);
         self.risky.remove(&number);
         self.bytes -= message.weight();
         Some(message)
@@ -66,51 +72,38 @@ impl Mailbox {
     /// Moves a message to where `state` says.
     pub(super) fn move_to(&mut self, number: u64, state: State) {
         let Some(message) = self.messages.get_mut(number) else { return };
-        self.queues.remove(number, message.state);
-        self.queues.insert(number, state);
+        self.queues.remove(number, message);
         message.state = state;
+        self.queues.insert(number, message);
         if !matches!(state, State::Held(_)) {
             self.risky.remove(&number);
         }
-    }
-
-    /// Where a message that nobody holds is to stand; `after` is the end of its retry delay.
-    /// From `trial_at` node losses on, it is tried alone on a node.
-    pub(super) fn place_of(&self, number: u64, message: &Message, after: Option<Duration>, trial_at: u32) -> State {
-        let Some(trouble) = &message.trouble else { return State::Fresh };
-        if self.spec.max_attempts.are_spent(self.counted(number, trouble)) {
-            return State::Undecided;
-        }
-        match after {
-            Some(until) => State::Delayed(until),
-            None if trouble.node_losses >= trial_at => State::Risky,
-            None if trouble.accusation.is_some() => State::Suspect,
-            None if trouble.accused || trouble.life > 1 => State::Again,
-            None => State::Fresh,
-        }
-    }
-
-    /// Attempts that count toward the limit of a message. What it did to a worker that is taken for sick does not, as long as that is.
-    pub(super) fn counted(&self, number: u64, trouble: &Trouble) -> u32 {
-        if trouble.undecided == 0 {
-            return trouble.charged;
-        }
-        let crashes = self.crashes_on(number, trouble.life).filter(|(_, worker, _)| !worker.sick);
-        trouble.charged + crashes.map(|(.., crashes)| crashes).sum::<u32>()
-    }
-
-    /// The workers that crashed on a message since they last succeeded, and how often without anybody who paid.
-    pub(super) fn crashes_on(&self, number: u64, life: u32) -> impl Iterator<Item = (&Path, &Worker, u32)> {
-        let workers = self.streaks.iter().filter_map(|path| Some((path, self.workers.get(path)?.as_ref())));
-        workers.filter_map(move |(path, worker)| Some((path, worker, worker.crashes_on(number, life)?)))
     }
 
     /// Changes what a message went through. Only called with messages that are there.
     pub(super) fn trouble<T>(&mut self, number: u64, change: impl FnOnce(&mut Trouble) -> T) -> Option<T> {
         let message = self.messages.get_mut(number)?;
         self.bytes -= message.weight();
+        self.queues.remove(number, message);
         let result = change(Arc::make_mut(message.trouble.get_or_insert_default()));
+        self.queues.insert(number, message);
         self.bytes += message.weight();
         Some(result)
+    }
+}
+
+impl Message {
+    /// The queue in which it waits. `delay` is the end of its delay. From `trial_at` node losses on, it needs a trial.
+    pub(super) fn place(&self, delay: Option<Duration>, trial_at: u32) -> State {
+        let Some(trouble) = &self.trouble else { return State::Fresh };
+        match trouble.suspicion {
+            _ if trouble.undecided > 0 => State::Undecided,
+            _ if let Some(until) = delay => State::Delayed(until),
+            _ if trouble.node_losses >= trial_at => State::Risky,
+            Suspicion::Among(_) => State::Suspect,
+            Suspicion::Culprit => State::Culprit,
+            Suspicion::None if trouble.accused || trouble.life > 1 => State::Again,
+            Suspicion::None => State::Fresh,
+        }
     }
 }

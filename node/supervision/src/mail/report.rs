@@ -55,7 +55,7 @@ fn row(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> MailboxRow {
         purged: mailbox.ledger.purged,
         delayed: mailbox.queues.delayed.len() as u64,
         undecided: mailbox.queues.undecided.len() as u64,
-        suspects: (mailbox.queues.suspects.len() + mailbox.queues.risky.len()) as u64,
+        suspects: (mailbox.queues.suspects.len() + mailbox.queues.culprits.len() + mailbox.queues.risky.len()) as u64,
         charged: mailbox.ledger.charged,
         redelivered: mailbox.ledger.redelivered,
         ids_forgotten: mailbox.ledger.ids_forgotten,
@@ -113,18 +113,15 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
         let why = cluster.supervisor(path).map_or("its worker is not ready", |_| "none of its workers is ready");
         return Some(format!("{why}: `pando explain {path}` says why"));
     }
-    let is_sick = |path: &&Path| mailbox.workers.get(*path).is_some_and(|worker| worker.sick && worker.run.is_some());
-    let sick: Vec<_> = mailbox.streaks.iter().filter(is_sick).map(ToString::to_string).collect();
+    let sick: Vec<_> = mailbox.workers.iter().filter(|(_, worker)| worker.is_sick() && worker.is_ready()).collect();
     if sick.len() == ready {
-        let who = first_few(sick);
+        let who = first_few(sick.iter().map(|(path, _)| path));
+        let next = match mailbox.next_last_attempt.checked_sub(cluster.head.now) {
+            Some(rest) => format!("; the next last attempt of a message is in {}", human(rest)),
+            None => String::new(),
+        };
         return Some(format!(
-            "{who} crashed on one message after the other: the messages stay, and a spec that mends it lets them flow"
-        ));
-    }
-    if !mailbox.failing.is_empty() && mailbox.well == 0 {
-        let who = first_few(&mailbox.failing);
-        return Some(format!(
-            "{who} failed on one message after the other: the messages stay until an attempt succeeds"
+            "{who} failed or crashed on one message after the other: messages are tried slowly until one succeeds{next}"
         ));
     }
     if mailbox.in_flight() > 0 {
@@ -292,7 +289,9 @@ fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> Messag
         state: match state {
             State::Held(_) => MessageState::InFlight,
             State::Delayed(_) => MessageState::Delayed,
-            State::Fresh | State::Again | State::Risky | State::Suspect | State::Undecided => MessageState::Waiting,
+            State::Fresh | State::Again | State::Risky | State::Suspect | State::Culprit | State::Undecided => {
+                MessageState::Waiting
+            }
         },
         life: message.life(),
         charged: message.charged(),
@@ -384,9 +383,9 @@ impl Payer {
     fn in_words(self) -> &'static str {
         match self {
             Self::Message => "the message",
-            Self::Undecided => "the message, unless its worker turns out to be sick",
-            Self::OneOfSeveral => "nobody yet: one of several messages did it, or the worker",
-            Self::Worker => "the budget of the worker, which was taken for sick",
+            Self::Undecided => "the message, unless the fault turns out to lie with the worker",
+            Self::OneOfSeveral => "nobody: the crash may have come from another message",
+            Self::Worker => "the restart budget of the worker",
             Self::Replaced => {
                 "nobody: the worker was taken for sick, or was replaced before it succeeded with anything"
             }

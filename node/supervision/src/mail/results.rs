@@ -6,8 +6,7 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_PAYLOAD, Payload, Settlement, Word};
 
 use super::context::Mail;
-use super::crashes::Finding;
-use super::{Delivery, Pace, Payer};
+use super::{Delivery, Pace, Payer, Suspicion};
 use crate::state::text::clipped;
 use crate::versions::RULES_4;
 
@@ -21,7 +20,7 @@ impl Mail<'_> {
     pub fn take_delivery(&mut self, node: &NodeName, session: SessionId, result: &Settlement) -> Option<Delivery> {
         let held = self.cluster.session_mut(node, session)?.deliveries.remove(&result.hand)?;
         if !matches!(result.word, Word::Returned | Word::Untouched) {
-            self.absolve(&held.mailbox, held.message, Finding::Innocent); // The worker survived it.
+            self.legacy_survived(&held.mailbox, held.message);
         }
         Some(held)
     }
@@ -30,16 +29,21 @@ impl Mail<'_> {
     pub fn settle(&mut self, node: &NodeName, held: &Delivery, result: Settlement) {
         let Settlement { hand: delivery, word } = result;
         let Delivery { mailbox: at, message: number, worker, .. } = held;
-        let now = self.now();
+        let (now, is_legacy) = (self.now(), self.is_legacy());
         self.mail_changed(at);
+        if held.is_probe && word == Word::Untouched && self.deliver_after_probe(held, delivery) {
+            return;
+        }
         self.end_trial(at, *number);
         let is_stopping = self.mailbox(at).worker(worker, |worker| {
             if let Some(run) = &mut worker.run {
                 run.held.remove(&delivery);
                 match word {
+                    _ if held.is_probe => {}
                     Word::Untouched => run.pace = Pace::slow(now),
                     _ => run.pace.settle(now),
                 }
+                run.has_handled |= !is_legacy && !matches!(word, Word::Returned | Word::Untouched);
                 run.alone &= !run.held.is_empty();
             }
             worker.run.as_ref().is_some_and(|run| run.stopping)
@@ -49,6 +53,7 @@ impl Mail<'_> {
             // No worker saw the message, so its next delivery is no redelivery.
             Word::Untouched if self.has_rules_4() => self.requeue(at, *number, None),
             Word::Untouched => self.put_back(at, *number, false),
+            Word::Failed { error } if is_legacy => self.legacy_failed(held, node, &error),
             Word::Failed { error } => self.failed(held, node, &error),
             Word::Rejected { error } => {
                 let attempt = self.attempt(held, node, AttemptEnd::Rejected, &error, Payer::Nobody);
@@ -64,6 +69,15 @@ impl Mail<'_> {
                 self.put_back_until(at, *number, until);
             }
         }
+    }
+
+    fn failed(&mut self, held: &Delivery, node: &NodeName, error: &str) {
+        let Delivery { mailbox: at, message: number, worker, .. } = held;
+        self.note_attempt(at, *number, self.attempt(held, node, AttemptEnd::Failed, error, Payer::Message));
+        self.charge_message(at, *number);
+        self.mailbox(at).trouble(*number, |trouble| (trouble.accused, trouble.suspicion) = (true, Suspicion::None));
+        self.note_setback(at, worker, *number, AttemptEnd::Failed, error);
+        self.put_back(at, *number, true);
     }
 
     /// How long a message waits that its worker gave back though nobody asked it to: longer each time, or it would go round for ever at
@@ -84,23 +98,24 @@ impl Mail<'_> {
             true => Err(format!("it is done, but its reply was dropped: it had more than {MAX_PAYLOAD} bytes")),
             false => Ok(reply.filter(|_| !is_dropped)),
         };
-        self.close_strikes(at, number, Some(worker));
+        self.legacy_handled(at, number, worker);
         self.end_message(at, number, reply, false);
         let mailbox = self.mailbox(at);
         mailbox.ledger.done += 1;
         mailbox.ledger.worked += now.saturating_sub(*delivered);
         mailbox.done_rate.count_many(now, 1);
-        let failures = mailbox.worker(worker, |worker| {
+        let has_setbacks = mailbox.worker(worker, |worker| {
             worker.done += 1;
             if let Some(run) = &mut worker.run {
                 run.succeeded = true;
             }
-            worker.failures.take()
+            worker.setbacks.is_some()
         });
-        if let Some(failures) = failures {
-            self.end_failures(at, worker, &failures);
+        if has_setbacks {
+            self.end_setbacks(at, worker, "handled a message");
+        } else if self.is_legacy() {
+            self.legacy_succeeded(at, worker);
         }
-        self.worker_is_well(at, worker);
     }
 
     /// A message leaves for good: it is done, or was purged.

@@ -50,7 +50,9 @@ impl Mail<'_> {
         }
         let mailbox = self.mailbox(path);
         mailbox.wake = None;
-        mailbox.end_pauses(now);
+        mailbox.end_legacy_pauses(now);
+        self.end_pauses(path);
+        let mailbox = self.mailbox(path);
         let remembered = |mailbox: &Mailbox| mailbox.ended_ids.len() + mailbox.replies.len();
         let before = remembered(mailbox);
         mailbox.forget_old(now);
@@ -109,7 +111,8 @@ impl Mailbox {
         let forget = id.into_iter().chain(reply).min().map(|at| at.max(now + FORGET_EVERY));
         // One that is set already is not moved by what comes after it.
         let forget = forget.map(|at| self.wake.filter(|wake| *wake > now && *wake < at).unwrap_or(at));
-        let pauses = self.pauses().map(|(_, until)| if until > now { until } else { soon });
+        let pauses = self.pause_ends(now).chain(self.legacy_pauses().map(|(_, until)| until));
+        let pauses = pauses.map(|until| if until > now { until } else { soon });
         pauses.chain(retry).chain(sweep).chain(forget).chain(self.throttle.due()).min()
     }
 

@@ -6,6 +6,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::mail::Readiness;
 
 use super::context::Mail;
+use super::crashes::QUIET_FOR;
 use super::{Mailbox, Pace, Worker, WorkerRun};
 use crate::state::cluster::Run;
 
@@ -17,13 +18,17 @@ impl Mail<'_> {
         let Some(at) = self.cluster.mailbox_of(worker).filter(|at| self.cluster.mail.contains_key(at)) else { return };
         let (stopping, pace) =
             (run.stopping.is_some() || run.is_stopped_as_unhealthy() || leaving, Pace::new(self.now()));
-        let (alone, succeeded, held) = Default::default();
+        let (alone, succeeded, held, has_handled) = Default::default();
         let may_change = self.has_rules_4();
-        let new = WorkerRun { incarnation, node, session, readiness, stopping, alone, succeeded, pace, held };
+        let new =
+            WorkerRun { incarnation, node, session, readiness, stopping, alone, succeeded, pace, held, has_handled };
         self.mailbox(&at).worker(worker, |worker| match &mut worker.run {
             Some(known) if known.incarnation == incarnation && may_change => known.readiness = readiness,
             Some(known) if known.incarnation == incarnation => {}
-            run => *run = Some(new),
+            run => {
+                *run = Some(new);
+                worker.quiet.iter_mut().for_each(|quiet| Arc::make_mut(quiet).until = Some(pace.since + QUIET_FOR));
+            }
         });
         self.mail_changed(&at);
     }
@@ -45,6 +50,17 @@ impl Mail<'_> {
         self.mail_changed(&at);
     }
 
+    /// A new version replaces a worker, or an operator stops it. Its earlier failures say nothing about its next run.
+    pub fn worker_replaced(&mut self, worker: &Path) {
+        if self.is_legacy() {
+            return self.legacy_worker_replaced(worker);
+        }
+        let Some(at) = self.mailbox_with(worker) else { return };
+        self.call_off_quiet(&at, worker);
+        self.end_setbacks(&at, worker, "was stopped or replaced");
+        self.mail_changed(&at);
+    }
+
     /// A worker is forgotten.
     pub fn worker_gone(&mut self, worker: &Path) {
         let Some(at) = self.mailbox_with(worker) else { return };
@@ -54,7 +70,7 @@ impl Mail<'_> {
 }
 
 impl Mailbox {
-    /// Changes a worker, and keeps the lists of workers that are free or have a streak.
+    /// Changes a worker, and keeps the lists of workers up to date.
     pub(super) fn worker<T>(&mut self, path: &Path, change: impl FnOnce(&mut Worker) -> T) -> T {
         let was_trusting = self.streaks.is_empty();
         let mut worker = self.workers.get(path).cloned().unwrap_or_default();
@@ -77,6 +93,11 @@ impl Mailbox {
         } else {
             self.failing.remove(path);
         }
+        if worker.is_watched() {
+            self.watched.insert(path.clone());
+        } else {
+            self.watched.remove(path);
+        }
         self.workers.insert(path.clone(), worker);
         self.recount_if_changed(was_trusting);
         result
@@ -93,13 +114,6 @@ impl Mailbox {
         self.recount_if_changed(was_trusting);
     }
 
-    /// The first streak, and the end of the last one, change what all workers may hold.
-    fn recount_if_changed(&mut self, was_trusting: bool) {
-        if self.streaks.is_empty() != was_trusting {
-            self.recount_free();
-        }
-    }
-
     /// Whether a worker can take a message more.
     pub(super) fn is_free(&self, worker: &Worker) -> bool {
         let Some(run) = &worker.run else { return false };
@@ -110,9 +124,9 @@ impl Mailbox {
     pub(super) fn credit(&self, worker: &Worker) -> u32 {
         match &worker.run {
             None => 0,
-            Some(_) if worker.failing().is_some_and(|failures| failures.paused_until.is_some()) => 0,
+            Some(_) if worker.is_paused() => 0,
             Some(_) if worker.is_sick() => 1,
-            Some(run) if run.readiness.starts => self.allowance(run) + self.ahead(run),
+            Some(run) if run.readiness.starts => self.allowance(run) + self.ahead(worker, run),
             Some(_) => 1, // Getting it is starting it.
         }
     }
@@ -122,10 +136,9 @@ impl Mailbox {
         run.readiness.prefetch.min(self.spec.prefetch).max(1)
     }
 
-    /// What is delivered beyond that. Nothing while a crash is unexplained: whether its worker is sick shows by messages that others
-    /// must not have taken.
-    fn ahead(&self, run: &WorkerRun) -> u32 {
-        let is_trusting = self.streaks.is_empty();
+    /// How many messages its node may buffer beyond that. A worker that may be getting sick has no buffer.
+    fn ahead(&self, worker: &Worker, run: &WorkerRun) -> u32 {
+        let is_trusting = worker.setbacks.is_none() && self.streaks.is_empty();
         if is_trusting { run.pace.ahead } else { 0 }
     }
 

@@ -134,7 +134,9 @@ impl Transition<'_> {
         let text = format!("{path} was restarted{times} by {name}, which was cut off: {}", cause.message);
         self.event(EventKind::ChildExited, Some(&path), Some(name), text);
         let member = self.member(&path);
+        member.rate.count_many(since, count);
         *member.endings.entry(class).or_default() += count;
+        *member.free_restarts.entry(class).or_default() += count;
         *member.exits.entry(ExitKind::of(&exit, class, false)).or_default() += count;
         let (payer, decision) =
             ("nobody: its node was cut off", format!("restarted by its node after {}", human(delay)));

@@ -98,7 +98,7 @@ fn add_below(cluster: &Cluster, member: &Member, detail: Detail, rows: &mut Vec<
                 continue;
             }
             (Some(wait), Some((same, first))) if wait == *same => TreeRow {
-                restarts: child.charged_restarts(),
+                restarts: child.own_restarts(),
                 restart_rate: child.rate.per_minute(cluster.head.now),
                 mailbox: cluster.mailbox(&path).map(mailbox_depth),
                 path,
@@ -227,7 +227,7 @@ fn row(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReason
         pid,
         live: None,
         uptime_ms: started.map(|at| millis(now.saturating_sub(at))),
-        restarts: member.charged_restarts(),
+        restarts: member.own_restarts(),
         restart_rate: member.rate.per_minute(now),
         alive: u32::from(kind == Kind::Process && state == State::Running),
         configured: u32::from(kind == Kind::Process && is_missed(cluster, path, member)),
@@ -236,13 +236,13 @@ fn row(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReason
             .or_else(|| update_stage(cluster, path)),
         mailbox: cluster.mailbox(path).map(mailbox_depth),
     };
-    let is_failing = state == State::Running
+    let is_sick = matches!(state, State::Running | State::BackingOff | State::Starting | State::Started)
         && matches!(&member.body, Body::Process(process) if process.spec.mailbox.is_some())
         && cluster
             .mailbox_of(path)
             .and_then(|at| cluster.mailbox(&at))
-            .is_some_and(|mailbox| mailbox.failing.contains(path));
-    row.verdict = if is_failing { Verdict::Looping } else { own_verdict(member, &row) };
+            .is_some_and(|mailbox| mailbox.workers.get(path).is_some_and(|worker| worker.is_sick()));
+    row.verdict = if is_sick { Verdict::Looping } else { own_verdict(member, &row) };
     row
 }
 

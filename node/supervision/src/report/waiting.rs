@@ -166,7 +166,7 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
             ProcessPhase::Pending(_) => None, // Said above.
             ProcessPhase::Assigned(run) if cluster.is_unreachable(run) => Some(return_of(cluster, run)),
             ProcessPhase::Assigned(run) if run.stopping.is_some() => {
-                Some(format!("{} reports that it has ended", run.node))
+                Some(format!("its old run on {} has not ended yet", run.node))
             }
             ProcessPhase::Assigned(_) if let Some(first) = missing.stops_before(cluster, path) => {
                 Some(turn_to_stop(&first))

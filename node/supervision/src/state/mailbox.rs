@@ -19,9 +19,11 @@ use crate::state::schedules::ScheduledMail;
 
 mod content;
 mod pace;
+mod suspicion;
 
 pub use content::{Content, MessageLabel};
 pub use pace::{MOST_AHEAD, Pace};
+pub use suspicion::{Quiet, Setbacks, Suspicion};
 
 /// The version of the rules that brought mailboxes and pools.
 pub const MAIL_RULES: u32 = 2;
@@ -92,11 +94,11 @@ pub struct Mailbox {
     pub workers: OrdMap<Path, Arc<Worker>>,
     /// Workers that can take a message more, by how many they hold.
     pub free: OrdSet<(u64, Path)>,
-    /// Workers with a streak of crashes.
+    /// Before version 7 of the rules: workers with a streak of crashes.
     pub streaks: OrdSet<Path>,
-    /// How many workers are well: ready, not being stopped, without a streak.
+    /// How many workers are [well](Worker::is_well).
     pub well: u64,
-    /// Crashes on several messages at once that are not explained yet.
+    /// Before version 7 of the rules: crashes on several messages at once that are not explained yet.
     pub accusations: OrdMap<u64, Arc<Accusation>>,
     /// Held messages that are tried alone on a node, with that node: see [`Queues::risky`].
     pub risky: OrdMap<u64, NodeName>,
@@ -109,7 +111,16 @@ pub struct Mailbox {
     /// Limits the number of its events.
     #[serde(default, with = "added::MailThrottle")]
     pub throttle: EventThrottle,
-    /// Workers that are sick because of their failures.
+    /// The worker that searches for the culprit among the suspects.
+    #[serde(default, with = "added::Searcher")]
+    pub searcher: Option<Path>,
+    /// Before this time, no sick worker gets a message for its last attempt.
+    #[serde(default, with = "added::NextLastAttempt")]
+    pub next_last_attempt: Duration,
+    /// Workers that are sick or get no messages for a second.
+    #[serde(skip)]
+    pub watched: OrdSet<Path>,
+    /// Before version 7 of the rules: workers that are sick because of their failures.
     #[serde(skip)]
     pub failing: OrdSet<Path>,
     /// Messages that are not due yet. Snapshots store them in parts of their own.
@@ -134,7 +145,7 @@ pub struct Ledger {
     pub redelivered: u64,
     /// Messages that became dead letters, by cause.
     pub died: BTreeMap<DeathKind, u64>,
-    /// Attempts that the budget of a sick worker paid for.
+    /// Attempts that only the restart budget of the worker paid for.
     pub worker_paid: u64,
     /// Attempts that the loss of a node ended.
     pub node_losses: u64,
@@ -160,12 +171,18 @@ pub struct Queues {
     pub again: NumberSet,
     /// One more node loss would reach `max_node_losses`: each is tried alone on a node.
     pub risky: NumberSet,
-    /// Accused of a crash together with others: delivered alone.
+    /// Suspected of a crash that may have come from another message.
     pub suspects: NumberSet,
     /// In a retry delay, or waiting for a redrive's turn.
     pub delayed: OrdSet<(Duration, u64)>,
-    /// With as many attempts as are allowed if the undecided ones are charged: waits for what decides that.
+    /// Waits until it is known whether the message or its worker caused a crash.
     pub undecided: NumberSet,
+    /// Its last attempt crashed a worker, so it is retried alone. The first number is that of its charged attempts.
+    #[serde(skip)]
+    pub culprits: OrdSet<(u32, u64)>,
+    /// The messages in `again`, each with the number of its charged attempts in front.
+    #[serde(skip)]
+    pub again_by_attempts: OrdSet<(u32, u64)>,
 }
 
 /// A message that waits or is held.
@@ -196,6 +213,8 @@ pub enum State {
     Undecided,
     /// A worker holds it, under this number of its session.
     Held(u64),
+    /// In [`Queues::culprits`].
+    Culprit,
 }
 
 /// What a message went through.
@@ -209,13 +228,13 @@ pub struct Trouble {
     pub undecided: u32,
     /// Losses of nodes of this life that it is accused of.
     pub node_losses: u32,
-    /// Whether it was ever accused of a crash or a loss.
+    /// Whether it has ever failed, or was accused of a crash or a loss.
     pub accused: bool,
     /// Whether it was delivered in this life.
     pub delivered: bool,
-    /// It crashed or failed at a worker that was well afterwards: whatever it crashes from then on, it pays at once.
+    /// Before version 7 of the rules: it crashed or failed at a worker that was well afterwards.
     pub guilty: bool,
-    /// The accusation that it is part of.
+    /// Before version 7 of the rules: the accusation that it is part of.
     pub accusation: Option<u64>,
     /// How often in a row workers gave it back though nobody asked them to.
     pub returns: u32,
@@ -225,6 +244,9 @@ pub struct Trouble {
     pub attempts: Vec<Arc<Attempt>>,
     /// Attempts that are not kept any more.
     pub left_out: u32,
+    /// In which company it may run.
+    #[serde(default, with = "added::MessageSuspicion")]
+    pub suspicion: Suspicion,
 }
 
 impl Default for Trouble {
@@ -242,6 +264,7 @@ impl Default for Trouble {
             last_worker: None,
             attempts: Vec::new(),
             left_out: 0,
+            suspicion: Suspicion::None,
         }
     }
 }
@@ -278,13 +301,13 @@ pub struct Attempt {
 pub enum Payer {
     /// The message: the attempt counts toward `max_attempts`.
     Message,
-    /// The message, unless its worker turns out to be sick.
+    /// The message, unless the fault turns out to lie with its worker.
     Undecided,
-    /// One of several messages, or the worker: each is delivered alone to see.
+    /// Nobody: the crash may have come from another message.
     OneOfSeveral,
-    /// The budget of the worker, which is taken for sick.
+    /// Only the restart budget of the worker.
     Worker,
-    /// Nobody: its worker was taken for sick, or was replaced before it succeeded with anything.
+    /// Before version 7 of the rules: nobody, because its worker was sick or was replaced.
     Replaced,
     /// Nobody: the loss of a node is counted for itself.
     NodeLoss,
@@ -325,13 +348,19 @@ pub struct Worker {
     pub run: Option<WorkerRun>,
     /// Messages that it has done, in all its runs.
     pub done: u64,
-    /// The messages that it crashed on since it last succeeded with one.
+    /// Before version 7 of the rules: the messages that it crashed on since its last success.
     pub streak: Vec<Strike>,
-    /// Taken for sick: it gets one message at a time, and its crashes are its own.
+    /// Before version 7 of the rules: whether these crashes made it sick.
     pub sick: bool,
-    /// The failures that it has reported since its last success.
+    /// Before version 7 of the rules: the failures that it has reported since its last success.
     #[serde(default, with = "added::WorkerFailures")]
     pub failures: Option<Arc<Failures>>,
+    /// Its failures and crashes since its last success.
+    #[serde(default, with = "added::WorkerSetbacks")]
+    pub setbacks: Option<Arc<Setbacks>>,
+    /// It has died without starting a message, and gets none until a run has lasted a second.
+    #[serde(default, with = "added::WorkerQuiet")]
+    pub quiet: Option<Arc<Quiet>>,
 }
 
 /// A run that is ready for messages.
@@ -347,7 +376,7 @@ pub struct WorkerRun {
     pub readiness: Readiness,
     /// It is being stopped, or its node goes: it gets nothing more.
     pub stopping: bool,
-    /// It holds a message that is tried alone, and nothing beside it.
+    /// It holds suspects, and gets nothing beside them.
     pub alone: bool,
     /// Whether it has done a message.
     pub succeeded: bool,
@@ -355,6 +384,9 @@ pub struct WorkerRun {
     pub pace: Pace,
     /// The numbers of the messages that it holds, by the number of the delivery.
     pub held: OrdMap<u64, u64>,
+    /// Whether it has reported a message as done or as failed.
+    #[serde(default, with = "added::RunHasHandled")]
+    pub has_handled: bool,
 }
 
 /// A message that a worker crashed on. It stays one where the message is done by another worker, or is dead.
@@ -396,6 +428,9 @@ pub struct Delivery {
     pub began: u64,
     /// The same in cluster time.
     pub at: Duration,
+    /// The node only has to return it, which shows that the node is alive. The real delivery follows.
+    #[serde(default, with = "added::DeliveryIsProbe")]
+    pub is_probe: bool,
 }
 
 impl Trouble {
@@ -449,8 +484,8 @@ impl Mailbox {
 
     /// Messages that wait, those in a delay or for a verdict included.
     pub fn waiting(&self) -> u64 {
-        let Queues { fresh, again, risky, suspects, delayed, undecided } = &self.queues;
-        let at_once = fresh.len() + again.len() + risky.len() + suspects.len();
+        let Queues { fresh, again, risky, suspects, delayed, undecided, culprits, again_by_attempts: _ } = &self.queues;
+        let at_once = fresh.len() + again.len() + risky.len() + suspects.len() + culprits.len();
         (at_once + delayed.len() + undecided.len()) as u64
     }
 
@@ -461,9 +496,32 @@ impl Mailbox {
 }
 
 impl Worker {
-    /// Different messages of its streak.
+    /// The number of different messages on which it has failed or crashed in a row. The count stops once it is sick.
     pub fn different(&self) -> usize {
-        self.streak.iter().map(|strike| strike.message).collect::<BTreeSet<_>>().len()
+        let legacy = || self.streak.iter().map(|strike| strike.message).collect::<BTreeSet<_>>().len();
+        self.setbacks.as_ref().map_or_else(legacy, |setbacks| setbacks.messages.len())
+    }
+
+    /// Whether it has failed or crashed on `suspect_after` different messages in a row.
+    pub fn is_sick(&self) -> bool {
+        self.setbacks.as_ref().is_some_and(|setbacks| setbacks.is_sick) || self.sick || self.failing().is_some()
+    }
+
+    /// Whether it belongs into [`Mailbox::watched`].
+    pub fn is_watched(&self) -> bool {
+        self.quiet.is_some() || self.setbacks.as_ref().is_some_and(|setbacks| setbacks.is_sick)
+    }
+
+    /// Whether it is ready and is not being stopped.
+    pub fn is_ready(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| !run.stopping)
+    }
+
+    /// Whether it must get no message right now, because of its failures or crashes.
+    pub fn is_paused(&self) -> bool {
+        self.quiet.is_some()
+            || self.setbacks.as_ref().is_some_and(|setbacks| setbacks.paused_until.is_some())
+            || self.failing().is_some_and(|failures| failures.paused_until.is_some())
     }
 
     /// How often it crashed on a message without anybody who paid, since it last succeeded; `None` where it never did.
@@ -474,7 +532,8 @@ impl Worker {
 
     /// Whether it is ready, not being stopped, and under no suspicion.
     pub fn is_well(&self) -> bool {
-        self.streak.is_empty() && self.failing().is_none() && self.run.as_ref().is_some_and(|run| !run.stopping)
+        let is_in_doubt = self.setbacks.is_some() || self.quiet.is_some();
+        self.is_ready() && !is_in_doubt && self.streak.is_empty() && self.failing().is_none()
     }
 
     /// Messages that it holds.

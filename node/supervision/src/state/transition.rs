@@ -203,7 +203,7 @@ impl Transition<'_> {
 pub(crate) struct MailEffects {
     /// Mailboxes that may have something to deliver.
     pub(crate) changed: BTreeSet<Path>,
-    /// Earlier crashes whose payer is known now.
+    /// Before version 7 of the rules: earlier crashes whose payer is known now.
     pub rulings: Vec<Ruling>,
     /// Before version 4 of the rules: earlier crashes for which a restart budget must pay.
     pub late_charges: Vec<(Path, Arc<CauseChain>)>,

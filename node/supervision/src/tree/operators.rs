@@ -121,6 +121,7 @@ impl Transition<'_> {
         }
         self.reindex_below(path);
         self.forgive(path);
+        self.mail().allow_last_attempts(path);
         self.event(EventKind::MemberRestarted, Some(path), None, format!("{path} was restarted by an operator"));
         let member = self.member(path);
         member.hold = Hold::None;

@@ -285,7 +285,9 @@ fn time_to_fail_check(cluster: &Cluster, path: &Path) -> Duration {
 fn is_doubtful_worker(cluster: &Cluster, path: &Path, may_wait: bool) -> bool {
     cluster.mailbox_of(path).and_then(|at| cluster.mailbox(&at)?.workers.get(path)).is_some_and(|worker| {
         let is_on_first = worker.run.as_ref().is_some_and(|run| !run.succeeded && !run.held.is_empty());
-        worker.is_sick() || !worker.streak.is_empty() || (may_wait && is_on_first)
+        let has_crashed =
+            worker.quiet.is_some() || worker.setbacks.as_ref().is_some_and(|setbacks| setbacks.has_crashed);
+        worker.is_sick() || has_crashed || !worker.streak.is_empty() || (may_wait && is_on_first)
     })
 }
 

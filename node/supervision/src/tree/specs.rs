@@ -396,6 +396,7 @@ impl Transition<'_> {
             endings: Default::default(),
             body,
             fatal_runs: None,
+            free_restarts: Default::default(),
             handover: self.to_postpone.contains(path).then_some(Handover::Postponed),
             exits: Default::default(),
         };

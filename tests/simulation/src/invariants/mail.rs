@@ -9,11 +9,16 @@ use pando_protocol::mail::{DeathKind, Leftover, MAX_FAILURE};
 use pando_supervision::cluster::Cluster;
 use pando_supervision::mail::{
     ATTEMPT_STDERR, ATTEMPTS_KEPT, Chore, DeadLetter, IDS_BYTES, IDS_KEPT, LIFE_KEPT, MAIL_REPLIES_KEPT, Mailbox,
-    Message, Payer, Queues, State, Worker, WorkerRun, id_weight,
+    Message, Payer, Queues, State, Suspicion, Worker, WorkerRun, id_weight,
 };
 use pando_supervision::probes::swept_at_once;
 
 use super::Broken;
+
+/// Like [`each`], for what holds only under the present rule for failed messages.
+fn each_today(cluster: &Cluster, holds: impl Fn(&Path, &Mailbox) -> Result<(), Broken>) -> Result<(), Broken> {
+    if cluster.head.rules >= 7 { each(cluster, holds) } else { Ok(()) }
+}
 
 fn each(cluster: &Cluster, holds: impl Fn(&Path, &Mailbox) -> Result<(), Broken>) -> Result<(), Broken> {
     cluster.mail.iter().try_for_each(|(path, mailbox)| holds(path, mailbox).map_err(|why| format!("{path}: {why}")))
@@ -39,7 +44,11 @@ pub(super) fn each_message_stands_where_its_state_says(cluster: &Cluster) -> Res
         for (number, message) in mailbox.messages.iter() {
             match message.state {
                 State::Fresh => _ = expected.fresh.insert(number),
-                State::Again => _ = expected.again.insert(number),
+                State::Again => {
+                    expected.again.insert(number);
+                    expected.again_by_attempts.insert((message.charged(), number));
+                }
+                State::Culprit => _ = expected.culprits.insert((message.charged(), number)),
                 State::Risky => _ = expected.risky.insert(number),
                 State::Suspect => _ = expected.suspects.insert(number),
                 State::Delayed(until) => _ = expected.delayed.insert((until, number)),
@@ -131,9 +140,10 @@ pub(super) fn a_mailbox_knows_what_it_weighs(cluster: &Cluster) -> Result<(), Br
 fn credit(mailbox: &Mailbox, worker: &Worker) -> u64 {
     match &worker.run {
         None => 0,
-        Some(_) if worker.failing().is_some_and(|failures| failures.paused_until.is_some()) => 0,
+        Some(_) if worker.is_paused() => 0,
         Some(run) if run.readiness.starts && !worker.is_sick() => {
-            let in_doubt = mailbox.workers.values().any(|worker| !worker.streak.is_empty());
+            let in_doubt =
+                worker.setbacks.is_some() || mailbox.workers.values().any(|worker| !worker.streak.is_empty());
             let ahead = if in_doubt { 0 } else { run.pace.ahead };
             u64::from(run.readiness.prefetch.min(mailbox.spec.prefetch).max(1)) + u64::from(ahead)
         }
@@ -157,6 +167,9 @@ pub(super) fn the_lists_of_workers_are_true(cluster: &Cluster) -> Result<(), Bro
         }
         if !mailbox.workers.keys().filter(|path| mailbox.workers[*path].failing().is_some()).eq(&mailbox.failing) {
             return Err(format!("other workers than {:?} are failing", mailbox.failing));
+        }
+        if !mailbox.workers.keys().filter(|path| mailbox.workers[*path].is_watched()).eq(&mailbox.watched) {
+            return Err(format!("other workers than {:?} are sick or under test", mailbox.watched));
         }
         let well = mailbox.workers.values().filter(|worker| worker.is_well()).count() as u64;
         if well != mailbox.well {
@@ -202,121 +215,79 @@ pub(super) fn what_is_tried_alone_on_a_node_is(cluster: &Cluster) -> Result<(), 
     }
 }
 
-/// A suspect is delivered alone, and a worker that is taken for sick holds one message.
-pub(super) fn a_suspect_is_alone_with_its_worker(cluster: &Cluster) -> Result<(), Broken> {
-    each(cluster, |_, mailbox| {
+/// Suspects share a worker only with each other, and the search occupies one worker.
+pub(super) fn suspects_are_kept_apart(cluster: &Cluster) -> Result<(), Broken> {
+    each_today(cluster, |_, mailbox| {
+        let suspicion = |number: &u64| mailbox.messages[*number].trouble.as_ref().map(|trouble| trouble.suspicion);
+        let mut searchers = Vec::new();
         for (path, worker) in &mailbox.workers {
             let Some(run) = &worker.run else { continue };
-            let accused = |number: &u64| {
-                mailbox.messages.get(*number).and_then(|message| message.trouble.as_ref()?.accusation).is_some()
-            };
-            let suspects = run.held.values().filter(|number| accused(number)).count();
-            if suspects > 0 && (run.held.len() > 1 || !run.alone) {
+            let suspects =
+                run.held.values().filter(|number| suspicion(number).unwrap_or_default() != Suspicion::None).count();
+            if suspects > 0 && (run.held.len() > suspects || !run.alone) {
                 return Err(format!("{path} holds {:?}, {suspects} of them suspects", run.held));
             }
-            if worker.sick && run.held.len() > 1 {
-                return Err(format!("{path} is taken for sick and holds {:?}", run.held));
+            let is_in_round =
+                |number| matches!(suspicion(number), Some(Suspicion::Among(_))) && !mailbox.risky.contains_key(number);
+            if worker.is_ready() && !worker.is_sick() && run.held.values().any(is_in_round) {
+                searchers.push(path);
             }
         }
-        Ok(())
+        if searchers.len() > 1 { Err(format!("the search occupies {searchers:?}")) } else { Ok(()) }
     })
 }
 
+/// Only one node may run dry for a trial, and only one worker for suspects. All others keep their full speed.
 pub(super) fn nothing_waits_that_a_free_worker_could_take(cluster: &Cluster) -> Result<(), Broken> {
-    each(cluster, |path, mailbox| {
+    each_today(cluster, |_, mailbox| {
         if mailbox.paused || mailbox.closed.is_some() || !mailbox.sweeps.is_empty() {
             return Ok(());
         }
-        let Queues { fresh, again, risky, suspects, delayed: _, undecided: _ } = &mailbox.queues;
-        let one_is_well = mailbox.workers.values().any(|worker| worker.is_well());
-        let others_wait = !(fresh.is_empty() && again.is_empty() && suspects.is_empty());
-        let trial = risky.first().filter(|_| mailbox.risky.is_empty() || !others_wait);
-        let held = held_by_node(mailbox);
-        let others = cluster.mail.iter().filter(|(other, _)| *other != path);
-        let tried_elsewhere: BTreeSet<&NodeName> = others.flat_map(|(_, other)| other.risky.values()).collect();
+        let Queues { fresh, again, risky, suspects, culprits, .. } = &mailbox.queues;
         let tried: BTreeSet<&NodeName> = mailbox.risky.values().collect();
-        // What is withheld, from which node, and whether that may be for a worker that is to hold nothing before it gets a suspect.
-        let mut withheld: Vec<(&NodeName, bool, String)> = Vec::new();
+        let mut withheld: Vec<(&NodeName, &Path)> = Vec::new();
         for (path, worker) in mailbox.workers.iter().filter(|(_, worker)| is_free(mailbox, worker)) {
             let Some(run) = worker.run.as_ref().filter(|run| !tried.contains(&run.node)) else { continue };
-            if worker.sick && (one_is_well || !fresh.is_empty()) {
-                if worker.held() == 0 && !fresh.is_empty() {
-                    let why = format!("{path} is taken for sick and could be tried with {:?}", fresh.last());
-                    withheld.push((&run.node, false, why));
-                }
-                continue;
-            }
-            // Beyond its prefetch only one that settles gets more: within 4 times the 25 ms of its pace.
-            let prefetch = u64::from(run.readiness.prefetch.min(mailbox.spec.prefetch).max(1));
-            if worker.held() >= prefetch && run.pace.is_stale(cluster.head.now) {
-                continue;
-            }
-            // What was accused is kept from a worker in doubt while another one is well, and never delivered ahead.
-            let takes_accused = (!one_is_well || worker.streak.is_empty()) && worker.held() < prefetch;
-            let is_empty = held.get(&run.node) == Some(&0) && !tried_elsewhere.contains(&run.node);
-            if let Some(number) = trial.filter(|_| takes_accused && is_empty) {
-                return Err(format!("{path} could be alone on its node with {number}"));
-            }
-            let suspect = suspects.first().filter(|_| takes_accused);
-            if worker.held() == 0 && suspect.is_some() {
-                withheld.push((&run.node, false, format!("{path} holds nothing and could be alone with {suspect:?}")));
-            } else if let Some(other) = fresh.first().or(again.first().filter(|_| takes_accused)) {
-                withheld.push((&run.node, suspect.is_some(), format!("{path} could take {other:?}")));
+            let has_room = worker.held() < u64::from(run.readiness.prefetch.min(mailbox.spec.prefetch).max(1));
+            let may_be_last = cluster.head.now >= mailbox.next_last_attempt || !worker.is_sick();
+            let takes_fresh = fresh.last().is_some_and(|number| may_be_last || !mailbox.is_last_attempt(number));
+            let takes_retry = has_room && worker.is_well() && !again.is_empty();
+            if (takes_fresh && (has_room || !run.pace.is_stale(cluster.head.now))) || takes_retry {
+                withheld.push((&run.node, path));
             }
         }
-        // One node may be left alone until it is empty, for what is to be tried alone there, and one worker beside.
-        let is_explained = |but_for: Option<&NodeName>| {
-            let mut others = withheld.iter().filter(|(node, ..)| Some(*node) != but_for);
-            others.next().is_none_or(|(_, is_for_suspect, _)| *is_for_suspect) && others.next().is_none()
-        };
-        let mut nodes = withheld.iter().map(|(node, ..)| *node).filter(|node| !tried_elsewhere.contains(node));
-        if is_explained(None) || (trial.is_some() && nodes.any(|node| is_explained(Some(node)))) {
+        let spare = usize::from(!suspects.is_empty() || !culprits.is_empty());
+        let is_explained =
+            |but_for: Option<&NodeName>| withheld.iter().filter(|(node, _)| Some(*node) != but_for).count() <= spare;
+        if is_explained(None) || (!risky.is_empty() && withheld.iter().any(|(node, _)| is_explained(Some(node)))) {
             return Ok(());
         }
-        Err(withheld.into_iter().map(|(_, _, why)| why).collect::<Vec<_>>().join(", "))
+        Err(format!("{withheld:?} could take one of {:?}", mailbox.queues))
     })
 }
 
-/// What is undecided has a worker whose next success or crash decides it.
-pub(super) fn each_undecided_charge_is_of_a_streak(cluster: &Cluster) -> Result<(), Broken> {
-    each(cluster, |_, mailbox| {
-        let mut strikes: BTreeMap<(u64, u32), u32> = BTreeMap::new();
-        for strike in mailbox.workers.values().flat_map(|worker| &worker.streak) {
-            *strikes.entry((strike.message, strike.life)).or_default() += strike.crashes;
-        }
-        for (number, message) in mailbox.messages.iter() {
-            let undecided = message.trouble.as_ref().map_or(0, |trouble| trouble.undecided);
-            let struck = strikes.get(&(number, message.life())).copied().unwrap_or(0);
-            if undecided != struck {
-                return Err(format!("{number} has {undecided} undecided charges, and streaks say {struck}"));
-            }
-        }
-        let will_tell = |number: u64| {
-            let life = mailbox.messages.get(number).map_or(0, Message::life);
-            let struck =
-                |worker: &Worker| !worker.sick && worker.crashes_on(number, life).is_some() && worker.held() > 0;
-            mailbox.workers.values().any(|worker| struck(worker))
+pub(super) fn each_undecided_message_waits_for_a_worker_under_test(cluster: &Cluster) -> Result<(), Broken> {
+    each_today(cluster, |_, mailbox| {
+        let tests = mailbox.workers.values().filter_map(|worker| worker.quiet.as_ref());
+        let tested: BTreeSet<u64> = tests.flat_map(|quiet| quiet.messages.iter().copied()).collect();
+        let is_wrong = |(number, message): &(u64, &Message)| {
+            let is_undecided = message.counted() > message.charged();
+            is_undecided != (message.state == State::Undecided) || (is_undecided && !tested.contains(number))
         };
-        match mailbox.queues.undecided.iter().find(|number| mailbox.queues.fresh.is_empty() && !will_tell(*number)) {
-            Some(number) if mailbox.closed.is_none() => {
-                Err(format!("nothing is left that tells who pays for {number}, and it waits"))
-            }
-            _ => Ok(()),
+        match mailbox.messages.iter().filter(|(number, _)| !is_unswept(mailbox, *number)).find(is_wrong) {
+            Some((number, message)) => Err(format!("{number} is {:?} with {:?}", message.state, message.trouble)),
+            None => Ok(()),
         }
     })
 }
 
-pub(super) fn accusations_name_those_who_are_accused(cluster: &Cluster) -> Result<(), Broken> {
-    each(cluster, |_, mailbox| {
-        let mut open: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
-        for (number, message) in mailbox.messages.iter() {
-            if let Some(name) = message.trouble.as_ref().and_then(|trouble| trouble.accusation) {
-                open.entry(name).or_default().insert(number);
-            }
+pub(super) fn nothing_is_left_of_the_older_rule(cluster: &Cluster) -> Result<(), Broken> {
+    each_today(cluster, |_, mailbox| {
+        let has_record = |worker: &Arc<Worker>| worker.sick || !worker.streak.is_empty() || worker.failures.is_some();
+        match mailbox.accusations.is_empty() && !mailbox.workers.values().any(has_record) {
+            true => Ok(()),
+            false => Err(format!("{:?} and {:?}", mailbox.accusations, mailbox.workers)),
         }
-        let known = mailbox.accusations.iter().map(|(name, accusation)| (*name, accusation.open.clone()));
-        let known: BTreeMap<u64, BTreeSet<u64>> = known.collect();
-        if open != known { Err(format!("by the messages {open:?}, by the accusations {known:?}")) } else { Ok(()) }
     })
 }
 
@@ -341,17 +312,7 @@ pub(super) fn messages_that_had_all_their_attempts_are_dead(cluster: &Cluster) -
         if mailbox.closed.is_some() && mailbox.messages.iter().filter(waits).any(|one| is_swept(&one)) {
             return Err(format!("it is closed, and {} messages wait", mailbox.waiting()));
         }
-        let undecided = |number: u64, message: &Message| {
-            let well = mailbox.workers.values().filter(|worker| !worker.sick);
-            let crashes: u32 = well.filter_map(|worker| worker.crashes_on(number, message.life())).sum();
-            message.trouble.is_some() && mailbox.spec.max_attempts.are_spent(message.charged() + crashes)
-        };
-        let stands = |message: &Message| message.state == State::Undecided;
-        let mut swept = mailbox.messages.iter().filter(waits).filter(is_swept);
-        match swept.find(|(number, one)| undecided(*number, one) != stands(one)) {
-            Some((number, message)) => Err(format!("{number} is {:?} with {:?}", message.state, message.trouble)),
-            None => Ok(()),
-        }
+        Ok(())
     })
 }
 
@@ -438,7 +399,7 @@ pub(super) fn charged_never_falls_within_a_life(before: &Cluster, after: &Cluste
             if is.0 < was.0 || (is.0 == was.0 && is.1 < was.1) {
                 return Err(format!("{number} of {path} was in life {} charged {}, and is {is:?}", was.0, was.1));
             }
-            if is.0 > was.0 && !old.dead.contains_key(&number) && new.ledger.died == old.ledger.died {
+            if is.0 > was.0 && !old.dead.contains_key(&number) {
                 return Err(format!("{number} of {path} got a new life and was not dead"));
             }
         }
@@ -475,7 +436,7 @@ pub(super) fn counts_of_a_mailbox_only_grow(before: &Cluster, after: &Cluster) -
     Ok(())
 }
 
-/// By who paid, or as a strike that waits for the verdict on its worker.
+/// By who paid, or as undecided.
 pub(super) fn each_attempt_that_failed_is_counted_once(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     let attempts = |mailbox: &Mailbox, number: u64| {
         let waiting = mailbox.messages.get(number).map(|message| message.trouble.as_ref());
@@ -483,11 +444,9 @@ pub(super) fn each_attempt_that_failed_is_counted_once(before: &Cluster, after: 
         Some(trouble.map_or(0, |trouble| trouble.attempts.len() as u64 + u64::from(trouble.left_out)))
     };
     let counted = |mailbox: &Mailbox| {
-        let strikes =
-            mailbox.workers.values().flat_map(|worker| &worker.streak).map(|strike| u64::from(strike.crashes));
         let ledger = &mailbox.ledger;
         let paid = ledger.charged + ledger.worker_paid + ledger.node_losses + ledger.several + ledger.unpaid;
-        paid + strikes.sum::<u64>()
+        paid + mailbox.messages.values().map(|message| u64::from(message.counted() - message.charged())).sum::<u64>()
     };
     for (path, new) in &after.mail {
         // What is purged where it fell takes its last attempt along.

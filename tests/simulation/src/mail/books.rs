@@ -7,7 +7,7 @@ use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind, Leftover};
 use pando_protocol::spec::MailboxSpec;
 use pando_supervision::cluster::{Cluster, Session};
-use pando_supervision::mail::{Chore, Mailbox, Payer, State};
+use pando_supervision::mail::{Chore, Mailbox, Payer, State, Suspicion};
 use pando_supervision::{Applied, EventKind};
 
 use crate::rules::payers::Step;
@@ -27,10 +27,12 @@ struct Entry {
     losses: u32,
     /// It was handed out to be alone on its node.
     tried: bool,
-    /// It crashed a worker that succeeded with another one afterwards.
-    guilty: bool,
+    /// It has been charged for a crash, in any life.
+    has_crashed: bool,
     accused: bool,
-    group: Option<u64>,
+    /// It waits to see whether its worker also dies without it.
+    is_undecided: bool,
+    suspicion: Suspicion,
     last: Option<Path>,
     place: Place,
     /// How often in a row workers gave it back of their own.
@@ -54,8 +56,8 @@ enum Place {
 impl Entry {
     fn begin_life(&mut self) {
         self.life += 1;
-        (self.charged, self.losses, self.returns, self.guilty) = (0, 0, 0, false);
-        (self.group, self.place, self.delay) = (None, Place::Waiting, None);
+        (self.charged, self.losses, self.returns) = (0, 0, 0);
+        (self.suspicion, self.place, self.delay) = (Suspicion::None, Place::Waiting, None);
     }
 }
 
@@ -67,20 +69,16 @@ struct Hand {
     number: u64,
     worker: Path,
     incarnation: Incarnation,
+    is_probe: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Standing {
-    /// Its crashes since it last succeeded: messages with their lives, as often as it crashed on them.
-    streak: Vec<(u64, u32)>,
+    /// The messages on which it has failed or crashed since its last success.
+    streak: BTreeSet<u64>,
     sick: bool,
-}
-
-#[derive(Debug, Clone)]
-struct Group {
-    worker: Path,
-    open: BTreeSet<u64>,
-    explained: bool,
+    /// The messages that it had not started when it died, and since when its next run is ready.
+    quiet: Option<(Vec<u64>, Option<Duration>)>,
 }
 
 /// The books.
@@ -91,22 +89,20 @@ pub struct Books {
     closed: Option<Leftover>,
     entries: BTreeMap<u64, Entry>,
     workers: BTreeMap<Path, Standing>,
-    /// The messages on which each worker has failed since its last success, and whether that made it sick.
-    failures: BTreeMap<Path, (BTreeSet<u64>, bool)>,
+    /// When a sick worker last got a message for its last attempt.
+    last_attempt: Option<Duration>,
+    /// The runs that have reported a message as done or as failed.
+    handled: BTreeSet<Incarnation>,
     /// The highest number that any mailbox at this path has used.
     highest: u64,
     /// Messages that each run of a worker settled so far, and when the last.
     settled: BTreeMap<Incarnation, (u32, Duration)>,
-    groups: BTreeMap<u64, Group>,
-    last_group: u64,
     ids: BTreeMap<String, (u64, Option<Duration>)>,
     named: u64,
     /// What is to be done with all messages up to the newest, from this step on.
     begun: BTreeMap<Chore, u64>,
     /// Messages that were done, set aside or purged in this step.
     ended: BTreeSet<u64>,
-    /// Crashes that workers pay for late in this step.
-    late: Vec<Path>,
     /// Kinds of things that happened, to see what a run reached.
     pub reached: BTreeMap<&'static str, u64>,
 }
@@ -122,20 +118,17 @@ impl Books {
     /// # Errors
     /// What the books and the state do not agree on.
     pub fn note(&mut self, step: Step<'_>, applied: &Applied) -> Result<(), String> {
-        self.late.clear();
         let now = step.now();
         self.ended.clear();
         self.begun.clear();
         self.ids.retain(|_, (_, ended)| ended.is_none_or(|at| now - at < KNOWN_FOR));
+        self.end_quiet_seconds(step);
         let paid = self.say(step, applied)?;
         let Some(at) = self.at.clone() else { return Ok(()) };
         self.sweep(step, &at);
         self.workers_gone(step.after);
         let Some(mailbox) = step.after.mailbox(&at) else { return self.is_over() };
-        let held_nothing: BTreeSet<Path> =
-            self.workers.keys().filter(|path| self.held_by(path) == 0).cloned().collect();
-        let untried = self.is_untried(mailbox);
-        self.judge(mailbox, &held_nothing, untried, now)?;
+        self.note_quiet_workers(step, mailbox)?;
         self.hand_out(step, mailbox)?;
         self.compare(step, mailbox)?;
         self.budgets(step, paid)
@@ -159,8 +152,8 @@ impl Books {
         self.entries.iter().filter(|(_, entry)| which(entry)).map(|(number, _)| *number).collect()
     }
 
-    fn is_failing(&self, worker: &Path) -> bool {
-        self.failures.get(worker).is_some_and(|(_, sick)| *sick)
+    fn is_sick(&self, worker: &Path) -> bool {
+        self.workers.get(worker).is_some_and(|standing| standing.sick)
     }
 
     fn held_by(&self, worker: &Path) -> usize {
@@ -176,11 +169,6 @@ impl Books {
         let entry = &self.entries[&number];
         let waits_out = mailbox.messages.get(number).is_some_and(|one| matches!(one.state, State::Delayed(_)));
         entry.place == Place::Waiting && !entry.accused && entry.life == 1 && !waits_out
-    }
-
-    /// Whether a message is there that was never accused.
-    fn is_untried(&self, mailbox: &Mailbox) -> bool {
-        self.entries.keys().any(|number| self.is_fresh(*number, mailbox))
     }
 
     /// The mailbox was forgotten: nothing may be left of it.
@@ -207,8 +195,8 @@ impl Books {
         for (number, content, trouble) in
             waiting.chain(dead).filter(|(_, content, _)| is_innocent(content.payload.bytes()))
         {
-            let pays = |payer: Payer| matches!(payer, Payer::Message | Payer::Undecided);
-            if let Some(attempt) = trouble.attempts.iter().find(|one| one.how == AttemptEnd::Crashed && pays(one.payer))
+            if let Some(attempt) =
+                trouble.attempts.iter().find(|one| one.how == AttemptEnd::Crashed && one.payer == Payer::Message)
             {
                 return Err(format!("{number} harms nobody and is charged by a crash: {attempt:?}, {content:?}"));
             }
@@ -232,7 +220,10 @@ fn hands(cluster: &Cluster, of: Option<&Path>) -> Vec<(u64, Hand)> {
         let held = session.deliveries.iter().filter(|(_, held)| Some(&held.mailbox) == of);
         let hand = |(number, held): (&u64, &pando_supervision::mail::Delivery)| {
             let (worker, incarnation) = (held.worker.clone(), held.incarnation);
-            (held.message, Hand { node: node.clone(), session: id, number: *number, worker, incarnation })
+            (
+                held.message,
+                Hand { node: node.clone(), session: id, number: *number, worker, incarnation, is_probe: held.is_probe },
+            )
         };
         held.map(hand).collect()
     };

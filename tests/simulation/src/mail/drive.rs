@@ -9,7 +9,7 @@ use pando_protocol::session::Observation;
 use pando_protocol::spec::{Attempts, ExitAction, ExitMatch, ExitRule, MailboxSpec};
 use pando_supervision::EndProof;
 use pando_supervision::cluster::{DownReason, ProcessPhase};
-use pando_supervision::mail::Mailbox;
+use pando_supervision::mail::{Mailbox, Message};
 use pando_supervision::probes::with_sweeps_of;
 
 use super::books::Books;
@@ -40,9 +40,10 @@ enum Trouble {
 /// What does not hold.
 pub fn run(seed: u64, actions: usize) -> Result<Books, String> {
     match seed % 8 {
+        5 if seed % 16 == 5 => return one_outage_counts_once(seed),
         5 => return nodes_are_lost_in_turn(seed),
-        6 => return what_is_broken_takes_no_message(seed, false),
-        7 => return what_is_broken_takes_no_message(seed, true),
+        6 => return an_outage_costs_one_message_a_minute(seed, false),
+        7 => return an_outage_costs_one_message_a_minute(seed, true),
         _ => {}
     }
     // A few messages in each step of a sweep, so that much happens between two of them; and what is swept at once beside.
@@ -109,7 +110,7 @@ fn nodes_are_lost_in_turn(seed: u64) -> Result<Books, String> {
             sim.join(node)?;
         }
     }
-    for _ in 0..2 * MESSAGES {
+    for _ in 0..8 * MESSAGES {
         work_on(&mut sim, &nodes, 4, &mut dice)?;
         let Some(mailbox) = sim.mailbox().filter(|mailbox| mailbox.messages.is_empty()) else { continue };
         let dead = mailbox.dead.len();
@@ -118,9 +119,41 @@ fn nodes_are_lost_in_turn(seed: u64) -> Result<Books, String> {
     Err(format!("what was held on lost nodes is not done soon: {:?}", sim.mailbox().map(|mailbox| &mailbox.queues)))
 }
 
-/// Workers crash on everything: all of them after a bad deploy, or one among peers that are well. However few messages come at a time
-/// and however few attempts they have: once there were enough to tell, none is set aside, and a fix lets all of them flow.
-fn what_is_broken_takes_no_message(seed: u64, only_one: bool) -> Result<Books, String> {
+/// All nodes die within a second, and the cluster learns of them one by one. That accuses each message once.
+fn one_outage_counts_once(seed: u64) -> Result<Books, String> {
+    let mut dice = Dice::new(seed);
+    let health = Health { starts: true, at_once: 1 + dice.below(3), prefetch: 100, ..Health::default() };
+    let mut sim =
+        MailSim::new(&["n1", "n2", "n3"], Wanted { mailbox: mailbox(&mut dice), ..Wanted::default() }, health)?;
+    let nodes: Vec<NodeName> = sim.machines.keys().cloned().collect();
+    work_on(&mut sim, &nodes, 0, &mut dice)?;
+    sim.send(&vec![(Kind::Good, None); 1 + dice.below(4)], false)?;
+    for node in &nodes {
+        let proof = dice.once_in(2).then(|| EndProof::Obituary("it died".into()));
+        sim.lose(node, proof)?;
+        for _ in 0..dice.below(15) {
+            work_on(&mut sim, &nodes, 0, &mut dice)?;
+        }
+    }
+    for node in &nodes {
+        sim.join(node)?;
+        for _ in 0..dice.below(100) {
+            work_on(&mut sim, &nodes, 0, &mut dice)?;
+        }
+    }
+    let mailbox = sim.mailbox().ok_or("the mailbox is gone")?;
+    let is_accused_twice = |message: &&Message| message.trouble.as_ref().is_some_and(|trouble| trouble.node_losses > 1);
+    if !mailbox.dead.is_empty() || mailbox.messages.values().any(|message| is_accused_twice(&message)) {
+        return Err(format!("one outage counted twice: {:?}, {:?}", mailbox.dead, mailbox.messages));
+    }
+    heal(&mut sim, &nodes, &mut dice)?;
+    Ok(sim.books)
+}
+
+/// Workers crash on everything: all of them after a bad deploy, or one among peers that are well. Once they are sick,
+/// that costs what they held and one dead letter a minute. A fix lets all other messages flow.
+fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Books, String> {
+    const MINUTES: usize = 2;
     let mut dice = Dice::new(seed);
     let health = Health { starts: true, at_once: 1 + dice.below(2), prefetch: 100, ..Health::default() };
     let count = 1 + u32::from(only_one) + dice.below(3) as u32;
@@ -142,40 +175,38 @@ fn what_is_broken_takes_no_message(seed: u64, only_one: bool) -> Result<Books, S
     let dead = |sim: &MailSim| sim.mailbox().map_or(0, |mailbox| mailbox.dead.len());
     let is_sick = |sim: &MailSim, index: u32| {
         let known = sim.mailbox().and_then(|mailbox| mailbox.workers.get(&worker(&at(), index)));
-        known.is_some_and(|worker| worker.sick)
+        known.is_some_and(|worker| worker.is_sick())
     };
-    for round in 0.. {
-        if round == HEALING_ROUNDS {
-            return Err("a worker that crashes on everything is never taken for sick".into());
-        }
+    let mut rounds = 0..HEALING_ROUNDS;
+    while !(0..if only_one { 1 } else { count }).all(|index| is_sick(&sim, index)) {
+        rounds.next().ok_or("a worker that crashes on everything never becomes sick")?;
         if dice.once_in(pace) {
             sim.send(&vec![(Kind::Good, None); 1 + dice.below(3)], false)?;
         }
         work_on(&mut sim, &nodes, 1, &mut dice)?;
-        if only_one && attempts > 1 && dead(&sim) > 0 {
-            return Err("a message that one broken worker crashed on did not wait for its peers".into());
-        }
-        if (0..if only_one { 1 } else { count }).all(|index| is_sick(&sim, index)) {
-            break;
-        }
     }
-    if dead(&sim) > 0 {
-        return Err(format!("{} messages are dead for workers that are known to be sick", dead(&sim)));
+    let held = sim.mailbox().map_or(0, Mailbox::in_flight) as usize;
+    let most = if only_one && attempts > 1 { 0 } else { dead(&sim) + held + 1 + MINUTES };
+    for _ in 0..MINUTES * 20 {
+        if dice.once_in(4) {
+            sim.send(&[(Kind::Good, None)], false)?;
+        }
+        work_on(&mut sim, &nodes, 2, &mut dice)?;
+        sim.advance(ms(2_980))?;
     }
-    sim.health.broken.clear();
-    sim.health.bad_deploy = false;
+    let cost = dead(&sim);
+    if cost > most {
+        return Err(format!("the outage made {cost} dead letters, and {most} are allowed"));
+    }
+    for _ in 0..3 {
+        work_on(&mut sim, &nodes, 0, &mut dice)?;
+    }
+    let cost = dead(&sim) + sim.mailbox().map_or(0, |mailbox| mailbox.queues.undecided.len());
     if dice.once_in(2) {
-        sim.wanted.version = 3; // Else what the workers need is there again.
-        sim.apply_wanted()?;
+        sim.wanted.version = 3; // Otherwise what the workers need is there again.
     }
-    for _ in 0..HEALING_ROUNDS {
-        work_on(&mut sim, &nodes, 4, &mut dice)?;
-        if sim.books.open() == 0 {
-            let dead = dead(&sim);
-            return if dead == 0 { Ok(sim.books) } else { Err(format!("{dead} messages are dead after the fix")) };
-        }
-    }
-    Err(format!("what waited for the fix is not done: {:?}", sim.mailbox().map(|mailbox| &mailbox.queues)))
+    heal(&mut sim, &nodes, &mut dice)?;
+    if dead(&sim) > cost { Err(format!("{} messages died after the fix", dead(&sim) - cost)) } else { Ok(sim.books) }
 }
 
 /// Everybody goes on, and works on so many steps.
@@ -228,7 +259,8 @@ fn act(sim: &mut MailSim, nodes: &[NodeName], trouble: Trouble, dice: &mut Dice)
                 sim.deliver(&node)?;
             }
         }
-        62..72 => sim.advance(ms(1 + dice.below(120) as u64))?,
+        62..71 => sim.advance(ms(1 + dice.below(120) as u64))?,
+        71 => sim.advance(Duration::from_secs(1))?,
         72..82 => send(sim, trouble, dice)?,
         82..84 => {
             let proof = *dice.pick(&[Some(true), Some(false), None]).unwrap_or(&None);
@@ -338,6 +370,7 @@ fn send(sim: &mut MailSim, trouble: Trouble, dice: &mut Dice) -> Result<(), Stri
     let mut kinds = Vec::new();
     for _ in 0..count {
         let kind = match dice.below(12) {
+            1 if harmful && dice.once_in(2) => Kind::Unreadable,
             0 | 1 if harmful => Kind::Poison,
             2 if harmful => Kind::Hang,
             3 if harmful => Kind::KillsNode,
@@ -409,7 +442,9 @@ fn heal(sim: &mut MailSim, nodes: &[NodeName], dice: &mut Dice) -> Result<(), St
             }
             if sim.mailbox().is_some_and(|mailbox| mailbox.workers.values().any(|worker| worker.is_sick())) {
                 sim.send(&[(Kind::Good, None)], false)?;
+                sim.advance(Duration::from_secs(30))?;
             }
+            sim.advance(ms(500))?;
         }
         let is_well = |mailbox: &Mailbox| !mailbox.workers.values().any(|worker| worker.is_sick());
         let no_trouble = sim.mailbox().is_none_or(|mailbox| mailbox.messages.is_empty() && is_well(mailbox));

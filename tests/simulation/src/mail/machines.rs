@@ -31,12 +31,22 @@ pub enum Kind {
     KillsNode,
     /// It is given back now and then, and handled in the end.
     Returned,
+    /// The worker dies when it reads the message, before it can say that it starts.
+    Unreadable,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Self; 7] =
-        [Self::Good, Self::Poison, Self::Hang, Self::Fails, Self::Rejected, Self::KillsNode, Self::Returned];
+    pub const ALL: [Self; 8] = [
+        Self::Good,
+        Self::Poison,
+        Self::Hang,
+        Self::Fails,
+        Self::Rejected,
+        Self::KillsNode,
+        Self::Returned,
+        Self::Unreadable,
+    ];
 
     /// The payload of such a message.
     pub fn payload(self) -> Payload {
@@ -83,6 +93,8 @@ pub struct Worker {
     pub path: Path,
     /// What it holds, with what it has started.
     pub holds: BTreeMap<u64, (Kind, bool)>,
+    /// How many messages it can work on at once.
+    pub at_once: usize,
 }
 
 /// What working led to.
@@ -116,7 +128,7 @@ impl Machine {
                 let path = self.runner.runs[&incarnation].path.clone();
                 let readiness = Readiness { starts: health.starts, prefetch: health.prefetch };
                 self.runner.say(Observation::WorkerReady { path: path.clone(), incarnation, readiness });
-                self.workers.insert(incarnation, Worker { path, holds: BTreeMap::new() });
+                self.workers.insert(incarnation, Worker { path, holds: BTreeMap::new(), at_once: health.at_once });
             }
         }
         if stop {
@@ -131,7 +143,10 @@ impl Machine {
     pub fn take(&mut self, hands: Vec<Hand>, starts: bool) {
         for hand in hands {
             self.seen = self.seen.max(hand.number);
-            if let Some(worker) = self.workers.get_mut(&hand.incarnation) {
+            let Some(worker) = self.workers.get_mut(&hand.incarnation) else { continue };
+            if hand.is_probe() {
+                self.runner.say(Observation::Settled(vec![Settlement { hand: hand.number, word: Word::Untouched }]));
+            } else {
                 worker.holds.insert(hand.number, (Kind::of(&hand.payload), !starts));
             }
         }
@@ -140,10 +155,13 @@ impl Machine {
     /// A process ends, with all that it had started.
     pub fn end(&mut self, incarnation: Incarnation, how: ExitHow, now: Duration, copies: &mut Copies) {
         let worker = self.workers.remove(&incarnation);
-        let holds = worker.map(|worker| worker.holds).unwrap_or_default();
-        let started = holds.into_iter().filter(|(_, (_, started))| *started).map(|(hand, _)| hand).collect();
+        let (holds, at_once) = worker.map(|worker| (worker.holds, worker.at_once)).unwrap_or_default();
+        let (started, mut unstarted): (Vec<u64>, Vec<u64>) = holds.keys().partition(|hand| holds[*hand].1);
+        if started.len() >= at_once || matches!(how, ExitHow::Hung(_)) {
+            unstarted.clear();
+        }
         self.runner.exit(incarnation, how, Some("it went wrong\n"), now, copies);
-        self.runner.accuse(started);
+        self.runner.accuse(started, unstarted);
     }
 
     /// A worker goes a step on with what it holds.
@@ -168,6 +186,10 @@ impl Machine {
         let count = worker.holds.values().filter(|held| started(held)).count();
         let next = worker.holds.iter().find(|(_, held)| !started(held)).map(|(hand, _)| *hand);
         if let Some(hand) = next.filter(|_| count < health.at_once && (count == 0 || dice.once_in(2))) {
+            if worker.holds[&hand].0 == Kind::Unreadable && !health.fixed {
+                self.end(incarnation, ExitHow::Code(1), now, copies);
+                return Worked::Here;
+            }
             worker.holds.entry(hand).and_modify(|held| held.1 = true);
             if dice.once_in(2) {
                 return Worked::Here;
@@ -188,7 +210,7 @@ impl Machine {
             Kind::Returned => Word::Done { reply: None },
             Kind::Fails => Word::Failed { error: error() },
             Kind::Rejected => Word::Rejected { error: error() },
-            Kind::Poison => {
+            Kind::Poison | Kind::Unreadable => {
                 let how = if dice.once_in(2) { ExitHow::Signal(Signal(9)) } else { ExitHow::Code(dice.below(3) as u8) };
                 self.end(incarnation, how, now, copies);
                 return Worked::Here;

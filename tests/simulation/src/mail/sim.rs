@@ -245,7 +245,10 @@ impl MailSim {
         machine.runner.nonce = self.nonce;
         let over = std::mem::take(&mut machine.runner.over).into_iter().collect();
         let request = machine.runner.request(over);
-        match self.step(Command::GrantSession(request))?.outcome {
+        match self
+            .step(Command::GrantKnownSession { request, rules: pando_supervision::RULES, enforces: None })?
+            .outcome
+        {
             Ok(Done::Granted(session)) => {
                 self.machines.entry(node.clone()).and_modify(|machine| machine.runner.begin(session));
                 Ok(())

@@ -148,6 +148,11 @@ impl Story {
 
     /// A worker dies while it works on these messages; everybody goes on, but time stands still.
     pub fn crash(&mut self, index: u32, started: &[u64]) {
+        self.exit(index, started, 1);
+    }
+
+    /// Like [`Self::crash`], with this exit code.
+    pub fn exit(&mut self, index: u32, started: &[u64], code: u8) {
         let node = self.node_of(index);
         let hands: Vec<u64> = started.iter().map(|number| self.hand(*number)).collect();
         let incarnation = self.sim.cluster.run(&self.worker(index)).expect("it runs").incarnation;
@@ -157,7 +162,7 @@ impl Story {
         for (hand, held) in &mut worker.holds {
             held.1 = hands.contains(hand);
         }
-        machine.end(incarnation, ExitHow::Code(1), now, copies);
+        machine.end(incarnation, ExitHow::Code(code), now, copies);
         self.settle();
     }
 

@@ -473,6 +473,7 @@ impl Generator {
                     probe_failure: None,
                     limit: None,
                     refused_line: None,
+                    unstarted: Vec::new(),
                     stderr: None,
                 };
                 Observation::Exited { path, incarnation, exit, started: Vec::new() }

@@ -122,6 +122,7 @@ impl Load {
             probe_failure: None,
             limit: None,
             refused_line: None,
+            unstarted: Vec::new(),
             stderr: None,
         };
         let incarnation = self.run(child).incarnation;

@@ -394,6 +394,7 @@ impl Runner {
             probe_failure: None,
             limit: None,
             refused_line: None,
+            unstarted: Vec::new(),
             stderr: stderr.map(str::to_owned),
         };
         run.has_crashed = run.state == Local::Running;
@@ -405,9 +406,9 @@ impl Runner {
     }
 
     /// Says in its newest word, that of an ending, which hands the worker had started.
-    pub fn accuse(&mut self, hands: Vec<u64>) {
-        if let Some((_, Observation::Exited { started, .. })) = self.outbox.back_mut() {
-            *started = hands;
+    pub fn accuse(&mut self, hands: Vec<u64>, unstarted: Vec<u64>) {
+        if let Some((_, Observation::Exited { started, exit, .. })) = self.outbox.back_mut() {
+            (*started, exit.unstarted) = (hands, unstarted);
         }
     }
 

@@ -191,6 +191,11 @@ impl World {
         while held(self.sim.deliver_one(&node)) {}
     }
 
+    /// The restarts at and below a path that a budget has paid for.
+    pub fn charged(&self, text: &str) -> u64 {
+        self.sim.cluster.walk(&path(text)).iter().map(|at| self.member(at.as_str()).charged_restarts()).sum()
+    }
+
     /// A member.
     pub fn member(&self, text: &str) -> &Member {
         self.sim.cluster.member(&path(text)).unwrap_or_else(|| panic!("there is no {text}"))

@@ -40,19 +40,21 @@ pub fn parts() -> Vec<Part> {
         Part::Mailbox(path(number), Box::new(Mailbox { closed: Some(leftover), ..Mailbox::default() }))
     });
     parts.extend(closed);
+    parts.push(Part::Message(path(23), 1, message(State::Culprit)));
     parts
 }
 
 /// The open one with all that stands in it, as no part of a snapshot has it: what is in its fields keeps its form all the same.
 pub fn whole() -> Mailbox {
     let state = from_parts(super::parts()).unwrap();
-    let mailbox = state.mailbox(&path(20)).unwrap().clone();
+    let mut mailbox = state.mailbox(&path(20)).unwrap().clone();
+    mailbox.queues.again_by_attempts.clear(); // This index is never written.
     Mailbox { free: [(1_u64, path(20))].into_iter().collect(), ..mailbox }
 }
 
 pub fn held() -> Delivery {
     let (incarnation, began, at) = (Incarnation(5), 1_700_000_000_000, Duration::from_millis(61_500));
-    Delivery { mailbox: path(20), message: 8, worker: path(20), incarnation, began, at }
+    Delivery { mailbox: path(20), message: 8, worker: path(20), incarnation, began, at, is_probe: false }
 }
 
 /// Without what has parts of its own, and without what follows from them.
@@ -107,6 +109,7 @@ fn worker() -> Worker {
         succeeded: true,
         pace: Pace { since: Duration::from_secs(69), settled: 310, ahead: 25, known: true },
         held: Default::default(),
+        has_handled: false,
     };
     Worker {
         run: Some(run),
@@ -114,6 +117,8 @@ fn worker() -> Worker {
         streak: vec![Strike { message: 4, life: 2, crashes: 3 }],
         sick: true,
         failures: None,
+        setbacks: None,
+        quiet: None,
     }
 }
 
@@ -165,6 +170,7 @@ fn trouble() -> Trouble {
         last_worker: Some(path(20)),
         attempts: payers().map(|payer| Arc::new(attempt(payer))).to_vec(),
         left_out: 7,
+        suspicion: Default::default(),
     }
 }
 

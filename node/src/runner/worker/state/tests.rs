@@ -103,7 +103,7 @@ fn a_worker_that_says_what_it_starts_gets_all_and_is_accused_of_what_it_started(
     scene.of("started", 2);
     scene.of("started", 3);
     assert_eq!(scene.of("done", 2).settlements, [done(2)]);
-    assert_eq!(scene.state.remains(), Remains { started: vec![3], blamed: vec![], refused: None });
+    assert_eq!(scene.state.remains(), Remains { started: vec![3], blamed: vec![], unstarted: vec![], refused: None });
 }
 
 #[test]
@@ -241,9 +241,12 @@ fn a_started_message_without_progress_is_hung_and_no_other_is_blamed() {
     let hung = KillReason::Hung { limit: LIMIT, deliveries: [1].into() };
     assert_eq!(scene.after(Duration::from_secs(1)), Some(hung));
     assert_eq!(scene.after(LIMIT), None, "said once");
-    assert_eq!(scene.state.remains(), Remains { started: vec![1, 2], blamed: vec![1], refused: None });
+    assert_eq!(
+        scene.state.remains(),
+        Remains { started: vec![1, 2], blamed: vec![1], unstarted: vec![], refused: None }
+    );
     assert_eq!(scene.of("done", 1).settlements, [done(1)], "what it settles before its end counts");
-    assert_eq!(scene.state.remains(), Remains { started: vec![2], blamed: vec![], refused: None });
+    assert_eq!(scene.state.remains(), Remains { started: vec![2], blamed: vec![], unstarted: vec![], refused: None });
 }
 
 #[test]
@@ -327,7 +330,7 @@ fn one_that_closed_its_socket_and_lives_on_is_told_of_and_what_it_started_is_bla
     assert_eq!(scene.lines(), [""; 0]);
     assert_eq!(scene.after(CLOSED_PATIENCE / 2), None, "its death may be on its way");
     assert_eq!(scene.after(CLOSED_PATIENCE / 2), Some(KillReason::Closed));
-    assert_eq!(scene.state.remains(), Remains { started: vec![1], blamed: vec![1], refused: None });
+    assert_eq!(scene.state.remains(), Remains { started: vec![1], blamed: vec![1], unstarted: vec![], refused: None });
 }
 
 #[test]
@@ -384,7 +387,7 @@ fn nonsense_in_a_row_is_too_much_and_blames_no_message() {
     }
     let verdict = scene.say("hello").verdict;
     assert_eq!(verdict, Some(KillReason::InvalidLines("this is no JSON object".into())));
-    assert_eq!(scene.state.remains(), Remains { started: vec![1], blamed: vec![], refused: None });
+    assert_eq!(scene.state.remains(), Remains { started: vec![1], blamed: vec![], unstarted: vec![], refused: None });
     for _ in 0..100_000 {
         assert_eq!(scene.say("hello"), Outputs::default(), "said once");
     }

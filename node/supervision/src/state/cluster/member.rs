@@ -36,7 +36,7 @@ pub struct Member {
     pub unpaid: u32,
     /// Charged restarts since it was added, by the class of the ending that led to them.
     pub restarts: BTreeMap<CauseClass, u64>,
-    /// Charged restarts of late.
+    /// Its recent restarts after crashes, whoever paid for them.
     pub rate: Rate,
     /// How its runs ended, folded, the oldest first.
     pub history: Vec<Arc<HistoryEntry>>,
@@ -55,6 +55,9 @@ pub struct Member {
     /// The evidence that it takes nodes down.
     #[serde(default, with = "added::FatalRuns")]
     pub fatal_runs: Option<Arc<LossEvidence>>,
+    /// The restarts that no budget paid for, by the class of the ending that led to them.
+    #[serde(default, with = "added::FreeRestarts")]
+    pub free_restarts: BTreeMap<CauseClass, u64>,
 }
 
 /// The part of a member in the change from an old spec to a new one.
@@ -500,6 +503,13 @@ impl Member {
     /// Charged restarts since it was added, whatever led to them.
     pub fn charged_restarts(&self) -> u64 {
         self.restarts.values().sum()
+    }
+
+    /// Its restarts after it had ended by itself, whoever paid for them.
+    pub fn own_restarts(&self) -> u64 {
+        let is_own = |class: &CauseClass| !matches!(class, CauseClass::Stopped | CauseClass::NodeLost);
+        let free = self.free_restarts.iter().filter(|(class, _)| is_own(class));
+        self.charged_restarts() + free.map(|(_, count)| count).sum::<u64>()
     }
 
     /// Why its last run ended.

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 use pando_supervision::Command;
-use pando_supervision::mail::{Mailbox, State};
+use pando_supervision::mail::{Mailbox, Queues, State, Suspicion};
 
-use super::{Books, Entry, Place, Standing, hands};
+use super::{Books, Entry, Place, hands};
 use crate::rules::payers::Step;
 
 /// A worker that settled nothing for so long gets nothing ahead.
@@ -29,8 +29,10 @@ impl Books {
             if mailbox.paused || self.closed.is_some() {
                 return Err(format!("{number} is handed out of a mailbox that is paused or closed"));
             }
-            if self.spec.max_attempts.are_spent(self.counted(number)) {
-                return Err(format!("{number} had all its attempts and is handed out: {entry:?}"));
+            if self.is_spent(number) || entry.is_undecided {
+                return Err(format!(
+                    "{number} had all its attempts or waits for a verdict, and is handed out: {entry:?}"
+                ));
             }
             if entry.delay.is_some_and(|(least, _)| now < least) {
                 return Err(format!("{number} is handed out in its retry delay: {entry:?}"));
@@ -38,6 +40,18 @@ impl Books {
             let run = after.run(&hand.worker);
             if run.is_none_or(|run| run.incarnation != hand.incarnation || run.stopping.is_some()) {
                 return Err(format!("{number} is handed to a run that is over or stops: {hand:?}"));
+            }
+            if hand.is_probe != (entry.losses > 0) {
+                return Err(format!(
+                    "exactly the accused need a sign of life first: {number} is {entry:?}, in {hand:?}"
+                ));
+            }
+            if self.is_sick(&hand.worker) && self.spec.max_attempts.are_spent(entry.charged + 1) {
+                if let Some(last) = self.last_attempt.replace(now).filter(|last| now < *last + Duration::from_secs(60))
+                {
+                    return Err(format!("sick workers get last attempts at {last:?} and at {now:?}"));
+                }
+                self.reach("a last attempt at a sick worker");
             }
             handed.insert(number);
             let most = self.spec.max_node_losses;
@@ -68,10 +82,13 @@ impl Books {
     /// Whether a worker may hold what it holds.
     pub(super) fn is_allowed(&self, worker: &Path, mailbox: &Mailbox, now: Duration) -> Result<(), String> {
         let holds: Vec<u64> = self.held(worker).collect();
-        let is_sick = self.workers.get(worker).is_some_and(|standing| standing.sick);
+        let standing = self.workers.get(worker).cloned().unwrap_or_default();
+        if standing.quiet.is_some() {
+            return Err(format!("{worker} must get nothing for a second, and holds {holds:?}"));
+        }
         let run = mailbox.workers.get(worker).and_then(|worker| worker.run.as_ref());
         let most = match run {
-            Some(run) if run.readiness.starts && !is_sick && !self.is_failing(worker) => {
+            Some(run) if run.readiness.starts && !standing.sick => {
                 let (settled, last) = self.settled.get(&run.incarnation).copied().unwrap_or_default();
                 if run.pace.ahead > settled {
                     return Err(format!(
@@ -79,7 +96,7 @@ impl Books {
                         run.pace.ahead
                     ));
                 }
-                let in_doubt = self.workers.values().any(|standing| !standing.streak.is_empty());
+                let in_doubt = !standing.streak.is_empty();
                 let is_stuck = now.saturating_sub(last) >= STUCK_AFTER;
                 let ahead = if in_doubt || is_stuck { 0 } else { run.pace.ahead };
                 run.readiness.prefetch.min(self.spec.prefetch).max(1) + ahead
@@ -89,8 +106,14 @@ impl Books {
         if holds.len() > most as usize {
             return Err(format!("{worker} may hold {most} and holds {holds:?}"));
         }
-        if holds.len() > 1 && holds.iter().any(|number| self.entries[number].group.is_some()) {
-            return Err(format!("suspects are handed out alone, and {worker} holds {holds:?}"));
+        let company = |number: &u64| match self.entries[number].suspicion {
+            Suspicion::None => None,
+            Suspicion::Among(most) => Some(most as usize),
+            Suspicion::Culprit => Some(1),
+        };
+        let fits = |number: &u64| company(number).is_some_and(|most| holds.len() <= most);
+        if holds.iter().any(|number| company(number).is_some()) && !holds.iter().all(fits) {
+            return Err(format!("suspects run apart from others and in halves, but {worker} holds {holds:?}"));
         }
         Ok(())
     }
@@ -99,20 +122,26 @@ impl Books {
     pub(super) fn is_well_chosen(&self, number: u64, mailbox: &Mailbox, well: &BTreeSet<Path>) -> Result<(), String> {
         let entry = &self.entries[&number];
         let Place::Held(hand) = &entry.place else { return Ok(()) };
-        if self.workers.get(&hand.worker).is_some_and(|standing| standing.sick) {
-            let later = self.entries.keys().any(|other| *other > number && self.is_fresh(*other, mailbox));
-            let could_be_new = self.entries.keys().any(|other| self.is_fresh(*other, mailbox)) || !well.is_empty();
-            if later || (entry.accused && could_be_new) {
-                return Err(format!("{} is tried with {number}, and not from the far end: {entry:?}", hand.worker));
+        let was_accused = entry.accused || entry.life > 1;
+        let has_fresh = self.entries.keys().any(|other| self.is_fresh(*other, mailbox));
+        let is_sick = self.is_sick(&hand.worker);
+        let is_in_round = matches!(entry.suspicion, Suspicion::Among(_)) && !is_sick && !entry.tried;
+        let in_doubt = self.workers.get(&hand.worker).is_some_and(|standing| !standing.streak.is_empty());
+        if was_accused && in_doubt && !is_in_round {
+            let is_last = self.spec.max_attempts.are_spent(entry.charged + 1);
+            if has_fresh || (is_last && !well.is_empty()) {
+                return Err(format!(
+                    "{} is in doubt and retries {number}; new ones: {has_fresh}, well: {well:?}",
+                    hand.worker
+                ));
             }
         }
-        let was_accused = entry.accused || entry.life > 1;
-        let in_doubt = self.workers.get(&hand.worker).is_some_and(|standing| !standing.streak.is_empty());
-        if let Some(other) = well.iter().next().filter(|_| was_accused && in_doubt) {
-            return Err(format!(
-                "{number} was accused and goes to {}, which is in doubt; {other} is well",
-                hand.worker
-            ));
+        let has_fewer = |other: &u64| {
+            matches!(mailbox.messages[*other].state, State::Again | State::Culprit)
+                && self.entries[other].charged < entry.charged
+        };
+        if let Some(other) = mailbox.messages.keys().find(|other| is_sick && !entry.tried && has_fewer(other)) {
+            return Err(format!("{} is sick and gets {number}, although {other} has fewer attempts", hand.worker));
         }
         let is_beside = |(other, entry): (&u64, &Entry)| {
             *other != number && matches!(&entry.place, Place::Held(held) if held.node == hand.node)
@@ -126,32 +155,12 @@ impl Books {
         if was_accused && self.held(&hand.worker).filter(is_before).count() >= allowed as usize {
             return Err(format!("{number} was accused, and is handed ahead: {entry:?}"));
         }
-        // For one that is to be alone, a worker or a whole node gets nothing for a while.
-        let has_suspects = !mailbox.queues.suspects.is_empty() || !mailbox.queues.risky.is_empty();
-        // One that is taken for sick is tried with whatever there is.
-        let is_sick = self.workers.get(&hand.worker).is_some_and(|standing| standing.sick);
-        if entry.last.as_ref() == Some(&hand.worker) && !has_suspects && !is_sick && !self.is_failing(&hand.worker) {
-            let fits = |path: &Path| {
-                let run = mailbox.workers.get(path).and_then(|worker| worker.run.as_ref());
-                let node = run.map(|run| run.node.clone());
-                let is_on =
-                    |other: &Entry| matches!(&other.place, Place::Held(held) if Some(&held.node) == node.as_ref());
-                !self.entries.values().any(|other| (other.tried || entry.tried) && is_on(other))
-                    && (entry.group.is_none() || self.held_by(path) == 0)
-            };
-            // What is handed ahead is owed to nobody.
-            let has_room = |path: &&Path| {
-                let run = mailbox.workers.get(*path).and_then(|worker| worker.run.as_ref());
-                run.is_some_and(|run| {
-                    self.held_by(path) < run.readiness.prefetch.min(self.spec.prefetch).max(1) as usize
-                })
-            };
-            let mut free = mailbox.free.iter().map(|(_, path)| path).filter(has_room);
-            let is_well = |path: &&Path| {
-                !self.workers.get(*path).is_some_and(|standing| standing.sick) && (!was_accused || well.contains(*path))
-            };
-            if let Some(other) = free.find(|path| **path != hand.worker && is_well(path) && fits(path)) {
-                return Err(format!("{number} goes to {} again, and {other} is free: {entry:?}", hand.worker));
+        let Queues { suspects, risky, culprits, .. } = &mailbox.queues;
+        let is_plain = suspects.is_empty() && risky.is_empty() && culprits.is_empty() && mailbox.risky.is_empty();
+        if entry.last.as_ref() == Some(&hand.worker) && is_plain && !is_sick && !is_in_round {
+            let is_idle = |path: &&Path| **path != hand.worker && self.held_by(path) == 0;
+            if let Some(other) = well.iter().find(is_idle) {
+                return Err(format!("{number} goes to {} again, and {other} is idle: {entry:?}", hand.worker));
             }
         }
         Ok(())
@@ -164,7 +173,7 @@ impl Books {
         for (number, entry) in &self.entries {
             let (message, letter) = (mailbox.messages.get(*number), mailbox.dead.get(number));
             let trouble = message.and_then(|one| one.trouble.as_ref()).or(letter.map(|letter| &letter.trouble));
-            let undecided = if message.is_some() { self.undecided(*number) } else { 0 };
+            let undecided = u32::from(entry.is_undecided);
             let there = message.is_some() || letter.is_some();
             let has_reply = mailbox.replied.contains_key(number);
             if has_reply != entry.asks && (has_reply || self.ended.contains(number)) {
@@ -172,10 +181,10 @@ impl Books {
                     "whoever asks is answered, and nobody else: {number} has a reply {has_reply}, {entry:?}"
                 ));
             }
-            let is = trouble.map_or((1, 0, 0, false, false), |one| {
-                (one.life, one.charged, one.node_losses, one.accused, one.accusation.is_some())
+            let is = trouble.map_or((1, 0, 0, false, Suspicion::None), |one| {
+                (one.life, one.charged, one.node_losses, one.accused, one.suspicion)
             });
-            let expected = (entry.life, entry.charged, entry.losses, entry.accused, entry.group.is_some());
+            let expected = (entry.life, entry.charged, entry.losses, entry.accused, entry.suspicion);
             if there && is != expected {
                 return Err(format!("who pays: {number} is {is:?}, by the books {expected:?}: {trouble:?}"));
             }
@@ -202,26 +211,13 @@ impl Books {
             }
         }
         for (path, worker) in &mailbox.workers {
-            if worker.failing().is_some() != self.is_failing(path) {
-                return Err(format!("{path} has {:?}, by the books {:?}", worker.failures, self.failures.get(path)));
-            }
-            let history = step.after.member(path).into_iter().flat_map(|member| &member.history);
-            let is_open = worker.streak.iter().any(|strike| strike.crashes > 0)
-                || mailbox.accusations.values().any(|one| one.worker == *path);
-            if let Some(entry) = history.filter(|_| !is_open).find(|entry| entry.payer.starts_with("nobody yet")) {
-                return Err(format!("all crashes of {path} are decided, but its history says {entry:?}"));
-            }
-            let nothing = Standing::default();
-            let expected = self.workers.get(path).unwrap_or(&nothing);
-            // How often it crashed on each is held against what the messages know of it, by an invariant.
-            let mut streak: Vec<(u64, u32)> =
-                worker.streak.iter().map(|strike| (strike.message, strike.life)).collect();
-            streak.sort_unstable();
-            let mut expected = expected.clone();
-            expected.streak.sort_unstable();
-            expected.streak.dedup();
-            if (&streak, worker.sick) != (&expected.streak, expected.sick) {
-                return Err(format!("{path} has {streak:?}, sick {}: by the books {expected:?}", worker.sick));
+            let expected = self.workers.get(path).cloned().unwrap_or_default();
+            let is = (worker.different(), worker.is_sick(), worker.quiet.is_some());
+            if is != (expected.streak.len(), expected.sick, expected.quiet.is_some()) {
+                return Err(format!(
+                    "{path} has {:?} and {:?}, by the books {expected:?}",
+                    worker.setbacks, worker.quiet
+                ));
             }
         }
         let count = |which: fn(&Entry) -> bool| self.entries.values().filter(|entry| which(entry)).count() as u64;
@@ -249,7 +245,7 @@ impl Books {
             {
                 continue;
             }
-            let expected = self.late.iter().chain(&paid).filter(|payer| *payer == path).count() as u64;
+            let expected = paid.iter().filter(|payer| *payer == path).count() as u64;
             let charged = member.charged_restarts() - old.charged_restarts();
             if charged != expected {
                 let last = member.history.last();
@@ -263,8 +259,7 @@ impl Books {
 /// Workers that were ready and under no suspicion before a step, and are the same after it.
 fn well_all_the_time(before: Option<&Mailbox>, after: &Mailbox) -> BTreeSet<Path> {
     let well = |mailbox: &Mailbox, path: &Path| {
-        let worker =
-            mailbox.workers.get(path).filter(|worker| worker.streak.is_empty() && worker.failing().is_none())?;
+        let worker = mailbox.workers.get(path).filter(|worker| worker.is_well())?;
         Some(worker.run.as_ref().filter(|run| !run.stopping)?.incarnation)
     };
     let is_well = |path: &&Path| {

@@ -8,7 +8,7 @@ use pando_protocol::message::{Change, Changed, MailChanged};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{MailboxSpec, SupervisorSpec, TreeSpec, Work};
 use pando_supervision::cluster::Cluster;
-use pando_supervision::mail::Chore;
+use pando_supervision::mail::{Chore, Suspicion};
 use pando_supervision::{Applied, Command, Done};
 
 use super::{Books, Entry, Place, is_dead};
@@ -41,7 +41,7 @@ impl Books {
                         self.reach("ended by a rule");
                     }
                     let asked = run.stopping.is_some() || is_ruled || payers::is_stopped_with_its_node(step, exit);
-                    let free = self.over(path, run, started, asked, step);
+                    let free = self.over(path, run, started, exit, asked, step);
                     Ok((!free && !asked).then(|| path.clone()))
                 }
                 Some(Observation::Left) => {
@@ -120,6 +120,7 @@ impl Books {
                 purged.retain(|number| ids.contains(&format!("#{number}")));
                 purged.into_iter().for_each(|number| self.swept(number, Chore::PurgeWaiting, now));
             }
+            Change::Restart(_) => self.last_attempt = None,
             Change::PurgeWaiting(_) => _ = self.begun.insert(Chore::PurgeWaiting, self.named),
             _ => {}
         }
@@ -164,10 +165,11 @@ impl Books {
                 charged: 0,
                 losses: 0,
                 tried: false,
-                guilty: false,
+                has_crashed: false,
                 returns: 0,
                 accused: false,
-                group: None,
+                is_undecided: false,
+                suspicion: Suspicion::None,
                 last: None,
                 place,
                 delay: None,
@@ -265,7 +267,6 @@ impl Books {
         }
         match chore {
             Chore::PurgeWaiting => {
-                self.absolve(number, true);
                 self.end(number, Place::Purged, now);
                 let is_closed = self.closed.is_some();
                 self.reach(if is_closed { "purged with its mailbox" } else { "purged while waiting" });
@@ -273,10 +274,6 @@ impl Books {
             Chore::Review if self.is_spent(number) => {
                 self.die(number, DeathKind::Attempts);
                 self.reach("died of a lower limit");
-            }
-            Chore::Review if self.closed.is_none() && self.spec.max_attempts.are_spent(self.counted(number)) => {
-                // It waits for a verdict now, and for nothing else afterwards.
-                self.entries.entry(number).and_modify(|entry| entry.delay = None);
             }
             Chore::SetAside => {
                 self.die(number, DeathKind::Closed);
@@ -292,8 +289,6 @@ impl Books {
             self.replaced(&path, after.head.now);
             self.workers.remove(&path);
         }
-        // A worker that is made anew does not pay for the crashes of its predecessor.
-        self.groups.values_mut().for_each(|group| group.explained |= after.member(&group.worker).is_none());
     }
 }
 

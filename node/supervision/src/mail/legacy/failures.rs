@@ -1,7 +1,7 @@
 //! A worker reports `failed`. The message pays, but a worker that fails on everything makes no dead letters.
 //!
 //! After failures on `suspect_after` different messages the worker is sick. It then gets single messages with pauses
-//! between them, until one succeeds. See `docs/failed-messages.md`.
+//! between them, until one succeeds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use std::time::Duration;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::AttemptEnd;
 
-use super::context::Mail;
-use super::results::{LONGEST_REST, rest_after};
-use super::{Delivery, Mailbox, Payer, Worker};
 use crate::command::EventKind;
+use crate::mail::context::Mail;
+use crate::mail::results::{LONGEST_REST, rest_after};
+use crate::mail::{Delivery, Mailbox, Payer, Worker};
 use crate::state::mailbox::Failures;
 use crate::state::text::clipped;
 
@@ -20,7 +20,7 @@ use crate::state::text::clipped;
 const MESSAGES_KEPT: usize = 1_000;
 
 impl Mail<'_> {
-    pub(super) fn failed(&mut self, delivery: &Delivery, node: &NodeName, error: &str) {
+    pub(in crate::mail) fn legacy_failed(&mut self, delivery: &Delivery, node: &NodeName, error: &str) {
         let (at, number) = (&delivery.mailbox, delivery.message);
         let is_sick = self.has_rules_4() && self.count_failure(delivery, error);
         let mailbox = self.mailbox(at);
@@ -92,12 +92,13 @@ impl Mailbox {
     }
 
     /// The paused workers, each with the end of its pause.
-    pub(super) fn pauses(&self) -> impl Iterator<Item = (&Path, Duration)> {
+    pub(in crate::mail) fn legacy_pauses(&self) -> impl Iterator<Item = (&Path, Duration)> {
         self.failing.iter().filter_map(|path| Some((path, self.workers[path].failing()?.paused_until?)))
     }
 
-    pub(super) fn end_pauses(&mut self, now: Duration) {
-        let due: Vec<Path> = self.pauses().filter(|(_, until)| *until <= now).map(|(path, _)| path.clone()).collect();
+    pub(in crate::mail) fn end_legacy_pauses(&mut self, now: Duration) {
+        let due: Vec<Path> =
+            self.legacy_pauses().filter(|(_, until)| *until <= now).map(|(path, _)| path.clone()).collect();
         for path in due {
             self.worker(&path, |worker| Arc::make_mut(worker.failures.get_or_insert_default()).paused_until = None);
         }
@@ -108,10 +109,5 @@ impl Worker {
     /// Its failures, if they made it sick.
     pub fn failing(&self) -> Option<&Failures> {
         self.failures.as_deref().filter(|failures| failures.sick)
-    }
-
-    /// Whether it is sick because of crashes or failures.
-    pub fn is_sick(&self) -> bool {
-        self.sick || self.failing().is_some()
     }
 }

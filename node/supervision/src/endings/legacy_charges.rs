@@ -1,0 +1,83 @@
+//! Before version 7 of the rules, the payer of a worker's crash could become known later, from the results of messages.
+
+use std::sync::Arc;
+
+use pando_protocol::cause::CauseChain;
+use pando_protocol::ids::Path;
+use pando_protocol::spec::Restart;
+
+use crate::endings::exits::OwnCharge;
+use crate::state::transition::{Ruling, Transition};
+use crate::tree::escalation::Escalation;
+
+struct LateCharge {
+    cause: Arc<CauseChain>,
+    payer: String,
+    /// The supervisor whose budget the charge has spent.
+    escalation: Option<(Path, Escalation)>,
+}
+
+impl Transition<'_> {
+    /// Writes the payers that became known into the histories, and charges the budgets among them.
+    pub fn apply_rulings(&mut self) {
+        for Ruling { worker, pending, is_for_budget, text } in std::mem::take(&mut self.mail_effects.rulings) {
+            while let Some(member) = self.cluster.member(&worker)
+                && let Some(index) = member.history.iter().position(|entry| entry.payer == pending)
+            {
+                let mut entry = member.history[index].as_ref().clone();
+                let charges = if is_for_budget && member.restart != Restart::Temporary { entry.count } else { 0 };
+                entry.payer =
+                    if is_for_budget { format!("nobody: it was not to run again, and {text}") } else { text.clone() };
+                let mut escalation = None;
+                for _ in 0..charges {
+                    let Some(charge) = self.pay_late(&worker, &entry.cause) else { break };
+                    (entry.charged, entry.payer) = (true, format!("{}, because {text}", charge.payer));
+                    escalation = charge.escalation;
+                    if escalation.is_some() {
+                        break;
+                    }
+                }
+                self.member(&worker).history[index] = Arc::new(entry);
+                if let Some((parent, escalation)) = escalation {
+                    self.escalate(&parent, escalation);
+                }
+            }
+        }
+    }
+
+    /// Before version 4 of the rules, a late charge is a second entry in the history.
+    pub(super) fn charge_late(&mut self, path: &Path, cause: &Arc<CauseChain>) {
+        let Some(LateCharge { cause, payer, escalation }) = self.pay_late(path, cause) else { return };
+        let rest = escalation.as_ref().map(|(parent, _)| format!("; escalated to {parent}")).unwrap_or_default();
+        self.note(path, &cause, true, payer, format!("none of the messages that it worked on did it{rest}"));
+        if let Some((parent, escalation)) = escalation {
+            self.escalate(&parent, escalation);
+        }
+    }
+
+    /// Charges a budget for an earlier crash, unless the worker is gone or its supervisor is not up.
+    fn pay_late(&mut self, path: &Path, cause: &Arc<CauseChain>) -> Option<LateCharge> {
+        let is_there = self.cluster.process(path).is_some() && !self.cluster.member(path)?.removed;
+        let parent = path.parent().filter(|parent| is_there && self.supervisor(parent).is_up())?;
+        let (now, member) = (self.now(), self.member(path));
+        if let Some(own) = cause.levels.iter().rfind(|level| level.path == *path) {
+            *member.restarts.entry(own.class).or_default() += 1;
+        }
+        member.rate.count(now);
+        let isolated = self.cluster.is_isolated(path).then(|| self.process(path).window.clone());
+        let (paid, cause) = match self.charge_own(path, cause) {
+            // The worker runs again by now. Its budget stays full, so it fails if it crashes again soon.
+            OwnCharge::Passed(..) if let Some(full) = isolated => {
+                self.process(path).window = full;
+                (Ok("its own budget, which is spent".into()), cause.clone())
+            }
+            OwnCharge::Paid(payer) => (Ok(payer), cause.clone()),
+            OwnCharge::Passed(cause, _) => (self.charge(&parent, path, cause.clone()), cause),
+        };
+        let (payer, escalation) = match paid {
+            Ok(payer) => (payer, None),
+            Err(escalation) => (format!("budget of {parent}, which is spent"), Some((parent, escalation))),
+        };
+        Some(LateCharge { cause, payer, escalation })
+    }
+}

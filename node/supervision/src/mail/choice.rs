@@ -1,0 +1,219 @@
+//! Which message goes to which worker next. See `docs/failed-messages.md`.
+//!
+//! The first of these that is possible is chosen: a trial on a node, a message for a sick worker, a round of the search
+//! for a culprit, the retry of a culprit, the oldest other message.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pando_protocol::ids::{NodeName, Path};
+
+use super::{Mailbox, Queues, Suspicion, Worker, WorkerRun};
+use crate::probes::look;
+
+/// Messages, and the worker that gets them.
+pub(super) struct Choice {
+    pub first: u64,
+    pub more: Vec<u64>,
+    pub worker: Path,
+    pub company: Company,
+}
+
+impl Choice {
+    pub fn one(first: u64, worker: Path, company: Company) -> Self {
+        Self { first, more: Vec::new(), worker, company }
+    }
+}
+
+/// What may be held beside a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Company {
+    Any,
+    /// Only the other suspects of its round.
+    Suspects,
+    /// Its worker gets nothing beside it.
+    NoneAtWorker,
+    /// No worker of the mailbox on its node gets anything beside it.
+    NoneOnNode,
+}
+
+/// `elsewhere` has the nodes on which another mailbox holds a trial.
+pub(super) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Duration) -> Option<Choice> {
+    let mut chooser = Chooser { mailbox, now, closed_nodes: mailbox.risky.values().collect(), reserved: None };
+    chooser
+        .trial(elsewhere)
+        .or_else(|| chooser.for_sick_worker())
+        .or_else(|| chooser.search())
+        .or_else(|| chooser.culprit())
+        .or_else(|| chooser.usual())
+}
+
+struct Chooser<'m> {
+    mailbox: &'m Mailbox,
+    now: Duration,
+    /// The nodes that hold a trial, or get nothing until they are empty enough for one.
+    closed_nodes: BTreeSet<&'m NodeName>,
+    /// The worker that gets nothing until it is empty enough for suspects.
+    reserved: Option<&'m Path>,
+}
+
+impl<'m> Chooser<'m> {
+    /// The workers that can take one more message, those that hold the fewest first.
+    fn free(&self) -> impl Iterator<Item = (&'m Path, &'m Worker)> {
+        let mailbox = self.mailbox;
+        let workers = mailbox.free.iter().inspect(|_| look()).map(|(_, path)| (path, mailbox.workers[path].as_ref()));
+        workers.filter(move |(path, worker)| {
+            let is_closed = worker.run.as_ref().is_some_and(|run| self.closed_nodes.contains(&run.node));
+            !is_closed && self.reserved != Some(*path) && !is_stuck(mailbox, worker, self.now)
+        })
+    }
+
+    /// Whether a worker may get a message that has been tried before. No node buffers such a message.
+    fn may_retry(&self, worker: &Worker, number: u64) -> bool {
+        let is_last = self.mailbox.is_last_attempt(number);
+        // A new message says more about a worker in doubt, and a last attempt is safer with a worker that is well.
+        let must_wait = !self.mailbox.queues.fresh.is_empty() || (is_last && self.mailbox.well > 0);
+        let is_held_back = worker.setbacks.is_some() && must_wait;
+        !has_enough(self.mailbox, worker) && !is_held_back && !self.is_too_early(worker, number)
+    }
+
+    fn is_too_early(&self, worker: &Worker, number: u64) -> bool {
+        worker.is_sick() && self.now < self.mailbox.next_last_attempt && self.mailbox.is_last_attempt(number)
+    }
+
+    /// While other messages wait, only one trial runs at a time, so they keep flowing on the other nodes.
+    fn trial(&mut self, elsewhere: &BTreeSet<NodeName>) -> Option<Choice> {
+        let (mailbox, Queues { fresh, again, risky, suspects, culprits, .. }) = (self.mailbox, &self.mailbox.queues);
+        let number = risky.first()?;
+        let others_wait = !(fresh.is_empty() && again.is_empty() && suspects.is_empty() && culprits.is_empty());
+        if others_wait && !mailbox.risky.is_empty() {
+            return None;
+        }
+        let mut held: BTreeMap<&NodeName, usize> = BTreeMap::new();
+        for run in mailbox.workers.values().filter_map(|worker| worker.run.as_ref()) {
+            *held.entry(&run.node).or_default() += run.held.len();
+        }
+        let able = self.free().filter(|(_, worker)| self.may_retry(worker, number));
+        let places = able.filter_map(|(path, worker)| Some((path, &worker.run.as_ref()?.node)));
+        let (worker, node) =
+            places.filter(|(_, node)| !elsewhere.contains(*node)).min_by_key(|(_, node)| held[node])?;
+        if held[node] > 0 {
+            self.closed_nodes.insert(node);
+            return None;
+        }
+        Some(Choice::one(number, worker.clone(), Company::NoneOnNode))
+    }
+
+    /// A sick worker gets the message with the fewest attempts. Of new ones it gets the newest, so that bad messages
+    /// cannot hide that it has recovered.
+    fn for_sick_worker(&self) -> Option<Choice> {
+        let (mailbox, Queues { fresh, suspects, culprits, again_by_attempts, .. }) =
+            (self.mailbox, &self.mailbox.queues);
+        mailbox.watched.get_min()?;
+        let retries =
+            [again_by_attempts.get_min(), culprits.get_min()].into_iter().flatten().map(|(_, number)| *number);
+        let fewest = || retries.chain(suspects.first()).min_by_key(|number| mailbox.messages[*number].charged());
+        let number = fresh.last().or_else(fewest)?;
+        let may_get = |worker: &Worker| match fresh.is_empty() {
+            true => self.may_retry(worker, number),
+            false => !self.is_too_early(worker, number),
+        };
+        let is_open = |run: &WorkerRun| !self.closed_nodes.contains(&run.node);
+        let is_able =
+            |worker: &Worker| mailbox.is_free(worker) && worker.run.as_ref().is_some_and(is_open) && may_get(worker);
+        let worker = mailbox.watched.iter().find(|path| is_able(&mailbox.workers[*path]))?;
+        // A retry goes to another worker if one is idle.
+        let is_avoided =
+            had_it_last(mailbox, number, worker) && self.free().any(|(_, other)| other.is_well() && other.held() == 0);
+        (!is_avoided || !fresh.is_empty()).then(|| Choice::one(number, worker.clone(), Company::NoneAtWorker))
+    }
+
+    /// Only one worker at a time gets suspects. That is the worker that has crashed, if it comes back and is not sick.
+    fn search(&mut self) -> Option<Choice> {
+        let mailbox = self.mailbox;
+        mailbox.queues.suspects.first()?;
+        let known = mailbox.searcher.as_ref().and_then(|path| mailbox.workers.get_key_value(path));
+        let known = known.filter(|(_, worker)| !worker.is_sick()).map(|(path, _)| path);
+        let path = known.or_else(|| self.free().find(|(_, worker)| !worker.is_sick()).map(|(path, _)| path))?;
+        let worker = &mailbox.workers[path];
+        let is_able =
+            |run: &&WorkerRun| run.held.is_empty() && mailbox.is_free(worker) && !self.closed_nodes.contains(&run.node);
+        let Some(run) = worker.run.as_ref().filter(is_able) else {
+            self.reserved = Some(path);
+            return None;
+        };
+        let (mut round, mut most) = (Vec::new(), mailbox.allowance(run).min(mailbox.credit(worker)));
+        for number in mailbox.queues.suspects.iter() {
+            if let Some(Suspicion::Among(limit)) =
+                mailbox.messages[number].trouble.as_ref().map(|trouble| trouble.suspicion)
+            {
+                most = most.min(limit);
+            }
+            if !round.is_empty() && round.len() >= most as usize {
+                break;
+            }
+            round.push(number);
+        }
+        Some(Choice { first: round.remove(0), more: round, worker: path.clone(), company: Company::Suspects })
+    }
+
+    /// A culprit needs a worker that holds nothing. One worker runs dry for it, unless one is taken already.
+    fn culprit(&mut self) -> Option<Choice> {
+        let (mailbox, &(_, number)) = (self.mailbox, self.mailbox.queues.culprits.get_min()?);
+        let (first, worker) = self.for_retry(number).next()?;
+        if worker.held() > 0 {
+            let is_taken = |worker: &Worker| !worker.is_sick() && worker.run.as_ref().is_some_and(|run| run.alone);
+            if self.reserved.is_none() && !mailbox.workers.values().any(|worker| is_taken(worker)) {
+                self.reserved = Some(first);
+            }
+            return None;
+        }
+        let others = self.for_retry(number).skip(1).take_while(|(_, worker)| worker.held() == 0).map(|(path, _)| path);
+        Some(Choice::one(number, another(mailbox, number, first, others), Company::NoneAtWorker))
+    }
+
+    fn for_retry(&self, number: u64) -> impl Iterator<Item = (&'m Path, &'m Worker)> {
+        self.free().filter(move |(_, worker)| !worker.is_sick() && self.may_retry(worker, number))
+    }
+
+    /// The oldest message. If no worker may retry that one now, nothing waits behind it.
+    fn usual(&self) -> Option<Choice> {
+        let Queues { fresh, again, again_by_attempts, .. } = &self.mailbox.queues;
+        let choice = |number: u64, workers: &mut dyn Iterator<Item = (&'m Path, &'m Worker)>| {
+            let (first, _) = workers.next()?;
+            let worker = another(self.mailbox, number, first, workers.map(|(path, _)| path));
+            Some(Choice::one(number, worker, Company::Any))
+        };
+        let retry = |number: u64| choice(number, &mut self.for_retry(number));
+        let oldest = again.first().filter(|again| fresh.first().is_none_or(|fresh| *again < fresh));
+        oldest.and_then(retry).or_else(|| match fresh.first() {
+            Some(number) => choice(number, &mut self.free().filter(|(_, worker)| !worker.is_sick())),
+            None => retry(again_by_attempts.get_min()?.1),
+        })
+    }
+}
+
+/// Whether a fast worker has stopped reporting results. Its node then buffers nothing more.
+pub(super) fn is_stuck(mailbox: &Mailbox, worker: &Worker, now: Duration) -> bool {
+    has_enough(mailbox, worker) && worker.run.as_ref().is_some_and(|run| run.pace.is_stale(now))
+}
+
+/// Whether a worker holds its whole prefetch, so that its node would have to buffer more.
+pub(super) fn has_enough(mailbox: &Mailbox, worker: &Worker) -> bool {
+    worker.run.as_ref().is_some_and(|run| worker.held() >= mailbox.allowance(run).into())
+}
+
+/// The `first` worker, unless it had the message last and there are `others`.
+pub(super) fn another<'m>(
+    mailbox: &Mailbox,
+    number: u64,
+    first: &Path,
+    mut others: impl Iterator<Item = &'m Path>,
+) -> Path {
+    let other = if had_it_last(mailbox, number, first) { others.next() } else { None };
+    other.unwrap_or(first).clone()
+}
+
+fn had_it_last(mailbox: &Mailbox, number: u64, worker: &Path) -> bool {
+    mailbox.messages.get(number).and_then(|message| message.trouble.as_ref()?.last_worker.as_ref()) == Some(worker)
+}

@@ -1,0 +1,66 @@
+//! The rule for failed messages before version 7. Voters need it to apply older logs, so nothing in here may change.
+//!
+//! Its state is empty from version 7 on: strikes, failures and accusations. The hooks below then do nothing.
+
+pub(super) mod choice;
+mod crashes;
+mod failures;
+mod node_losses;
+
+use std::sync::Arc;
+
+use pando_protocol::ids::Path;
+
+use self::crashes::Finding;
+use super::context::Mail;
+use super::{Mailbox, State, Suspicion};
+
+impl Mail<'_> {
+    /// The worker has reported a result for the message, so it has survived it.
+    pub(super) fn legacy_survived(&mut self, at: &Path, number: u64) {
+        self.absolve(at, number, Finding::Innocent);
+    }
+
+    /// The message is about to be set aside or purged.
+    pub(super) fn legacy_leaves(&mut self, at: &Path, number: u64) {
+        self.absolve(at, number, Finding::Unknown);
+        self.close_strikes(at, number, None);
+    }
+
+    /// The message is about to leave the mailbox as done.
+    pub(super) fn legacy_handled(&mut self, at: &Path, number: u64, worker: &Path) {
+        self.close_strikes(at, number, Some(worker));
+    }
+
+    /// The worker has handled a message.
+    pub(super) fn legacy_succeeded(&mut self, at: &Path, worker: &Path) {
+        if let Some(failures) = self.mailbox(at).worker(worker, |worker| worker.failures.take()) {
+            self.end_failures(at, worker, &failures);
+        }
+        self.worker_is_well(at, worker);
+    }
+
+    /// Closes all open cases before the cluster moves on to version 7. Nobody pays for them. Suspects stay suspects.
+    pub fn close_legacy_cases(&mut self) {
+        let has_cases = |mailbox: &Mailbox| {
+            !mailbox.accusations.is_empty()
+                || mailbox.workers.values().any(|worker| !worker.streak.is_empty() || worker.failures.is_some())
+        };
+        let mail = self.cluster.mail.iter().filter(|(_, mailbox)| has_cases(mailbox));
+        for (at, before) in mail.map(|(at, mailbox)| (at.clone(), Arc::clone(mailbox))).collect::<Vec<_>>() {
+            self.mail_changed(&at);
+            before.workers.keys().for_each(|worker| self.legacy_worker_replaced(worker));
+            for case in before.accusations.values() {
+                for number in &case.open {
+                    self.absolve(&at, *number, Finding::Unknown);
+                    let half = u32::try_from(case.open.len().div_ceil(2)).unwrap_or(u32::MAX);
+                    let mailbox = self.mailbox(&at);
+                    let state = mailbox.messages.get(*number).map(|message| message.state);
+                    if !matches!(state, Some(State::Held(_))) {
+                        mailbox.trouble(*number, |trouble| trouble.suspicion = Suspicion::Among(half));
+                    }
+                }
+            }
+        }
+    }
+}

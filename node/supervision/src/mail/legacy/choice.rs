@@ -1,0 +1,205 @@
+//! Which message goes to which worker next, and in which queue a message waits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pando_protocol::ids::{NodeName, Path};
+
+use crate::mail::choice::{Choice, Company, another, has_enough, is_stuck};
+use crate::mail::{Mailbox, Message, Queues, State, Trouble, Worker};
+use crate::probes::look;
+
+/// `elsewhere`: nodes on which another mailbox tries a message alone.
+pub(in crate::mail) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Duration) -> Option<Choice> {
+    let mut closed = Closed { nodes: mailbox.risky.values().collect(), worker: None };
+    match trial(mailbox, &closed, elsewhere, now) {
+        Some(Trial::Now(choice)) => return Some(choice),
+        Some(Trial::OnceEmpty(node)) => _ = closed.nodes.insert(node),
+        None => {}
+    }
+    if let Some(choice) = probe(mailbox, &closed) {
+        return Some(choice);
+    }
+    let (suspect, reserved) = alone(mailbox, &closed, now);
+    if suspect.is_some() {
+        return suspect;
+    }
+    closed.worker = reserved;
+    probe_failing(mailbox, &closed).or_else(|| usual(mailbox, &closed, now))
+}
+
+/// A message for a failing worker whose pause is over.
+fn probe_failing(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
+    mailbox.failing.iter().find_map(|path| {
+        let worker = &mailbox.workers[path];
+        // A worker with an unexplained crash gets no accused message here.
+        let has_choice = worker.streak.is_empty() || !mailbox.queues.fresh.is_empty();
+        let is_able = has_choice && mailbox.is_free(worker) && !closed.has(path, worker);
+        let number = mailbox.next_to_try(worker.failing().filter(|_| is_able)?)?;
+        Some(Choice::one(number, path.clone(), Company::Any))
+    })
+}
+
+/// Who gets nothing for now.
+struct Closed<'m> {
+    /// Nodes on which a message is tried alone, or is to be once they are empty.
+    nodes: BTreeSet<&'m NodeName>,
+    /// A worker that is to hold nothing before it gets a suspect.
+    worker: Option<Path>,
+}
+
+impl Closed<'_> {
+    fn has(&self, path: &Path, worker: &Worker) -> bool {
+        self.worker.as_ref() == Some(path) || worker.run.as_ref().is_some_and(|run| self.nodes.contains(&run.node))
+    }
+}
+
+/// Workers that can take one message more, those that hold least first. One that is taken for sick is among them only where nothing is
+/// left that was never accused, and nobody is well: then whatever there is may show that it is well again.
+fn able<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl Iterator<Item = &'m Path> {
+    let is_last_resort = mailbox.queues.fresh.is_empty() && mailbox.well == 0;
+    let is_able = move |path: &&Path| {
+        let is_able = |worker: &Worker| {
+            (!worker.sick || is_last_resort) && !closed.has(path, worker) && !is_stuck(mailbox, worker, now)
+        };
+        mailbox.workers.get(*path).is_some_and(|worker| is_able(worker))
+    };
+    mailbox.free.iter().map(|(_, path)| path).inspect(|_| look()).filter(is_able)
+}
+
+/// Those that may get a message that was accused: a worker with a streak gets none while another is well, for what it dies of then
+/// would say little of either. And none is delivered ahead: so few of them are held by one worker that each may have been started.
+fn able_for_accused<'m>(mailbox: &'m Mailbox, closed: &'m Closed<'_>, now: Duration) -> impl Iterator<Item = &'m Path> {
+    let no_other = mailbox.well == 0;
+    let would_be_ahead = |path: &Path| mailbox.workers.get(path).is_some_and(|worker| has_enough(mailbox, worker));
+    let is_able = move |path: &&Path| (no_other || !mailbox.streaks.contains(*path)) && !would_be_ahead(path);
+    able(mailbox, closed, now).filter(is_able)
+}
+
+/// What is to become of a message that is accused of losses.
+enum Trial<'m> {
+    Now(Choice),
+    /// This node gets nothing until it is empty.
+    OnceEmpty(&'m NodeName),
+}
+
+/// A message that is accused of as many losses as are allowed, for a node on which this mailbox has nothing else. One at a time
+/// while others wait, so that these flow on the other nodes; once there are none, one on each node.
+fn trial<'m>(
+    mailbox: &'m Mailbox,
+    closed: &Closed<'_>,
+    elsewhere: &BTreeSet<NodeName>,
+    now: Duration,
+) -> Option<Trial<'m>> {
+    let Queues { fresh, again, risky, suspects, .. } = &mailbox.queues;
+    let number = risky.first()?;
+    let others_wait = !(fresh.is_empty() && again.is_empty() && suspects.is_empty());
+    if others_wait && !mailbox.risky.is_empty() {
+        return None;
+    }
+    let mut held: BTreeMap<&NodeName, u64> = BTreeMap::new();
+    for worker in mailbox.workers.values() {
+        if let Some(run) = &worker.run {
+            *held.entry(&run.node).or_default() += worker.held();
+        }
+    }
+    let node_of = |path: &Path| Some(&mailbox.workers.get(path)?.run.as_ref()?.node);
+    let is_open = |path: &&Path| node_of(path).is_some_and(|node| !elsewhere.contains(node));
+    let candidates: Vec<&Path> = able_for_accused(mailbox, closed, now).filter(is_open).collect();
+    let held_beside = |path: &Path| node_of(path).and_then(|node| held.get(node)).copied().unwrap_or_default();
+    let least = candidates.iter().map(|path| held_beside(path)).min()?;
+    let mut best = candidates.into_iter().filter(|path| held_beside(path) == least);
+    let first = best.next()?;
+    if least > 0 {
+        return node_of(first).map(Trial::OnceEmpty);
+    }
+    let worker = another(mailbox, number, first, best);
+    Some(Trial::Now(Choice::one(number, worker, Company::NoneOnNode)))
+}
+
+/// A never-accused message from the far end of the queue, for a worker that is taken for sick.
+fn probe(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
+    if mailbox.streaks.is_empty() {
+        return None;
+    }
+    let number = mailbox.queues.fresh.last()?;
+    let is_sick_and_free = |path: &&Path| {
+        let is_it =
+            |worker: &Worker| worker.sick && worker.held() == 0 && mailbox.is_free(worker) && !closed.has(path, worker);
+        mailbox.workers.get(*path).is_some_and(|worker| is_it(worker))
+    };
+    let worker = mailbox.streaks.iter().find(is_sick_and_free)?.clone();
+    Some(Choice::one(number, worker, Company::Any))
+}
+
+/// A suspect for a worker that holds nothing; else the worker that is to be left alone until it holds nothing.
+fn alone(mailbox: &Mailbox, closed: &Closed<'_>, now: Duration) -> (Option<Choice>, Option<Path>) {
+    let Some(number) = mailbox.queues.suspects.first() else { return (None, None) };
+    let mut candidates = able_for_accused(mailbox, closed, now);
+    let Some(first) = candidates.next() else { return (None, None) };
+    let is_empty = |path: &Path| mailbox.workers.get(path).is_some_and(|worker| worker.held() == 0);
+    if !is_empty(first) {
+        return (None, Some(first.clone()));
+    }
+    let company = Company::NoneAtWorker;
+    let worker = another(mailbox, number, first, candidates.filter(|path| is_empty(path)));
+    (Some(Choice::one(number, worker, company)), None)
+}
+
+/// In the order in which they were sent, but for those that cannot be placed now: nothing waits behind them.
+fn usual(mailbox: &Mailbox, closed: &Closed<'_>, now: Duration) -> Option<Choice> {
+    let first = able(mailbox, closed, now).next()?;
+    let fresh = mailbox.queues.fresh.first();
+    // A worker that crashed on something tells more by a message that is accused of nothing.
+    let in_doubt = mailbox.streaks.contains(first);
+    let is_next = |again: &u64| fresh.is_none_or(|fresh| *again < fresh && !in_doubt);
+    if let Some(number) = mailbox.queues.again.first().filter(is_next) {
+        let mut candidates = able_for_accused(mailbox, closed, now);
+        if let Some(first) = candidates.next() {
+            let worker = another(mailbox, number, first, candidates);
+            return Some(Choice::one(number, worker, Company::Any));
+        }
+    }
+    let number = fresh?;
+    let worker = another(mailbox, number, first, able(mailbox, closed, now).skip(1));
+    Some(Choice::one(number, worker, Company::Any))
+}
+
+impl Mailbox {
+    /// Where a message that nobody holds is to stand; `after` is the end of its retry delay.
+    /// From `trial_at` node losses on, it is tried alone on a node.
+    pub(in crate::mail) fn legacy_place_of(
+        &self,
+        number: u64,
+        message: &Message,
+        after: Option<Duration>,
+        trial_at: u32,
+    ) -> State {
+        let Some(trouble) = &message.trouble else { return State::Fresh };
+        if self.spec.max_attempts.are_spent(self.counted(number, trouble)) {
+            return State::Undecided;
+        }
+        match after {
+            Some(until) => State::Delayed(until),
+            None if trouble.node_losses >= trial_at => State::Risky,
+            None if trouble.accusation.is_some() => State::Suspect,
+            None if trouble.accused || trouble.life > 1 => State::Again,
+            None => State::Fresh,
+        }
+    }
+
+    /// Attempts that count toward the limit of a message. What it did to a worker that is taken for sick does not, as long as that is.
+    pub(super) fn counted(&self, number: u64, trouble: &Trouble) -> u32 {
+        if trouble.undecided == 0 {
+            return trouble.charged;
+        }
+        let crashes = self.crashes_on(number, trouble.life).filter(|(_, worker, _)| !worker.sick);
+        trouble.charged + crashes.map(|(.., crashes)| crashes).sum::<u32>()
+    }
+
+    /// The workers that crashed on a message since they last succeeded, and how often without anybody who paid.
+    pub(super) fn crashes_on(&self, number: u64, life: u32) -> impl Iterator<Item = (&Path, &Worker, u32)> {
+        let workers = self.streaks.iter().filter_map(|path| Some((path, self.workers.get(path)?.as_ref())));
+        workers.filter_map(move |(path, worker)| Some((path, worker, worker.crashes_on(number, life)?)))
+    }
+}

@@ -1,0 +1,409 @@
+//! Who is to blame when a worker ends: a message that it had started, one of several, or the worker itself.
+//!
+//! ```text
+//!   started  one      ──► a strike of its worker: nobody has paid yet
+//!            several  ──► each is delivered alone; none dies alone ──► the worker's budget pays
+//!            none     ──► the worker's budget pays
+//!
+//!   strikes  their worker succeeds                      ──► the messages pay, and at once when they do it again
+//!            another worker handles the message         ──► the budget of the worker that crashed pays
+//!            a message had all its attempts, and        ──► it pays, and is set aside
+//!            nothing new is left to try workers with
+//!            suspect_after different messages           ──► the worker is taken for sick: its budget pays for what follows, and
+//!                                                           what was set aside for its strikes is back
+//!            the worker is replaced, or succeeds after  ──► nobody pays
+//!            it was taken for sick
+//! ```
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use pando_protocol::cause::CauseChain;
+use pando_protocol::ids::Path;
+use pando_protocol::mail::{AttemptEnd, DeathKind};
+
+use crate::command::EventKind;
+use crate::mail::context::Mail;
+use crate::mail::{Accusation, Attempt, DeadLetter, Delivery, Mailbox, Message, Payer, State, Strike, Trouble, Worker};
+use crate::state::cluster::{Run, StopReason};
+use crate::state::transition::Ruling;
+
+/// What a trial of a suspect says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Finding {
+    /// It did no harm alone.
+    Innocent,
+    /// It killed a worker alone.
+    Guilty,
+    /// It cannot be tried any more.
+    Unknown,
+}
+
+impl Mail<'_> {
+    /// A worker's run is over: what it held goes back, and what it had started is accused where nobody asked for the ending and no rule
+    /// of `on_exit` says what follows from it. Who pays for the ending where it is not the worker.
+    pub(in crate::mail) fn legacy_worker_over(
+        &mut self,
+        worker: &Path,
+        run: &Run,
+        started: &[u64],
+        cause: &Arc<CauseChain>,
+        is_ruled: bool,
+    ) -> Option<String> {
+        let at = self.mailbox_with(worker)?;
+        let why_free = run.stopping.map(StopReason::as_str).or(is_ruled.then_some("a rule of on_exit is for its exit"));
+        self.mail_changed(&at);
+        let ended = self.mailbox(&at).worker(worker, |worker| {
+            let is_it = worker.run.as_ref().is_some_and(|known| known.incarnation == run.incarnation);
+            if is_it { worker.run.take() } else { None }
+        })?;
+        let started: BTreeSet<&u64> = started.iter().collect();
+        let mut accused = Vec::new();
+        for (delivery, number) in &ended.held {
+            let Some(held) = self
+                .cluster
+                .session_mut(&run.node, run.session)
+                .and_then(|session| session.deliveries.remove(delivery))
+            else {
+                continue;
+            };
+            self.end_trial(&at, *number);
+            match (started.contains(delivery), why_free) {
+                (true, None) => accused.push((*number, held)),
+                (true, Some(why)) => {
+                    let attempt = self.attempt(&held, &run.node, AttemptEnd::Returned, why, Payer::Nobody);
+                    self.note_attempt(&at, *number, attempt);
+                    self.put_back(&at, *number, false);
+                }
+                (false, _) => self.put_back(&at, *number, false),
+            }
+        }
+        match accused.as_slice() {
+            [] => None,
+            [(number, held)] => self.blame(&at, *number, held, run, cause),
+            several => Some(self.accuse_several(&at, worker, several, run, cause)),
+        }
+    }
+
+    /// A worker ended while it worked on one message.
+    fn blame(&mut self, at: &Path, number: u64, held: &Delivery, run: &Run, cause: &Arc<CauseChain>) -> Option<String> {
+        let worker = &held.worker;
+        self.absolve(at, number, Finding::Guilty);
+        let mailbox = self.cluster.mailbox(at)?;
+        let message = mailbox.messages.get(number)?;
+        let (id, life) = (message.content.shown_id(number), message.life());
+        let payer = if mailbox.workers.get(worker)?.sick {
+            Payer::Worker
+        } else if message.trouble.as_ref().is_some_and(|trouble| trouble.guilty) {
+            Payer::Message
+        } else {
+            Payer::Undecided
+        };
+        let attempt = self.crash_attempt(held, run, cause, payer);
+        self.note_attempt(at, number, attempt);
+        let mailbox = self.mailbox(at);
+        mailbox.trouble(number, |trouble| {
+            trouble.accused = true;
+            trouble.undecided += u32::from(payer == Payer::Undecided);
+        });
+        match payer {
+            Payer::Message => self.charge_message(at, number),
+            Payer::Undecided => mailbox.worker(worker, |worker| worker.strike(number, life)),
+            _ => {}
+        }
+        self.put_back(at, number, true);
+        if payer == Payer::Worker {
+            return None;
+        }
+        self.suspect(at, worker);
+        Some(payer_text(at, &id, if self.has_rules_4() { payer } else { Payer::Message }))
+    }
+
+    /// A worker that crashes on one message after the other is taken for sick, and what it crashed on goes free for now.
+    fn suspect(&mut self, at: &Path, worker: &Path) {
+        let Some(mailbox) = self.cluster.mailbox(at) else { return };
+        let Some(known) = mailbox.workers.get(worker) else { return };
+        let different = known.different();
+        let enough = u32::try_from(different).unwrap_or(u32::MAX) >= mailbox.spec.suspect_after;
+        if !enough || known.sick {
+            return;
+        }
+        let streak = known.streak.clone();
+        self.mailbox(at).worker(worker, |worker| worker.sick = true);
+        let back = streak.into_iter().filter(|strike| self.goes_free(at, *strike)).count();
+        let back = if back == 0 { String::new() } else { format!("; {back} that were dead letters for it are back") };
+        let text = format!(
+            "{worker} crashed on {different} different messages of {at} with no success between: it is taken for sick, gets one message \
+             at a time, and pays for its crashes itself until it succeeds or is replaced by another version{back}"
+        );
+        self.event(EventKind::WorkerSick, worker, text);
+    }
+
+    /// What a worker crashed on before it was taken for sick goes on as if it had not. Whether it was a dead letter for that.
+    fn goes_free(&mut self, at: &Path, strike: Strike) -> bool {
+        let Strike { message: number, life, crashes: _ } = strike;
+        let mailbox = self.mailbox(at);
+        if mailbox.closed.is_some() {
+            return false; // Swept with all that is left over.
+        }
+        let waits = |message: &Message| message.life() == life && message.state == State::Undecided;
+        if mailbox.messages.get(number).is_some_and(waits) {
+            self.put_back(at, number, false);
+            return false;
+        }
+        mailbox.dead.get(&number).is_some_and(|letter| letter.trouble.life == life) && mailbox.revive_innocent(number)
+    }
+
+    /// A worker ended while it worked on several messages: each is delivered alone.
+    fn accuse_several(
+        &mut self,
+        at: &Path,
+        worker: &Path,
+        several: &[(u64, Delivery)],
+        run: &Run,
+        cause: &Arc<CauseChain>,
+    ) -> String {
+        let mailbox = self.mailbox(at);
+        mailbox.accused += 1;
+        let name = mailbox.accused;
+        let open: BTreeSet<u64> = several.iter().map(|(number, _)| *number).collect();
+        let accusation = Accusation { worker: worker.clone(), cause: cause.clone(), open, explained: false };
+        mailbox.accusations.insert(name, Arc::new(accusation));
+        for (number, held) in several {
+            let attempt = self.crash_attempt(held, run, cause, Payer::OneOfSeveral);
+            self.note_attempt(at, *number, attempt);
+            self.mailbox(at).trouble(*number, |trouble| {
+                trouble.accused = true;
+                trouble.accusation = Some(name);
+            });
+            self.put_back(at, *number, false);
+        }
+        if self.has_rules_4() {
+            return several_text(at, name);
+        }
+        let count = several.len();
+        format!("nobody yet: it worked on {count} messages of {at}, and each is handed out alone to see which did it")
+    }
+
+    /// A suspect was alone with a worker, or cannot be any more.
+    pub(super) fn absolve(&mut self, at: &Path, number: u64, verdict: Finding) {
+        let mailbox = self.mailbox(at);
+        let name = mailbox.messages.get(number).and_then(|message| message.trouble.as_ref()?.accusation);
+        let Some(name) = name else { return };
+        mailbox.trouble(number, |trouble| trouble.accusation = None);
+        let Some(accusation) = mailbox.accusations.get_mut(&name) else { return };
+        let accusation = Arc::make_mut(accusation);
+        accusation.open.remove(&number);
+        accusation.explained |= verdict != Finding::Innocent;
+        if !accusation.open.is_empty() {
+            return;
+        }
+        let Accusation { worker, cause, explained, .. } = accusation.clone();
+        mailbox.accusations.remove(&name);
+        if self.has_rules_4() {
+            let text = match explained {
+                true => "nobody: it worked on several messages, and not all of them proved harmless",
+                false => "none of the messages that it worked on crashed a worker alone",
+            };
+            let pending = several_text(at, name);
+            self.effects.rulings.push(Ruling { worker, pending, is_for_budget: !explained, text: text.into() });
+        } else if !explained {
+            self.effects.late_charges.push((worker, cause));
+        }
+    }
+
+    /// A worker succeeded: it is well, so the messages that it crashed on pay. Where there were so many that it was taken for sick it
+    /// was hardly they: these go free this time, and pay at once when they do it again.
+    pub(super) fn worker_is_well(&mut self, at: &Path, worker: &Path) {
+        let (streak, was_sick) = self.end_streak(at, worker);
+        for strike in streak {
+            let Strike { message: number, life, crashes } = strike;
+            let mailbox = self.mailbox(at);
+            if mailbox.messages.get(number).is_some_and(|message| message.life() == life) {
+                mailbox.trouble(number, |trouble| trouble.guilty = true);
+            }
+            let payer = if was_sick { Payer::Replaced } else { Payer::Message };
+            let mut payers = vec![(worker.clone(), crashes, payer)];
+            if !was_sick {
+                payers.extend(self.take_strikes(at, number, life));
+            }
+            self.decide(at, strike, &payers);
+        }
+        if was_sick {
+            let text = format!(
+                "{worker} is well again: nobody pays for its crashes, and a message of {at} that does it again pays at once"
+            );
+            self.event(EventKind::WorkerWell, worker, text);
+        }
+    }
+
+    /// What crashed a worker that is well is what crashed others, too: it pays for these, and they are in no doubt for it. What is taken
+    /// for sick says nothing of it.
+    fn take_strikes(&mut self, at: &Path, number: u64, life: u32) -> Vec<(Path, u32, Payer)> {
+        let mailbox = self.mailbox(at);
+        let others = mailbox.crashes_on(number, life).filter(|(_, worker, _)| !worker.sick);
+        let others: Vec<_> = others.map(|(path, _, crashes)| (path.clone(), crashes, Payer::Message)).collect();
+        for (other, ..) in &others {
+            mailbox.worker(other, |worker| worker.streak.retain(|one| (one.message, one.life) != (number, life)));
+        }
+        others
+    }
+
+    /// A worker is replaced by another version, or is gone, and has succeeded with nothing since it crashed: nobody will ever know.
+    pub(in crate::mail) fn legacy_worker_replaced(&mut self, worker: &Path) {
+        let Some(at) = self.mailbox_with(worker) else { return };
+        self.mail_changed(&at);
+        self.mailbox(&at).worker(worker, |worker| worker.failures = None);
+        for strike in self.end_streak(&at, worker).0 {
+            self.decide(&at, strike, &[(worker.clone(), strike.crashes, Payer::Replaced)]);
+        }
+    }
+
+    fn end_streak(&mut self, at: &Path, worker: &Path) -> (Vec<Strike>, bool) {
+        self.mailbox(at).worker(worker, |worker| (std::mem::take(&mut worker.streak), std::mem::take(&mut worker.sick)))
+    }
+
+    /// Says who pays for the crashes of workers on a message.
+    fn decide(&mut self, at: &Path, strike: Strike, crashes: &[(Path, u32, Payer)]) {
+        let Strike { message: number, life, crashes: _ } = strike;
+        let mailbox = self.mailbox(at);
+        if mailbox.messages.get(number).is_none_or(|message| message.life() != life) {
+            mailbox.ledger.unpaid += crashes.iter().map(|(_, crashes, _)| u64::from(*crashes)).sum::<u64>();
+            return; // It was done, set aside, redriven or purged meanwhile.
+        }
+        for (worker, crashes, payer) in crashes {
+            self.assign_crashes(at, number, worker, *crashes, *payer);
+        }
+        let mailbox = self.mailbox(at);
+        match mailbox.messages.get(number).map(|message| message.state) {
+            None | Some(State::Held(_)) => {}         // Looked at when it comes back.
+            Some(_) if mailbox.closed.is_some() => {} // Swept with all that is left over.
+            Some(State::Delayed(until)) => self.put_back_until(at, number, Some(until)),
+            Some(_) => self.put_back(at, number, false),
+        }
+    }
+
+    /// Books crashes of a worker on a message in the evidence, in the ledger and in the worker's history.
+    fn assign_crashes(&mut self, at: &Path, number: u64, worker: &Path, crashes: u32, payer: Payer) {
+        let mailbox = self.mailbox(at);
+        mailbox.trouble(number, |trouble| trouble.decide(worker, crashes, payer));
+        match payer {
+            Payer::Message => mailbox.ledger.charged += u64::from(crashes),
+            Payer::Worker => mailbox.ledger.worker_paid += u64::from(crashes),
+            _ => mailbox.ledger.unpaid += u64::from(crashes),
+        }
+        let id = mailbox.messages[number].content.shown_id(number);
+        let (pending, text) = (payer_text(at, &id, Payer::Undecided), payer_text(at, &id, payer));
+        self.effects.rulings.push(Ruling {
+            worker: worker.clone(),
+            pending,
+            is_for_budget: payer == Payer::Worker,
+            text,
+        });
+    }
+
+    /// A message is about to leave the queue, so each undecided crash on it gets its payer.
+    pub(super) fn close_strikes(&mut self, at: &Path, number: u64, handled_by: Option<&Path>) {
+        let Some(mailbox) = self.cluster.mailbox(at).filter(|mailbox| !mailbox.streaks.is_empty()) else { return };
+        let Some(message) = mailbox.messages.get(number).filter(|_| self.has_rules_4()) else { return };
+        let (life, is_open) = (message.life(), message.counted() > message.charged());
+        let payer = |path: &Path, worker: &Worker| match handled_by {
+            _ if worker.sick => Payer::Replaced,
+            Some(handler) if handler == path => Payer::Message,
+            Some(_) => Payer::Worker,
+            None => Payer::Nobody,
+        };
+        let open = mailbox.crashes_on(number, life).filter(|_| is_open);
+        let open: Vec<_> = open.map(|(path, worker, crashes)| (path.clone(), crashes, payer(path, worker))).collect();
+        for (worker, crashes, payer) in open {
+            self.assign_crashes(at, number, &worker, crashes, payer);
+            self.mailbox(at).worker(&worker, |worker| worker.is_decided(number, life));
+        }
+    }
+
+    /// Messages that had all their attempts pay for them once nothing new is left to try the workers with that they crashed, and
+    /// nothing that these hold will tell. The strikes stay: a worker that goes on like that is taken for sick.
+    pub(in crate::mail) fn judge(&mut self, at: &Path) {
+        let is_due = |mailbox: &&Mailbox| !mailbox.queues.undecided.is_empty() && mailbox.queues.fresh.is_empty();
+        let Some(mailbox) = self.cluster.mailbox(at).filter(is_due) else { return };
+        let mut due = Vec::new();
+        for number in mailbox.queues.undecided.iter() {
+            let Some(life) = mailbox.messages.get(number).map(Message::life) else { continue };
+            let crashes: Vec<_> = mailbox.crashes_on(number, life).collect();
+            if crashes.iter().all(|(_, worker, _)| worker.sick || worker.held() == 0) {
+                let payer = |worker: &Worker| if worker.sick { Payer::Replaced } else { Payer::Message };
+                let crashes = crashes.into_iter().map(|(path, worker, crashes)| (path.clone(), crashes, payer(worker)));
+                due.push((Strike { message: number, life, crashes: 0 }, crashes.collect::<Vec<_>>()));
+            }
+        }
+        for (strike, crashes) in due {
+            self.decide(at, strike, &crashes);
+            for (worker, ..) in &crashes {
+                self.mailbox(at).worker(worker, |worker| worker.is_decided(strike.message, strike.life));
+            }
+        }
+    }
+}
+
+impl Mailbox {
+    /// Revives a dead letter whose attempts a sick worker has used up. Returns whether there was one.
+    pub(super) fn revive_innocent(&mut self, number: u64) -> bool {
+        let is_innocent = |letter: &Arc<DeadLetter>| letter.kind == DeathKind::Attempts && !letter.trouble.guilty;
+        let is_back =
+            self.closed.is_none() && self.sweeps.is_empty() && self.dead.get(&number).is_some_and(is_innocent);
+        if is_back {
+            self.revive(number, State::Again);
+        }
+        is_back
+    }
+
+    /// The first streak, and the end of the last one, change what all workers may hold.
+    pub(in crate::mail) fn recount_if_changed(&mut self, was_trusting: bool) {
+        if self.streaks.is_empty() != was_trusting {
+            self.recount_free();
+        }
+    }
+}
+
+impl Trouble {
+    /// Says who pays for what it did to a worker. Its evidence may not be kept any more; it counts all the same.
+    fn decide(&mut self, worker: &Path, crashes: u32, payer: Payer) {
+        self.undecided -= crashes;
+        self.charged += if payer == Payer::Message { crashes } else { 0 };
+        let life = self.life;
+        let is_its = |attempt: &&mut Arc<Attempt>| {
+            attempt.payer == Payer::Undecided && attempt.life == life && attempt.worker == *worker
+        };
+        self.attempts.iter_mut().filter(is_its).for_each(|attempt| Arc::make_mut(attempt).payer = payer);
+    }
+}
+
+impl Worker {
+    fn strike(&mut self, message: u64, life: u32) {
+        match self.streak.iter_mut().find(|strike| (strike.message, strike.life) == (message, life)) {
+            Some(strike) => strike.crashes += 1,
+            None => self.streak.push(Strike { message, life, crashes: 1 }),
+        }
+    }
+
+    /// It is said who pays for its crashes on a message. That it crashed on it still counts.
+    fn is_decided(&mut self, message: u64, life: u32) {
+        let of_it = |strike: &&mut Strike| (strike.message, strike.life) == (message, life);
+        self.streak.iter_mut().filter(of_it).for_each(|strike| strike.crashes = 0);
+    }
+}
+
+/// The payer of a crash on one message, for the worker's history.
+fn payer_text(at: &Path, id: &str, payer: Payer) -> String {
+    match payer {
+        Payer::Message => format!("nobody: message {id} of {at}, which it worked on, pays"),
+        Payer::Undecided => format!("nobody yet: the fault lies with message {id} of {at} or with the worker"),
+        Payer::Worker => format!("another worker handled {id} of {at}"),
+        Payer::Replaced => format!("nobody: it crashed on {id} of {at}, and then turned out sick or was replaced"),
+        _ => format!("nobody: {id} of {at} left the queue before the fault was found"),
+    }
+}
+
+fn several_text(at: &Path, accusation: u64) -> String {
+    format!("nobody yet: it worked on several messages of {at}, and each is retried alone (case {accusation})")
+}

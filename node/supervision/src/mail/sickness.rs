@@ -1,0 +1,140 @@
+//! A worker that fails or crashes on one message after the other is sick. See `docs/failed-messages.md`.
+//!
+//! Its messages are charged as always. Pauses keep it from using up the attempts of all of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::ids::Path;
+use pando_protocol::mail::{AttemptEnd, DeathKind};
+use pando_protocol::timestamp;
+
+use super::context::Mail;
+use super::results::{LONGEST_REST, rest_after};
+use super::{Mailbox, Setbacks};
+use crate::command::EventKind;
+use crate::state::subtree::entries_within;
+use crate::state::text::{clipped, quantity};
+
+/// The sick workers of a mailbox together get one last attempt of a message in this time.
+const LAST_ATTEMPT_EVERY: Duration = Duration::from_secs(60);
+
+impl Mail<'_> {
+    /// A worker has failed or crashed on a message. The message must not be a dead letter yet.
+    pub(super) fn note_setback(&mut self, at: &Path, worker: &Path, number: u64, how: AttemptEnd, error: &str) {
+        let (now, since, mailbox) = (self.now(), self.wall, self.mailbox(at));
+        let first = || Setbacks { since, spent_before: mailbox.spent(), ..Setbacks::default() };
+        let mut setbacks = mailbox.workers[worker].setbacks.as_deref().cloned().unwrap_or_else(first);
+        setbacks.has_crashed |= how == AttemptEnd::Crashed;
+        if !setbacks.is_sick {
+            setbacks.messages.insert(number);
+            setbacks.is_sick = setbacks.messages.len() >= mailbox.spec.suspect_after as usize;
+        }
+        if setbacks.is_sick && mailbox.workers[worker].held() == 0 {
+            setbacks.pauses = setbacks.pauses.saturating_add(1);
+            setbacks.paused_until = Some(now + rest_after(setbacks.pauses));
+        }
+        // A worker that is often sick for a moment must not flood the events.
+        let lasts = rest_after(setbacks.pauses) == LONGEST_REST;
+        if setbacks.is_sick && !setbacks.is_announced && (mailbox.throttle.allows_sick(now) || lasts) {
+            setbacks.is_announced = true;
+            let (count, error) = (setbacks.messages.len(), clipped(error, 200));
+            let text = format!(
+                "{worker} is sick: it failed or crashed on {count} different messages of {at} in a row. It gets one \
+                 message at a time until it succeeds. The last error: {error}"
+            );
+            self.event(EventKind::WorkerSick, worker, text);
+        }
+        self.mailbox(at).worker(worker, |worker| worker.setbacks = Some(Arc::new(setbacks)));
+    }
+
+    /// A worker begins afresh. `reason` continues the sentence that begins with "it".
+    pub(super) fn end_setbacks(&mut self, at: &Path, worker: &Path, reason: &str) {
+        let (wall, mailbox) = (self.wall, self.mailbox(at));
+        let Some(own) = mailbox.worker(worker, |worker| worker.setbacks.take()).filter(|own| own.is_sick) else {
+            return;
+        };
+        mailbox.next_last_attempt = Duration::ZERO;
+        // The first worker that recovers reports the dead letters of the whole outage.
+        let (spent, mut first) = (mailbox.spent(), (own.spent_before, own.since));
+        let mut is_announced = own.is_announced;
+        for other in mailbox.watched.clone() {
+            mailbox.worker(&other, |other| {
+                if let Some(setbacks) = other.setbacks.as_mut().map(Arc::make_mut) {
+                    first = first.min((setbacks.spent_before, setbacks.since));
+                    is_announced |= setbacks.is_announced && spent > first.0;
+                    (setbacks.spent_before, setbacks.since) = (spent, wall);
+                }
+            });
+        }
+        let (dead, since) = (spent - first.0, first.1);
+        let has_lasted = u128::from(wall.saturating_sub(since)) >= LONGEST_REST.as_millis();
+        if !is_announced && !(dead > 0 && has_lasted) {
+            return;
+        }
+        let mut text = format!("{worker} is no longer sick: it {reason}");
+        if dead > 0 {
+            let letters =
+                quantity(self.cluster, dead, &format!("message[|s] of {at} became [a dead letter|dead letters]"));
+            let since = timestamp::full(since);
+            text +=
+                &format!(". {letters} meanwhile: `pando dead-letters redrive {at} --cause attempts --since {since}`");
+        }
+        self.event(EventKind::WorkerWell, worker, text);
+    }
+
+    /// A message is about to go to a worker. If that is a sick worker's last attempt, the next one must wait.
+    pub(super) fn note_last_attempt(&mut self, at: &Path, number: u64, worker: &Path) {
+        let (now, mailbox) = (self.now(), self.mailbox(at));
+        if mailbox.watched.contains(worker) && mailbox.is_last_attempt(number) {
+            mailbox.next_last_attempt = now + LAST_ATTEMPT_EVERY;
+        }
+    }
+
+    /// An operator restarts `path`, so its sick workers may try a message at once.
+    pub fn allow_last_attempts(&mut self, path: &Path) {
+        let within = entries_within(&self.cluster.mail, path).map(|(at, _)| at.clone());
+        for at in within.chain(self.mailbox_with(path)).collect::<Vec<_>>() {
+            if !std::mem::take(&mut self.mailbox(&at).next_last_attempt).is_zero() {
+                self.mail_changed(&at);
+            }
+        }
+    }
+
+    /// Ends the pauses that are over.
+    pub(super) fn end_pauses(&mut self, at: &Path) {
+        let now = self.now();
+        let is_over = |until: Option<Duration>| until.is_some_and(|until| until <= now);
+        for path in self.mailbox(at).watched.clone() {
+            let worker = Arc::clone(&self.mailbox(at).workers[&path]);
+            if worker.quiet.as_ref().is_some_and(|quiet| is_over(quiet.until)) {
+                self.pass_quiet(at, &path);
+            } else if worker.setbacks.as_ref().is_some_and(|setbacks| is_over(setbacks.paused_until)) {
+                let end = |setbacks: &mut Arc<Setbacks>| Arc::make_mut(setbacks).paused_until = None;
+                self.mailbox(at).worker(&path, |worker| worker.setbacks.iter_mut().for_each(end));
+            }
+        }
+    }
+}
+
+impl Mailbox {
+    /// Whether one more charged attempt makes the message a dead letter.
+    pub fn is_last_attempt(&self, number: u64) -> bool {
+        self.messages.get(number).is_some_and(|message| self.spec.max_attempts.are_spent(message.charged() + 1))
+    }
+
+    /// The times at which pauses end.
+    pub(super) fn pause_ends(&self, now: Duration) -> impl Iterator<Item = Duration> {
+        let own = self.watched.iter().flat_map(|path| {
+            let worker = &self.workers[path];
+            let quiet = worker.quiet.as_ref().and_then(|quiet| quiet.until);
+            quiet.into_iter().chain(worker.setbacks.as_ref().and_then(|setbacks| setbacks.paused_until))
+        });
+        own.chain(Some(self.next_last_attempt).filter(|at| *at > now && !self.watched.is_empty()))
+    }
+
+    /// How many messages have used up their attempts so far.
+    fn spent(&self) -> u64 {
+        self.ledger.died.get(&DeathKind::Attempts).copied().unwrap_or_default()
+    }
+}
