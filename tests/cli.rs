@@ -15,6 +15,8 @@ mod backups;
 mod changing;
 #[path = "cli/dev.rs"]
 mod dev;
+#[path = "cli/dns.rs"]
+mod dns;
 #[path = "cli/exit_codes.rs"]
 mod exit_codes;
 #[path = "cli/failed_messages.rs"]
@@ -43,6 +45,10 @@ mod released;
 mod roles;
 #[path = "cli/schedules.rs"]
 mod schedules;
+#[path = "cli/service_clients.rs"]
+mod service_clients;
+#[path = "cli/task_streams.rs"]
+mod task_streams;
 #[path = "cli/top.rs"]
 mod top;
 #[path = "cli/updates.rs"]

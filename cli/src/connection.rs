@@ -18,6 +18,7 @@ pub use pando_protocol::sentences::unconfirmed;
 use pando_protocol::service::InstanceRow;
 use pando_protocol::session::Build;
 use pando_protocol::spec::{Signal, TreeSpec};
+use pando_protocol::task_streams::{TaskCall, TaskReply};
 use pando_protocol::token::TokenRow;
 use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{ClusterRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow};
@@ -397,6 +398,17 @@ impl Connection {
         }
     }
 
+    /// Feeds the input of a task, or takes its output.
+    ///
+    /// # Errors
+    /// The cluster or the node of the task cannot be reached.
+    pub async fn task_stream(&self, call: TaskCall) -> Result<TaskReply, Failure> {
+        match self.client.call_patiently(Call::Task(call), CALL_LIMIT, LONGEST_CALL).await? {
+            Reply::Task(reply) => Ok(reply),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     /// Moves leadership, and gives the new leader.
     ///
     /// # Errors
@@ -456,6 +468,7 @@ fn unexpected(reply: &Reply) -> Failure {
         Reply::Installed(_) => "an upgrade",
         Reply::Transferred { .. } => "a transfer of leadership",
         Reply::MembersChanged(_) => "a change of members",
+        Reply::Task(_) => "a request about the streams of a task",
         Reply::Written(_) => "the outcomes of several changes",
     };
     Failure::failed(anyhow!("the node confirmed {got}, which was not asked for: {VERSIONS}"))

@@ -9,7 +9,7 @@ use std::time::Duration;
 use pando_protocol::ids::NodeName;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Change, MemberChange, Write};
-use pando_protocol::service::ServiceRoutes;
+use pando_protocol::service::RoutingTable;
 use pando_protocol::session::{Member, Members};
 use pando_protocol::view::{MemberRow, VoterRow};
 use pando_supervision::{Cluster, Command, Outcome};
@@ -60,7 +60,7 @@ pub struct Control {
     /// Which program each node runs.
     pub builds: Builds,
     /// Where the services run, as of the last time that this voter led.
-    pub routes: watch::Sender<Arc<ServiceRoutes>>,
+    pub routes: watch::Sender<Arc<RoutingTable>>,
 }
 
 /// A command on its way into the log.

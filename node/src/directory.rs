@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use pando_protocol::codec::{self, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
-use pando_protocol::service::ServiceRoutes;
+use pando_protocol::service::RoutingTable;
 use pando_protocol::session::{Member, Members};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -42,7 +42,7 @@ pub struct KnownMembers {
 pub struct Directory {
     configured: Arc<BTreeMap<NodeName, String>>,
     known: watch::Sender<KnownMembers>,
-    routes: watch::Sender<Arc<ServiceRoutes>>,
+    routes: watch::Sender<Arc<RoutingTable>>,
 }
 
 impl Directory {
@@ -85,14 +85,14 @@ impl Directory {
     }
 
     /// Takes the routes that a leader has sent, unless newer ones are known.
-    pub fn learn_routes(&self, routes: Arc<ServiceRoutes>) {
+    pub fn learn_routes(&self, routes: Arc<RoutingTable>) {
         if routes.index > self.routes.borrow().index {
             self.routes.send_replace(routes);
         }
     }
 
     /// Where the services run.
-    pub fn routes(&self) -> watch::Receiver<Arc<ServiceRoutes>> {
+    pub fn routes(&self) -> watch::Receiver<Arc<RoutingTable>> {
         self.routes.subscribe()
     }
 

@@ -21,6 +21,7 @@ use pando_protocol::message::{Call, LogLine};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::{self, Members, Obituary};
 use pando_protocol::spec::{ResourceLimits, Signal};
+use pando_protocol::task_streams::{StreamStep, TaskCall};
 use pando_protocol::trouble::Trouble;
 use pando_supervision::{Batch, Cluster, Command, Stamp, apply};
 
@@ -127,6 +128,8 @@ fn raft_messages(golden: &mut Golden) {
 }
 
 fn words_between_nodes(golden: &mut Golden) {
+    let task =
+        |step| PeerCall::Task(TaskCall::new("/t/a".parse().unwrap(), "n1".parse().unwrap(), Incarnation(4), step));
     let path: pando_protocol::ids::Path = "/shop/web".parse().unwrap();
     let call = Call::Kill { path: path.clone(), signal: Signal::KILL };
     let checksum = Checksum([7; 32]);
@@ -148,6 +151,9 @@ fn words_between_nodes(golden: &mut Golden) {
         PeerCall::IsLeaving,
         PeerCall::Clock,
         PeerCall::Troubles(vec![Trouble::new("slow_disk", "n1".parse().unwrap(), "it is slow".into(), "check it")]),
+        task(StreamStep::Read(300)),
+        task(StreamStep::Write(300, vec![0, 255].into())),
+        task(StreamStep::Close),
     ];
     golden.values("PeerCall", &calls);
     let limits = ResourceLimits { memory: Some(1), millicores: Some(2), processes: Some(3), open_files: Some(4) };

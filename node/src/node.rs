@@ -216,6 +216,7 @@ fn serve_http(
         scrapes: ReadQueue::new(http::PATIENCE),
         private_metrics: config.private_metrics,
         children: api.children.clone(),
+        services: resources.service_counts.clone(),
         troubles: resources.troubles.clone(),
         lease: config.times.lease,
         credentials: credentials.clone(),

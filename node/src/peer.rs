@@ -72,6 +72,8 @@ pub enum PeerCall {
     Clock,
     /// These are all troubles that I see now.
     Troubles(Vec<Trouble>),
+    /// Feed the input of a task that runs on you, or take its output. The answer is a [`PeerAnswer::Led`].
+    Task(pando_protocol::task_streams::TaskCall),
 }
 
 /// The answer to a [`PeerCall`] with one answer.
@@ -148,6 +150,11 @@ impl OtherNodes for Peers {
             call,
             PeerCall::Capacity | PeerCall::Clock | PeerCall::Lead(Call::Read { query: Query::Cluster, .. })
         );
-        self.call(if is_routine { Lane::Session } else { Lane::Call }, Channel::Peer, name, address, call, limit).await
+        let lane = match call {
+            _ if is_routine => Lane::Session,
+            PeerCall::Task(_) => Lane::Bulk,
+            _ => Lane::Call,
+        };
+        self.call(lane, Channel::Peer, name, address, call, limit).await
     }
 }

@@ -10,11 +10,13 @@
 //! after the other, and no byte is ever sent twice.
 
 mod buffer;
+mod counts;
 mod dns;
 mod entry;
 mod listener;
 mod pump;
 mod routes;
+mod sys;
 mod target;
 mod tunnel;
 
@@ -24,12 +26,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::NodeName;
-use pando_protocol::service::{ServiceRoutes, UnservedAddress};
+use pando_protocol::service::{RoutingTable, UnservedAddress};
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
+pub use self::counts::{ResetReason, ServiceCounts, ServiceFigures};
 pub use self::dns::DnsSockets;
 pub use self::routes::derive_routes;
 use self::tunnel::{HandshakeTurns, SPARE_FOR, SpareTunnels};
@@ -37,7 +40,7 @@ use crate::node::Resources;
 use crate::runner::children::PortBoard;
 use crate::threads::forwarding;
 use crate::transport::Credentials;
-use crate::troubles::FailingNodes;
+use crate::troubles::{TroubleKind, Troubles};
 
 /// When the node stops, the connections of its clients have this long to end.
 const LAST_CONNECTIONS: Duration = Duration::from_secs(1);
@@ -50,13 +53,14 @@ struct Forwarder {
     own: NodeName,
     advertise: String,
     credentials: Credentials,
-    routes: watch::Receiver<Arc<ServiceRoutes>>,
+    routes: watch::Receiver<Arc<RoutingTable>>,
     children: PortBoard,
     unserved: UnservedAddresses,
     spare: SpareTunnels,
     handshakes: HandshakeTurns,
-    /// The nodes that are tried last.
-    failing: FailingNodes,
+    /// Among them are the nodes that are tried last.
+    troubles: Troubles,
+    counts: ServiceCounts,
     /// The time for the first try to reach a worker.
     dial: Duration,
     /// The most connections of clients, and the most tunnels from other nodes.
@@ -69,6 +73,14 @@ impl Forwarder {
     /// One service cannot take all places, so the others stay reachable.
     fn places_of_one_service(&self) -> Semaphore {
         Semaphore::new(self.limit * 3 / 4)
+    }
+
+    fn report_full_services(&self) {
+        let figures = self.counts.read();
+        let full: Vec<_> = figures.iter().filter(|one| one.queued > 0).map(|one| one.path.as_str()).collect();
+        let own = &self.own;
+        let message = format!("{own} has reached its limit of connections, so new clients of {} wait", full.join(", "));
+        self.troubles.set(TroubleKind::ServiceFull, (!full.is_empty()).then(|| (own.clone(), message)));
     }
 }
 
@@ -90,7 +102,8 @@ pub fn serve(
         unserved,
         spare: SpareTunnels::new(limit / 4),
         handshakes: HandshakeTurns::new(tuning.dial),
-        failing: resources.troubles.failing.clone(),
+        troubles: resources.troubles.clone(),
+        counts: resources.service_counts.clone(),
         dial: tuning.dial,
         limit,
         client_places: Arc::new(Semaphore::new(limit)),
@@ -119,6 +132,8 @@ async fn follow_routes(forwarder: &Arc<Forwarder>) {
             _ = task.await;
             forwarder.unserved.send_modify(|all| _ = all.remove(&address.port()));
         }
+        forwarder.counts.follow(&routes.borrow(), forwarder.limit * 3 / 4);
+        forwarder.report_full_services();
         for address in wanted {
             let listen = || AbortOnDropHandle::new(forwarding().spawn(entry::serve(forwarder.clone(), address)));
             listening.entry(address).or_insert_with(listen);

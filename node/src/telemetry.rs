@@ -3,6 +3,7 @@
 mod mail;
 mod nodes;
 mod policies;
+mod services;
 mod strain;
 mod suspects;
 mod troubles;
@@ -71,6 +72,8 @@ pub struct Here {
     pub memory: Memory,
     /// What its children use.
     pub runs: Vec<RunFigures>,
+    /// The clients of services that connect to it.
+    pub services: Vec<crate::services::ServiceFigures>,
     /// Its name.
     pub node: NodeName,
     /// The troubles that it knows of.
@@ -100,6 +103,7 @@ pub fn metrics(state: Option<(&Control, &FreshnessView)>, here: &Here) -> String
     }
     of_node(&mut registry, here);
     usage::of_runs(&mut registry, &here.runs, here.abilities);
+    services::of_services(&mut registry, &here.services);
     strain::of_strain(&mut registry, here);
     troubles::of_troubles(&mut registry, &here.node, &here.troubles);
     let mut text = String::new();
@@ -155,7 +159,11 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
         looping.clone(),
     );
     let unhealthy = Family::<OfTree, Gauge>::default();
-    registry.register("children_unhealthy", "Children of a tree that fail their liveness check", unhealthy.clone());
+    registry.register(
+        "children_unhealthy",
+        "Children of a tree that fail a health check after they were ready",
+        unhealthy.clone(),
+    );
     for row in report::tree(cluster, None) {
         let of_tree = || OfTree { tree: row.path.tree().to_string() };
         unreachable
@@ -164,8 +172,9 @@ fn of_members(registry: &mut Registry, cluster: &Cluster) {
         looping
             .get_or_create(&of_tree())
             .inc_by(i64::from(row.kind == Kind::Process && row.verdict == Verdict::Looping));
-        let is_failing =
-            row.pid.is_some() && row.alive == 0 && cluster.run(&row.path).is_some_and(|run| run.failing.is_some());
+        let is_failing = row.pid.is_some()
+            && row.alive == 0
+            && cluster.run(&row.path).is_some_and(pando_supervision::cluster::Run::fails_a_check);
         unhealthy.get_or_create(&of_tree()).inc_by(i64::from(is_failing));
         let path = row.path.to_string();
         if row.kind == Kind::Supervisor {
@@ -367,6 +376,7 @@ mod tests {
             certificate_end: UNIX_EPOCH,
             memory: Memory::new(None),
             runs: Vec::new(),
+            services: Vec::new(),
             node: "n1".parse().unwrap(),
             troubles: Vec::new(),
         }

@@ -69,12 +69,21 @@ pub enum TroubleKind {
     TcpBlocked,
     /// A node reaches a voter only through another voter.
     BrokenLink,
+    /// A node has reached its limit of connections to services.
+    ServiceFull,
 }
 
 impl TroubleKind {
     /// Every kind.
-    pub const ALL: [Self; 6] =
-        [Self::SlowDisk, Self::LogStalled, Self::VoterBehind, Self::WrongClock, Self::TcpBlocked, Self::BrokenLink];
+    pub const ALL: [Self; 7] = [
+        Self::SlowDisk,
+        Self::LogStalled,
+        Self::VoterBehind,
+        Self::WrongClock,
+        Self::TcpBlocked,
+        Self::BrokenLink,
+        Self::ServiceFull,
+    ];
 
     /// The kind of a trouble. It is `None` if a newer node has reported a kind that this one does not know.
     pub fn of(trouble: &Trouble) -> Option<Self> {
@@ -90,6 +99,7 @@ impl TroubleKind {
             Self::WrongClock => "wrong_clock",
             Self::TcpBlocked => "tcp_blocked",
             Self::BrokenLink => "broken_link",
+            Self::ServiceFull => "service_full",
         }
     }
 
@@ -101,6 +111,7 @@ impl TroubleKind {
             Self::WrongClock => "correct that clock, and keep it in time with NTP",
             Self::TcpBlocked => "services and quick failover need that port; open it in the firewall",
             Self::BrokenLink => "repair the network between them; nodes need UDP in both directions",
+            Self::ServiceFull => "give that node more memory or more open files, or spread the clients over more nodes",
         }
     }
 }

@@ -143,6 +143,13 @@ fields! {
     293 RunOutage: Detail since 7, "what an outage means for a run";
     294 PendingCopy: Detail since 7, "the copy of a waiting child that may still run";
     295 SessionSilence: Detail since 7, "how long a session was silent when its lease ended";
+
+    // Clients of services, options of checks, and streams of tasks: 380 to 399.
+    380 AllowKey: Demand since 7, "the spec key service.allow";
+    381 ProxyProtocolKey: Demand since 7, "the spec key service.proxy_protocol";
+    382 CheckOptionKeys: Demand since 7, "the spec keys headers, ready.timeout and ready.every";
+    383 RunUnready: Detail since 7, "the failing readiness check of a run that was ready";
+    384 AttachedTask: Demand since 7, "passing on the input and output of a task";
 }
 
 /// The command with which the leader records the version of a node.
@@ -177,6 +184,9 @@ pub const SERVICES: Feature = Feature { since: 5, name: "showing the ports of ch
 pub const FRESH_COUNTDOWNS: Feature = Feature { since: 7, name: "restarting the waits of stop_after" };
 /// The end of a session that says for how long its lease was not renewed.
 pub const TIMED_SILENCE: Feature = Feature { since: 7, name: "recording how long a node was silent" };
+
+/// The routes that also say which clients a service takes.
+pub const SERVICE_TERMS: Feature = Feature { since: 7, name: "the terms of a service" };
 
 /// The call behind `pando reload`.
 pub const RELOAD: Feature = Feature { since: 5, name: "reloading a child" };
@@ -227,6 +237,7 @@ pub fn of_observation(observation: &Observation) -> Option<Feature> {
         Observation::WorkerReady { .. } | Observation::Settled(_) => (2, "a report about workers"),
         Observation::Checked { .. } => (5, "a report about a liveness check"),
         Observation::Restarted(_) => (7, "a report about a restart during an outage"),
+        Observation::Rechecked { .. } => (7, "a report about a repeated readiness check"),
     };
     Some(Feature { since, name })
 }
@@ -258,6 +269,7 @@ pub fn beyond_protocol_1(call: &Call) -> Option<Feature> {
         Call::Read { query, .. } => of_query(query),
         Call::Files(_) => Some(FILES),
         Call::Reload(_) => Some(RELOAD),
+        Call::Task(_) => Some(Feature { since: 7, name: "passing on the input and output of a task" }),
         _ => call.writes().iter().filter_map(|write| of_change(&write.change)).max(),
     };
     kind.max(codec::newest_demand(call)).filter(|feature| feature.since > LAST_RULES_OF_PROTOCOL_1)

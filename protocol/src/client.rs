@@ -152,7 +152,8 @@ impl Client {
     pub async fn call_patiently(&self, call: Call, limit: Duration, at_most: Duration) -> Result<Reply, ClientError> {
         let until = Instant::now() + limit;
         let patience = Patience { until, latest: until + at_most.saturating_sub(limit) };
-        let may_repeat = matches!(call, Call::Read { .. } | Call::Write(_) | Call::Members(_) | Call::Files(_));
+        let may_repeat =
+            matches!(call, Call::Read { .. } | Call::Write(_) | Call::Members(_) | Call::Files(_) | Call::Task(_));
         let begun = Instant::now();
         let mut tried = Vec::new();
         let (mut asked, mut best) = (BTreeSet::new(), None);

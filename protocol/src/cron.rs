@@ -5,6 +5,8 @@ use croner::{Cron, YEAR_UPPER_LIMIT};
 use jiff::Timestamp;
 use jiff::tz::{self, TimeZone, TimeZoneDatabase};
 
+use crate::{cron_fields, human};
+
 /// Fifty years before the library gives up a search. Every date meets every weekday in that span, so a search from here
 /// finds out quickly whether an expression ever matches.
 const LATE_START: u64 = (YEAR_UPPER_LIMIT as u64 - 50 - 1970) * 31_556_952_000;
@@ -36,7 +38,7 @@ impl CronTimes {
     /// # Errors
     /// See [`BadCron`].
     pub fn new(expression: &str, zone: &str) -> Result<Self, BadCron> {
-        let unreadable = |error: croner::CronError| BadCron::Expression(error.to_string().trim_end_matches('.').into());
+        let unreadable = |_| BadCron::Expression(mistake_in(expression));
         let cron = parser_for(expression).parse(expression).map_err(unreadable)?;
         let zone = tz::db().get(zone).or_else(|_| TimeZoneDatabase::bundled().get(zone)).map_err(|_| BadCron::Zone)?;
         let times = Self { cron, zone };
@@ -53,6 +55,25 @@ impl CronTimes {
         let next = next.ok().and_then(|next| u64::try_from(next.timestamp().as_millisecond()).ok());
         next.filter(|next| *next > at).ok_or(BadCron::Never)
     }
+}
+
+/// The library does not say which field it refuses, so each field is tried alone.
+fn mistake_in(expression: &str) -> String {
+    let Some(fields) = cron_fields::fields(expression) else {
+        return match expression.split_whitespace().count() {
+            1 if expression.trim().starts_with('@') => {
+                "the short forms are @hourly, @daily, @weekly, @monthly and @yearly".into()
+            }
+            count => format!("it has {}, but needs 5, or 6 with the second first", human::count(count as u64, "field")),
+        };
+    };
+    let refused = fields.iter().enumerate().find(|(at, (text, _))| {
+        let mut alone = vec!["*"; fields.len()];
+        alone[*at] = text;
+        let alone = alone.join(" ");
+        parser_for(&alone).parse(&alone).is_err()
+    });
+    refused.map_or_else(|| "its fields do not go together".into(), |(_, (text, field))| field.mistake(text))
 }
 
 /// Vixie cron decides two things by whether fields begin with a star: whether a job has a fixed time of day when the

@@ -58,12 +58,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         let (unit, after) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
         let millis_each = match unit.trim() {
             "" if number == text.trim() => 1e3,
-            "ms" => 1.0,
-            "s" | "sec" => 1e3,
-            "m" | "min" => 60e3,
-            "h" => 3_600e3,
-            "d" => 86_400e3,
-            _ => return Err(expected()),
+            unit => millis_of_unit(unit).ok_or_else(expected)?.into(),
         };
         millis += number.parse::<f64>().map_err(|_| expected())? * millis_each;
         rest = after;
@@ -71,6 +66,18 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
             return u64::try_from(millis.round() as u128).map(Duration::from_millis).map_err(|_| expected());
         }
     }
+}
+
+/// The length of a unit of time. Specs and flags know the same units.
+pub(crate) fn millis_of_unit(unit: &str) -> Option<u32> {
+    Some(match unit {
+        "ms" | "msec" => 1,
+        "s" | "sec" | "secs" | "second" | "seconds" => 1_000,
+        "m" | "min" | "mins" | "minute" | "minutes" => 60_000,
+        "h" | "hr" | "hour" | "hours" => 3_600_000,
+        "d" | "day" | "days" => 86_400_000,
+        _ => return None,
+    })
 }
 
 #[cfg(test)]

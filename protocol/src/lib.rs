@@ -18,6 +18,7 @@ pub mod client;
 pub mod codec;
 #[cfg(feature = "spec-files")]
 pub mod cron;
+mod cron_fields;
 pub mod files;
 #[cfg(any(test, feature = "golden"))]
 pub mod golden;
@@ -45,6 +46,7 @@ pub mod session;
 pub mod spec;
 #[cfg(feature = "spec-files")]
 pub mod spec_file;
+pub mod task_streams;
 pub mod timestamp;
 pub mod token;
 pub mod trouble;

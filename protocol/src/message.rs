@@ -166,6 +166,8 @@ pub enum Call {
     },
     /// Works like [`Self::Backup`], but needs no leader. The backup holds the whole log of the voter that answers.
     StaleBackup,
+    /// Feeds the input of a task, or takes its output: [`Reply::Task`]. Role: admin.
+    Task(crate::task_streams::TaskCall),
 }
 
 /// A change of who takes part in Raft.
@@ -219,7 +221,7 @@ impl Call {
 
     /// Whether the call does more than read. If its answer is lost, its outcome is unknown.
     pub fn has_effect(&self) -> bool {
-        !self.is_stream() && !matches!(self, Self::Read { .. } | Self::Files(_))
+        !self.is_stream() && !matches!(self, Self::Read { .. } | Self::Files(_) | Self::Task(_))
     }
 
     /// Whether another node may know better than one that gave this answer: it found no leader, or nobody confirmed its view

@@ -58,3 +58,7 @@ pub fn no_majority_without(node: &NodeName, members: &[MemberRow]) -> Option<Str
         )
     })
 }
+
+/// The end of the event `child_exited` for a child of a template that has ended normally. Such a child may disappear with
+/// its history, so only the event tells how it ended.
+pub const NORMAL_END: &str = ", which is a normal end";

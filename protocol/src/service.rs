@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::ops::Deref;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Incarnation, NodeName, Path};
+use crate::spec::IpNetwork;
 
 /// The services of a cluster with their ready workers. The leader derives them from its state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +31,64 @@ impl ServiceRoutes {
     /// The node with this name.
     pub fn node(&self, name: &NodeName) -> Option<&RouteNode> {
         self.nodes.binary_search_by_key(&name, |node| &node.name).ok().map(|at| &self.nodes[at])
+    }
+}
+
+/// The routes, together with the terms on which the services take clients.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RoutingTable {
+    /// The routes.
+    pub routes: ServiceRoutes,
+    /// The terms by the port of the service. A service with the default terms has no entry.
+    pub terms: BTreeMap<u16, ServiceTerms>,
+}
+
+impl RoutingTable {
+    /// Routes whose services all have the default terms.
+    pub fn new(routes: ServiceRoutes) -> Self {
+        Self { routes, terms: BTreeMap::new() }
+    }
+
+    /// The routes for a node that does not know terms. It must not serve an address whose terms it would break.
+    pub fn without_terms(&self) -> ServiceRoutes {
+        let mut routes = self.routes.clone();
+        routes
+            .services
+            .retain(|service| !self.terms.get(&service.address.port()).is_some_and(ServiceTerms::is_binding));
+        routes
+    }
+}
+
+impl Deref for RoutingTable {
+    type Target = ServiceRoutes;
+
+    fn deref(&self) -> &ServiceRoutes {
+        &self.routes
+    }
+}
+
+/// How a node treats the clients of one service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ServiceTerms {
+    /// The networks from which clients may connect. An empty list allows all clients.
+    pub allow: Vec<IpNetwork>,
+    /// Whether a worker expects the PROXY protocol, so that its node needs the address of the client.
+    pub needs_client_address: bool,
+    /// If the service has no worker because one is being stopped and replaced: how long that stop may take.
+    pub stop_time: Duration,
+}
+
+impl ServiceTerms {
+    /// Whether a client with this address may connect.
+    pub fn allows(&self, client: IpAddr) -> bool {
+        self.allow.is_empty() || self.allow.iter().any(|network| network.contains(client))
+    }
+
+    /// Whether a node has to know these terms to serve the address.
+    pub fn is_binding(&self) -> bool {
+        !self.allow.is_empty() || self.needs_client_address
     }
 }
 

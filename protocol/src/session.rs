@@ -21,7 +21,7 @@ use crate::added;
 use crate::cause::Exit;
 use crate::ids::{Incarnation, NodeName, Path, SessionId};
 use crate::mail::{Hand, Readiness, Settlement};
-use crate::service::ServiceRoutes;
+use crate::service::{RoutingTable, ServiceRoutes};
 use crate::spec::{Enforcement, Label, ProcessSpec, Shutdown, Signal};
 
 /// From a runner to each voter.
@@ -194,10 +194,20 @@ pub enum Observation {
     },
     /// The process of a run with `on_disconnect = "continue"` ended while its node was cut off, and the node starts it again.
     Restarted(Box<LocalRestart>),
+    /// A ready run has failed the readiness check that `ready.every` repeats, or has passed it again.
+    Rechecked {
+        /// The child.
+        path: Path,
+        /// The run.
+        incarnation: Incarnation,
+        /// What the check did, as the rest of a sentence that begins with "the check". `None` if it passed.
+        failure: Option<String>,
+    },
 }
 
 /// One or more restarts that a node decided on by itself. The run keeps its incarnation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct LocalRestart {
     /// The child.
     pub path: Path,
@@ -215,6 +225,13 @@ pub struct LocalRestart {
     pub first: u64,
     /// When the last one ended.
     pub last: u64,
+}
+
+impl LocalRestart {
+    /// A single restart at this time, of a run that has not failed its liveness check.
+    pub fn new(path: Path, incarnation: Incarnation, exit: Exit, delay: Duration, at: u64) -> Self {
+        Self { path, incarnation, exit, failure: None, delay, count: 1, first: at, last: at }
+    }
 }
 
 /// From the confirmed leader to a runner.
@@ -271,6 +288,8 @@ pub enum LeaderWord {
     Changes(DesiredChanges),
     /// Where the services run. Only runners that know version 5 of the rules get this.
     Routes(Arc<ServiceRoutes>),
+    /// Takes the place of [`Self::Routes`] for runners that know version 7 of the rules.
+    Routing(Arc<RoutingTable>),
 }
 
 impl LeaderWord {

@@ -17,6 +17,7 @@ use crate::on_demand::OnDemand;
 
 mod budget;
 mod check;
+mod clients;
 mod cycles;
 mod disconnect;
 mod files;
@@ -32,9 +33,10 @@ mod signal;
 mod warnings;
 
 pub use check::SpecMistake;
+pub use clients::{IpNetwork, MAX_NETWORKS, ProxyProtocol};
 pub use cycles::find_cycle;
 pub use disconnect::{MIN_STOP_AFTER, OnDisconnect};
-pub use health::{LivenessCheck, LivenessSpec, NetworkCheck};
+pub use health::{CheckHeaders, CheckOptions, LivenessCheck, LivenessSpec, NetworkCheck, ReadyOptions, Recheck};
 pub use label::Label;
 pub use limits::{Enforcement, NodeAbilities, ResourceLimits, RunAs};
 pub use mailbox::{Attempts, MailboxSpec};
@@ -200,6 +202,18 @@ pub struct ProcessSpec {
     /// The address at which every node accepts connections for it.
     #[serde(default, with = "added::ServiceKey")]
     pub service: Option<Box<ServiceSpec>>,
+    /// The networks from which its service takes clients. An empty list allows all clients.
+    #[serde(default, with = "added::AllowKey")]
+    pub allowed_clients: Box<[IpNetwork]>,
+    /// Set if each connection through its service begins with a header of the PROXY protocol.
+    #[serde(default, with = "added::ProxyProtocolKey")]
+    pub proxy_protocol: Option<ProxyProtocol>,
+    /// Further keys of `ready` and `alive`; `None` if it has none of them.
+    #[serde(default, with = "added::CheckOptionKeys")]
+    pub check_options: Option<Box<CheckOptions>>,
+    /// Whether it is a task whose client feeds its input and takes its output, through [`crate::task_streams`].
+    #[serde(default, with = "added::AttachedTask")]
+    pub is_attached: bool,
     /// The signal for `pando reload`. `None`: SIGHUP, but only if the process handles it.
     #[serde(default, with = "added::ReloadSignal")]
     pub reload_signal: Option<Signal>,
@@ -480,6 +494,10 @@ impl ProcessSpec {
             port: None,
             ports: Box::default(),
             service: None,
+            allowed_clients: Box::default(),
+            proxy_protocol: None,
+            check_options: None,
+            is_attached: false,
             reload_signal: None,
             limits: None,
             run_as: None,

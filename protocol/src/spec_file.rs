@@ -31,7 +31,6 @@ mod mistake;
 mod places;
 #[cfg(feature = "json")]
 mod schema;
-mod size;
 mod sources;
 mod spelling;
 mod tables;

@@ -3,7 +3,7 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::process::Child;
+use std::process::{Child, Stdio};
 
 use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::rules::on_demand::spawn;
@@ -25,7 +25,10 @@ impl Running {
         let folder = cluster.folder().to_owned();
         let words = [&["run", "--cwd", folder.to_str().unwrap()], flags, &["--", "sh", "-c", script]].concat();
         let [stdout, stderr] = ["stdout", "stderr"].map(|name| File::create(folder.join(name)).unwrap());
-        Self { client: cluster.cli_command(&words).stdout(stdout).stderr(stderr).spawn().unwrap(), folder }
+        Self {
+            client: cluster.cli_command(&words).stdin(Stdio::null()).stdout(stdout).stderr(stderr).spawn().unwrap(),
+            folder,
+        }
     }
 
     fn read(&self, stream: &str) -> String {
@@ -94,6 +97,18 @@ async fn spawned_children_keep_their_values_if_the_leader_dies_right_after_the_s
     }
     cluster.node(&leader).start();
     nothing_is_left(&mut cluster).await;
+}
+
+#[tokio::test]
+async fn spawn_with_wait_tells_a_quick_success_from_a_quick_failure() {
+    let cluster = start(1, 0).await;
+    let keys = "max_children = 1\nrestart = 'temporary'\nnormal_exit = [0, 3]\nparameters = ['code']\n\
+        ready.notify = true\ncommand = ['sh', '-c', 'exit $PANDO_PARAM_CODE']";
+    cluster.apply_once_rules_are_raised(&format!("name = 't'\n[[children]]\nid = 's'\n{keys}")).await;
+    for (code, expected) in [(0, 0), (1, 1), (3, 0)] {
+        let ran = pando(&cluster, &format!("spawn t/s job --set code={code} --wait")).with_code(expected);
+        assert!((ran.stdout + &ran.stderr).contains(&format!("exit code {code} after")));
+    }
 }
 
 #[tokio::test]

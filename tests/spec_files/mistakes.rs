@@ -73,7 +73,7 @@ fn a_wrong_type_says_what_was_expected_and_what_came() {
     case((BARE, ""), "command = \"web -p 1\"", (4, 11), "web -p 1", "expected an array of texts", None);
     case((BARE, ""), "command = [\"web\", 1]", (4, 19), "1", "expected a text, found integer 1", None);
     case((CHILD, ""), "significant = \"no\"", (5, 15), "no", "expected true or false, found text \"no\"", None);
-    case((CHILD, ""), "env = { PORT = 8080 }", (5, 16), "8080", "expected a text such as", None);
+    case((CHILD, ""), "env = { PORT = [80] }", (5, 16), "[80]", "expected a text such as", None);
     case((CHILD, ""), "slots = 1.5", (5, 9), "1.5", "found number 1.5", None);
     case((CHILD, ""), "cwd = 2026-01-01", (5, 7), "2026-01-01", "found date 2026-01-01", None);
     case((CHILD, ""), "ready = true", (5, 9), "true", "expected a table such as", None);
@@ -110,7 +110,7 @@ fn numbers_and_durations_out_of_range_are_refused() {
     let line = format!("slots = {huge}");
     case((CHILD, ""), &line, (5, 9), &format!("{}…", &huge[..40]), "from 1 to", None);
     case(ROOT, "intensity = { max_restarts = 1001 }", (2, 30), "1001", "from 0 to 1000", None);
-    case((CHILD, ""), "shutdown = \"5 s\"", (5, 12), "5 s", "not a duration", None);
+    case((CHILD, ""), "shutdown = \"5 x\"", (5, 12), "5 x", "not a duration", None);
     case((CHILD, ""), "backoff = { cap = \"1.5\" }", (5, 19), "1.5", "not a duration", None);
     case((CHILD, ""), "shutdown = \"9999999999999999999999h\"", (5, 12), "9999999999999999999999h", "too long", None);
 }
@@ -187,7 +187,6 @@ fn a_default_that_does_not_fit_is_blamed_on_what_was_written() {
     case((CHILD, ""), &format!("backoff = {slow}"), (5, 11), slow, what, None);
     let header = "[children.backoff]\nbase = \"10s\"\ncap = \"60s\"";
     case((CHILD, ""), header, (5, 1), "[children.backoff]", what, None);
-    case((CHILD, ""), "backoff = { base = \"5s\" }", (5, 20), "5s", "the default cap 1s is below base 5s", None);
     case((CHILD, ""), "backoff = { cap = \"20ms\" }", (5, 19), "20ms", "is below the default base 50ms", None);
     // What is written is called by its own name.
     let written = "intensity = { max_restarts = 5, within = \"10s\" }";
@@ -206,12 +205,12 @@ fn times_in_a_refusal_are_written_as_in_the_file() {
 
 #[test]
 fn a_bad_variable_does_not_hide_the_mistake_at_another() {
-    let error = toml(&format!("{CHILD}env = {{ PORT = 8080, PANDO_NODE = \"x\" }}")).unwrap_err();
+    let error = toml(&format!("{CHILD}env = {{ PORT = [80], PANDO_NODE = \"x\" }}")).unwrap_err();
     let found = places(&error);
     assert_eq!(found.len(), 2, "{error}");
-    assert!(found[0].starts_with("5:16 8080: expected a text") && found[1].starts_with("5:22 PANDO_NODE: "), "{error}");
+    assert!(found[0].starts_with("5:16 [80]: expected a text") && found[1].starts_with("5:22 PANDO_NODE: "), "{error}");
     // The same where the variables have a table of their own.
-    let error = toml(&format!("{CHILD}[children.env]\nPORT = 8080\nPANDO_NODE = \"x\"\n")).unwrap_err();
+    let error = toml(&format!("{CHILD}[children.env]\nPORT = [80]\nPANDO_NODE = \"x\"\n")).unwrap_err();
     assert_eq!(error.mistakes().len(), 2, "{error}");
 }
 
@@ -238,7 +237,7 @@ fn each_mistake_in_a_mailbox_has_its_place() {
     mailbox("handling_timeout = \"0s\"", (5, 32), "0s", "nothing can be handled in no time", None);
     mailbox("prefetch = 0", (5, 24), "0", "from 1 to", None);
     mailbox("max_messages = 0", (5, 28), "0", "from 1 to", None);
-    mailbox("max_bytes = \"sixty\"", (5, 25), "sixty", "is not a size", None);
+    mailbox("max_bytes = \"sixty\"", (5, 25), "sixty", "expected a size with a unit", None);
     mailbox("max_bytes = \"513MiB\"", (5, 25), "513MiB", "expected 1B to 512MiB", None);
     mailbox("max_bytes = \"0B\"", (5, 25), "0B", "expected 1B to 512MiB", None);
     mailbox("suspect_after = 0", (5, 29), "0", "from 1 to", None);

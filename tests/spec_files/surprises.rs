@@ -82,11 +82,76 @@ fn values_that_are_probably_not_meant_literally_get_a_warning() {
         ("['x']\nenv = { PATH = '/opt:$PATH', SECRET = 'a$b' }", &["env.PATH"]),
         ("['sleep 1000']\ncwd = '/home/$USER'", &["command", "cwd"]),
         ("['~/bin/x']\nready.exec = ['x', '|', 'y']", &["command", "ready.exec"]),
+        ("['x']\nready.exec = ['curl', 'http://127.0.0.1:$PORT/refresh']", &["ready.exec"]),
+        ("['docker', 'run', '--rm', 'web']", &["command"]),
+        ("['sudo', '/usr/bin/docker', '--context', 'a', 'container', 'run', 'web']", &["command"]),
+        ("['sh', '-c', 'docker pull web && exec docker compose up']", &["command"]),
+        ("['podman', 'start', '-a', 'web']", &["command"]),
+        ("['systemd-run', '--wait', 'web']", &["command"]),
+        ("['sh', '-c', 'docker save web > web.tar; exec runc run web']", &[]),
+        ("['x']\ncpu = 500", &["cpu"]),
+        ("['x']\ncpu = '500m'\nport = 32767\nservice = { port = 80, address = '::1' }", &[]),
+        ("['x']\nport = 50052\nports.a = 40000\nservice = 45000", &["port", "ports", "service.port"]),
+        ("['x']\nport = 5432\nservice = { port = 80, address = '0.0.0.0' }", &["service.address"]),
+        ("['x']\nport = 5432\nservice = { port = 80, address = '10.0.0.1' }", &["service.address"]),
+        ("['x']\nport = 5432\nservice = { port = 80, address = '::', allow = 'fd00::/8' }", &[]),
+        ("['x']\nport = 5432\nservice = { port = 80, address = '::', proxy_protocol = 'v2' }", &[]),
         ("['/opt/My App/run']", &[]),
         ("['sh', '-c', '$HOME/x | y']", &[]),
     ] {
         let warnings = toml(&CHILD.replace("[\"web\"]", lines)).unwrap().warnings();
         assert_eq!(warnings.iter().map(|warning| warning.key.as_str()).collect::<Vec<_>>(), expected, "{lines}");
+    }
+}
+
+#[test]
+fn a_step_that_is_longer_than_its_field_gets_a_warning_and_a_bad_field_is_named() {
+    let spec = |cron: &str| format!("{CHILD}mailbox.schedule.cron = '{cron}'");
+    let warns = |cron| toml(&spec(cron)).unwrap().warnings().iter().any(|one| one.what.contains("does not mean every"));
+    assert!(["*/90 * * * *", "0 */36 * * *", "0 0 1-31/45 * *", "*/120 * * * * *"].into_iter().all(warns));
+    assert!(!["*/60 * * * *", "0 */24 * * *", "*/7 * * * *", "@daily"].into_iter().any(warns));
+    for (cron, cause) in [
+        ("0 22-2 * * *", "the hour \"22-2\" has a range that runs backwards; split it, as in 22-23,0-2"),
+        ("0 0 24 * * *", "the hour \"24\" is not valid; it takes values from 0 to 23"),
+        ("*/0 * * * *", "the minute \"*/0\""),
+        ("0 0 * * funday", "the weekday \"funday\""),
+        ("0 3 *", "it has 3 fields"),
+        ("@reboot", "@daily"),
+    ] {
+        let mistake = only_mistake(&spec(cron));
+        assert!(mistake.what.contains(cause), "{mistake}");
+    }
+}
+
+#[test]
+fn values_are_read_as_people_type_them() {
+    for (typed, meant) in [
+        ("shutdown = '1h30m'", "shutdown = '90m'"),
+        ("alive = { notify = true, interval = '5min' }", "alive = { notify = true, every = '300s' }"),
+        ("env = { PORT = 3_000, V = 1.10, ON = true }", "env = { PORT = '3000', V = '1.10', ON = 'true' }"),
+        ("cpu = 5E-01", "cpu = '500m'"),
+        ("mailbox.max_bytes = '1.5 M'", "mailbox.max_bytes = '1536KiB'"),
+        (
+            "backoff.base = '30s'\nintensity = 'unlimited'",
+            "backoff = { base = '30s', cap = '30s' }\nintensity = 'unlimited'",
+        ),
+    ] {
+        assert_eq!(toml(&format!("{CHILD}{typed}")).unwrap(), toml(&format!("{CHILD}{meant}")).unwrap(), "{typed}");
+    }
+    for (line, advice) in [
+        ("umask = 022", "need quotes: \"022\""),
+        ("env_file = '.env'", "set -a; . ./.env"),
+        ("backoff.base = '30s'", "give it intensity = \"unlimited\""),
+        ("cpu = -1", "a number of cores"),
+        ("port = 1\nservice = { port = 2, allow = [] }", "nobody could connect"),
+        ("port = 1\nservice = { port = 2, allow = ['10.0.0.0/33'] }", "from 0 to 32"),
+        ("ready = { tcp = 1, headers.Host = 'a' }", "only a check with http"),
+        ("alive = { http = ':1/', headers.Host = \"a\\r\\nX: y\" }", "line break"),
+        ("ready = { notify = true, timeout = '1s' }", "not with notify"),
+        ("ready = { tcp = 1, failures = 3 }", "add every"),
+    ] {
+        let mistake = only_mistake(&format!("{CHILD}{line}"));
+        assert!(mistake.what.contains(advice) && mistake.nearest.is_none(), "{mistake}");
     }
 }
 

@@ -135,7 +135,8 @@ fn of_outages(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     let copy = CutOffCopy { incarnation, node: "n1".parse().unwrap(), since: time, stage: Stage::Assigned };
     let outage = RunOutage { stop_after: Some((time, time * 2)), lost_at: Some(time), replaces: Some(copy.clone()) };
     let (path, exit, failure) = ("/t/a".parse().unwrap(), Exit::new(ExitHow::Code(1), time), Some("text".into()));
-    let restart = LocalRestart { path, incarnation, exit, failure, delay: time, count: 2, first: 3, last: 4 };
+    let mut restart = LocalRestart::new(path, incarnation, exit, time, 3);
+    (restart.failure, restart.count, restart.last) = (failure, 2, 4);
     let restarted = Observation::Restarted(Box::new(restart));
     golden.values("Outages", &[(restarted, EndProof::Silence(time), StopReason::Disconnect)]);
     // The survey of variants cannot read these two, because they always have an added field.
@@ -151,9 +152,13 @@ fn of_outages(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
 
 fn of_services() -> Vec<(String, Vec<u8>)> {
     use pando_protocol::service::UnservedAddress;
-    use pando_protocol::spec::{NamedPort, NetworkCheck, ServiceSpec};
+    use pando_protocol::spec::{CheckOptions, NamedPort, NetworkCheck, ProxyProtocol, Recheck, ServiceSpec};
+    use pando_supervision::cluster::FailingCheck;
 
-    let text = || String::from("text");
+    let (text, time) = (|| String::from("text"), Duration::from_millis(1_500));
+    let mut checks = CheckOptions::default();
+    (checks.ready.timeout, checks.ready.recheck) = (Some(time), Some(Recheck::new(time * 2, 4)));
+    (checks.ready.headers, checks.alive_headers) = ([("a".into(), text())].into(), [("b".into(), text())].into());
     let unserved = UnservedAddress { path: "/t".parse().unwrap(), address: "a".into(), why: text() };
     vec![
         line(230, |of: ProcessSpec| of.ports, [NamedPort { name: text(), number: Some(300) }].into()),
@@ -164,6 +169,12 @@ fn of_services() -> Vec<(String, Vec<u8>)> {
         ),
         line(232, |of: NetworkCheck| of.port_name, Some(text())),
         line(233, |of: NodeRow| of.unserved, vec![unserved]),
+        line(380, |of: ProcessSpec| of.allowed_clients, ["10.0.0.0/8".parse().unwrap()].into()),
+        line(381, |of: ProcessSpec| of.proxy_protocol, Some(ProxyProtocol::V1)),
+        line(381, |of: ProcessSpec| of.proxy_protocol, Some(ProxyProtocol::V2)),
+        line(382, |of: ProcessSpec| of.check_options, Some(Box::new(checks))),
+        line(383, |of: Run| of.unready, Some(Box::new(FailingCheck { why: text(), since: time, is_stopped: false }))),
+        line(384, |of: ProcessSpec| of.is_attached, true),
     ]
 }
 

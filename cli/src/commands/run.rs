@@ -1,8 +1,10 @@
 //! `pando run`: runs one task in the cluster, as if it ran here.
 
 mod ending;
+mod input;
 mod interrupts;
 mod process;
+mod streams;
 mod task;
 mod task_output;
 
@@ -16,6 +18,7 @@ use pando_protocol::spec_file::{SpecBundle, read_task};
 use ring::rand::{SystemRandom, generate};
 
 use self::ending::{CUT_SHORT, TaskEnding};
+use self::input::{KEPT_BYTES, TaskInput};
 use self::interrupts::Interrupts;
 use self::process::TaskProcess;
 use self::task::Task;
@@ -24,7 +27,7 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::{human, stderr, values};
 
-/// Runs a command once on some node, prints its output, and exits with its exit code
+/// Runs a command once on some node, passes its input and output on, and exits with its exit code
 ///
 /// The exit code is 128 plus the number of the signal if a signal ended the task, 127 if the task could not be started,
 /// and 125 if it was cut short, for example because its node died. Ctrl-C stops the task.
@@ -36,6 +39,9 @@ pub struct RunCommand {
     /// The cluster stops the task if it has not heard from this command for so long [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]
     abandon_after: Option<Duration>,
+    /// Do not read standard input; the task gets an empty one
+    #[arg(long, short)]
+    no_input: bool,
     #[command(flatten)]
     process: TaskProcess,
 }
@@ -58,10 +64,10 @@ impl RunCommand {
         connection.send_files(&bundle).await?;
         let mut interrupts = Interrupts::catch().map_err(Failure::failed)?;
         let most = self.retry.unwrap_or(0);
-        let mut repeats = 1..=most;
+        let (mut repeats, mut input) = (1..=most, TaskInput::new(!self.no_input));
         loop {
             let task = Task::new(connection, bundle.spec.name.clone(), time);
-            let why = match task.run(bundle.spec.clone(), &mut interrupts).await? {
+            let why = match task.run(bundle.spec.clone(), &mut input, &mut interrupts).await? {
                 TaskEnding::Final { code, remark } => {
                     remark.iter().for_each(|remark| stderr::say(format_args!("pando: {remark}")));
                     return Ok(code);
@@ -74,6 +80,13 @@ impl RunCommand {
                 stderr::say(format_args!("pando: {advice}"));
                 return Ok(CUT_SHORT);
             };
+            if !input.can_repeat() {
+                let most = KEPT_BYTES >> 20;
+                stderr::say(format_args!(
+                    "pando: it is not repeated, because it has read more than {most} MiB of input"
+                ));
+                return Ok(CUT_SHORT);
+            }
             stderr::say(format_args!("pando: running the task again (retry {repeat} of {most})"));
             bundle.spec.name = new_name()?;
             connection.send_files(&bundle).await?;

@@ -5,16 +5,22 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::ids::{ChildId, Path};
-use pando_protocol::message::Change;
+use pando_protocol::message::{Call, Change, Item};
 use pando_protocol::on_demand::{OnDemandChange, assignments};
-use tokio::time::Instant;
+use pando_protocol::safe_text::one_line;
+use pando_protocol::sentences::NORMAL_END;
+use pando_protocol::view::EventRow;
+use tokio::time::{Instant, sleep};
 
 use super::delete::says_gone;
-use crate::connection::with;
+use crate::connection::{Connection, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::waiting::{self, WaitLimit};
 use crate::{differences, human, output, values};
+
+/// The node that answers may be so far behind the leader with its events.
+const EVENTS_LAG: Duration = Duration::from_secs(2);
 
 /// Starts a named child from a template
 #[derive(Debug, Args)]
@@ -27,7 +33,7 @@ pub struct SpawnCommand {
     /// Value of a parameter, which the child finds in `$PANDO_PARAM_NAME`; may be repeated
     #[arg(long, value_name = "NAME=VALUE")]
     set: Vec<String>,
-    /// Wait until the child is ready
+    /// Wait until the child is ready, or has ended normally
     #[arg(long)]
     wait: bool,
     /// How long --wait waits
@@ -44,16 +50,50 @@ impl SpawnCommand {
         let (child, begun) = (self.template.child(&self.name), Instant::now());
         let values = assignments(&self.set).map_err(|why| Failure::usage(anyhow!("--set: {why}")))?;
         let change = Change::OnDemand(OnDemandChange::Spawn(child.clone(), values));
-        differences::make(target, change, &format!("{child} exists already: nothing was changed")).await?;
+        let same = format!("{child} exists already: nothing was changed");
         if !self.wait {
-            return Ok(());
+            return differences::make(target, change, &same).await;
         }
-        let limit = WaitLimit(Some(self.timeout));
-        match with(target, async |connection| waiting::until_whole(connection, &child, begun, limit).await).await {
-            Err(failure) if says_gone(&failure) => {
-                Err(Failure::failed(anyhow!("{child} has ended and is gone: `pando events` shows how it ended")))
+        with(target, async |connection| {
+            let before = events(connection, 0, Some(1)).await?.last().map_or(0, |event| event.number);
+            let changed = connection.change(change).await?;
+            output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
+            match waiting::until_whole(connection, &child, begun, WaitLimit(Some(self.timeout))).await {
+                Err(failure) if says_gone(&failure) => report_end(connection, &child, before).await,
+                settled => output::emit(&waiting::whole(&child, &settled?)),
             }
-            settled => output::emit(&waiting::whole(&child, &settled?)),
+        })
+        .await
+    }
+}
+
+/// A child that has ended is gone with its history, so only the events after `before` tell whether it succeeded.
+async fn report_end(connection: &Connection, child: &Path, mut before: u64) -> Result<(), Failure> {
+    let (begun, mut last) = (Instant::now(), None);
+    while begun.elapsed() < EVENTS_LAG {
+        for event in events(connection, before, None).await? {
+            before = event.number;
+            if event.kind == "child_exited" && event.path.as_ref() == Some(child) {
+                last = Some(event.text);
+            }
+        }
+        if let Some(text) = last.as_ref().filter(|text| text.ends_with(NORMAL_END)) {
+            return output::emit(&format!("{}\n", one_line(text)));
+        }
+        sleep(EVENTS_LAG / 20).await;
+    }
+    Err(Failure::failed(match last {
+        Some(text) => anyhow!("{text}; it is gone, and `pando logs {child}` shows its output"),
+        None => anyhow!("{child} has ended and is gone: `pando events` shows how it ended"),
+    }))
+}
+
+async fn events(connection: &Connection, after: u64, last: Option<u32>) -> Result<Vec<EventRow>, Failure> {
+    let (mut items, mut events) = (connection.stream(Call::Events { after, last, follow: false }).await?, Vec::new());
+    while let Some(item) = items.next().await? {
+        if let Item::Event(event) = item {
+            events.push(event);
         }
     }
+    Ok(events)
 }

@@ -99,6 +99,7 @@ impl NodeApi {
 
     pub(super) async fn answer_once(&self, call: Call, arrived: Instant) -> Result<Answered, Rejection> {
         match call {
+            Call::Task(call) if call.node == self.own => self.task_call_here(call).await.map(Answered::Reply),
             call if self.relays() => Box::pin(self.relay(call)).await,
             Call::Read { query, freshness } => {
                 self.read_within_limits(query, freshness, arrived).await.map(Answered::Encoded)
@@ -166,6 +167,7 @@ impl<N: OtherNodes> Api<N> {
             Call::Reload(path) => self.kill(path, None).await,
             Call::Transfer { to } => self.transfer(to).await,
             Call::Files(call) => Box::pin(self.file_call(call)).await,
+            Call::Task(call) => Box::pin(self.task_call(call)).await,
             Call::Members(change) => self.change_members(change).await,
             Call::Upgrade { node, restart, force } => self.upgrade(node, restart, force).await,
             Call::Events { .. } | Call::Logs { .. } | Call::Backup | Call::StaleBackup => {

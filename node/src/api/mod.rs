@@ -33,6 +33,7 @@ mod relay;
 pub mod reports;
 mod serve;
 mod signal;
+mod task_streams;
 mod transfer;
 mod upgrade;
 mod versions;

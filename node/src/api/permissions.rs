@@ -110,6 +110,7 @@ fn stays_within(call: &Call, within: &Path) -> bool {
         Call::Files(FileCall::Missing(_) | FileCall::Store(_)) => true,
         Call::Files(FileCall::Download { child, .. }) => child.is_within(within),
         Call::Kill { path, .. } | Call::Reload(path) | Call::Logs { path, .. } => path.is_within(within),
+        Call::Task(call) => call.path.is_within(within),
         // The stream leaves out the events of other paths.
         Call::Events { .. } => true,
         _ => false,
@@ -169,6 +170,7 @@ fn asks_as(call: &Call) -> Vec<&NodeName> {
         | Call::Upgrade { .. }
         | Call::Transfer { .. }
         | Call::Files(_)
+        | Call::Task(_)
         | Call::Members(_) => Vec::new(),
     }
 }
@@ -212,6 +214,8 @@ fn deed(call: &Call) -> Deed {
         },
         // Files may hold secrets, so a viewer cannot read them either.
         Call::Files(_) => Deed::Operate,
+        // Whoever reads the output takes it away from the client of the task.
+        Call::Task(_) => Deed::Operate,
         Call::Events { .. } | Call::Logs { .. } => Deed::Look,
         // A backup contains the secrets in specs.
         Call::Backup | Call::StaleBackup | Call::Upgrade { .. } => Deed::Operate,

@@ -109,6 +109,7 @@ impl NodeApi {
                 self.troubles.take_report(stream.peer.name.clone(), troubles);
                 PeerAnswer::Noted
             }
+            PeerCall::Task(call) => PeerAnswer::Led(self.task_call_here(call).await),
             PeerCall::Ports => self.own_ports(),
             PeerCall::Unserved => self.own_unserved(),
             PeerCall::Logs { path, tail, follow, options } => {

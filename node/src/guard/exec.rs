@@ -3,7 +3,7 @@
 
 use std::ffi::{CString, OsStr};
 use std::io;
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -53,6 +53,8 @@ pub struct Surroundings<'a> {
     pub stdout: Option<BorrowedFd<'a>>,
     /// `None`: to nowhere.
     pub stderr: Option<BorrowedFd<'a>>,
+    /// `None`: an empty input.
+    pub stdin: Option<BorrowedFd<'a>>,
     /// The limit of open files before the guard raised its own.
     pub open_files: Option<Rlimit>,
     /// The nice value before the guard changed its own.
@@ -263,7 +265,7 @@ fn isolate(surroundings: &Surroundings<'_>) -> io::Result<()> {
     if let Some(limit) = surroundings.open_files {
         let _ = rustix::process::setrlimit(Resource::Nofile, limit);
     }
-    rustix::stdio::dup2_stdin(surroundings.null)?;
+    rustix::stdio::dup2_stdin(surroundings.stdin.unwrap_or(surroundings.null.as_fd()))?;
     match surroundings.stdout {
         Some(stdout) => rustix::stdio::dup2_stdout(stdout)?,
         None => rustix::stdio::dup2_stdout(surroundings.null)?,

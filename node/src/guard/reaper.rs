@@ -52,7 +52,7 @@ pub struct ReaperSetup<'a> {
     pub node: Option<&'a OwnedFd>,
     /// `/dev/null`.
     pub null: &'a OwnedFd,
-    /// Standard output and standard error; none for a silent run.
+    /// Standard output, standard error and perhaps standard input; none for a silent run.
     pub output: &'a [OwnedFd],
     /// The limit of open files for the program.
     pub open_files: Option<Rlimit>,
@@ -154,6 +154,7 @@ impl<'a> Reaper<'a> {
             null: assignment.null,
             stdout: assignment.output.first().map(AsFd::as_fd),
             stderr: assignment.output.get(1).map(AsFd::as_fd),
+            stdin: assignment.output.get(2).map(AsFd::as_fd),
             open_files: assignment.open_files,
             niceness: assignment.niceness,
             failure: failed,

@@ -16,8 +16,8 @@ use serde::de::DeserializeOwned;
 
 use super::words::WORD_LIMIT;
 
-/// Most descriptors in one word: standard output and standard error.
-const MAX_DESCRIPTORS: usize = 2;
+/// Most descriptors in one word: standard output, standard error and standard input.
+const MAX_DESCRIPTORS: usize = 3;
 
 /// A word ready to be sent, with the descriptors that go with it.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl Parcel {
         Self::with(word, Vec::new())
     }
 
-    /// A word with at most two descriptors.
+    /// A word with at most three descriptors.
     ///
     /// # Errors
     /// Where the word exceeds [`WORD_LIMIT`].

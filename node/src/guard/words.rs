@@ -52,6 +52,7 @@ pub enum ToGuard {
         kill_at: BootTime,
     },
     /// Starts a run. Carries the write ends of standard output and standard error, or no descriptor for a silent run.
+    /// A third descriptor is its standard input.
     Start(StartOrder),
     /// Sends the signal to the run's process group, and SIGKILL to its tree after the grace.
     Stop {

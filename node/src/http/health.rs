@@ -45,6 +45,8 @@ pub struct HttpState {
     pub state: Option<(Control, FreshnessTracker)>,
     /// What runs here.
     pub children: LocalChildren,
+    /// The clients of services on this node.
+    pub services: crate::services::ServiceCounts,
     /// The troubles that this node knows of.
     pub troubles: Troubles,
     /// The length of the lease of this node.
@@ -169,6 +171,7 @@ async fn metrics(
         presence: node_state.children.presence(),
         lease: node_state.lease,
         runs: node_state.children.board().read(None, true).await,
+        services: node_state.services.read(),
         room: node_state.children.room(),
         certificate_end: node_state.credentials.now().valid_until(),
         memory: node_state.memory.clone(),

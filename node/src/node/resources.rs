@@ -66,6 +66,8 @@ pub struct Resources {
     pub traces: Traces,
     /// The troubles that it knows of.
     pub troubles: Troubles,
+    /// The clients of services that connect to it.
+    pub service_counts: crate::services::ServiceCounts,
     /// Ends all its tasks.
     pub stop: CancellationToken,
 }
@@ -134,6 +136,7 @@ impl Resources {
                 memory,
                 traces,
                 troubles: Troubles::default(),
+                service_counts: Default::default(),
                 stop,
             },
             claim,

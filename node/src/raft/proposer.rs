@@ -352,9 +352,10 @@ fn weight(command: &Command) -> usize {
             Observation::Settled(settlements) => {
                 settlements.iter().map(Settlement::weight).sum::<usize>() + USUAL_BYTES
             }
-            Observation::Exited { .. } | Observation::Checked { .. } | Observation::Restarted(_) => {
-                USUAL_BYTES + codec::encoded_length(observation).unwrap_or(FRAME_LIMIT)
-            }
+            Observation::Exited { .. }
+            | Observation::Checked { .. }
+            | Observation::Rechecked { .. }
+            | Observation::Restarted(_) => USUAL_BYTES + codec::encoded_length(observation).unwrap_or(FRAME_LIMIT),
             Observation::Kept { sessions, runs } => {
                 let runs: usize = runs.iter().map(|run| run.path.as_str().len() + 2 * LENGTH).sum();
                 USUAL_BYTES + sessions.len() * LENGTH + runs

@@ -21,10 +21,12 @@ mod oom;
 mod ports;
 mod preparing;
 mod probe;
+mod proxy_header;
 mod ready;
 mod run;
 mod setup;
 mod table;
+mod traffic;
 mod usage;
 
 use std::io;
@@ -36,6 +38,8 @@ use tokio::sync::{mpsc, oneshot};
 
 pub use self::board::{RunBoard, RunFigures};
 pub use self::ports::{ChildConnection, PortBoard, PortNumbers};
+pub use self::proxy_header::ClientAddresses;
+pub use self::traffic::ConnectionTraffic;
 use crate::cgroups::Cgroups;
 use crate::disk::Disk;
 use crate::files::NodeFiles;

@@ -145,6 +145,8 @@ pub(crate) enum RunReport {
     Unready(Duration, Option<String>),
     /// The result of the liveness check, as in [`Observation::Checked`].
     Checked(Option<String>),
+    /// The result of the repeated readiness check, as in [`Observation::Rechecked`].
+    Rechecked(Option<String>),
     /// The run asks for this much time from now on.
     Extend(Duration),
     /// A probe is due. The channel receives why it failed, if it did.

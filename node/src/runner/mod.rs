@@ -27,6 +27,7 @@ mod messages;
 mod own_folder;
 pub mod record;
 mod session;
+pub mod task_streams;
 pub mod voters;
 mod worker;
 

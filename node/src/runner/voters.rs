@@ -31,7 +31,7 @@ use pando_protocol::client::frames::{FrameError, FrameReader, FrameWriter, SENT_
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
-use pando_protocol::service::ServiceRoutes;
+use pando_protocol::service::RoutingTable;
 use pando_protocol::session::{Build, DesiredChanges, LeaderWord, Members, RunnerWord};
 use rand::RngExt;
 use tokio::sync::{Notify, mpsc, watch};
@@ -194,7 +194,7 @@ impl Voters {
     }
 
     /// Takes the leader's word for where the services run.
-    pub fn learn_routes(&self, routes: Arc<ServiceRoutes>) {
+    pub fn learn_routes(&self, routes: Arc<RoutingTable>) {
         if let Some(directory) = &self.directory {
             directory.learn_routes(routes);
         }

@@ -1,29 +1,30 @@
 //! Answers DNS queries for the zone `pando`, over UDP and TCP. It never passes a query on.
 
+mod message;
 mod zone;
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use simple_dns::{OPCODE, Packet, PacketFlag, RCODE};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::message::{DnsQuery, QUERY_BYTES};
 use self::zone::ClusterZone;
+use super::sys::{self, ReturnPath};
 use crate::api::NodeApi;
 
-/// The largest query, and the largest answer over UDP. A client fetches a longer answer over TCP.
-const DATAGRAM_BYTES: usize = 512;
 /// The queries over UDP, and the TCP connections, that are served at once. Further ones wait in the kernel.
 const AT_ONCE: u16 = 64;
-/// A TCP connection is closed after this long.
-const CONNECTION_LIMIT: Duration = Duration::from_secs(10);
+/// A TCP connection is closed if its next exchange takes longer than this.
+const EXCHANGE_LIMIT: Duration = Duration::from_secs(10);
 
 /// The sockets of `--dns`.
 #[derive(Debug)]
@@ -46,6 +47,8 @@ impl DnsSockets {
             bind(&socket, &address)?;
             if kind == SocketType::STREAM {
                 listen(&socket, AT_ONCE.into())?;
+            } else {
+                sys::report_destinations(socket.as_fd(), address.is_ipv4())?;
             }
             io::Result::Ok(socket)
         };
@@ -64,20 +67,21 @@ impl DnsSockets {
 
     async fn accept(self, zone: Arc<ClusterZone>) -> io::Result<()> {
         let (udp, tcp) = (Arc::new(UdpSocket::from_std(self.udp)?), TcpListener::from_std(self.tcp)?);
-        let (mut queries, mut connections, mut query) = (JoinSet::new(), JoinSet::new(), [0; DATAGRAM_BYTES]);
+        let (mut queries, mut connections, mut query) = (JoinSet::new(), JoinSet::new(), vec![0; QUERY_BYTES.into()]);
         loop {
             let (zone, socket) = (zone.clone(), udp.clone());
             tokio::select! {
                 Some(_) = queries.join_next() => {}
                 Some(_) = connections.join_next() => {}
-                received = udp.recv_from(&mut query), if queries.len() < AT_ONCE.into() => {
+                received = receive(&udp, &mut query), if queries.len() < AT_ONCE.into() => {
                     queries.spawn(async move {
-                        let (length, client) = received.ok()?;
-                        socket.send_to(&reply(&query[..length], DATAGRAM_BYTES, &zone).await?, client).await.ok()
+                        let (query, mut path) = received?;
+                        let reply = reply(&query, query.datagram_limit(), &zone).await;
+                        socket.async_io(Interest::WRITABLE, || path.send(socket.as_fd(), &reply)).await.ok()
                     });
                 }
                 accepted = tcp.accept(), if connections.len() < AT_ONCE.into() => match accepted {
-                    Ok((client, _)) => _ = connections.spawn(timeout(CONNECTION_LIMIT, converse(client, zone))),
+                    Ok((client, _)) => _ = connections.spawn(converse(client, zone)),
                     Err(_) => sleep(Duration::from_millis(50)).await,
                 },
             }
@@ -85,39 +89,29 @@ impl DnsSockets {
     }
 }
 
-async fn converse(mut client: TcpStream, zone: Arc<ClusterZone>) -> Option<()> {
-    let mut room = [0; DATAGRAM_BYTES];
-    loop {
-        let query = room.get_mut(..usize::from(client.read_u16().await.ok()?))?;
-        client.read_exact(query).await.ok()?;
-        let reply = reply(query, u16::MAX.into(), &zone).await?;
-        client.write_all(&[&u16::try_from(reply.len()).ok()?.to_be_bytes()[..], &reply].concat()).await.ok()?;
-    }
+/// The next datagram, if it is a query.
+async fn receive(socket: &UdpSocket, room: &mut [u8]) -> Option<(DnsQuery, ReturnPath)> {
+    let (length, path) =
+        socket.async_io(Interest::READABLE, || ReturnPath::receive(socket.as_fd(), room)).await.ok()?;
+    Some((DnsQuery::read(&room[..length])?, path))
 }
 
-/// The reply of at most `limit` bytes. Anything that is not a query gets none.
-async fn reply(query: &[u8], limit: usize, zone: &ClusterZone) -> Option<Vec<u8>> {
-    let query = Packet::parse(query).ok().filter(|query| !query.has_flags(PacketFlag::RESPONSE))?;
-    let mut reply = Packet::new_reply(query.id());
-    *reply.opcode_mut() = query.opcode();
-    if query.has_flags(PacketFlag::RECURSION_DESIRED) {
-        reply.set_flags(PacketFlag::RECURSION_DESIRED);
-    }
-    let code = match &query.questions[..] {
-        _ if query.opcode() != OPCODE::StandardQuery => RCODE::NotImplemented,
-        [question] => {
-            reply.questions.push(question.clone());
-            zone.answer(question, &mut reply).await.err().unwrap_or(RCODE::NoError)
-        }
-        _ => RCODE::FormatError,
+async fn converse(mut client: TcpStream, zone: Arc<ClusterZone>) {
+    _ = client.set_nodelay(true);
+    while let Ok(Some(())) = timeout(EXCHANGE_LIMIT, exchange(&mut client, &zone)).await {}
+}
+
+async fn exchange(client: &mut TcpStream, zone: &ClusterZone) -> Option<()> {
+    let mut query = vec![0; client.read_u16().await.ok()?.into()];
+    client.read_exact(&mut query).await.ok()?;
+    let reply = reply(&DnsQuery::read(&query)?, u16::MAX, zone).await;
+    client.write_all(&[&u16::try_from(reply.len()).ok()?.to_be_bytes()[..], &reply].concat()).await.ok()
+}
+
+async fn reply(query: &DnsQuery, limit: u16, zone: &ClusterZone) -> Vec<u8> {
+    let found = match query.error {
+        Some(error) => Err(error),
+        None => zone.answer(&query.labels, query.kind).await,
     };
-    *reply.rcode_mut() = code;
-    if matches!(code, RCODE::NoError | RCODE::NameError) {
-        reply.set_flags(PacketFlag::AUTHORITATIVE_ANSWER);
-    }
-    reply.build_bytes_vec_compressed().ok().filter(|bytes| bytes.len() <= limit).or_else(|| {
-        reply.set_flags(PacketFlag::TRUNCATION);
-        (reply.answers, reply.additional_records) = Default::default();
-        reply.build_bytes_vec_compressed().ok()
-    })
+    query.reply(found, limit)
 }

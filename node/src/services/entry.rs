@@ -1,19 +1,22 @@
 //! Accepts the clients of one service, and finds a worker for each.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use pando_protocol::ids::Incarnation;
-use pando_protocol::service::{RouteNode, ServiceRoute, ServiceRoutes};
+use pando_protocol::service::{RouteNode, RoutingTable, ServiceRoute};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::counts::{ClientCounters, Counted, ResetReason};
 use super::listener::ServiceListener;
 use super::tunnel::{self, Tunnel};
 use super::{Forwarder, pump};
-use crate::runner::children::ChildConnection;
+use crate::runner::children::{ChildConnection, ClientAddresses};
 use crate::transport::liveness::notice_lost_machines;
 
 /// A child without a readiness check counts as ready before it listens, so a refused connection is soon tried again.
@@ -22,6 +25,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(2);
 const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 /// A service at its limit of connections warns this often.
 pub(super) const WARN_EVERY: Duration = Duration::from_secs(60);
+/// While a service is at its limit, the clients in the kernel's queue are counted this often.
+const COUNT_QUEUE_EVERY: Duration = Duration::from_millis(500);
 
 /// A connection that a worker has accepted.
 enum WorkerLink {
@@ -33,11 +38,24 @@ enum WorkerLink {
 pub async fn serve(forwarder: Arc<Forwarder>, address: SocketAddr) {
     let mut listener = ServiceListener::acquire(&forwarder, address).await;
     let own_places = Arc::new(forwarder.places_of_one_service());
-    let mut next_warning = Instant::now();
+    let (port, mut next_warning) = (address.port(), Instant::now());
     // Each node begins with another worker.
     let mut turn = usize::from(rand::random::<u16>());
     loop {
-        let client = listener.accept(&forwarder.advertise).await;
+        let (client, source) = listener.accept(&forwarder.advertise).await;
+        // Until a worker has it, every way to drop the client must look like an error to it.
+        pump::reset(&client);
+        let routes = forwarder.routes.borrow().clone();
+        let is_current = routes.service(port).is_some_and(|service| service.address == address);
+        let (Some(counters), Ok(destination), true) = (forwarder.counts.of(port), client.local_addr(), is_current)
+        else {
+            continue;
+        };
+        counters.accepted.fetch_add(1, Ordering::Relaxed);
+        if routes.terms.get(&port).is_some_and(|terms| !terms.allows(source.ip())) {
+            counters.note_reset(ResetReason::NotAllowed, source);
+            continue;
+        }
         let is_full = own_places.available_permits() == 0 || forwarder.client_places.available_permits() == 0;
         if is_full && Instant::now() >= next_warning {
             next_warning = Instant::now() + WARN_EVERY;
@@ -46,25 +64,44 @@ pub async fn serve(forwarder: Arc<Forwarder>, address: SocketAddr) {
                 "too many connections, so new ones wait: give the node more memory or more open files"
             );
         }
-        let places = (own_places.clone().acquire_owned().await, forwarder.client_places.clone().acquire_owned().await);
+        let places = tokio::select! {
+            biased;
+            places = async {
+                (own_places.clone().acquire_owned().await, forwarder.client_places.clone().acquire_owned().await)
+            } => places,
+            never = count_queue(&listener, &counters) => match never {},
+        };
         turn = turn.wrapping_add(1);
         let shared = forwarder.clone();
         forwarder.clients.spawn(async move {
-            shared.forward(client, address.port(), turn).await;
+            shared.forward(client, ClientAddresses { source, destination }, turn, &counters).await;
             drop(places);
         });
     }
 }
 
+/// Shows how many clients wait for a place, until it is dropped.
+async fn count_queue(listener: &ServiceListener, counters: &ClientCounters) -> Infallible {
+    let _first = Counted::new(&counters.queued);
+    loop {
+        let _others = Counted::several(&counters.queued, listener.backlog().into());
+        sleep(COUNT_QUEUE_EVERY).await;
+    }
+}
+
 impl Forwarder {
-    async fn forward(&self, mut client: TcpStream, port: u16, turn: usize) {
+    async fn forward(&self, mut client: TcpStream, ends: ClientAddresses, turn: usize, counters: &ClientCounters) {
         _ = client.set_nodelay(true).and_then(|()| notice_lost_machines(&client));
-        match self.find_worker(port, turn).await {
-            None => pump::reset(&client),
-            Some(WorkerLink::Local(mut child)) => pump::directly(&mut client, &mut child.socket).await,
-            Some(WorkerLink::Remote(mut tunnel, node, run)) => {
+        let (port, waiting) = (ends.destination.port(), Counted::new(&counters.waiting));
+        let link = self.find_worker(ends, turn).await;
+        drop(waiting);
+        let Some(link) = link else { return counters.note_reset(ResetReason::NoWorker, ends.source) };
+        let _open = Counted::new(&counters.open);
+        match link {
+            WorkerLink::Local(child) => pump::directly(&mut client, child).await,
+            WorkerLink::Remote(mut tunnel, node, run) => {
                 // A machine that vanishes closes nothing. A kept run stays in the routes, and may still be reachable.
-                let is_lost = |routes: &ServiceRoutes| {
+                let is_lost = |routes: &RoutingTable| {
                     routes.node(&node.name).is_some_and(|now| now.losses > node.losses)
                         && routes
                             .service(port)
@@ -72,47 +109,57 @@ impl Forwarder {
                 };
                 tokio::select! {
                     biased;
-                    is_reusable = pump::through(&mut tunnel, &mut client) => if is_reusable {
+                    is_reusable = pump::for_client(&mut tunnel, &mut client) => if is_reusable {
                         self.spare.put(&node.name, tunnel);
                     },
-                    () = self.until(is_lost) => pump::reset(&client),
+                    () = self.until(is_lost) => counters.note_reset(ResetReason::NodeLost, ends.source),
                 }
             }
         }
     }
 
     /// Tries the workers in turn until one accepts, the service is gone, or its `wait` is over. Nodes that have failed
-    /// lately come last.
-    async fn find_worker(&self, port: u16, turn: usize) -> Option<WorkerLink> {
+    /// lately come last. The time in which the last worker is being stopped for its replacement does not count.
+    async fn find_worker(&self, ends: ClientAddresses, turn: usize) -> Option<WorkerLink> {
+        let (port, mut excused) = (ends.destination.port(), Duration::ZERO);
         let (began, mut pause, mut patience) = (Instant::now(), FIRST_PAUSE, self.dial);
         loop {
             let routes = self.routes.borrow().clone();
             let service = routes.service(port)?;
-            let left = || service.wait.saturating_sub(began.elapsed());
+            let terms = routes.terms.get(&port);
+            let stop_time = terms.map_or(Duration::ZERO, |terms| terms.stop_time);
+            if excused < stop_time && !service.wait.is_zero() {
+                let since = Instant::now();
+                _ = timeout(stop_time - excused, self.until(|now| now.index > routes.index)).await;
+                excused += since.elapsed();
+                continue;
+            }
+            let client = terms.is_some_and(|terms| terms.needs_client_address).then_some(ends);
+            let left = || (service.wait + excused).saturating_sub(began.elapsed());
             let (later, first) = service.workers.split_at(turn % service.workers.len().max(1));
             let mut failed_nodes = Vec::new();
             let is_failing =
-                |at: u32| routes.nodes.get(at as usize).is_some_and(|node| self.failing.contains(&node.name));
+                |at: u32| routes.nodes.get(at as usize).is_some_and(|node| self.troubles.failing.contains(&node.name));
             let in_turn = |failing: bool| first.iter().chain(later).filter(move |(_, at)| is_failing(*at) == failing);
             for worker @ (run, at) in in_turn(false).chain(in_turn(true)) {
                 let Some(node) = routes.nodes.get(*at as usize).filter(|_| !failed_nodes.contains(at)) else {
                     continue;
                 };
-                let is_gone = |now: &ServiceRoutes| now.service(port).is_none_or(|now| !now.workers.contains(worker));
+                let is_gone = |now: &RoutingTable| now.service(port).is_none_or(|now| !now.workers.contains(worker));
                 // To give up on a slow node helps only if there is another one.
                 let has_choice = service.workers.iter().any(|(_, other)| other != at);
                 let limit = if has_choice { patience.min(left()) } else { left() };
                 let tried = tokio::select! {
                     biased;
-                    tried = timeout(limit.max(self.dial), self.connect(*run, node, service)) => tried,
+                    tried = timeout(limit.max(self.dial), self.connect(*run, node, service, client)) => tried,
                     () = self.until(|now| now.index > routes.index && is_gone(now)) => break,
                 };
                 if matches!(tried, Ok(Ok(_))) {
-                    self.failing.remove(&node.name);
+                    self.troubles.failing.remove(&node.name);
                 } else if node.name != self.own {
-                    self.failing.add(&node.name, &node.address);
+                    self.troubles.failing.add(&node.name, &node.address);
                     // If this node is cut off, every other node would take its time too.
-                    if let Some(link) = self.connect_here(&routes, service).await {
+                    if let Some(link) = self.connect_here(&routes, service, client).await {
                         return Some(link);
                     }
                 }
@@ -137,10 +184,15 @@ impl Forwarder {
     }
 
     /// Connects to any worker of the service on this node.
-    async fn connect_here(&self, routes: &ServiceRoutes, service: &ServiceRoute) -> Option<WorkerLink> {
+    async fn connect_here(
+        &self,
+        routes: &RoutingTable,
+        service: &ServiceRoute,
+        client: Option<ClientAddresses>,
+    ) -> Option<WorkerLink> {
         let own = routes.nodes.iter().position(|node| node.name == self.own)?;
         for (run, _) in service.workers.iter().filter(|(_, at)| *at as usize == own) {
-            if let Ok(Some(child)) = timeout(self.dial, self.children.connect(*run, &service.to)).await {
+            if let Some(child) = self.children.connect(*run, &service.to, client).await {
                 return Some(WorkerLink::Local(child));
             }
         }
@@ -153,13 +205,14 @@ impl Forwarder {
         run: Incarnation,
         node: &RouteNode,
         service: &ServiceRoute,
+        client: Option<ClientAddresses>,
     ) -> io::Result<Option<WorkerLink>> {
         if node.name == self.own {
-            return Ok(self.children.connect(run, &service.to).await.map(WorkerLink::Local));
+            return Ok(self.children.connect(run, &service.to, client).await.map(WorkerLink::Local));
         }
         loop {
             let (mut tunnel, is_new) = self.tunnel_to(node).await?;
-            match tunnel::request(&mut tunnel, run, &service.to).await {
+            match tunnel::request(&mut tunnel, run, &service.to, client).await {
                 Ok(true) => return Ok(Some(WorkerLink::Remote(tunnel, node.clone(), run))),
                 Ok(false) => {
                     self.spare.put(&node.name, tunnel);
@@ -187,7 +240,7 @@ impl Forwarder {
         }
     }
 
-    async fn until(&self, holds: impl Fn(&ServiceRoutes) -> bool) {
+    async fn until(&self, holds: impl Fn(&RoutingTable) -> bool) {
         if self.routes.clone().wait_for(|routes| holds(routes)).await.is_err() {
             std::future::pending::<()>().await;
         }

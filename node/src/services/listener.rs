@@ -71,12 +71,17 @@ impl ServiceListener {
         }
     }
 
-    /// The next client. `own` is the address that this node advertises.
-    pub async fn accept(&mut self, own: &str) -> TcpStream {
+    /// The clients that wait in the kernel.
+    pub fn backlog(&self) -> u32 {
+        super::sys::backlog(self.clients.as_fd())
+    }
+
+    /// The next client and its address. `own` is the address that this node advertises.
+    pub async fn accept(&mut self, own: &str) -> (TcpStream, SocketAddr) {
         loop {
             let failed = tokio::select! {
                 accepted = self.clients.accept() => match accepted {
-                    Ok((client, _)) => return client,
+                    Ok(client) => return client,
                     Err(error) => error.kind() != io::ErrorKind::ConnectionAborted,
                 },
                 accepted = self.name.accept() => accepted.map(|(standby, _)| self.share(standby, own)).is_err(),

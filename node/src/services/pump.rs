@@ -10,38 +10,93 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::buffer::LentBuffer;
 use super::tunnel::Tunnel;
+use crate::runner::children::{ChildConnection, ConnectionTraffic};
 
 const LENGTH_BYTES: usize = 2;
 /// The time that the other direction has left. Without a limit, it could wait for a peer that is itself blocked in a write.
 const AFTER_FAILED_WRITE: Duration = Duration::from_secs(10);
+/// A server may answer early and then reset the connection. A reset discards what is still unsent, and makes a client give
+/// up in the middle of its upload. So the answer gets this lead.
+const BEFORE_RESET: Duration = Duration::from_millis(250);
 
 /// How one direction ended. A failed read is an error, and ends the other direction too. A failed write is `Ok(false)`,
 /// because a server may answer and close without reading the whole request, and that answer must still arrive.
 type Delivered = io::Result<bool>;
 
 /// Joins a client and a child on the same node.
-pub async fn directly(client: &mut TcpStream, child: &mut TcpStream) {
+pub async fn directly(client: &mut TcpStream, mut child: ChildConnection) {
     reset(client);
-    reset(child);
-    let ((from_client, to_client), (from_child, to_child)) = (client.split(), child.split());
-    if both(copy(from_client, to_child), copy(from_child, to_client)).await.is_ok() {
+    reset(&child.socket);
+    let ((from_client, to_client), (from_child, to_child)) = (client.split(), child.socket.split());
+    let (up, down) = (Flow::ToChild(&child.traffic), Flow::FromChild(&child.traffic));
+    let ended = both(copy(from_client, to_child, up), copy(from_child, to_client, down)).await;
+    if ended.is_ok() {
         close_normally(client);
-        close_normally(child);
+        close_normally(&child.socket);
+    }
+    drop(child);
+    let_client_read(client, &ended).await;
+}
+
+/// Joins a client and a tunnel. Returns whether the tunnel can carry another connection.
+pub async fn for_client(tunnel: &mut Tunnel, client: &mut TcpStream) -> bool {
+    let ended = through(tunnel, client, Flow::Unwatched, Flow::Unwatched).await;
+    let_client_read(client, &ended).await;
+    ended.unwrap_or(false)
+}
+
+/// Joins a tunnel and a child. Returns whether the tunnel can carry another connection.
+pub async fn for_child(tunnel: &mut Tunnel, mut child: ChildConnection) -> bool {
+    let (up, down) = (Flow::ToChild(&child.traffic), Flow::FromChild(&child.traffic));
+    let is_reusable = through(tunnel, &mut child.socket, down, up).await.unwrap_or(false);
+    let has_child_left = child.socket.peer_addr().is_err();
+    drop(child);
+    if !is_reusable && has_child_left {
+        sleep(BEFORE_RESET).await;
+    }
+    is_reusable
+}
+
+async fn through(tunnel: &mut Tunnel, socket: &mut TcpStream, out: Flow<'_>, back: Flow<'_>) -> Delivered {
+    reset(socket);
+    let ((from_tunnel, to_tunnel), (from_socket, to_socket)) = (tokio::io::split(tunnel), socket.split());
+    let ended = both(pack(from_socket, to_tunnel, out), unpack(from_tunnel, to_socket, back)).await;
+    ended.inspect(|_| close_normally(socket))
+}
+
+/// A socket that closes with unread data sends a reset, even if it closes normally.
+async fn let_client_read(client: &TcpStream, ended: &Delivered) {
+    if !matches!(ended, Ok(true)) && client.peer_addr().is_ok() {
+        sleep(BEFORE_RESET).await;
     }
 }
 
-/// Joins a socket and a tunnel. Returns whether the tunnel can carry another connection.
-pub async fn through(tunnel: &mut Tunnel, socket: &mut TcpStream) -> bool {
-    reset(socket);
-    let ((from_tunnel, to_tunnel), (from_socket, to_socket)) = (tokio::io::split(tunnel), socket.split());
-    both(pack(from_socket, to_tunnel), unpack(from_tunnel, to_socket))
-        .await
-        .inspect(|_| close_normally(socket))
-        .unwrap_or(false)
+/// One direction of a connection. The node of the child watches it, to tell idle connections from busy ones.
+#[derive(Clone, Copy)]
+enum Flow<'t> {
+    ToChild(&'t ConnectionTraffic),
+    FromChild(&'t ConnectionTraffic),
+    Unwatched,
+}
+
+impl Flow<'_> {
+    async fn write(self, to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+        match self {
+            Self::ToChild(traffic) => traffic.client_sends(),
+            Self::FromChild(traffic) => traffic.child_sends(),
+            Self::Unwatched => {}
+        }
+        to.write_all(bytes).await?;
+        to.flush().await?;
+        if let Self::FromChild(traffic) = self {
+            traffic.answer_passed();
+        }
+        Ok(())
+    }
 }
 
 /// Runs both directions, and returns whether both have delivered everything.
@@ -64,26 +119,24 @@ pub fn reset(socket: &TcpStream) {
     _ = rustix::net::sockopt::set_socket_linger(socket, Some(Duration::ZERO));
 }
 
-async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> Delivered {
+async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, flow: Flow<'_>) -> Delivered {
     loop {
         let buffer = poll_fn(|cx| LentBuffer::poll_read(&mut from, 0, cx)).await?;
         if buffer.filled.is_empty() {
             return Ok(to.shutdown().await.is_ok());
         }
-        if to.write_all(buffer.data()).await.is_err() {
+        if flow.write(&mut to, buffer.data()).await.is_err() {
             return Ok(false);
         }
     }
 }
 
-async fn pack(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> Delivered {
+async fn pack(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, flow: Flow<'_>) -> Delivered {
     loop {
         let mut buffer = poll_fn(|cx| LentBuffer::poll_read(&mut from, LENGTH_BYTES, cx)).await?;
         let length = u16::try_from(buffer.filled.len()).map_err(io::Error::other)?;
         buffer.bytes[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
-        let written = to.write_all(&buffer.bytes[..buffer.filled.end]).await;
-        drop(buffer);
-        if written.is_err() || to.flush().await.is_err() {
+        if flow.write(&mut to, &buffer.bytes[..buffer.filled.end]).await.is_err() {
             return Ok(false);
         }
         if length == 0 {
@@ -92,9 +145,9 @@ async fn pack(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin)
     }
 }
 
-async fn unpack(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> Delivered {
+async fn unpack(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, flow: Flow<'_>) -> Delivered {
     while let Some(chunk) = read_chunk(&mut from).await? {
-        if to.write_all(chunk.data()).await.is_err() {
+        if flow.write(&mut to, chunk.data()).await.is_err() {
             return Ok(false);
         }
     }
@@ -120,7 +173,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_failed_write_limits_the_time_of_the_other_direction() {
         let slow = async || {
-            tokio::time::sleep(AFTER_FAILED_WRITE * 2).await;
+            sleep(AFTER_FAILED_WRITE * 2).await;
             Ok(true)
         };
         assert!(both(slow(), async { Ok(true) }).await.unwrap());

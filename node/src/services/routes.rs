@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_supervision::report::services::routes;
+use pando_supervision::report::services::routing_table;
 use tokio::time::sleep;
 
 use crate::control::Control;
@@ -39,10 +39,10 @@ fn update(control: &mut Control, is_new_round: bool) -> Duration {
         let published = control.published.borrow_and_update();
         (published.cluster.clone(), published.applied.map_or(0, |applied| applied.index))
     };
-    let (old, new) = (control.routes.borrow().clone(), routes(&cluster, index));
+    let (old, new) = (control.routes.borrow().clone(), routing_table(&cluster, index));
     let size = new.nodes.len() + new.services.iter().map(|service| 1 + service.workers.len()).sum::<usize>();
     let mut work = size * 10;
-    if is_new_round || (&old.services, &old.nodes) != (&new.services, &new.nodes) {
+    if is_new_round || (&old.services, &old.nodes, &old.terms) != (&new.services, &new.nodes, &new.terms) {
         work += size * new.nodes.len();
         control.routes.send_replace(Arc::new(new));
     }

@@ -17,7 +17,7 @@ use super::tunnel::{self, SPARE_FOR};
 use super::{Forwarder, pump};
 use crate::threads::forwarding;
 
-/// The time for a handshake, and for a child to accept a connection.
+/// The time for a handshake.
 const SETUP_LIMIT: Duration = Duration::from_secs(5);
 
 /// Serves each tunnel in a task of its own. Beyond the limit a tunnel is closed, and its node tries another worker.
@@ -51,7 +51,7 @@ async fn carry(forwarder: Arc<Forwarder>, places: Arc<ServicePlaces>, socket: st
         Box::pin(tunnel::accept(TcpStream::from_std(socket)?, &identity, forwarder.credentials.affiliation().id()));
     let (mut tunnel, peer) = timeout(SETUP_LIMIT, handshake).await??;
     loop {
-        let (run, port) = timeout(SPARE_FOR * 3, tunnel::next_request(&mut tunnel)).await??;
+        let (run, port, client) = timeout(SPARE_FOR * 3, tunnel::next_request(&mut tunnel)).await??;
         // A node that was removed still has a valid certificate.
         if forwarder.routes.borrow().node(&peer).is_none() {
             return Err(io::Error::other(format!("{peer} is not a node of the cluster")));
@@ -64,10 +64,10 @@ async fn carry(forwarder: Arc<Forwarder>, places: Arc<ServicePlaces>, socket: st
             }
             continue;
         };
-        let child = timeout(SETUP_LIMIT, forwarder.children.connect(run, &port)).await?;
+        let child = forwarder.children.connect(run, &port, client).await;
         tunnel::answer(&mut tunnel, child.is_some()).await?;
-        if let Some(mut child) = child
-            && !pump::through(&mut tunnel, &mut child.socket).await
+        if let Some(child) = child
+            && !pump::for_child(&mut tunnel, child).await
         {
             return Ok(());
         }

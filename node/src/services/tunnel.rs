@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   entry ── mark, handshake ──►          once
-//!         ── run and port name ──►        for each connection
+//!         ── run, port name, client ──►   for each connection
 //!         ◄── 1: connected, 0: not ──
 //!         ◄══ chunks ══►                  until both directions have ended
 //! ```
@@ -24,8 +24,9 @@ use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::buffer::BufferedSocket;
 use super::pump::read_chunk;
-use crate::transport::handshake_id;
+use crate::runner::children::ClientAddresses;
 use crate::transport::liveness::{self, TUNNEL_MARK, notice_lost_machines, verified};
+use crate::transport::{handshake_id, tcp};
 
 /// An unused tunnel is closed after one to two times this long.
 pub const SPARE_FOR: Duration = Duration::from_secs(5);
@@ -35,7 +36,7 @@ const MOST_SPARE: usize = 256;
 pub type Tunnel = Box<TlsStream<BufferedSocket>>;
 
 pub async fn dial(node: &RouteNode, identity: &Identity, cluster: Option<ClusterId>) -> io::Result<Tunnel> {
-    let mut socket = crate::transport::tcp::connect(&node.address).await?;
+    let mut socket = tcp::connect(&node.address).await?;
     socket.set_nodelay(true)?;
     notice_lost_machines(&socket)?;
     socket.write_u8(TUNNEL_MARK).await?;
@@ -57,8 +58,15 @@ pub async fn accept(
     Ok((Box::new(stream.into()), peer))
 }
 
-/// Asks the other node to connect to a port of a run. Returns whether it did.
-pub async fn request(tunnel: &mut Tunnel, run: Incarnation, port: &str) -> io::Result<bool> {
+/// Asks the other node to connect to a port of a run. Returns whether it did. The addresses of the client follow the name
+/// of the port after a blank. An older node then finds no port of that name, and takes the one that the run serves.
+pub async fn request(
+    tunnel: &mut Tunnel,
+    run: Incarnation,
+    port: &str,
+    client: Option<ClientAddresses>,
+) -> io::Result<bool> {
+    let port = client.map_or_else(|| port.to_owned(), |client| format!("{port} {client}"));
     let run = run.0.to_be_bytes();
     let length = u16::try_from(run.len() + port.len()).map_err(io::Error::other)?;
     tunnel.write_all(&[&length.to_be_bytes()[..], &run, port.as_bytes()].concat()).await?;
@@ -66,11 +74,15 @@ pub async fn request(tunnel: &mut Tunnel, run: Incarnation, port: &str) -> io::R
     Ok(tunnel.read_u8().await? == 1)
 }
 
-pub async fn next_request(tunnel: &mut Tunnel) -> io::Result<(Incarnation, String)> {
+pub async fn next_request(tunnel: &mut Tunnel) -> io::Result<(Incarnation, String, Option<ClientAddresses>)> {
     let chunk = read_chunk(tunnel).await?;
     let (run, port) =
         chunk.as_ref().and_then(|chunk| chunk.data().split_first_chunk()).ok_or(io::ErrorKind::InvalidData)?;
-    Ok((Incarnation(u64::from_be_bytes(*run)), String::from_utf8_lossy(port).into_owned()))
+    let (run, text) = (Incarnation(u64::from_be_bytes(*run)), String::from_utf8_lossy(port));
+    Ok(match text.split_once(' ') {
+        Some((port, client)) => (run, port.into(), Some(ClientAddresses::parse(client)?)),
+        None => (run, text.into_owned(), None),
+    })
 }
 
 pub async fn answer(tunnel: &mut Tunnel, is_connected: bool) -> io::Result<()> {

@@ -487,7 +487,10 @@ impl SessionStream {
             return None;
         }
         self.sent_routes = routes.index;
-        Some(LeaderWord::Routes(routes))
+        Some(match self.rules? >= pando_protocol::added::SERVICE_TERMS.since {
+            true => LeaderWord::Routing(routes),
+            false => LeaderWord::Routes(routes.without_terms().into()),
+        })
     }
 
     /// Who takes part in Raft, where that changed since it was last told under this leadership. Told before a session is
@@ -524,6 +527,7 @@ fn in_place_of(observation: &Observation) -> Observation {
         | Observation::Ready { path, .. }
         | Observation::WorkerReady { path, .. }
         | Observation::Checked { path, .. }
+        | Observation::Rechecked { path, .. }
         | Observation::Stopping { path, .. } => {
             Observation::NeverStarted { path: path.clone(), incarnation: Incarnation(0) }
         }

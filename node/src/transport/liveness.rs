@@ -223,7 +223,7 @@ impl Held {
         let patience = SHORTEST_PATIENCE.max(2 * self.rtt);
         let mut pause = SHORTEST_PAUSE;
         loop {
-            let socket = timeout(patience, TcpStream::connect(self.peer)).await.ok()?.ok()?;
+            let socket = timeout(patience, super::tcp::connect_to(self.peer)).await.ok()?.ok()?;
             // Somebody listens. Of a process that dies the kernel closes one socket after the other; then the next round finds nobody.
             if let Ok(Ok(stream)) = timeout(SETUP, greet(&self.credentials.now(), &self.name, socket)).await {
                 return Some(stream);
@@ -237,7 +237,7 @@ impl Held {
 async fn make(credentials: &Credentials, name: &NodeName, address: &str) -> io::Result<Held> {
     let timed = |peer: SocketAddr| async move {
         let begun = Instant::now();
-        io::Result::Ok((TcpStream::connect(peer).await?, peer, begun.elapsed()))
+        io::Result::Ok((super::tcp::connect_to(peer).await?, peer, begun.elapsed()))
     };
     let connected = first_to_answer(tokio::net::lookup_host(address).await?, timed).await;
     let (socket, peer, rtt) =

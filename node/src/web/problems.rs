@@ -87,6 +87,7 @@ fn of_trouble(trouble: &Trouble) -> ClusterProblem {
         Some(TroubleKind::SlowDisk) => (PageTone::Warning, format!("The disk of {node} is slow")),
         Some(TroubleKind::WrongClock) => (PageTone::Warning, format!("The clock of {node} is wrong")),
         Some(TroubleKind::BrokenLink) => (PageTone::Warning, format!("Node {node} has a broken link")),
+        Some(TroubleKind::ServiceFull) => (PageTone::Bad, format!("Node {node} has too many connections")),
         None => (PageTone::Warning, format!("Node {node} is in trouble")),
     };
     let (first, rest) = advice.split_at_checked(1).unwrap_or_default();
@@ -200,7 +201,7 @@ fn judge(cluster: &Cluster, row: &TreeRow) -> Option<(PageTone, &'static str)> {
     let phrase = match row.verdict {
         Verdict::Failed => "has failed",
         Verdict::Unreachable => "is unreachable",
-        _ if cluster.run(&row.path).is_some_and(|run| run.failing.is_some()) => {
+        _ if cluster.run(&row.path).is_some_and(pando_supervision::cluster::Run::fails_a_check) => {
             return Some((PageTone::Bad, "fails its health check"));
         }
         Verdict::Looping => "keeps failing",
@@ -243,7 +244,7 @@ fn of_member(survey: &StateSurvey, trouble: &MemberTrouble<'_>) -> Option<Cluste
         let whose = if cause.path == *path { String::new() } else { format!("{}: ", cause.path) };
         let mailbox = survey.cluster.mailbox_of(path).and_then(|at| survey.cluster.mailbox(&at));
         let fails_while_running = mailbox.is_some_and(|mailbox| mailbox.failing.contains(path))
-            || survey.cluster.run(path).is_some_and(|run| run.failing.is_some());
+            || survey.cluster.run(path).is_some_and(pando_supervision::cluster::Run::fails_a_check);
         let is_the_reason = !fails_while_running
             && !matches!(row.verdict, Verdict::Short | Verdict::Unreachable | Verdict::Quarantined);
         problem = problem.fact(if is_the_reason { "Why" } else { "Last run" }, whose + &cause.message);

@@ -55,6 +55,8 @@ pub enum Reply {
     Files(FileReply),
     /// The program that is installed on a node's machine. It accepts the node's settings.
     Installed(Build),
+    /// The answer to [`Call::Task`](super::Call::Task).
+    Task(crate::task_streams::TaskReply),
 }
 
 /// How fresh an answer is.

@@ -1,5 +1,6 @@
 //! Health checks. See `docs/health-checks.md`.
 
+use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
@@ -30,6 +31,48 @@ pub enum LivenessCheck {
     Network(NetworkCheck),
     /// The process must send `WATCHDOG=1` to `$NOTIFY_SOCKET`.
     Notify,
+}
+
+/// The headers of an HTTP check. Their names are in lower case.
+pub type CheckHeaders = BTreeMap<String, String>;
+
+/// Further keys of `ready` and `alive`. Begin with [`Default::default`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CheckOptions {
+    /// The keys of `ready`.
+    pub ready: ReadyOptions,
+    /// The headers of `alive.http`.
+    pub alive_headers: CheckHeaders,
+}
+
+/// Further keys of a readiness check with `exec`, `http` or `tcp`. Begin with [`Default::default`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReadyOptions {
+    /// The headers of `ready.http`.
+    pub headers: CheckHeaders,
+    /// The time that one probe may take. `None` means ten intervals, but at least 1 s.
+    pub timeout: Option<Duration>,
+    /// Set if the check goes on after the child is ready.
+    pub recheck: Option<Recheck>,
+}
+
+/// How the readiness check of a ready child is repeated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Recheck {
+    /// The pause before each check.
+    pub every: Duration,
+    /// The child counts as not ready after so many failed checks in a row.
+    pub failures: u32,
+}
+
+impl Recheck {
+    /// A check with this pause that may fail so often.
+    pub fn new(every: Duration, failures: u32) -> Self {
+        Self { every, failures }
+    }
 }
 
 /// An HTTP request or a TCP connection that the child's node makes.
@@ -118,6 +161,15 @@ impl NetworkCheck {
 }
 
 impl ProcessSpec {
+    /// The further keys of its checks, or their defaults.
+    pub fn checks(&self) -> &CheckOptions {
+        static NONE: CheckOptions = CheckOptions {
+            ready: ReadyOptions { headers: BTreeMap::new(), timeout: None, recheck: None },
+            alive_headers: BTreeMap::new(),
+        };
+        self.check_options.as_deref().unwrap_or(&NONE)
+    }
+
     /// The value of `$WATCHDOG_USEC`, if the process must send `WATCHDOG=1`.
     pub fn watchdog(&self) -> Option<Duration> {
         self.alive.as_ref().filter(|alive| alive.check == LivenessCheck::Notify).map(|alive| alive.every)

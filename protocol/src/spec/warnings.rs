@@ -1,16 +1,31 @@
 //! Warnings about specs that are valid but probably do not do what their author expects.
 
+mod daemons;
+
+use std::ops::RangeInclusive;
+
 use super::check::Written;
 use super::{
     Attempts, Command, LivenessCheck, MailboxSpec, ProcessSpec, Ready, SpecMistake, SupervisorSpec, TreeSpec, Work,
 };
+use crate::cron_fields::long_step;
 use crate::ids::Path;
 use crate::input::misleading_path;
+
+/// By default, Linux takes the ports of outgoing connections from this range.
+const LENT_PORTS: RangeInclusive<u16> = 32_768..=60_999;
+/// A limit of so many cores is probably meant as megahertz or as thousandths of a core.
+const UNLIKELY_CORES: u32 = 100;
 
 impl TreeSpec {
     /// The warnings to show when this spec is applied, in the order of its children.
     pub fn warnings(&self) -> Vec<SpecMistake> {
-        below(&Path::root(&self.name), &self.root)
+        let mut warnings = below(&Path::root(&self.name), &self.root);
+        warnings.extend(self.policies.schedules.iter().flat_map(|(at, schedules)| {
+            let steps = schedules.iter().filter_map(|schedule| long_step(&schedule.cron));
+            steps.map(|what| SpecMistake { at: at.clone(), key: "mailbox.schedule".into(), what })
+        }));
+        warnings
     }
 }
 
@@ -29,6 +44,12 @@ fn process(at: &Path, spec: &ProcessSpec) -> Vec<SpecMistake> {
         warnings.extend(what.map(|what| SpecMistake { at: at.clone(), key: key.into(), what }));
     };
     warn("command", command(&spec.command));
+    warn("command", daemons::warning(&spec.command));
+    warn("port", spec.port.and_then(lent_port));
+    warn("ports", spec.ports.iter().find_map(|port| lent_port(port.number?)));
+    warn("service.port", spec.service.as_ref().and_then(|service| lent_port(service.port)));
+    warn("service.address", open_service(spec));
+    warn("cpu", spec.resource_limits().millicores.and_then(cores));
     if let Ready::Exec { command: probe, .. } = &spec.ready {
         warn("ready.exec", command(probe));
     }
@@ -53,10 +74,12 @@ fn command(Command { program, args }: &Command) -> Option<String> {
             "{program:?} is taken as the name of one program, because no shell is involved: write {words:?}"
         ));
     }
-    let runs_shell = args.iter().chain([program]).any(|word| word.ends_with("sh") && !word.ends_with(".sh"));
+    let is_shell =
+        |name: &str| ["sh", "ash", "bash", "dash", "ksh", "mksh", "zsh", "csh", "tcsh", "fish", "ssh"].contains(&name);
+    let runs_shell = args.iter().chain([program]).any(|word| word.rsplit('/').next().is_some_and(is_shell));
     let needs_shell = |word: &&String| {
-        ["~/", "$HOME", "${", "$PANDO_", "$PORT"].iter().any(|start| word.starts_with(start))
-            || word.ends_with(":$PORT")
+        ["~/", "$HOME", "${"].iter().any(|start| word.starts_with(start))
+            || ["$PORT", "${PORT}", "$(PORT)", "$PANDO_", "${PANDO_"].iter().any(|name| word.contains(name))
             || ["|", "&&", "||", ">", ">>", "2>&1", "&"].contains(&word.as_str())
     };
     let literal = args.iter().find(needs_shell).filter(|_| !runs_shell);
@@ -65,6 +88,34 @@ fn command(Command { program, args }: &Command) -> Option<String> {
             "passes {word:?} on as it is, because no shell is involved: use [\"sh\", \"-c\", \"...\"] if you need one"
         )
     }))
+}
+
+fn lent_port(port: u16) -> Option<String> {
+    LENT_PORTS.contains(&port).then(|| {
+        format!(
+            "Linux lends port {port} to outgoing connections, so it may be in use when it is needed: choose a port below {}",
+            LENT_PORTS.start()
+        )
+    })
+}
+
+fn open_service(spec: &ProcessSpec) -> Option<String> {
+    let address = spec.service.as_ref()?.address;
+    let is_open = !address.to_canonical().is_loopback() && spec.allowed_clients.is_empty();
+    (is_open && spec.proxy_protocol.is_none()).then(|| {
+        format!(
+            "other machines can connect to {address}, but the child sees every client as loopback. Servers such as \
+             PostgreSQL and Redis trust loopback and ask for no password: name the networks of your clients with \
+             allow = [\"10.0.0.0/8\"], or pass their addresses on with proxy_protocol"
+        )
+    })
+}
+
+fn cores(millicores: u32) -> Option<String> {
+    let cores = millicores / 1_000;
+    (cores >= UNLIKELY_CORES).then(|| {
+        format!("this means {cores} whole cores, so it probably limits nothing: for half a core, write 0.5 or \"500m\"")
+    })
 }
 
 fn path(path: &str) -> Option<String> {

@@ -1,7 +1,8 @@
-//! Durations as people write them: `50ms`, `1.5s`, `10m`, `24h`.
+//! Durations as people write them: `50ms`, `1.5s`, `5min`, `1h30m`, `7d`.
 
 use std::time::Duration;
 
+use crate::human::millis_of_unit;
 use crate::spec::MAX_TIME;
 
 /// Most digits after the point: more would be less than a nanosecond of the smallest unit.
@@ -10,41 +11,43 @@ const MOST_DECIMALS: usize = 6;
 /// Why a text is no duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadDuration {
-    #[error("{0:?} is not a duration: expected a number and one of ms, s, m, h, such as \"50ms\" or \"1.5s\"")]
+    #[error(
+        "{0:?} is not a duration: expected a number and one of ms, s, m, h, d, such as \"50ms\", \"1.5s\" or \"1h30m\""
+    )]
     Form(String),
     #[error("{0:?} is too long: at most a year (8760h)")]
     TooLong(String),
 }
 
-/// The duration that a text says: digits, perhaps a point and at most six more, and a unit. Nothing else: no spaces, signs,
-/// exponents or sums.
+/// The duration that a text says. It has one or more parts, and each part is a number and a unit.
 pub(super) fn parse(text: &str) -> Result<Duration, BadDuration> {
     let shown = || super::document::shortened(text);
-    let form = || BadDuration::Form(shown());
-    let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(form)?);
-    let nanos_per_unit: u128 = match unit {
-        "ms" => 1_000_000,
-        "s" => 1_000_000_000,
-        "m" => 60_000_000_000,
-        "h" => 3_600_000_000_000,
-        _ => return Err(form()),
-    };
-    let (whole, decimals) = match number.split_once('.') {
-        Some((whole, decimals)) if !decimals.is_empty() && decimals.len() <= MOST_DECIMALS => (whole, decimals),
-        Some(_) => return Err(form()),
-        None => (number, ""),
-    };
-    let digits = format!("{whole}{decimals}");
-    if whole.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(form());
+    let (mut rest, mut nanos) = (text.trim(), 0_u128);
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len()));
+        let (unit, after) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
+        nanos = nanos.saturating_add(nanos_of(number, unit.trim()).ok_or_else(|| BadDuration::Form(shown()))?);
+        rest = after;
+        if rest.is_empty() {
+            let duration = u64::try_from(nanos).map(Duration::from_nanos).ok();
+            return duration.filter(|duration| *duration <= MAX_TIME).ok_or_else(|| BadDuration::TooLong(shown()));
+        }
     }
-    let too_long = || BadDuration::TooLong(shown());
+}
+
+/// `number` has only digits and points.
+fn nanos_of(number: &str, unit: &str) -> Option<u128> {
+    let nanos_per_unit = u128::from(millis_of_unit(unit)?) * 1_000_000;
+    let (whole, decimals) = match number.split_once('.') {
+        Some((_, decimals)) if !(1..=MOST_DECIMALS).contains(&decimals.len()) || decimals.contains('.') => return None,
+        parts => parts.unwrap_or((number, "")),
+    };
+    if whole.is_empty() {
+        return None;
+    }
     // What does not fit here is far beyond a year in any unit.
-    let value: u64 = digits.parse().map_err(|_| too_long())?;
-    let scale = 10u128.pow(decimals.len() as u32);
-    let nanos = u64::try_from(u128::from(value) * nanos_per_unit / scale).map_err(|_| too_long())?;
-    let duration = Duration::from_nanos(nanos);
-    if duration > MAX_TIME { Err(too_long()) } else { Ok(duration) }
+    let value = format!("{whole}{decimals}").parse().unwrap_or(u64::MAX);
+    Some(u128::from(value) * nanos_per_unit / 10_u128.pow(decimals.len() as u32))
 }
 
 #[cfg(test)]
@@ -61,6 +64,11 @@ mod tests {
             ("0.25m", 15_000),
             ("24h", 86_400_000),
             ("007s", 7_000),
+            ("1h30m", 5_400_000),
+            ("1m 30s", 90_000),
+            ("1d", 86_400_000),
+            ("5min", 300_000),
+            (" 2 hours ", 7_200_000),
             ("8760h", 31_536_000_000),
         ] {
             assert_eq!(parse(text).map(|d| d.as_millis()), Ok(millis), "{text}");
@@ -70,9 +78,7 @@ mod tests {
 
     #[test]
     fn nothing_else_is_a_duration() {
-        for text in [
-            "", "5", "s", "5 s", " 5s", "5s ", "5S", "+5s", "-5s", ".5s", "5.s", "1.5.5s", "1e3s", "5us", "5d", "1m30s",
-        ] {
+        for text in ["", "5", "s", "5M", "1 2s", "+5s", "-5s", ".5s", "5.s", "1.5.5s", "1e3s", "5us", "1m30", "1m.5s"] {
             assert!(matches!(parse(text), Err(BadDuration::Form(_))), "{text:?}");
         }
         for text in ["1.0000000s", "٣s", "5ſ", "infinity", "５s"] {

@@ -11,9 +11,10 @@ use crate::files::Checksum;
 use crate::ids::Path;
 use crate::on_demand::MAX_SPAWNED;
 use crate::spec::{
-    AutoShutdown, Backoff, ChildSpec, Command, ExitAction, Intensity, MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER,
-    MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed, NetworkCheck, Otherwise, Place, ProcessSpec,
-    ResourceLimits, Restart, RunAs, ScheduleSpec, ServiceSpec, Signal, Strategy, UpdatePolicy, WhenSpent,
+    AutoShutdown, Backoff, CheckHeaders, CheckOptions, ChildSpec, Command, ExitAction, Intensity, IpNetwork,
+    MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER, MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed,
+    NetworkCheck, Otherwise, Place, ProcessSpec, ProxyProtocol, ResourceLimits, Restart, RunAs, ScheduleSpec,
+    ServiceSpec, Signal, Strategy, UpdatePolicy, WhenSpent,
 };
 
 /// A key of a table that is read into a `T`.
@@ -79,11 +80,32 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("files" => process.files = files())),
     (PROCESSES, key!("max_node_losses" => process.max_node_losses = node_losses())),
     (PROCESSES, key!("slots" => process.slots = integer(1..=u32::MAX))),
-    (PROCESSES, key!("ready" => process.ready = ready())),
-    (PROCESSES, key!("alive" => process.alive = alive())),
+    (
+        PROCESSES,
+        SpecKey {
+            name: "ready",
+            read: |reader, element, member| _ = reader.ready(element, member),
+            shape: shape!(ready()),
+        },
+    ),
+    (
+        PROCESSES,
+        SpecKey {
+            name: "alive",
+            read: |reader, element, member| _ = reader.alive(element, member),
+            shape: shape!(alive()),
+        },
+    ),
     (PROCESSES, key!("port" => process.port = integer(1..=u16::MAX))),
     (PROCESSES, key!("ports" => process.ports = named_ports())),
-    (PROCESSES, key!("service" => process.service = service())),
+    (
+        PROCESSES,
+        SpecKey {
+            name: "service",
+            read: |reader, element, member| _ = reader.service(element, member),
+            shape: shape!(service()),
+        },
+    ),
     (PROCESSES, key!("reload_signal" => process.reload_signal = signal())),
     (PROCESSES, key!("memory" => limits.memory = memory())),
     (PROCESSES, key!("cpu" => limits.millicores = millicores())),
@@ -123,6 +145,10 @@ pub(super) const READY: &[SpecKey<ReadyKeys>] = &[
     key!("notify" => notify = boolean()),
     key!("within" => within = duration("10s")),
     key!("interval" => interval = duration("200ms")),
+    key!("timeout" => timeout = duration("2s")),
+    key!("every" => every = duration("10s")),
+    key!("failures" => failures = integer(1..=MAX_ATTEMPTS)),
+    key!("headers" => headers = headers()),
 ];
 
 pub(super) const UPDATE: &[SpecKey<UpdatePolicy>] = &[
@@ -138,16 +164,20 @@ pub(super) const ALIVE: &[SpecKey<AliveKeys>] = &[
     key!("tcp" => network = tcp()),
     key!("notify" => notify = boolean()),
     key!("every" => every = duration("10s")),
+    key!("interval" => every = duration("10s")),
     key!("timeout" => timeout = duration("5s")),
     key!("failures" => failures = integer(1..=MAX_ATTEMPTS)),
+    key!("headers" => headers = headers()),
 ];
 
-pub(super) const SERVICE: &[SpecKey<ServiceSpec>] = &[
-    key!("port" => port = integer(1..=u16::MAX)),
-    key!("to" => to = port_name()),
-    key!("address" => address = ip_address()),
-    key!("wait" => wait = duration("10s")),
-    key!("drain" => drain = duration("5s")),
+pub(super) const SERVICE: &[SpecKey<ServiceKeys>] = &[
+    key!("port" => service.port = integer(1..=u16::MAX)),
+    key!("to" => service.to = port_name()),
+    key!("address" => service.address = ip_address()),
+    key!("wait" => service.wait = duration("10s")),
+    key!("drain" => service.drain = duration("5s")),
+    key!("allow" => allow = networks()),
+    key!("proxy_protocol" => proxy_protocol = proxy_protocol()),
 ];
 
 pub(super) const ON_DISCONNECT: &[SpecKey<DisconnectKeys>] = &[key!("stop_after" => stop_after = duration("30s"))];
@@ -273,6 +303,7 @@ pub(super) struct MemberKeys {
     /// The variables with values, and those with files.
     pub environment: [BTreeMap<String, String>; 2],
     pub limits: ResourceLimits,
+    pub checks: CheckOptions,
     pub run_as: RunAs,
     pub count: Option<u32>,
     pub max_children: Option<u32>,
@@ -295,6 +326,7 @@ impl Default for MemberKeys {
             process: ProcessSpec::new(unread_command()),
             environment: Default::default(),
             limits: ResourceLimits::default(),
+            checks: CheckOptions::default(),
             run_as: RunAs::default(),
             count: None,
             max_children: None,
@@ -316,6 +348,10 @@ pub(super) struct ReadyKeys {
     pub notify: bool,
     pub within: Duration,
     pub interval: Duration,
+    pub timeout: Option<Duration>,
+    pub every: Option<Duration>,
+    pub failures: Option<u32>,
+    pub headers: CheckHeaders,
 }
 
 impl Default for ReadyKeys {
@@ -326,6 +362,10 @@ impl Default for ReadyKeys {
             notify: true,
             within: Duration::from_secs(10),
             interval: Duration::from_millis(200),
+            timeout: None,
+            every: None,
+            failures: None,
+            headers: CheckHeaders::new(),
         }
     }
 }
@@ -339,6 +379,15 @@ pub(super) struct AliveKeys {
     pub every: Option<Duration>,
     pub timeout: Option<Duration>,
     pub failures: Option<u32>,
+    pub headers: CheckHeaders,
+}
+
+/// The values of [`SERVICE`].
+#[derive(Default)]
+pub(super) struct ServiceKeys {
+    pub service: ServiceSpec,
+    pub allow: Vec<IpNetwork>,
+    pub proxy_protocol: Option<ProxyProtocol>,
 }
 
 /// The values of [`ON_DISCONNECT`].

@@ -88,7 +88,9 @@ impl Places {
         let SpecMistake { at, key, what } = mistake;
         let unwritten = |key: &str| self.written(at, key).is_none();
         match key.as_str() {
-            "intensity" if unwritten(key) => format!("the default {what}"),
+            "intensity" if unwritten(key) => {
+                format!("the default {what}. To restart a child without end, give it intensity = \"unlimited\"")
+            }
             "backoff.cap" if what.starts_with("cap ") && unwritten(key) => format!("the default {what}"),
             "backoff.cap" if unwritten("backoff.base") => what.replace("below base ", "below the default base "),
             _ => what.clone(),

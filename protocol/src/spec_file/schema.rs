@@ -60,7 +60,12 @@ impl SpecSchemas {
             "codes" => list(integer),
             "dependencies" => either([list(text.clone()), text]),
             "children" => list(reference("SpecChild")),
-            "environment" => map(either([text, self.table("SpecVariable", keys::VARIABLE)])),
+            "environment" => {
+                map(either([text, json!({ "type": "number" }), boolean, self.table("SpecVariable", keys::VARIABLE)]))
+            }
+            "headers" => map(text),
+            "networks" => either([list(text.clone()), text]),
+            "proxy_protocol" => either([words(&["v1", "v2"]), boolean]),
             "named_ports" => map(either([integer, words(&["auto"])])),
             "files" => list(either([text, self.table("SpecFile", keys::FILES)])),
             "exit_rules" => list(self.table("SpecExitRule", keys::ON_EXIT)),

@@ -22,9 +22,26 @@ pub(super) fn our_word_for<'w>(word: &str, mut known: impl Iterator<Item = &'w s
         "limitnofile" | "nofile" => "open_files",
         "rollingupdate" | "updateconfig" => "update",
         "replicas" => "count",
+        "environment" => "env",
+        "workingdir" | "workingdirectory" | "workdir" | "directory" => "cwd",
+        "execstart" | "cmd" | "entrypoint" => "command",
+        "httpheaders" | "header" => "headers",
+        "periodseconds" | "period" => "every",
+        "timeoutseconds" => "timeout",
+        "failurethreshold" | "retries" => "failures",
         _ => return None,
     };
     known.find(|key| *key == ours).map(str::to_owned)
+}
+
+/// What to do instead of a key that other supervisors have and Pando has not.
+pub(super) fn advice_for(word: &str) -> Option<&'static str> {
+    match word.to_lowercase().replace(['_', '-'], "").as_str() {
+        "envfile" | "envfiles" | "environmentfile" | "dotenv" => Some(
+            r#"Pando reads no file of many variables. Write env = { NAME = { file = "/path" } } for each secret, or command = ["sh", "-c", "set -a; . ./.env; exec PROGRAM"]"#,
+        ),
+        _ => None,
+    }
 }
 
 /// Whether at most one letter is wrong, missing, added or swapped. Case does not count.

@@ -3,7 +3,7 @@
 use super::document::{Element, KeyValue, shortened};
 use super::keys::{MEMBER, MemberKeys, MemberKind, SpecKey, is_member_key};
 use super::mistake::RawMistake;
-use super::spelling::{nearest, our_word_for};
+use super::spelling::{advice_for, nearest, our_word_for};
 use super::values::{SpecReader, TableEntries};
 
 impl SpecReader<'_> {
@@ -79,6 +79,9 @@ fn not_a_key_of(kind: MemberKind, entry: &KeyValue) -> RawMistake {
 }
 
 fn unknown(entry: &KeyValue, allowed: impl Iterator<Item = &'static str> + Clone) -> RawMistake {
+    if let Some(advice) = advice_for(&entry.key) {
+        return RawMistake::new(entry.key_span.clone(), format!("unknown key {:?}: {advice}", entry.key));
+    }
     RawMistake {
         nearest: our_word_for(&entry.key, allowed.clone()).or_else(|| nearest(&entry.key, allowed.clone())),
         expected: Some(format!("one of {}", allowed.collect::<Vec<_>>().join(", "))),

@@ -79,6 +79,16 @@ impl<'t> SpecReader<'t> {
         self.text(element, expected).map(String::from)
     }
 
+    /// A text, or a number or a boolean as it is written.
+    pub fn plain_value(&mut self, element: &Element, expected: &str) -> Option<String> {
+        match element.value {
+            ElementValue::Integer(_) | ElementValue::Decimal | ElementValue::Boolean(_) => {
+                Some(self.source(element).replace('_', ""))
+            }
+            _ => self.string(element, expected),
+        }
+    }
+
     pub fn boolean(&mut self, element: &Element) -> Option<bool> {
         let ElementValue::Boolean(value) = element.value else {
             self.wrong(element, "true or false");

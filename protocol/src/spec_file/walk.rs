@@ -11,7 +11,7 @@ use super::mistake::RawMistake;
 use super::tables::is_misspelled;
 use super::values::{SpecReader, TableEntries};
 use crate::ids::{ChildId, Path, TreeName};
-use crate::spec::{Backoff, ChildSpec, Intensity, Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
+use crate::spec::{Backoff, ChildSpec, Intensity, MAX_BACKOFF, Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
 
 mod confinement;
 mod disconnect;
@@ -156,7 +156,11 @@ impl SpecReader<'_> {
 
     pub fn backoff(&mut self, element: &Element) -> Option<Backoff> {
         let expected = "a table such as { base = \"50ms\", cap = \"1s\" }";
-        self.subtable(element, "backoff", keys::BACKOFF, expected).map(|(backoff, _)| backoff)
+        let (mut backoff, fields) = self.subtable(element, "backoff", keys::BACKOFF, expected)?;
+        if fields.get("cap").is_none() {
+            backoff.cap = backoff.cap.max(backoff.base.min(MAX_BACKOFF));
+        }
+        Some(backoff)
     }
 }
 

@@ -12,6 +12,7 @@ use pando_protocol::on_demand::OnDemandChange;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::service::InstanceRow;
 use pando_protocol::spec::{Signal, SpecMistake};
+use pando_protocol::task_streams::{OutputPiece, StreamStep, TaskCall, TaskReply};
 use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{EventRow, Explanation, MemberRole, MemberRow, NodeRow, SpecRow, StartFailure, Verdict};
 
@@ -46,6 +47,8 @@ pub fn calls() -> Vec<Call> {
         Call::Members(MemberChange::Remove(node())),
         Call::Writes(vec![self::write(Change::Start(path())), self::write(Change::Stop(path()))]),
     ]);
+    let steps = [StreamStep::Read(300), StreamStep::Write(300, vec![0, 255].into()), StreamStep::Close];
+    calls.extend(steps.map(|step| Call::Task(TaskCall::new(path(), node(), Incarnation(4), step))));
     calls.extend(super::files::calls().map(Call::Files));
     calls
 }
@@ -132,6 +135,10 @@ pub fn answers() -> Vec<Answer> {
         found(Found::Nodes(vec![NodeRow { start_failures: vec![failure.clone()], ..node_rows().remove(0) }])),
         found(Found::Explanation(Box::new(Explanation { avoided_nodes: vec![failure], ..explanation() }))),
     ]);
+    let output = TaskReply::Output(vec![OutputPiece::new(true, vec![0, 255].into())]);
+    let of_task =
+        [output, TaskReply::OutputEnded, TaskReply::InputTaken(300), TaskReply::InputClosed, TaskReply::Missing];
+    answers.extend(of_task.map(|reply| Ok(Reply::Task(reply))));
     answers.push(found(Found::ClusterId(Some(pando_protocol::ids::ClusterId(300)))));
     answers.push(found(Found::Troubles(vec![Trouble::new("slow_disk", node(), "it is slow".into(), "check it")])));
     answers.push(found(Found::Instances(vec![InstanceRow {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::mail::{Readiness, Settlement, Word};
-use pando_protocol::service::{RouteNode, ServiceRoute, ServiceRoutes};
+use pando_protocol::service::{RouteNode, RoutingTable, ServiceRoute, ServiceRoutes, ServiceTerms};
 use pando_protocol::session::{
     Desired, DesiredChanges, Ending, LeaderWord, Member, Members, NodeRole, Obituary, Observation, RunnerWord,
     SessionRequest, Wanted,
@@ -60,7 +60,12 @@ pub fn leader_words() -> Vec<LeaderWord> {
         wait: Duration::from_secs(10),
         workers: vec![(Incarnation(300), 0)],
     };
+    let (mut table, mut terms) = (RoutingTable::default(), ServiceTerms::default());
+    terms.allow = ["10.0.0.0/8", "::1"].map(|network| network.parse().unwrap()).into();
+    (terms.needs_client_address, terms.stop_time) = (true, Duration::from_secs(10));
+    table.terms.insert(80, terms);
     vec![
+        LeaderWord::Routing(Arc::new(table)),
         LeaderWord::Granted { nonce: u64::MAX, session: SessionId(3) },
         LeaderWord::Refused { nonce: 1, why: "another cluster".into() },
         LeaderWord::Answer { session: SessionId(3), number: 400 },
@@ -156,6 +161,7 @@ pub fn observations() -> Vec<Observation> {
         },
         Observation::Settled(settlements()),
         Observation::Checked { path: path(), incarnation: Incarnation(5), failure: Some("got HTTP 500".into()) },
+        Observation::Rechecked { path: path(), incarnation: Incarnation(5), failure: Some("got HTTP 503".into()) },
         Observation::Stopping { path: path(), incarnation: Incarnation(5) },
     ]);
     observations

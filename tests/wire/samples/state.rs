@@ -255,6 +255,7 @@ fn process_phases() -> Vec<ProcessPhase> {
         slots: 1,
         since: Duration::from_secs(8),
         failing: None,
+        unready: None,
         stage,
         stopping,
         keep: stopping.is_some(),

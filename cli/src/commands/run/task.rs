@@ -3,21 +3,26 @@
 //! Every step is a short request that may be repeated, so a new leader needs no special handling.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::message::{Change, Freshness};
 use pando_protocol::on_demand::OnDemandChange;
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::TreeSpec;
+use pando_protocol::spec::{TreeSpec, Work};
 use pando_protocol::spec_file::task_path;
-use pando_protocol::view::{Explanation, State};
+use pando_protocol::view::{Explanation, State, TreeRow};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 use super::ending::TaskEnding;
+use super::input::TaskInput;
 use super::interrupts::Interrupts;
-use super::task_output::TaskOutput;
+use super::streams::{TaskProgress, TaskStreams};
+use super::task_output::{PATIENCE, TaskOutput};
 use crate::commands::delete::says_gone;
 use crate::connection::Connection;
 use crate::exit::Failure;
@@ -29,6 +34,7 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(
 const RENEWALS: u32 = 6;
 /// The exit code of a program that SIGPIPE has ended.
 const CLOSED_PIPE: u8 = 141;
+const INCOMPLETE: &str = "the task succeeded, but its output is incomplete";
 
 pub struct Task<'c> {
     connection: &'c Connection,
@@ -43,9 +49,19 @@ impl<'c> Task<'c> {
     }
 
     /// Runs the task to its end. The first signal stops the task, and the second one ends the wait for that.
-    pub async fn run(&self, spec: TreeSpec, interrupts: &mut Interrupts) -> Result<TaskEnding, Failure> {
-        self.connection.change(Change::Apply(spec)).await?;
-        let mut attended = pin!(self.attend());
+    pub async fn run(
+        &self,
+        spec: TreeSpec,
+        input: &mut TaskInput,
+        interrupts: &mut Interrupts,
+    ) -> Result<TaskEnding, Failure> {
+        let is_attached = match self.connection.change(Change::Apply(attached(spec.clone()))).await {
+            Err(failure) if may_be_too_old(&failure) => {
+                self.connection.change(Change::Apply(spec)).await.map(|_| false)
+            }
+            other => other.map(|_| true),
+        };
+        let mut attended = pin!(self.attend(input, is_attached?));
         let code = tokio::select! {
             ending = &mut attended => return ending,
             code = interrupts.next() => code,
@@ -66,7 +82,7 @@ impl<'c> Task<'c> {
         Ok(TaskEnding::Final { code, remark: None })
     }
 
-    async fn attend(&self) -> Result<TaskEnding, Failure> {
+    async fn attend(&self, input: &mut TaskInput, is_attached: bool) -> Result<TaskEnding, Failure> {
         let renewing = async {
             loop {
                 sleep(self.abandon_after / RENEWALS).await;
@@ -74,7 +90,7 @@ impl<'c> Task<'c> {
             }
         };
         let ending = tokio::select! {
-            ending = self.watch() => ending,
+            ending = async { if is_attached { self.watch_streams(input).await } else { self.watch_log(input).await } } => ending,
             never = renewing => never,
         };
         // If this fails, the cluster deletes the task later.
@@ -89,12 +105,66 @@ impl<'c> Task<'c> {
         self.connection.change_silently(Change::OnDemand(OnDemandChange::RenewTask(self.tree.clone()))).await.map(drop)
     }
 
-    /// Prints the output until the task is over. A node reports an exit after it has stored the output, and each round
+    /// Passes the input and the output on until the task is over.
+    async fn watch_streams(&self, input: &mut TaskInput) -> Result<TaskEnding, Failure> {
+        let (progress, output_ended) = (watch::Sender::new(TaskProgress::default()), Notify::new());
+        let on_end = || output_ended.notify_one();
+        let mut streams = pin!(TaskStreams::serve(self.connection, &self.path, progress.subscribe(), input, on_end));
+        let following = async {
+            let (mut pause, mut has_waited) = (PAUSES[0], false);
+            loop {
+                let Explanation { row, last, .. } = self.look().await?;
+                let last = last.as_ref().and_then(CauseChain::innermost);
+                if let Some(ending) = TaskEnding::of(row.state, last) {
+                    return Ok((ending, last.cloned()));
+                }
+                say_if_waiting(&row, &mut has_waited);
+                if let Some(run) = row.node.zip(row.incarnation) {
+                    progress.send_modify(|progress| progress.run = Some(run));
+                }
+                pause = tokio::select! {
+                    () = output_ended.notified() => PAUSES[0],
+                    () = sleep(pause) => PAUSES[1].min(pause * 2),
+                };
+            }
+        };
+        let (ending, last) = tokio::select! {
+            followed = following => match followed {
+                Ok(followed) => followed,
+                Err(why) => return Ok(TaskEnding::cut_short(why)),
+            },
+            Err(failure) = &mut streams => return Err(failure),
+        };
+        progress.send_modify(|progress| {
+            let run = last.as_ref().and_then(|last| last.node.clone().zip(last.incarnation));
+            let is_lost = last.as_ref().is_some_and(|last| last.class == CauseClass::NodeLost);
+            // A run that never started may have no streams at all.
+            let has_exited = last.as_ref().is_some_and(|last| last.code.is_some() || last.signal.is_some());
+            progress.run = run.or(progress.run.take()).filter(|_| !is_lost);
+            progress.over = Some(if has_exited { PATIENCE } else { Duration::ZERO });
+        });
+        match (streams.await?, ending) {
+            (false, TaskEnding::Final { code: 0, .. }) => Ok(TaskEnding::cut_short(INCOMPLETE.into())),
+            (false, ending @ TaskEnding::Final { remark: None, .. }) => {
+                stderr::say("pando: the output of the task is incomplete");
+                Ok(ending)
+            }
+            (_, ending) => Ok(ending),
+        }
+    }
+
+    /// Prints the log until the task is over. A node reports an exit after it has stored the output, and each round
     /// reads the state before the output. So the last round finds all lines.
-    async fn watch(&self) -> Result<TaskEnding, Failure> {
+    async fn watch_log(&self, input: &mut TaskInput) -> Result<TaskEnding, Failure> {
         let mut output = TaskOutput::new(self.connection, self.path.clone());
-        let (mut pause, mut has_waited) = (PAUSES[0], false);
+        let (mut pause, mut has_waited, mut has_lost_input) = (PAUSES[0], false, false);
         loop {
+            if !has_lost_input
+                && input.bytes_at(0).now_or_never().is_some_and(|read| read.is_ok_and(|bytes| !bytes.is_empty()))
+            {
+                stderr::say("pando: the task does not get standard input: upgrade the cluster, or use --no-input");
+                has_lost_input = true;
+            }
             let Explanation { row, last, .. } = match self.look().await {
                 Ok(explanation) => explanation,
                 Err(why) => return Ok(TaskEnding::cut_short(why)),
@@ -106,15 +176,15 @@ impl<'c> Task<'c> {
                 {
                     output.print_rest(node).await?;
                 }
-                if output.has_gap && matches!(ending, TaskEnding::Final { code: 0, .. }) {
-                    return Ok(TaskEnding::cut_short("the task succeeded, but its output is incomplete".into()));
-                }
-                return Ok(ending);
+                return Ok(match ending {
+                    TaskEnding::Final { code: 0, .. } if output.has_gap => TaskEnding::cut_short(INCOMPLETE.into()),
+                    TaskEnding::Final { code: 0, .. } if has_lost_input => {
+                        TaskEnding::cut_short("the task succeeded, but it ran without its input".into())
+                    }
+                    ending => ending,
+                });
             }
-            if let (State::Waiting, Some(why), false) = (row.state, &row.waiting, has_waited) {
-                stderr::say(format_args!("pando: the task waits: {why}"));
-                has_waited = true;
-            }
+            say_if_waiting(&row, &mut has_waited);
             pause = match &row.node {
                 Some(node) if output.print_new(node).await? => PAUSES[0],
                 _ => PAUSES[1].min(pause * 2),
@@ -149,4 +219,28 @@ impl<'c> Task<'c> {
             }
         }
     }
+}
+
+fn say_if_waiting(row: &TreeRow, has_said: &mut bool) {
+    if let (State::Waiting, Some(why), false) = (row.state, &row.waiting, *has_said) {
+        stderr::say(format_args!("pando: the task waits: {why}"));
+        *has_said = true;
+    }
+}
+
+fn attached(mut spec: TreeSpec) -> TreeSpec {
+    for child in &mut spec.root.children {
+        if let Work::Process(process) = &mut child.work {
+            Arc::make_mut(process).is_attached = true;
+        }
+    }
+    spec
+}
+
+/// Whether the refusal may come from nodes that do not know attached tasks. If it does not, it will come again.
+fn may_be_too_old(failure: &Failure) -> bool {
+    matches!(
+        failure.rejection(),
+        Some(Rejection::RulesTooOld { .. } | Rejection::BadRequest(_) | Rejection::WrongState { .. })
+    )
 }

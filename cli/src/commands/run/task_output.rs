@@ -1,4 +1,4 @@
-//! Copies the log of a task to standard output and standard error.
+//! Copies the log of a task to standard output and standard error. This serves a cluster that is too old for attached tasks.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -16,7 +16,7 @@ use crate::exit::Failure;
 use crate::{output, stderr};
 
 /// After a failure, the last lines are asked for again for so long.
-const PATIENCE: Duration = Duration::from_secs(10);
+pub const PATIENCE: Duration = Duration::from_secs(10);
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 /// Lines that have arrived together are printed together, up to so many.
 const PRINTED_AT_ONCE: usize = 256;
@@ -26,7 +26,7 @@ pub struct TaskOutput<'c> {
     path: Path,
     /// How far the log on each node has been printed.
     positions: BTreeMap<NodeName, LogPositions>,
-    /// Whether lines of the task were not printed.
+    /// Whether lines of the task were not printed, or not as the task wrote them.
     pub has_gap: bool,
 }
 
@@ -81,6 +81,11 @@ impl<'c> TaskOutput<'c> {
                     // A note before a line is about a gap. Later rounds repeat or make up for any other.
                     self.has_gap |= !notes.is_empty();
                     warn(&mut notes);
+                    if line.line.contains(char::REPLACEMENT_CHARACTER) && !std::mem::replace(&mut self.has_gap, true) {
+                        stderr::say(
+                            "pando: bytes that are not UTF-8 were replaced: upgrade the cluster for exact output",
+                        );
+                    }
                     positions.extend(line.position.map(|position| (self.path.clone(), position)));
                     lines.push(line);
                 }

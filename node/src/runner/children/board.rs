@@ -12,6 +12,7 @@ use super::notify::NoticeWatch;
 use super::ports::PortBoard;
 use super::usage::{ProcessTable, UsageMeter};
 use crate::guard::procfs;
+use crate::runner::task_streams::TaskBoard;
 use crate::threads::Pool;
 
 /// The runs that have a process. Clones share them.
@@ -19,6 +20,8 @@ use crate::threads::Pool;
 pub struct RunBoard {
     /// The ports of the runs.
     pub ports: PortBoard,
+    /// The input and output of attached tasks.
+    pub tasks: TaskBoard,
     runs: Arc<Mutex<OrdMap<Incarnation, Arc<ShownRun>>>>,
     /// Readers take turns, so that many of them share one measurement.
     reading: Arc<tokio::sync::Mutex<()>>,

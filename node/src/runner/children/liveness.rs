@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_protocol::spec::{LivenessCheck, LivenessSpec};
+use pando_protocol::spec::{CheckHeaders, LivenessCheck, LivenessSpec};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::network_check;
@@ -14,14 +14,14 @@ use crate::runner::messages::RunReport;
 const REPEAT_AFTER: Duration = Duration::from_secs(30);
 
 /// Runs until it is dropped.
-pub async fn watch_liveness(spec: LivenessSpec, prober: Prober, notices: NoticeWatch) {
+pub async fn watch_liveness(spec: LivenessSpec, headers: CheckHeaders, prober: Prober, notices: NoticeWatch) {
     let (mut reports, mut failed) = (CheckReports { prober: &prober, last: None }, 0_u32);
     loop {
         let result = match &spec.check {
             LivenessCheck::Notify => return watchdog(&spec, notices, reports).await,
             LivenessCheck::Exec(command) => after(spec.every, prober.exec(command, spec.timeout)).await,
             LivenessCheck::Network(check) => {
-                after(spec.every, network_check::run(check, &prober.ports, spec.timeout)).await
+                after(spec.every, network_check::run(check, &headers, &prober.ports, spec.timeout)).await
             }
         };
         let heard = notices.now();

@@ -1,20 +1,23 @@
 //! HTTP and TCP checks. They need no process, use no proxy and follow no redirect.
 
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
 use hyper::Request;
 use hyper::body::Incoming;
-use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
 use hyper_util::rt::TokioIo;
-use pando_protocol::spec::NetworkCheck;
+use pando_protocol::spec::{CheckHeaders, NetworkCheck};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::ports::RunPorts;
+use super::ports::{RunPorts, connect_to_loopback};
 use super::probe::{CheckResult, TAIL_BYTES, in_one_line};
+use super::proxy_header::ClientAddresses;
+use crate::transport::tcp;
 
 /// So much of a body is read. Servers log an error if a client leaves before the end.
 const BODY_BYTES: usize = 64 << 10;
@@ -22,20 +25,24 @@ const BODY_BYTES: usize = 64 << 10;
 const BODY_LIMIT: Duration = Duration::from_millis(200);
 
 /// Runs one check.
-pub async fn run(check: &NetworkCheck, ports: &RunPorts, limit: Duration) -> CheckResult {
+pub async fn run(check: &NetworkCheck, headers: &CheckHeaders, ports: &RunPorts, limit: Duration) -> CheckResult {
     let own_port = ports.number(check.port_name.as_deref());
-    let address = format!("{}:{}", check.host, check.port.or(own_port).ok_or("has no port")?);
+    let port = check.port.or(own_port).ok_or("has no port")?;
+    let address = format!("{}:{port}", check.host);
     let (end, late) = (Instant::now() + limit, |_| format!("got no answer from {address} within {limit:?}"));
-    let stream = timeout_at(end, TcpStream::connect(&address)).await.map_err(late)?;
+    let stream = timeout_at(end, connect(&check.host, port, ports)).await.map_err(late)?;
     let stream = stream.map_err(|error| format!("could not connect to {address}: {error}"))?;
     let Some(path) = &check.path else { return Ok(()) };
 
     let broken = |error: hyper::Error| format!("got no HTTP answer from {address}: {error}");
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let request = Request::get(path).header(HOST, &address).header(USER_AGENT, "pando-check").header(ACCEPT, "*/*");
-    let request = request.header(CONNECTION, "close").body(Empty::<Bytes>::new());
-    let request = request.map_err(|error| format!("has a URL that is not valid: {error}"))?;
+    let defaults = [("host", &*address), ("user-agent", "pando-check"), ("accept", "*/*"), ("connection", "close")];
+    let defaults = defaults.into_iter().filter(|(name, _)| !headers.keys().any(|own| own.eq_ignore_ascii_case(name)));
+    let all = defaults.chain(headers.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+    let request = all.fold(Request::get(path), |request, (name, value)| request.header(name, value));
+    let request = request.body(Empty::<Bytes>::new());
+    let request = request.map_err(|error| format!("has a URL or a header that is not valid: {error}"))?;
     let response = timeout_at(end, sender.send_request(request)).await.map_err(late)?.map_err(broken)?;
     let status = response.status();
     let body = beginning(response.into_body()).await;
@@ -43,6 +50,22 @@ pub async fn run(check: &NetworkCheck, ports: &RunPorts, limit: Duration) -> Che
         return Ok(());
     }
     Err(format!("got HTTP {status} from {address}{}{body}", if body.is_empty() { "" } else { ": " }))
+}
+
+/// A port of the child itself is reached in the same way as its service reaches it.
+async fn connect(host: &str, port: u16, ports: &RunPorts) -> io::Result<TcpStream> {
+    let mut stream = match host == "127.0.0.1" && ports.has(port) {
+        true => connect_to_loopback(port).await?,
+        false => tcp::connect(&format!("{host}:{port}")).await?,
+    };
+    if let Some(version) = ports.proxy_protocol(port) {
+        let ends = ClientAddresses { source: stream.local_addr()?, destination: stream.peer_addr()? };
+        // A port of the same number on another machine expects no header.
+        if ends.source.ip() == ends.destination.ip() || ends.destination.ip().is_loopback() {
+            stream.write_all(&ends.header(version)).await?;
+        }
+    }
+    Ok(stream)
 }
 
 async fn beginning(mut body: Incoming) -> String {

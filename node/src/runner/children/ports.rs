@@ -11,17 +11,25 @@ use std::time::Duration;
 
 use imbl::OrdMap;
 use pando_protocol::ids::{Incarnation, Path};
-use pando_protocol::spec::{ProcessSpec, Signal};
+use pando_protocol::spec::{ProcessSpec, ProxyProtocol, Signal};
 use rustix::process::Pid;
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::proxy_header::ClientAddresses;
+use super::traffic::{ConnectionTraffic, RunTraffic};
 use crate::guard::procfs;
+use crate::transport::tcp;
 
 /// The kernel offers free ports at random, so this many offers fail only if nearly all ports are taken.
 const OFFERS: usize = 100;
+/// Over loopback a connection opens at once, unless the backlog of the child is full. The kernel would then try again
+/// only after a second, and another worker can take the client sooner.
+const ACCEPT_LIMIT: Duration = Duration::from_millis(100);
 
 /// The numbers of a run's ports, by name.
 pub type PortNumbers = BTreeMap<String, u16>;
@@ -32,6 +40,8 @@ pub struct RunPorts {
     numbers: PortNumbers,
     main: Option<u16>,
     served: Option<u16>,
+    proxy_protocol: Option<ProxyProtocol>,
+    traffic: Arc<RunTraffic>,
     reservations: Vec<UnixDatagram>,
     connections: TaskTracker,
     /// The routes of a node that is cut off still name a run that has restarted there and is not ready yet.
@@ -41,7 +51,7 @@ pub struct RunPorts {
 impl RunPorts {
     /// Gives each port of the spec a number. The error says why the run cannot start.
     pub fn assign(path: &Path, spec: &ProcessSpec) -> Result<Self, String> {
-        let mut ports = Self::default();
+        let mut ports = Self { proxy_protocol: spec.proxy_protocol, ..Self::default() };
         for port in spec.all_ports() {
             let number = match port.number {
                 Some(_) => port
@@ -76,6 +86,16 @@ impl RunPorts {
         name.map_or(self.main, |name| self.numbers.get(name).copied())
     }
 
+    /// Whether this is one of the ports of the run.
+    pub fn has(&self, port: u16) -> bool {
+        self.numbers.values().any(|own| *own == port)
+    }
+
+    /// The header that the run expects on this port, if any.
+    pub fn proxy_protocol(&self, port: u16) -> Option<ProxyProtocol> {
+        self.proxy_protocol.filter(|_| self.served == Some(port))
+    }
+
     /// Takes connections from now on.
     pub fn open(&self) {
         self.is_ready.store(true, Ordering::Release);
@@ -102,12 +122,19 @@ type ListeningRuns = OrdMap<Incarnation, (Pid, Arc<RunPorts>)>;
 pub struct ChildConnection {
     /// The socket.
     pub socket: TcpStream,
+    /// Whoever copies the bytes reports them here.
+    pub traffic: ConnectionTraffic,
     _open: TaskTrackerToken,
 }
 
 impl PortBoard {
     /// Connects to a declared port of a run. Returns `None` if the run does not take the connection.
-    pub async fn connect(&self, run: Incarnation, name: &str) -> Option<ChildConnection> {
+    pub async fn connect(
+        &self,
+        run: Incarnation,
+        name: &str,
+        client: Option<ClientAddresses>,
+    ) -> Option<ChildConnection> {
         let (main, ports) = self.runs().get(&run)?.clone();
         // During a rolling update, an old worker may know its port under another name.
         let port = ports.number(Some(name)).or(ports.served)?;
@@ -116,10 +143,15 @@ impl PortBoard {
         if !ports.is_ready.load(Ordering::Acquire) || ports.connections.is_closed() || was_killed(main) {
             return None;
         }
-        let loopback: [SocketAddr; 2] = [(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()];
-        let socket = TcpStream::connect(&loopback[..]).await.ok()?;
+        // A node with old routes sends no addresses. It tries again when it has newer ones.
+        let header = match ports.proxy_protocol(port) {
+            Some(version) => client?.header(version),
+            None => Vec::new(),
+        };
+        let mut socket = timeout(ACCEPT_LIMIT, connect_to_loopback(port)).await.ok()?.ok()?;
         socket.set_nodelay(true).ok()?;
-        Some(ChildConnection { socket, _open: open })
+        socket.write_all(&header).await.ok()?;
+        Some(ChildConnection { socket, traffic: ConnectionTraffic::new(ports.traffic.clone()), _open: open })
     }
 
     /// The ports of all runs.
@@ -138,9 +170,14 @@ impl PortBoard {
         self.runs().remove(&run);
     }
 
-    /// Waits until the connections of a closed run have ended, but not longer than `limit`.
-    pub(super) async fn drain(&self, ports: &RunPorts, limit: Duration) {
-        self.hurry.run_until_cancelled(tokio::time::timeout(limit, ports.connections.wait())).await;
+    /// Waits until the connections of a closed run have ended, but not longer than `limit`. If the run `is_alone`, new
+    /// clients wait meanwhile, so idle connections are not waited for.
+    pub(super) async fn drain(&self, ports: &RunPorts, limit: Duration, is_alone: bool) {
+        tokio::select! {
+            () = self.hurry.cancelled() => {}
+            _ = timeout(limit, ports.connections.wait()) => {}
+            () = ports.traffic.until_idle(), if is_alone => {}
+        }
     }
 
     /// Ends all present and future drains.
@@ -150,6 +187,14 @@ impl PortBoard {
 
     fn runs(&self) -> MutexGuard<'_, ListeningRuns> {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Connects to 127.0.0.1, or else to ::1. The error is that of the first, because a machine may have no IPv6.
+pub(super) async fn connect_to_loopback(port: u16) -> io::Result<TcpStream> {
+    match tcp::connect_to(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await {
+        Ok(socket) => Ok(socket),
+        Err(error) => tcp::connect_to(SocketAddr::from((Ipv6Addr::LOCALHOST, port))).await.map_err(|_| error),
     }
 }
 

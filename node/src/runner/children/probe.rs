@@ -34,11 +34,14 @@ pub struct Prober {
     pub reporter: Reporter,
     /// The ports of the run.
     pub ports: Arc<RunPorts>,
+    /// Checks that share it take turns, so that the timeout of one cannot kill the probe of another.
+    pub turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Prober {
     /// Runs a command. After `limit` it is killed with all that it has started.
     pub async fn exec(&self, command: &Command, limit: Duration) -> CheckResult {
+        let _turn = self.turn.lock().await;
         let (reply, mut answer) = oneshot::channel();
         self.report(RunReport::Probe(command.clone(), reply));
         let answer = match tokio::time::timeout(limit, &mut answer).await {

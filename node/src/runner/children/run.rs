@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use pando_protocol::cause::ExitHow;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::mail::Readiness;
@@ -17,7 +18,7 @@ use super::liveness::watch_liveness;
 use super::notify::{NoticeWatch, NotifySocket};
 use super::ports::RunPorts;
 use super::probe::{CheckResult, Probe, Prober};
-use super::ready::await_readiness;
+use super::ready::{await_readiness, recheck_readiness};
 use super::setup::RunSetup;
 use super::usage::UsageMeter;
 use crate::guard::words::{EndedHow, RunEnding};
@@ -167,12 +168,17 @@ impl LocalRun {
             self.ports.open();
         }
         let (prober, notices) = (self.prober(incarnation, reporter), self.notices.clone());
+        let (ready, options) = (self.spec.ready.clone(), self.spec.checks().clone());
         self.checks = match (self.ready_at, &self.spec.ready) {
             _ if self.process.is_none() || self.stopping || self.end.is_some() => None,
             (None, Ready::Started) => None,
-            (None, ready) => Some(spawn(await_readiness(ready.clone(), prober, notices))),
+            (None, _) => Some(spawn(await_readiness(ready, options.ready, prober, notices))),
+            (Some(_), _) if self.spec.alive.is_none() && options.ready.recheck.is_none() => None,
             (Some(_), _) => {
-                self.spec.alive.as_deref().map(|alive| spawn(watch_liveness(alive.clone(), prober, notices)))
+                let alive = self.spec.alive.as_deref().cloned();
+                let liveness = alive.map(|alive| watch_liveness(alive, options.alive_headers, prober.clone(), notices));
+                let readiness = recheck_readiness(ready, options.ready, prober);
+                Some(spawn(async { _ = tokio::join!(OptionFuture::from(liveness), readiness) }))
             }
         };
     }
@@ -190,14 +196,15 @@ impl LocalRun {
         };
         let (limit, ports, board, reporter) =
             (service.drain, self.ports.clone(), board.ports.clone(), reporter.clone());
+        let is_alone = self.path.index().is_none() && self.spec.parameters().is_none();
         self.draining = Some(spawn(async move {
-            board.drain(&ports, limit).await;
+            board.drain(&ports, limit, is_alone).await;
             _ = reporter.send((incarnation, RunReport::ConnectionsOver));
         }));
     }
 
     fn prober(&self, incarnation: Incarnation, reporter: &Reporter) -> Prober {
-        Prober { incarnation, reporter: reporter.clone(), ports: self.ports.clone() }
+        Prober { incarnation, reporter: reporter.clone(), ports: self.ports.clone(), turn: Arc::default() }
     }
 
     /// How long to wait before the exit is reported. If SIGTERM from outside may have ended the run, the node's own

@@ -163,8 +163,14 @@ impl RunTable {
         let ports = RunPorts::assign(path, spec)?;
         let notify = spec.notifies().then(NotifySocket::make).transpose();
         let notify = notify.map_err(|error| format!("cannot make its notify socket: {error}"))?;
-        let (pipes, ends) =
+        let (mut pipes, mut ends) =
             Pipes::make(spec.redirect_stderr).map_err(|error| format!("cannot make pipes for its output: {error}"))?;
+        if let Some(patience) = spec.abandon_after().filter(|_| spec.is_attached) {
+            let attached = self.board.tasks.open(path, incarnation, patience);
+            let (output, input) = attached.map_err(|error| format!("cannot make a pipe for its input: {error}"))?;
+            pipes = pipes.attached(output);
+            ends.push(input);
+        }
         let mail = spec.mailbox.as_ref().zip(socket);
         let sockets = Sockets {
             notify: notify.as_ref().map(NotifySocket::name),
@@ -173,9 +179,10 @@ impl RunTable {
         };
         let run = RunIdentity { path, incarnation, session };
         let setup = RunSetup::of(&self.base, &self.work, &self.cgroups, run, spec, sockets);
-        outbox
-            .push(&ToGuard::Start(setup.order(0, &spec.command)), ends)
-            .map_err(|error| format!("its command and environment cannot be handed over: {error}"))?;
+        if let Err(error) = outbox.push(&ToGuard::Start(setup.order(0, &spec.command)), ends) {
+            pipes.discard();
+            return Err(format!("its command and environment cannot be handed over: {error}"));
+        }
         let output = self.capture(pipes.awaited(spec.abandon_after().is_some()), path, incarnation);
         let worker = mail.map(|(mailbox, socket)| {
             let (limits, handling) = (limits(path, mailbox, spec), Handling::new(self.traces.clone()));
@@ -220,15 +227,23 @@ impl RunTable {
         if let (Some(worker), Some(mailbox)) = (&run.worker, &spec.mailbox) {
             worker.change(limits(&run.path, mailbox, &spec));
         }
+        let (old, new) = (run.spec.checks(), spec.checks());
+        let is_ready_new = run.spec.ready != spec.ready || old.ready != new.ready;
+        let (had_liveness, had_recheck) = (run.spec.alive.is_some(), old.ready.recheck.is_some());
         let has_new_check = match run.ready_at {
-            None => run.spec.ready != spec.ready && matches!(spec.ready, Ready::Exec { .. }),
-            Some(_) => run.spec.alive != spec.alive,
+            None => is_ready_new && matches!(spec.ready, Ready::Exec { .. }),
+            Some(_) if is_ready_new && (had_recheck || new.ready.recheck.is_some()) => true,
+            Some(_) => run.spec.alive != spec.alive || old.alive_headers != new.alive_headers,
         };
         run.spec = spec;
         if has_new_check {
             // The old probe may hang, and the old check's verdict no longer counts.
             if run.checks.take().is_some() && run.ready_at.is_some() {
-                _ = self.report.send((incarnation, RunReport::Checked(None)));
+                let verdicts = [
+                    had_liveness.then_some(RunReport::Checked(None)),
+                    had_recheck.then_some(RunReport::Rechecked(None)),
+                ];
+                verdicts.into_iter().flatten().for_each(|verdict| _ = self.report.send((incarnation, verdict)));
             }
             _ = self.report.send((incarnation, RunReport::KillProbe));
             run.start_checks(incarnation, &self.report);
@@ -503,6 +518,12 @@ impl RunTable {
                 if run.end.is_none() && !run.stopping {
                     let path = run.path.clone();
                     self.events.push_back(ChildEvent::Observed(Observation::Checked { path, incarnation, failure }));
+                }
+            }
+            RunReport::Rechecked(failure) => {
+                if run.end.is_none() && !run.stopping {
+                    let path = run.path.clone();
+                    self.events.push_back(ChildEvent::Observed(Observation::Rechecked { path, incarnation, failure }));
                 }
             }
             RunReport::Extend(time) => {

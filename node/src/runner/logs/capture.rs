@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use self::last_lines::LastLines;
 use self::splitter::Splitter;
 use super::writer::{LinePart, LogBatch, LogWriter};
+use crate::runner::task_streams::AttachedOutput;
 
 /// How long the report of an ending waits for the last output to be read and written.
 const DRAIN_LIMIT: Duration = Duration::from_millis(100);
@@ -40,6 +41,7 @@ pub struct Pipes {
     /// The run writes both streams to `stdout`.
     redirect_stderr: bool,
     is_awaited: bool,
+    attached: Option<AttachedOutput>,
 }
 
 impl Pipes {
@@ -51,12 +53,25 @@ impl Pipes {
         let (stdout, write_stdout) = pipe()?;
         let (stderr, write_stderr) = pipe()?;
         let write_stderr = if redirect_stderr { write_stdout.try_clone()? } else { write_stderr };
-        Ok((Self { stdout, stderr, redirect_stderr, is_awaited: false }, vec![write_stdout, write_stderr]))
+        Ok((
+            Self { stdout, stderr, redirect_stderr, is_awaited: false, attached: None },
+            vec![write_stdout, write_stderr],
+        ))
     }
 
     /// Says whether a client waits for the whole output. That matters more than the speed of the run.
     pub fn awaited(self, is_awaited: bool) -> Self {
         Self { is_awaited, ..self }
+    }
+
+    /// Also passes every byte on to the client of a task, which may slow the run down.
+    pub fn attached(self, output: AttachedOutput) -> Self {
+        Self { attached: Some(output), ..self }
+    }
+
+    /// Ends the output of a run that will not start.
+    pub fn discard(self) {
+        self.attached.iter().for_each(|output| output.finish(true));
     }
 }
 
@@ -77,9 +92,21 @@ pub async fn capture(
 ) -> String {
     let (last_errors, reported) = watch::channel(LastLines::default());
     let (streams, is_awaited) = (Default::default(), pipes.is_awaited);
-    let output = RunOutput { path, incarnation, writer, streams, last_errors, is_awaited, lost: 0, lost_at: None };
+    let attached = pipes.attached.clone();
+    let output = RunOutput {
+        path,
+        incarnation,
+        writer,
+        streams,
+        last_errors,
+        is_awaited,
+        attached: attached.clone(),
+        lost: 0,
+        lost_at: None,
+    };
     let copying = tokio::spawn(output.copy(pipes));
     _ = ended.await;
+    attached.iter().for_each(AttachedOutput::note_end_of_run);
     _ = timeout(if is_awaited { AWAITED_LIMIT } else { DRAIN_LIMIT }, copying).await;
     reported.borrow().text()
 }
@@ -92,6 +119,7 @@ struct RunOutput {
     streams: [Splitter; 2],
     last_errors: watch::Sender<LastLines>,
     is_awaited: bool,
+    attached: Option<AttachedOutput>,
     /// Lost lines that the writer does not know of yet.
     lost: u64,
     lost_at: Option<Instant>,
@@ -99,7 +127,8 @@ struct RunOutput {
 
 impl RunOutput {
     async fn copy(mut self, pipes: Pipes) {
-        self.read_to_the_end(pipes).await;
+        let is_complete = self.read_to_the_end(pipes).await;
+        self.attached.iter().for_each(|output| output.finish(is_complete));
         for is_stderr in [false, true] {
             let last = self.streams[usize::from(is_stderr)].finish();
             self.write(is_stderr, last.into_iter().collect()).await;
@@ -108,7 +137,8 @@ impl RunOutput {
         self.report_lost().await;
     }
 
-    async fn read_to_the_end(&mut self, Pipes { mut stdout, mut stderr, redirect_stderr, .. }: Pipes) {
+    /// Returns whether both pipes have ended.
+    async fn read_to_the_end(&mut self, Pipes { mut stdout, mut stderr, redirect_stderr, .. }: Pipes) -> bool {
         let (mut from_stdout, mut from_stderr) = ([0; READ_BYTES], [0; READ_BYTES]);
         let (mut stdout_open, mut stderr_open) = (true, !redirect_stderr);
         let last_errors = self.last_errors.clone();
@@ -120,7 +150,7 @@ impl RunOutput {
             let oldest = self.streams.iter().filter_map(Splitter::waiting_since).chain(self.lost_at).min();
             tokio::select! {
                 biased;
-                () = &mut abandoned => return,
+                () = &mut abandoned => return false,
                 () = sleep_until(oldest.unwrap_or_else(Instant::now) + FLUSH_AFTER), if oldest.is_some() => {
                     self.flush_overdue().await;
                 }
@@ -142,6 +172,7 @@ impl RunOutput {
                 }
             }
         }
+        true
     }
 
     /// Reads the pipe directly, because the runtime may not have noticed yet that it is readable.
@@ -156,6 +187,9 @@ impl RunOutput {
     }
 
     async fn take(&mut self, is_stderr: bool, bytes: &[u8]) {
+        if let Some(output) = &self.attached {
+            output.push(is_stderr, bytes).await;
+        }
         let lines = self.streams[usize::from(is_stderr)].push(bytes);
         self.write(is_stderr, lines).await;
         if bytes.len() == READ_BYTES {
@@ -187,7 +221,8 @@ impl RunOutput {
         if lines.is_empty() && self.lost == 0 {
             return;
         }
-        if self.is_awaited && self.lost == 0 {
+        // The client of an attached run does not depend on the log.
+        if self.is_awaited && self.attached.is_none() && self.lost == 0 {
             _ = timeout(AWAITED_LIMIT, self.writer.room()).await;
         }
         let (path, at) = (self.path.clone(), SystemTime::now());

@@ -152,7 +152,9 @@ impl<P: Processes> Runner<P> {
                     self.runs().checked(incarnation, failure.as_ref());
                     self.observe_alive(incarnation, observation);
                 }
-                Observation::Ready { incarnation, .. } | Observation::WorkerReady { incarnation, .. } => {
+                Observation::Ready { incarnation, .. }
+                | Observation::Rechecked { incarnation, .. }
+                | Observation::WorkerReady { incarnation, .. } => {
                     self.observe_alive(incarnation, observation);
                 }
                 _ => self.observe(observation),

@@ -69,6 +69,10 @@ impl SurvivingRuns {
                 self.unreported
                     .retain(|earlier| !(is_about_it(earlier) && matches!(earlier, Observation::Checked { .. })));
             }
+            Observation::Rechecked { .. } => {
+                self.unreported
+                    .retain(|earlier| !(is_about_it(earlier) && matches!(earlier, Observation::Rechecked { .. })));
+            }
             Observation::Restarted(restart) => {
                 // Everything else was about the process that has ended.
                 self.unreported.retain(|earlier| !is_about_it(earlier) || is_restart(earlier));
@@ -171,6 +175,7 @@ fn run_of(observation: &Observation) -> Option<(&Path, Incarnation)> {
         | Observation::Exited { path, incarnation, .. }
         | Observation::NeverStarted { path, incarnation }
         | Observation::Checked { path, incarnation, .. }
+        | Observation::Rechecked { path, incarnation, .. }
         | Observation::Stopping { path, incarnation }
         | Observation::WorkerReady { path, incarnation, .. } => Some((path, *incarnation)),
         Observation::Restarted(restart) => Some((&restart.path, restart.incarnation)),

@@ -71,6 +71,10 @@ impl<P: Processes> Runner<P> {
             return Ok(());
         }
         if let LeaderWord::Routes(routes) = word {
+            self.voters.learn_routes(pando_protocol::service::RoutingTable::new((*routes).clone()).into());
+            return Ok(());
+        }
+        if let LeaderWord::Routing(routes) = word {
             self.voters.learn_routes(routes);
             return Ok(());
         }
@@ -131,7 +135,8 @@ impl<P: Processes> Runner<P> {
             LeaderWord::Granted { .. }
             | LeaderWord::Refused { .. }
             | LeaderWord::Members(_)
-            | LeaderWord::Routes(_) => {}
+            | LeaderWord::Routes(_)
+            | LeaderWord::Routing(_) => {}
         }
         Ok(())
     }

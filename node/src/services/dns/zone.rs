@@ -9,17 +9,14 @@ use futures_util::future::join_all;
 use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::message::{Found, Freshness, Query};
 use pando_protocol::role::Role;
-use pando_protocol::service::{InstanceRow, ServiceRoutes, host_of};
+use pando_protocol::service::{InstanceRow, RoutingTable, host_of};
 use rand::seq::SliceRandom;
-use simple_dns::rdata::{RData, SRV};
-use simple_dns::{CLASS, Name, Packet, Question, RCODE, ResourceRecord};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
+use super::message::{A, AAAA, ANY, ErrorCode, Record, SOA, SRV, TTL, is_name};
 use crate::api::{Caller, NodeApi};
 
-/// Clients may keep an answer for so many seconds. The node asks the cluster no more often than that either.
-const TTL: u32 = 1;
 /// An answer names at most so many instances, which are chosen at random.
 const MOST_INSTANCES: usize = 100;
 /// The time to look up the host name of a node.
@@ -44,7 +41,8 @@ struct Endpoint {
     /// The name that resolves to `host`.
     name: String,
     host: String,
-    port: Option<u16>,
+    /// `Some(None)` if it has a port whose number this node could not learn.
+    port: Option<Option<u16>>,
 }
 
 impl ClusterZone {
@@ -52,59 +50,65 @@ impl ClusterZone {
         Self { api, advertise, recent: Mutex::default() }
     }
 
-    /// Adds the records for a question to the reply.
-    pub async fn answer<'a>(&self, question: &Question<'a>, reply: &mut Packet<'a>) -> Result<(), RCODE> {
-        let endpoints = self.find(&question.qname.to_string().to_ascii_lowercase()).await?;
+    /// The records of a type. A node that cannot know them fails, so that the resolver asks another node.
+    pub async fn answer(&self, labels: &[String], kind: u16) -> Result<Vec<Record>, ErrorCode> {
+        let is_asked = |one: u16| kind == one || kind == ANY;
+        if labels == ["pando"] && is_asked(SOA) {
+            return Ok(vec![Record::Authority]);
+        }
+        let endpoints = self.find(labels).await?;
+        if ![A, AAAA, SRV].into_iter().any(is_asked) {
+            return Ok(Vec::new());
+        }
         let hosts: BTreeSet<String> = endpoints.iter().map(|endpoint| endpoint.host.clone()).collect();
         let addresses: BTreeMap<_, _> = join_all(hosts.into_iter().map(resolve)).await.into_iter().collect();
-        let record = |name: &Name<'a>, data| ResourceRecord::new(name.clone(), CLASS::IN, TTL, data);
-        let is_asked =
-            |record: &ResourceRecord<'_>| record.match_qtype(question.qtype) && record.match_qclass(question.qclass);
-        let mut seen = BTreeSet::new();
+        let (mut records, mut seen, mut lacks_some) = (Vec::new(), BTreeSet::new(), false);
         for Endpoint { name, host, port } in endpoints {
-            let new = addresses[&host].iter().filter(|address| seen.insert(**address));
-            reply.answers.extend(new.map(|address| record(&question.qname, data_of(*address))).filter(is_asked));
-            let (Ok(target), Some(port)) = (Name::new(&name).map(Name::into_owned), port) else { continue };
-            let service =
-                record(&question.qname, RData::SRV(SRV { priority: 0, weight: 1, port, target: target.clone() }));
-            if is_asked(&service) {
-                reply.answers.push(service);
-                reply
-                    .additional_records
-                    .extend(addresses[&host].iter().map(|address| record(&target, data_of(*address))));
+            let addresses = &addresses[&host];
+            let asked = addresses.iter().filter(|address| is_asked(if address.is_ipv4() { A } else { AAAA }));
+            records.extend(asked.filter(|address| seen.insert(**address)).copied().map(Record::Address));
+            lacks_some |= if kind == SRV { port == Some(None) } else { addresses.is_empty() };
+            if let Some(port) = port.flatten().filter(|_| is_asked(SRV) && is_name(&name)) {
+                records.push(Record::Service { port, target: name, addresses: addresses.clone() });
             }
         }
-        Ok(())
+        if records.is_empty() && lacks_some { Err(ErrorCode::ServerFailure) } else { Ok(records) }
     }
 
-    async fn find(&self, name: &str) -> Result<Vec<Endpoint>, RCODE> {
-        let labels: Vec<&str> = name.trim_end_matches('.').rsplit('.').collect();
+    async fn find(&self, labels: &[String]) -> Result<Vec<Endpoint>, ErrorCode> {
+        let labels: Vec<&str> = labels.iter().rev().map(String::as_str).collect();
         let (labels, port) = match &labels[..] {
             // These names have no records, but an error would deny the names below them too.
             ["pando"] | ["pando", .., "_tcp"] => return Ok(Vec::new()),
-            ["pando", path @ .., "_tcp", port] => (path, Some(port.strip_prefix('_').ok_or(RCODE::NameError)?)),
+            ["pando", path @ ..] if path.iter().any(|label| label.contains('/')) => return Err(ErrorCode::NoSuchName),
+            ["pando", path @ .., "_tcp", port] => (path, Some(port.strip_prefix('_').ok_or(ErrorCode::NoSuchName)?)),
             ["pando", path @ ..] => (path, None),
-            _ => return Err(RCODE::Refused),
+            _ => return Err(ErrorCode::Refused),
         };
-        let path: Path = format!("/{}", labels.join("/")).parse().map_err(|_| RCODE::NameError)?;
+        let path: Path = format!("/{}", labels.join("/")).parse().map_err(|_| ErrorCode::NoSuchName)?;
         let routes = self.routes().await?;
         let Some(service) = routes.services.iter().find(|service| port.is_none() && service.path == path) else {
             return self.instances(&path, port, &routes).await;
         };
         let ip = service.address.ip();
         let host = if ip.is_unspecified() { host_of(&self.advertise).into() } else { ip.to_string() };
-        Ok(vec![Endpoint { name: name_of(&path), host, port: Some(service.address.port()) }])
+        Ok(vec![Endpoint { name: name_of(&path), host, port: Some(Some(service.address.port())) }])
     }
 
     /// A node that has just started waits for its first routes. Without them it would take a service for a plain child.
-    async fn routes(&self) -> Result<Arc<ServiceRoutes>, RCODE> {
+    async fn routes(&self) -> Result<Arc<RoutingTable>, ErrorCode> {
         let mut routes = self.api.directory.routes();
         let known = timeout(FIRST_ROUTES_LIMIT, routes.wait_for(|routes| routes.index > 0)).await;
-        known.ok().and_then(Result::ok).map(|routes| routes.clone()).ok_or(RCODE::ServerFailure)
+        known.ok().and_then(Result::ok).map(|routes| routes.clone()).ok_or(ErrorCode::ServerFailure)
     }
 
     /// The ready instances at or directly below a path, with a named port or their main port.
-    async fn instances(&self, path: &Path, port: Option<&str>, routes: &ServiceRoutes) -> Result<Vec<Endpoint>, RCODE> {
+    async fn instances(
+        &self,
+        path: &Path,
+        port: Option<&str>,
+        routes: &RoutingTable,
+    ) -> Result<Vec<Endpoint>, ErrorCode> {
         let mut recent = self.recent.lock().await;
         if recent.asked.is_none_or(|asked| asked.elapsed().as_secs() >= TTL.into()) {
             // If the cluster does not answer, the last rows are the best guess.
@@ -115,18 +119,19 @@ impl ClusterZone {
             }
             recent.asked = Some(Instant::now());
         }
-        let rows = recent.rows.as_ref().ok_or(RCODE::ServerFailure)?.iter();
+        let rows = recent.rows.as_ref().ok_or(ErrorCode::ServerFailure)?.iter();
         let mut rows: Vec<_> = rows
             .filter(|row| row.path.is_within(path) || (path.is_within(&row.path) && own_path(row, routes) == *path))
             .collect();
-        if rows.is_empty() {
-            return Err(RCODE::NameError);
+        // A service has a name even while it has no worker, and an error would deny the names below this one too.
+        if rows.is_empty() && !routes.services.iter().any(|service| service.path.is_within(path)) {
+            return Err(ErrorCode::NoSuchName);
         }
         rows.retain(|row| row.ready && row.path.depth() <= path.depth() + 1);
         rows.retain(|row| port.is_none_or(|port| row.ports.contains_key(port)));
         rows.shuffle(&mut rand::rng());
         let endpoint = |row: &InstanceRow| {
-            let port = port.or(row.main_port.as_deref()).and_then(|name| *row.ports.get(name)?);
+            let port = port.or(row.main_port.as_deref()).and_then(|name| row.ports.get(name).copied());
             Some(Endpoint { name: name_of(&own_path(row, routes)), host: row.host.clone()?, port })
         };
         Ok(rows.into_iter().take(MOST_INSTANCES).filter_map(endpoint).collect())
@@ -134,7 +139,7 @@ impl ClusterZone {
 }
 
 /// The name of a single child with a service means the service, so the process itself counts as worker 0.
-fn own_path(row: &InstanceRow, routes: &ServiceRoutes) -> Path {
+fn own_path(row: &InstanceRow, routes: &RoutingTable) -> Path {
     let is_hidden = row.service.is_some() && routes.services.iter().any(|service| service.path == row.path);
     if is_hidden { row.path.child(&ChildId::index(0)) } else { row.path.clone() }
 }
@@ -146,11 +151,4 @@ fn name_of(path: &Path) -> String {
 async fn resolve(host: String) -> (String, Vec<IpAddr>) {
     let found = timeout(LOOKUP_LIMIT, tokio::net::lookup_host((host.trim_matches(['[', ']']).to_owned(), 0))).await;
     (host, found.into_iter().flatten().flatten().map(|address| address.ip()).collect())
-}
-
-fn data_of(address: IpAddr) -> RData<'static> {
-    match address {
-        IpAddr::V4(address) => RData::A(address.into()),
-        IpAddr::V6(address) => RData::AAAA(address.into()),
-    }
 }

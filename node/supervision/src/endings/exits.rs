@@ -25,7 +25,7 @@ use crate::tree::escalation::Escalation;
 use crate::tree::isolation::hold_down;
 use crate::tree::rollouts::halt_for_failed_child;
 use crate::tree::strategies::{group_decision, is_paid_for};
-use crate::versions::{RULES_4, RULES_5, RULES_6};
+use crate::versions::{RULES_4, RULES_5, RULES_6, RULES_7};
 
 /// Endings in a row that may go unpaid; the next is charged whatever it is, so that nothing restarts for ever for free.
 pub const MAX_UNPAID: u32 = 3;
@@ -56,7 +56,10 @@ impl Transition<'_> {
             RunEnd::Lost { .. } => *self.member(path).node_losses.entry(run.node.clone()).or_default() += 1,
         }
         let cause = cause_of(self.cluster, path, &run, &over, &spec);
-        let text = format!("{path} ended on {}: {}", run.node, cause.message);
+        let mut text = format!("{path} ended on {}: {}", run.node, cause.message);
+        if cause.class == CauseClass::Normal && spec.parameters().is_some() && self.cluster.follows(RULES_7) {
+            text += pando_protocol::sentences::NORMAL_END;
+        }
         self.event(EventKind::ChildExited, Some(path), Some(&run.node), text);
         let class = cause.class;
         // One ending, one payer: where a rule says what follows from it, no message pays.

@@ -47,6 +47,30 @@ impl Transition<'_> {
         });
     }
 
+    /// Takes a runner's report about the repeated readiness check of `run`. A run that fails it keeps running.
+    pub fn rechecked(&mut self, path: &Path, run: &Run, failure: Option<&str>) {
+        let is_repeated =
+            self.cluster.process(path).is_some_and(|process| process.spec.checks().ready.recheck.is_some());
+        let why = failure.filter(|_| is_repeated).map(|why| clipped(why, MAX_WHY));
+        if run.stopping.is_some() || !matches!(run.stage, Stage::Ready { .. }) || run.unready.is_some() == why.is_some()
+        {
+            return;
+        }
+        let (kind, text) = match why {
+            Some(why) => (
+                EventKind::ChildUnhealthy,
+                format!("{path} is no longer ready on {}: the readiness check {why}", run.node),
+            ),
+            None => (EventKind::ChildRecovered, format!("{path} is ready again on {}", run.node)),
+        };
+        self.event(kind, Some(path), Some(&run.node), text);
+        let since = self.now();
+        if let ProcessPhase::Assigned(run) = &mut self.process(path).phase {
+            run.unready = why.map(|why| Box::new(FailingCheck { why: why.into(), since, is_stopped: false }));
+        }
+        self.unsettled.insert(path.clone());
+    }
+
     /// Passes the turn on if it is free in the pool of the member that has changed.
     pub fn restart_next_unhealthy(&mut self, changed: &Path) {
         let Some(pool) = changed.index().map_or_else(|| Some(changed.clone()), |_| changed.parent()) else { return };

@@ -121,7 +121,7 @@ impl Transition<'_> {
 
     /// Records restarts that a node made while it was cut off, also those of a copy that has been replaced since.
     pub(super) fn restarted(&mut self, name: &NodeName, id: SessionId, restart: LocalRestart) {
-        let LocalRestart { path, incarnation, exit, failure, delay, count, first, last } = restart;
+        let LocalRestart { path, incarnation, exit, failure, delay, count, first, last, .. } = restart;
         let Some(spec) = self.cluster.process(&path).map(|process| process.spec.clone()) else { return };
         let since = self.now();
         let failing =
@@ -146,7 +146,8 @@ impl Transition<'_> {
         let goes_on = |run: &Run| run.continues() && run.stopping.is_none() && !run.is_stopped_as_unhealthy();
         let Some(run) = run_of(self.cluster, &path, incarnation, name, id).filter(goes_on) else { return };
         self.forget_failing(&path, &run);
-        self.process(&path).phase = ProcessPhase::Assigned(Run { stage: Stage::Assigned, failing: None, ..run });
+        self.process(&path).phase =
+            ProcessPhase::Assigned(Run { stage: Stage::Assigned, failing: None, unready: None, ..run });
         self.unsettled.insert(path);
     }
 }
@@ -184,6 +185,7 @@ fn continuing_run(spec: &ProcessSpec, incarnation: Incarnation, node: &NodeName,
         since: Duration::ZERO,
         stage: Stage::Assigned,
         failing: None,
+        unready: None,
         stopping: None,
         keep: true,
         gate: GateStage::Ungated,

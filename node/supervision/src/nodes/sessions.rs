@@ -172,6 +172,11 @@ impl Transition<'_> {
                     self.checked(&path, &run, failure.as_deref());
                 }
             }
+            Observation::Rechecked { path, incarnation, failure } => {
+                if let Some(run) = run_of(self.cluster, &path, incarnation, node, id) {
+                    self.rechecked(&path, &run, failure.as_deref());
+                }
+            }
             Observation::Restarted(restart) => self.restarted(node, id, *restart),
             Observation::Leaving => self.leaving(node, id),
             Observation::Left => self.left(node, id),

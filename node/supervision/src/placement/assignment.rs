@@ -125,6 +125,7 @@ impl Transition<'_> {
             since,
             stage: Stage::Assigned,
             failing: None,
+            unready: None,
             stopping: None,
             keep,
             gate,

@@ -8,8 +8,14 @@ use crate::state::text::human;
 
 /// What a failing run does, for `explain`.
 pub(super) fn of_run(cluster: &Cluster, run: &Run) -> Option<String> {
-    let failing = run.failing.as_ref().filter(|_| run.stopping.is_none())?;
     let (node, number) = (&run.node, run.incarnation);
+    if let (Some(unready), None, None) = (&run.unready, &run.failing, run.stopping) {
+        let (time, why) = (human(cluster.head.now.saturating_sub(unready.since)), &unready.why);
+        return Some(format!(
+            "has not been ready for {time} on {node} (incarnation {number}): the readiness check {why}"
+        ));
+    }
+    let failing = run.failing.as_ref().filter(|_| run.stopping.is_none())?;
     let what = match failing.is_stopped {
         true => "is being stopped as unhealthy".into(),
         false => format!("has been unhealthy for {}", human(cluster.head.now.saturating_sub(failing.since))),
@@ -19,6 +25,9 @@ pub(super) fn of_run(cluster: &Cluster, run: &Run) -> Option<String> {
 
 /// What a failing run waits for.
 pub(super) fn awaited(cluster: &Cluster, path: &Path, run: &Run) -> Option<String> {
+    if run.unready.is_some() && run.failing.is_none() && run.stopping.is_none() {
+        return Some("it fails its readiness check, and keeps running until it passes again".into());
+    }
     if run.failing.as_ref()?.is_stopped {
         return Some(format!("it failed its liveness check, and {} is stopping it", run.node));
     }

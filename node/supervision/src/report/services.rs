@@ -1,16 +1,65 @@
 //! Where the services and the other children with ports run.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use pando_protocol::ids::Path;
-use pando_protocol::service::{InstanceRow, RouteNode, ServiceRoute, ServiceRoutes, host_of};
+use pando_protocol::service::{InstanceRow, RouteNode, RoutingTable, ServiceRoute, ServiceRoutes, host_of};
+use pando_protocol::spec::{ProcessSpec, Shutdown};
 
-use crate::state::cluster::{Body, Cluster, Process, ProcessPhase, Run, Stage};
+use crate::state::cluster::{Body, Cluster, Process, ProcessPhase, Run, Stage, StopReason};
 use crate::state::subtree::entries_within;
 
 /// All services, without their workers.
 pub fn declared(cluster: &Cluster) -> impl Iterator<Item = &ServiceRoute> {
     cluster.index.ports.services()
+}
+
+/// Whether only a node that knows the terms of services may serve this port.
+pub fn has_binding_terms(cluster: &Cluster, port: u16) -> bool {
+    cluster.index.ports.terms().any(|(other, _)| *other == port)
+}
+
+/// The [`routes`] with their terms.
+pub fn routing_table(cluster: &Cluster, index: u64) -> RoutingTable {
+    let mut table = RoutingTable::new(routes(cluster, index));
+    table.terms = cluster.index.ports.terms().cloned().collect();
+    for service in &table.routes.services {
+        let port = service.address.port();
+        for (_, member) in entries_within(&cluster.members, &service.path) {
+            let Body::Process(Process { phase: ProcessPhase::Assigned(run), spec, .. }) = &member.body else {
+                continue;
+            };
+            // During a rolling update, an old worker may still expect the header.
+            if spec.proxy_protocol.is_some() {
+                table.terms.entry(port).or_default().needs_client_address = true;
+            }
+            if service.workers.is_empty() && is_being_replaced(run) {
+                let terms = table.terms.entry(port).or_default();
+                terms.stop_time = terms.stop_time.max(stop_time(run, spec));
+            }
+        }
+    }
+    table
+}
+
+fn is_being_replaced(run: &Run) -> bool {
+    match run.stopping {
+        Some(StopReason::Operator | StopReason::Removed) => false,
+        Some(_) => true,
+        None => run.is_stopped_as_unhealthy(),
+    }
+}
+
+fn stop_time(run: &Run, spec: &ProcessSpec) -> Duration {
+    /// Clients must not wait for ever for a stop that has no limit.
+    const ENDLESS_STOP: Duration = Duration::from_secs(300);
+    let drain = spec.service.as_ref().map_or(Duration::ZERO, |service| service.drain);
+    match run.stop.map_or(spec.shutdown, |(_, shutdown)| shutdown) {
+        Shutdown::BrutalKill => Duration::ZERO,
+        Shutdown::Grace(grace) => drain + grace,
+        Shutdown::Infinity => drain + ENDLESS_STOP,
+    }
 }
 
 /// The routes of a state with this log index. This visits the workers of all services, and no other member.
@@ -72,5 +121,5 @@ fn is_up(run: &Run) -> bool {
 }
 
 fn is_sound(cluster: &Cluster, run: &Run) -> bool {
-    run.failing.is_none() && !cluster.is_unreachable(run)
+    !run.fails_a_check() && !cluster.is_unreachable(run)
 }

@@ -309,7 +309,7 @@ pub(crate) fn state(cluster: &Cluster, path: &Path, member: &Member) -> State {
                 Stage::Assigned => State::BackingOff,
                 Stage::Started { .. } => State::Started,
                 Stage::Ready { .. } if run.is_stopped_as_unhealthy() => State::Stopping,
-                Stage::Ready { .. } if run.failing.is_some() => State::Started,
+                Stage::Ready { .. } if run.fails_a_check() => State::Started,
                 Stage::Ready { .. } => State::Running,
             },
         },

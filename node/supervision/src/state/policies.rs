@@ -48,10 +48,10 @@ impl Cluster {
         }
     }
 
-    /// The run at `path`, if it is ready, passes its liveness check and is meant to go on.
+    /// The run at `path`, if it is ready, passes its checks and is meant to go on.
     pub fn healthy_run(&self, path: &Path) -> Option<&Run> {
         let run = self.run(path).filter(|run| matches!(run.stage, Stage::Ready { .. }))?;
-        (run.stopping.is_none() && run.failing.is_none() && !self.is_unreachable(run)).then_some(run)
+        (run.stopping.is_none() && !run.fails_a_check() && !self.is_unreachable(run)).then_some(run)
     }
 
     /// Whether a member fails alone: it has `when_spent = "hold"`, or it runs a version that is still being rolled out.

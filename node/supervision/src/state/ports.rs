@@ -7,7 +7,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::rejection::Rejection;
-use pando_protocol::service::ServiceRoute;
+use pando_protocol::service::{ServiceRoute, ServiceTerms};
 use pando_protocol::spec::{MAX_SERVICES, SpecMistake, SupervisorSpec, TreeSpec, Work};
 
 /// The trees that have such ports. It is derived from their specs.
@@ -17,6 +17,7 @@ pub(crate) struct PortIndex(OrdMap<TreeName, Arc<TreePorts>>);
 #[derive(Debug, Default, PartialEq, Eq)]
 struct TreePorts {
     services: Vec<ServiceRoute>,
+    terms: Vec<(u16, ServiceTerms)>,
     fixed: Vec<(Path, RangeInclusive<u16>)>,
 }
 
@@ -35,6 +36,11 @@ impl PortIndex {
     /// All services, without their workers.
     pub fn services(&self) -> impl Iterator<Item = &ServiceRoute> {
         self.0.values().flat_map(|tree| &tree.services)
+    }
+
+    /// The terms that the specs set, with the ports of their services.
+    pub fn terms(&self) -> impl Iterator<Item = &(u16, ServiceTerms)> {
+        self.0.values().flat_map(|tree| &tree.terms)
     }
 
     /// Refuses a spec that would give a service port a second use.
@@ -93,6 +99,10 @@ impl TreePorts {
             }
             if let Some((service, to)) = spec.service.as_ref().zip(spec.served_port()) {
                 let (path, address) = (at.child(&child.id), service.socket());
+                let mut terms = ServiceTerms::default();
+                terms.allow = spec.allowed_clients.to_vec();
+                terms.needs_client_address = spec.proxy_protocol.is_some();
+                self.terms.extend(terms.is_binding().then_some((service.port, terms)));
                 self.services.push(ServiceRoute {
                     path,
                     address,

@@ -321,6 +321,10 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         port,
         ports,
         service,
+        allowed_clients,
+        proxy_protocol,
+        check_options: _,
+        is_attached,
         reload_signal,
         limits: _,
         run_as,
@@ -336,7 +340,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     } = spec;
     push_if(keys, known.command != *command, "command");
     push_if(keys, known.env != *env || known.env_files != *env_files, "env");
-    push_if(keys, known.on_demand != *on_demand, "parameters");
+    push_if(keys, known.on_demand != *on_demand || known.is_attached != *is_attached, "parameters");
     push_if(keys, known.cwd != *cwd, "cwd");
     push_if(keys, known.files != *files, "files");
     push_if(keys, known.max_node_losses != *max_node_losses, "max_node_losses");
@@ -345,11 +349,13 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     push_if(keys, known.normal_exit != *normal_exit, "normal_exit");
     push_if(keys, known.intensity != *intensity, "intensity");
     push_if(keys, known.slots != *slots, "slots");
-    push_if(keys, known.ready != *ready, "ready");
-    push_if(keys, known.alive != *alive, "alive");
+    push_if(keys, known.ready != *ready || known.checks().ready != spec.checks().ready, "ready");
+    push_if(keys, known.alive != *alive || known.checks().alive_headers != spec.checks().alive_headers, "alive");
     push_if(keys, known.port != *port, "port");
     push_if(keys, known.ports != *ports, "ports");
-    push_if(keys, known.service != *service, "service");
+    push_if(keys, known.service != *service || known.allowed_clients != *allowed_clients, "service");
+    let proxied = known.proxy_protocol.zip(known.served_port());
+    push_if(keys, proxied != proxy_protocol.zip(spec.served_port()), "service.proxy_protocol");
     push_if(keys, known.reload_signal != *reload_signal, "reload_signal");
     let (old, new) = (known.resource_limits(), spec.resource_limits());
     push_if(keys, old.memory != new.memory, "memory");
@@ -373,6 +379,8 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
         ("files" | "parameters", _) => true,
         (key, _) if ENFORCED.contains(&key) => true,
         ("port" | "ports" | "umask", _) => true,
+        // A server either expects the header or does not, from its start on.
+        ("service.proxy_protocol", _) => true,
         ("alive", _) if known.spec.watchdog() != spec.watchdog() => true,
         ("mailbox", _) => known.spec.mailbox.is_some() != spec.mailbox.is_some(),
         // The guard learns of `on_disconnect` only when it starts the process.

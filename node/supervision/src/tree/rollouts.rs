@@ -228,7 +228,7 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
         }
         ReplacementStage::Passed if healthy.is_some() || !(gave_up || is_to_run(cluster, path)) => {}
         ReplacementStage::Passed => {
-            let is_unhealthy = cluster.run(path).is_some_and(|run| run.failing.is_some());
+            let is_unhealthy = cluster.run(path).is_some_and(Run::fails_a_check);
             let has_ended = cluster.run(path).is_none_or(|run| run.since == now);
             let has_crashed =
                 !matches!(member.and_then(last_class), None | Some(CauseClass::Stopped | CauseClass::NodeLost));

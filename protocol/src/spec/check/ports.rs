@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Check;
 use crate::ids::Path;
-use crate::spec::{MAX_PORTS, NamedPort, PLAIN_PORT, ProcessSpec, ServiceSpec};
+use crate::spec::{MAX_NETWORKS, MAX_PORTS, NamedPort, PLAIN_PORT, ProcessSpec, ServiceSpec};
 
 impl Check {
     /// `count` is the number of workers if the child is a pool.
@@ -37,6 +37,8 @@ impl Check {
         }
         if let Some(service) = &spec.service {
             self.service(at, service, spec);
+        } else if !spec.allowed_clients.is_empty() || spec.proxy_protocol.is_some() {
+            self.refuse(at, "service", "allow and proxy_protocol need a service: give it a port");
         }
     }
 
@@ -58,6 +60,9 @@ impl Check {
         self.count(at, "service.port", service.port.into(), 1..=u16::MAX.into());
         self.time(at, "service.wait", service.wait);
         self.time(at, "service.drain", service.drain);
+        if spec.allowed_clients.len() > MAX_NETWORKS {
+            self.refuse(at, "service.allow", format!("a service may allow at most {MAX_NETWORKS} networks"));
+        }
         match spec.served_port() {
             _ if !spec.has_ports() => {
                 self.refuse(at, "service", "the child has no port to forward to: add ports = { http = \"auto\" }");

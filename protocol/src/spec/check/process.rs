@@ -39,6 +39,9 @@ impl Check {
         if let Some(Attempts::Limited(most)) = spec.max_node_losses {
             self.count(at, "max_node_losses", most, crate::spec::NODE_LOSSES);
         }
+        if spec.is_attached && spec.abandon_after().is_none() {
+            self.refuse(at, "", "only a task can pass its input and output on to a client");
+        }
         if spec.slots == 0 {
             self.refuse(at, "slots", "a child takes at least 1 slot");
         }

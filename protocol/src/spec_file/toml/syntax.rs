@@ -97,7 +97,12 @@ fn what(text: &str, span: &TextSpan, message: &str) -> String {
             unclosed_or_missing(text, span, &found)
         }
         "missing escaped value" => instead("one of b e f n r t \\ \" x u U after \\"),
-        "unexpected leading zero" => "expected a number without leading zeros, found one with them".into(),
+        "unexpected leading zero" => {
+            let word = shortened(word);
+            format!(
+                "expected a number without leading zeros, found one with them; octal digits need quotes: \"{word}\""
+            )
+        }
         "redundant numeric sign" | "`_` may only go between digits" if word.contains(char::is_alphabetic) => {
             unquoted(word, &found)
         }

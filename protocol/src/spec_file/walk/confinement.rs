@@ -14,6 +14,7 @@ impl MemberKeys {
         }
         [self.process.env, self.process.env_files] = take(&mut self.environment);
         self.process.limits = boxed(self.limits);
+        self.process.check_options = boxed(take(&mut self.checks));
         self.process.run_as = boxed(take(&mut self.run_as));
         self
     }
@@ -50,8 +51,10 @@ impl SpecReader<'_> {
             ElementValue::Text(text) => text.trim(),
             _ => self.source(element),
         };
-        let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
-        let parts = number.parse::<f64>().ok().zip(factor(&unit.trim().to_ascii_lowercase()));
+        // The number may have an exponent, as programs write it into JSON.
+        let (number, unit) = text.split_at(text.rfind(|c: char| c.is_ascii_digit() || c == '.').map_or(0, |at| at + 1));
+        let number = number.replace('_', "").parse::<f64>().ok().filter(|number| number.is_sign_positive());
+        let parts = number.zip(factor(&unit.trim().to_ascii_lowercase()));
         if parts.is_none() {
             self.wrong(element, expected);
         }
@@ -88,7 +91,7 @@ impl SpecReader<'_> {
         variable.file
     }
 
-    fn source(&self, element: &Element) -> &str {
+    pub fn source(&self, element: &Element) -> &str {
         self.text.get(element.span.clone()).unwrap_or_default()
     }
 }

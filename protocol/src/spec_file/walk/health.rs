@@ -3,20 +3,25 @@
 use std::time::Duration;
 
 use super::super::document::{Element, ElementValue, KeyValue};
-use super::super::keys::{self, AliveKeys, ReadyKeys};
+use super::super::keys::{self, AliveKeys, MemberKeys, ReadyKeys};
 use super::super::values::{SpecReader, TableEntries};
-use crate::spec::{LivenessCheck, LivenessSpec, NetworkCheck, Ready};
+use crate::spec::{CheckHeaders, LivenessCheck, LivenessSpec, NetworkCheck, Ready, ReadyOptions, Recheck};
 
 impl SpecReader<'_> {
-    pub fn ready(&mut self, element: &Element) -> Option<Ready> {
+    pub fn ready(&mut self, element: &Element, member: &mut MemberKeys) -> Option<()> {
         const EXPECTED: &str =
             "a table such as { exec = [\"shop-web\", \"--check\"], within = \"10s\" } or { notify = true }";
         let earlier = self.findings.len();
-        let (ReadyKeys { exec, network, notify, within, interval }, fields) =
+        let (ReadyKeys { exec, network, notify, within, interval, timeout, every, failures, headers }, fields) =
             self.subtable(element, "ready", keys::READY, EXPECTED)?;
         let entry = self.only_check(element, fields, "ready", earlier)?;
-        match entry.key.as_str() {
-            "exec" => Some(Ready::Exec { command: exec, within, interval }),
+        if let (Some(failures), None) = (fields.entry("failures"), fields.entry("every")) {
+            let what =
+                "failures counts the checks of a child that is ready: add every, or set within to limit the start";
+            self.refuse(&failures.key_span, what);
+        }
+        member.process.ready = match entry.key.as_str() {
+            "exec" => Ready::Exec { command: exec, within, interval },
             "notify" => {
                 if !notify {
                     let what = "notify = false: leave ready out for a child that is ready once it has started";
@@ -27,18 +32,24 @@ impl SpecReader<'_> {
                         "interval is the pause between two probes: it goes with exec, http or tcp, not with notify";
                     self.refuse(&interval.key_span, what);
                 }
-                Some(Ready::Notify { within })
+                Ready::Notify { within }
             }
-            _ => Some(Ready::Network { check: Box::new(network?), within, interval }),
-        }
+            _ => Ready::Network { check: Box::new(network?), within, interval },
+        };
+        let recheck = every.map(|every| Recheck::new(every, failures.unwrap_or(FAILURES)));
+        member.checks.ready = ReadyOptions { headers, timeout, recheck };
+        Some(())
     }
 
-    pub fn alive(&mut self, element: &Element) -> Option<Box<LivenessSpec>> {
+    pub fn alive(&mut self, element: &Element, member: &mut MemberKeys) -> Option<()> {
         const EXPECTED: &str = "a table such as { http = \"http://127.0.0.1:8080/health\", every = \"10s\" }";
         let earlier = self.findings.len();
-        let (AliveKeys { exec, network, notify, every, timeout, failures }, fields) =
+        let (AliveKeys { exec, network, notify, every, timeout, failures, headers }, fields) =
             self.subtable(element, "alive", keys::ALIVE, EXPECTED)?;
         let entry = self.only_check(element, fields, "alive", earlier)?;
+        if let (Some(_), Some(interval)) = (fields.entry("every"), fields.entry("interval")) {
+            self.refuse(&interval.key_span, "every and interval mean the same here: remove one of the two");
+        }
         if notify == Some(false) {
             self.refuse(&entry.element.span, "notify = false: leave alive out for a child without a liveness check");
         }
@@ -48,7 +59,24 @@ impl SpecReader<'_> {
             _ => (LivenessCheck::Network(network?), TIMEOUT),
         };
         let (every, timeout) = (every.unwrap_or(EVERY), timeout.unwrap_or(default_timeout));
-        Some(Box::new(LivenessSpec { check, every, timeout, failures: failures.unwrap_or(FAILURES) }))
+        let failures = failures.unwrap_or(FAILURES);
+        member.process.alive = Some(Box::new(LivenessSpec { check, every, timeout, failures }));
+        member.checks.alive_headers = headers;
+        Some(())
+    }
+
+    pub fn headers(&mut self, element: &Element) -> Option<CheckHeaders> {
+        let mut headers = CheckHeaders::new();
+        for entry in self.table(element, "a table such as { Host = \"shop.example.com\" }")?.entries() {
+            let Some(value) = self.plain_value(&entry.element, "a text") else { continue };
+            if headers.insert(entry.key.to_ascii_lowercase(), value.trim().into()).is_some() {
+                self.refuse(
+                    &entry.key_span,
+                    "this header is given twice: case does not count, so remove one of the two",
+                );
+            }
+        }
+        Some(headers)
     }
 
     /// The key that names the kind of check. `earlier` is the number of mistakes before this table was read.

@@ -3,9 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::super::document::{Element, ElementValue};
-use super::super::keys;
+use super::super::keys::{self, MemberKeys, ServiceKeys};
 use super::super::values::SpecReader;
-use crate::spec::{NamedPort, ServiceSpec};
+use crate::spec::{IpNetwork, NamedPort, ProxyProtocol, ServiceSpec};
 
 impl SpecReader<'_> {
     pub fn named_ports(&mut self, element: &Element) -> Option<Vec<NamedPort>> {
@@ -25,17 +25,53 @@ impl SpecReader<'_> {
         Some(ports)
     }
 
-    pub fn service(&mut self, element: &Element) -> Option<Box<ServiceSpec>> {
+    pub fn service(&mut self, element: &Element, MemberKeys { process, .. }: &mut MemberKeys) -> Option<()> {
         if let ElementValue::Integer(_) = element.value {
-            return Some(Box::new(ServiceSpec { port: self.integer(element, 1..=u16::MAX)?, ..Default::default() }));
+            let port = self.integer(element, 1..=u16::MAX)?;
+            process.service = Some(Box::new(ServiceSpec { port, ..Default::default() }));
+            return Some(());
         }
         let earlier = self.findings.len();
-        let (service, fields) =
+        let (ServiceKeys { service, allow, proxy_protocol }, fields) =
             self.subtable(element, "service", keys::SERVICE, "a table such as { port = 18080, to = \"http\" }")?;
         if self.findings.len() == earlier && fields.get("port").is_none() {
             self.refuse(&element.span, "the service has no port: add one for its clients, such as port = 18080");
         }
-        (self.findings.len() == earlier).then(|| Box::new(service))
+        (self.findings.len() == earlier).then(|| {
+            process.service = Some(Box::new(service));
+            (process.allowed_clients, process.proxy_protocol) = (allow.into(), proxy_protocol);
+        })
+    }
+
+    /// A single network needs no array.
+    pub fn networks(&mut self, element: &Element) -> Option<Vec<IpNetwork>> {
+        let items = match element.value {
+            ElementValue::Text(_) => std::slice::from_ref(element),
+            _ => self.array(element, "an array of networks such as [\"10.0.0.0/8\"]")?,
+        };
+        if items.is_empty() {
+            self.refuse(&element.span, "the list is empty, so nobody could connect: name a network, or remove allow");
+        }
+        let mut networks = Vec::new();
+        for item in items {
+            let texts = match self.text(item, "a network such as \"10.0.0.0/8\"") {
+                Some("localhost") => vec!["127.0.0.0/8", "::1"],
+                other => Vec::from_iter(other),
+            };
+            for text in texts {
+                networks.extend(text.parse::<IpNetwork>().map_err(|why| self.refuse(&item.span, why)));
+            }
+        }
+        Some(networks)
+    }
+
+    pub fn proxy_protocol(&mut self, element: &Element) -> Option<ProxyProtocol> {
+        match element.value {
+            ElementValue::Boolean(false) => None,
+            ElementValue::Boolean(true) | ElementValue::Integer(1) => Some(ProxyProtocol::V1),
+            ElementValue::Integer(2) => Some(ProxyProtocol::V2),
+            _ => self.choice(element, &[("v1", ProxyProtocol::V1), ("v2", ProxyProtocol::V2)]),
+        }
     }
 
     pub fn port_name(&mut self, element: &Element) -> Option<String> {

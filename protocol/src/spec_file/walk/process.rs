@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::document::{Element, ElementValue};
 use super::super::keys;
-use super::super::size;
 use super::super::spelling::is_one_slip_from;
 use super::super::values::SpecReader;
 use crate::input::misleading_path;
@@ -31,8 +30,8 @@ impl SpecReader<'_> {
                 files.extend(self.variable_file(&entry.element).map(|file| (entry.key.clone(), file)));
             } else if keys::is_member_key(&entry.key) && !matches!(entry.element.value, ElementValue::Text(_)) {
                 self.misplaced(entry, "env", element);
-            } else if let Some(value) = self.text(&entry.element, "a text such as \"8080\"") {
-                environment.insert(entry.key.clone(), value.to_owned());
+            } else if let Some(value) = self.plain_value(&entry.element, "a text such as \"8080\"") {
+                environment.insert(entry.key.clone(), value);
             }
         }
         Some([environment, files])
@@ -159,11 +158,11 @@ impl SpecReader<'_> {
 
     pub fn mailbox_bytes(&mut self, element: &Element) -> Option<u64> {
         let text = self.text(element, "a text such as \"64MiB\"")?;
-        match size::parse(text) {
-            Ok(bytes) if (1..=MAX_MAIL_BYTES).contains(&bytes) => return Some(bytes),
-            Ok(_) => self.refuse(&element.span, format!("{text:?} is out of range: expected 1B to 512MiB")),
-            Err(error) => self.refuse(&element.span, error.to_string()),
+        let bytes = self.memory(element)?;
+        if !(1..=MAX_MAIL_BYTES).contains(&bytes) {
+            self.refuse(&element.span, format!("{text:?} is out of range: expected 1B to 512MiB"));
+            return None;
         }
-        None
+        Some(bytes)
     }
 }

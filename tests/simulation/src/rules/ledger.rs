@@ -362,6 +362,7 @@ fn words_about_no_run_change_nothing(step: Step<'_>, expected: Option<&Expected>
         | Observation::Ready { path, .. }
         | Observation::WorkerReady { path, .. }
         | Observation::Checked { path, .. }
+        | Observation::Rechecked { path, .. }
         | Observation::Stopping { path, .. } => (path, false),
         Observation::Exited { path, .. } | Observation::NeverStarted { path, .. } => (path, true),
     };

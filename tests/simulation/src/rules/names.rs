@@ -49,6 +49,7 @@ pub fn observation_name(observation: &Observation) -> &'static str {
         Observation::Settled(_) => "settled",
         Observation::Stopping { .. } => "stopping",
         Observation::Checked { .. } => "checked",
+        Observation::Rechecked { .. } => "rechecked",
         Observation::Restarted(_) => "restarted",
     }
 }

@@ -44,6 +44,7 @@ impl<'a> Step<'a> {
             | Observation::NeverStarted { path, incarnation }
             | Observation::Stopping { path, incarnation }
             | Observation::Checked { path, incarnation, .. }
+            | Observation::Rechecked { path, incarnation, .. }
             | Observation::WorkerReady { path, incarnation, .. } => (path, *incarnation),
             Observation::Restarted(restart) => (&restart.path, restart.incarnation),
             Observation::Leaving | Observation::Left | Observation::Kept { .. } | Observation::Settled(_) => {
@@ -113,6 +114,7 @@ impl Payers {
             Observation::Ready { .. }
             | Observation::Stopping { .. }
             | Observation::Checked { .. }
+            | Observation::Rechecked { .. }
             | Observation::Restarted(_)
             | Observation::Leaving
             | Observation::Left

@@ -151,6 +151,7 @@ impl Runner {
             | Observation::NeverStarted { incarnation, .. }
             | Observation::Stopping { incarnation, .. }
             | Observation::Checked { incarnation, .. }
+            | Observation::Rechecked { incarnation, .. }
             | Observation::WorkerReady { incarnation, .. } => Some(*incarnation),
             Observation::Restarted(restart) => Some(restart.incarnation),
             Observation::Leaving | Observation::Left | Observation::Kept { .. } | Observation::Settled(_) => None,
@@ -202,7 +203,8 @@ impl Runner {
             if restarts_locally(spec, own.0, &exit, false) {
                 let (failure, delay) = (None, own.1.base);
                 (run.state, run.due, run.ready, run.has_crashed) = (Local::Waiting, self.now + delay, None, false);
-                let restart = LocalRestart { path, incarnation, exit, failure, delay, count: 1, first: 0, last: 0 };
+                let mut restart = LocalRestart::new(path, incarnation, exit, delay, 0);
+                restart.failure = failure;
                 *word = Observation::Restarted(Box::new(restart));
             }
         }

@@ -192,8 +192,9 @@ impl SessionRuns {
         self.delayed.insert(incarnation);
         // Until the first state of a session, the cluster may have given the run up.
         self.strays.extend((self.acted_on == 0).then_some(incarnation));
-        let (exit, failure) = (exit.clone(), held.restarts.failure.take());
-        Some(LocalRestart { path, incarnation, exit, failure, delay, count: 1, first: at, last: at })
+        let mut restart = LocalRestart::new(path, incarnation, exit.clone(), delay, at);
+        restart.failure = held.restarts.failure.take();
+        Some(restart)
     }
 }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Run;
 
-/// The liveness check of a run has failed too often.
+/// A check of a ready run has failed too often.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailingCheck {
     /// What the check did, as the rest of a sentence that begins with "the check".
@@ -29,6 +29,11 @@ pub struct PoolRecovery {
 }
 
 impl Run {
+    /// Whether it was ready, and now fails its liveness check or its repeated readiness check.
+    pub fn fails_a_check(&self) -> bool {
+        self.failing.is_some() || self.unready.is_some()
+    }
+
     /// Whether it is being stopped because it failed its liveness check. Unlike other stops, this one counts as a crash.
     pub fn is_stopped_as_unhealthy(&self) -> bool {
         self.failing.as_ref().is_some_and(|failing| failing.is_stopped)

@@ -198,6 +198,9 @@ pub struct Run {
     /// Set while it fails its liveness check.
     #[serde(default, with = "added::RunFailing")]
     pub failing: Option<Box<FailingCheck>>,
+    /// Set while it fails the readiness check that `ready.every` repeats. That never stops it.
+    #[serde(default, with = "added::RunUnready")]
+    pub unready: Option<Box<FailingCheck>>,
     /// Why it should end; `None` while it should run.
     pub stopping: Option<StopReason>,
     /// Whether it outlives the lease of its node (`on_disconnect` is not `"stop"`), whatever its spec says by now.

@@ -1,0 +1,240 @@
+//! Holds the input and the output of attached tasks, between their pipes and their clients.
+//!
+//! ```text
+//!   client ── Write, Close ──► pipe ──► task ──► pipes ──► capture ──► log
+//!          ◄── Read ──────────────── bounded queue ◄─────────┘
+//! ```
+//!
+//! Nothing is dropped. If the queue is full, the capture stops reading, and the task blocks as on any full pipe.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::task_streams::{CHUNK_BYTES, OutputPiece, StreamStep, TaskCall, TaskReply};
+use rustix::pipe::PipeFlags;
+use tokio::io::AsyncWriteExt;
+use tokio::net::unix::pipe::Sender;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// A request waits at most this long for the task.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// The task is slowed down if so much of its output waits.
+const QUEUED_BYTES: usize = 2 * CHUNK_BYTES;
+/// After the end of the task, the queue also takes what is left in its two pipes. A pipe can be enlarged to 1 MiB.
+const LAST_BYTES: usize = QUEUED_BYTES + (3 << 20);
+/// What a piece takes in memory beside its bytes.
+const PIECE_OVERHEAD: usize = 64;
+
+/// The streams of the attached tasks on this node. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct TaskBoard(Arc<Mutex<BTreeMap<Incarnation, Arc<TaskStreams>>>>);
+
+#[derive(Debug)]
+struct TaskStreams {
+    path: Path,
+    output: watch::Sender<OutputQueue>,
+    input: tokio::sync::Mutex<InputPipe>,
+    /// Each request of a client shows that it is still there.
+    asked: Notify,
+}
+
+#[derive(Debug, Default)]
+struct OutputQueue {
+    /// The number of the first piece.
+    first: u64,
+    pieces: VecDeque<OutputPiece>,
+    bytes: usize,
+    has_run_ended: bool,
+    /// Set when no further piece will come. It says whether both pipes were read to their end.
+    is_complete: Option<bool>,
+}
+
+#[derive(Debug)]
+struct InputPipe {
+    pipe: Option<Sender>,
+    taken: u64,
+}
+
+/// The way into the queue of one task. Clones share it.
+#[derive(Debug, Clone)]
+pub struct AttachedOutput(Arc<TaskStreams>);
+
+impl TaskBoard {
+    /// Makes the streams of a run, and returns its standard input with them. After the output has ended, they stay until
+    /// no client has asked for `patience`.
+    ///
+    /// # Errors
+    /// The process has no descriptors left.
+    pub fn open(&self, path: &Path, run: Incarnation, patience: Duration) -> io::Result<(AttachedOutput, OwnedFd)> {
+        let (stdin, pipe) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
+        let input = InputPipe { pipe: Some(Sender::from_owned_fd(pipe)?), taken: 0 }.into();
+        let streams =
+            Arc::new(TaskStreams { path: path.clone(), output: Default::default(), input, asked: Notify::new() });
+        self.runs().insert(run, streams.clone());
+        let (board, kept) = (self.clone(), streams.clone());
+        tokio::spawn(async move {
+            _ = kept.output.subscribe().wait_for(|queue| queue.is_complete.is_some()).await;
+            kept.input.lock().await.pipe = None;
+            while timeout(patience, kept.asked.notified()).await.is_ok() {}
+            board.runs().remove(&run);
+        });
+        Ok((AttachedOutput(streams), stdin))
+    }
+
+    /// Answers a request of a client.
+    pub async fn answer(&self, call: TaskCall) -> TaskReply {
+        let streams = self.runs().get(&call.incarnation).filter(|streams| streams.path == call.path).cloned();
+        let Some(streams) = streams else { return TaskReply::Missing };
+        streams.asked.notify_one();
+        match call.step {
+            StreamStep::Read(from) => streams.read(from).await,
+            StreamStep::Write(at, bytes) => streams.write(at, &bytes).await,
+            StreamStep::Close => {
+                streams.input.lock().await.pipe = None;
+                TaskReply::InputClosed
+            }
+            _ => TaskReply::Missing,
+        }
+    }
+
+    fn runs(&self) -> MutexGuard<'_, BTreeMap<Incarnation, Arc<TaskStreams>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl TaskStreams {
+    async fn read(&self, from: u64) -> TaskReply {
+        self.output.send_modify(|queue| {
+            while queue.first < from
+                && let Some(piece) = queue.pieces.pop_front()
+            {
+                (queue.first, queue.bytes) = (queue.first + 1, queue.bytes - weight(&piece));
+            }
+        });
+        let has_news = |queue: &OutputQueue| !queue.pieces.is_empty() || queue.is_complete.is_some();
+        let mut changes = self.output.subscribe();
+        _ = timeout(ANSWER_WITHIN, changes.wait_for(has_news)).await;
+        let (queue, mut bytes) = (changes.borrow(), 0);
+        match queue.is_complete {
+            _ if queue.first != from => TaskReply::Missing,
+            Some(true) if queue.pieces.is_empty() => TaskReply::OutputEnded,
+            Some(false) if queue.pieces.is_empty() => TaskReply::Missing,
+            _ => {
+                let fits = |piece: &&OutputPiece| {
+                    bytes += weight(piece);
+                    bytes < CHUNK_BYTES + weight(piece)
+                };
+                TaskReply::Output(queue.pieces.iter().take_while(fits).cloned().collect())
+            }
+        }
+    }
+
+    async fn write(&self, at: u64, bytes: &[u8]) -> TaskReply {
+        let end = Instant::now() + ANSWER_WITHIN;
+        let mut input = self.input.lock().await;
+        let InputPipe { pipe, taken } = &mut *input;
+        // A repeated request begins with bytes that the task has already.
+        while let Some(open) = pipe
+            && let Some(rest) = taken.checked_sub(at).and_then(|known| bytes.get(usize::try_from(known).ok()?..))
+            && !rest.is_empty()
+        {
+            match timeout_at(end, open.write(rest)).await {
+                Ok(Ok(length)) => *taken += length as u64,
+                Ok(Err(_)) => *pipe = None,
+                Err(_) => break,
+            }
+        }
+        if pipe.is_some() { TaskReply::InputTaken(*taken) } else { TaskReply::InputClosed }
+    }
+}
+
+impl AttachedOutput {
+    /// Queues bytes of the task as soon as there is room.
+    pub async fn push(&self, is_stderr: bool, bytes: &[u8]) {
+        if bytes.is_empty() {
+            return;
+        }
+        let may_go_on = |queue: &OutputQueue| queue.bytes < QUEUED_BYTES || queue.has_run_ended;
+        _ = self.0.output.subscribe().wait_for(may_go_on).await;
+        self.0.output.send_modify(|queue| {
+            // Only a process outside the run can write so much after its end.
+            if queue.bytes >= LAST_BYTES {
+                queue.is_complete = Some(false);
+            }
+            if queue.is_complete.is_none() {
+                let piece = OutputPiece::new(is_stderr, Bytes::copy_from_slice(bytes));
+                queue.bytes += weight(&piece);
+                queue.pieces.push_back(piece);
+            }
+        });
+    }
+
+    /// Says that the processes of the run are gone, so that their last bytes no longer wait for the client.
+    pub fn note_end_of_run(&self) {
+        self.0.output.send_modify(|queue| queue.has_run_ended = true);
+    }
+
+    /// Ends the output. `is_complete` says whether both pipes were read to their end.
+    pub fn finish(&self, is_complete: bool) {
+        self.0.output.send_modify(|queue| _ = queue.is_complete.get_or_insert(is_complete));
+    }
+}
+
+fn weight(piece: &OutputPiece) -> usize {
+    piece.bytes.len() + PIECE_OVERHEAD
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    fn call(path: &str, step: StreamStep) -> TaskCall {
+        TaskCall::new(path.parse().unwrap(), "n1".parse().unwrap(), Incarnation(1), step)
+    }
+
+    #[tokio::test]
+    async fn a_repeated_request_passes_no_byte_on_twice() {
+        let board = TaskBoard::default();
+        let (output, stdin) = board.open(&"/t/a".parse().unwrap(), Incarnation(1), PATIENCE).unwrap();
+        let ask = async |step| board.answer(call("/t/a", step)).await;
+        for (at, bytes, taken) in [(0, "ab", 2), (0, "ab", 2), (1, "bcd", 4), (9, "x", 4)] {
+            assert_eq!(ask(StreamStep::Write(at, bytes.into())).await, TaskReply::InputTaken(taken));
+        }
+        ask(StreamStep::Close).await;
+        assert_eq!(io::read_to_string(std::fs::File::from(stdin)).unwrap(), "abcd");
+
+        output.push(true, b"\xff").await;
+        output.finish(true);
+        assert_eq!(board.answer(call("/other/a", StreamStep::Read(0))).await, TaskReply::Missing);
+        let first = TaskReply::Output(vec![OutputPiece::new(true, vec![255].into())]);
+        for (from, reply) in [(0, first.clone()), (0, first), (1, TaskReply::OutputEnded), (0, TaskReply::Missing)] {
+            assert_eq!(ask(StreamStep::Read(from)).await, reply);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_queue_holds_the_task_up_and_is_freed_if_nobody_asks() {
+        let board = TaskBoard::default();
+        let (output, _stdin) = board.open(&"/t/a".parse().unwrap(), Incarnation(1), PATIENCE).unwrap();
+        output.push(false, &vec![0; QUEUED_BYTES]).await;
+        assert!(timeout(PATIENCE * 2, output.push(false, b"x")).await.is_err());
+        output.note_end_of_run();
+        output.push(false, b"x").await;
+        output.finish(false);
+        for _ in 0..4 {
+            tokio::time::sleep(PATIENCE / 2).await;
+            assert!(matches!(board.answer(call("/t/a", StreamStep::Read(1))).await, TaskReply::Output(_)));
+        }
+        assert_eq!(board.answer(call("/t/a", StreamStep::Read(2))).await, TaskReply::Missing);
+        tokio::time::sleep(PATIENCE * 3).await;
+        assert!(board.runs().is_empty());
+    }
+}

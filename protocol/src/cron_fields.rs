@@ -1,0 +1,60 @@
+//! The fields of a cron expression, for messages that name the field.
+
+/// One field, with its lowest and its highest value.
+pub(crate) struct CronField {
+    name: &'static str,
+    low: u32,
+    high: u32,
+}
+
+/// The first field is optional.
+static FIELDS: [CronField; 6] = [
+    CronField { name: "second", low: 0, high: 59 },
+    CronField { name: "minute", low: 0, high: 59 },
+    CronField { name: "hour", low: 0, high: 23 },
+    CronField { name: "day", low: 1, high: 31 },
+    CronField { name: "month", low: 1, high: 12 },
+    CronField { name: "weekday", low: 0, high: 6 },
+];
+
+/// The texts of an expression with their fields. It is `None` if their number is wrong.
+pub(crate) fn fields(expression: &str) -> Option<Vec<(&str, &'static CronField)>> {
+    let texts: Vec<&str> = expression.split_whitespace().collect();
+    let skipped = FIELDS.len().checked_sub(texts.len()).filter(|skipped| *skipped <= 1)?;
+    Some(texts.into_iter().zip(&FIELDS[skipped..]).collect())
+}
+
+/// The warning for a step that is longer than its field, such as `*/90` for the minute.
+pub(crate) fn long_step(expression: &str) -> Option<String> {
+    fields(expression)?.into_iter().find_map(|(text, CronField { name, low, high })| {
+        let mut steps = text.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
+        let step = steps.find(|step| *step > high - low + 1)?;
+        Some(format!(
+            "the {name} only counts from {low} to {high} and then begins again, so /{step} does not mean every {step} \
+             {name}s, and matches only the first one: list the times, in several schedules if necessary"
+        ))
+    })
+}
+
+#[cfg(feature = "spec-files")]
+impl CronField {
+    /// What is wrong with a text that this field does not accept.
+    pub(crate) fn mistake(&self, text: &str) -> String {
+        let Self { name, low, high } = self;
+        let backwards = text.split(',').find_map(|part| {
+            let (from, to) = part.split('/').next()?.split_once('-')?;
+            let (from, to) = (from.parse::<u32>().ok()?, to.parse::<u32>().ok()?);
+            (*low <= to && to < from && from <= *high).then_some((from, to))
+        });
+        let text: String = text.chars().take(40).collect();
+        match backwards {
+            Some((from, to)) => {
+                format!("the {name} {text:?} has a range that runs backwards; split it, as in {from}-{high},{low}-{to}")
+            }
+            None => format!(
+                "the {name} {text:?} is not valid; it takes values from {low} to {high}, rising ranges, lists, and steps of 1 \
+                 or more"
+            ),
+        }
+    }
+}
