@@ -14,8 +14,6 @@ mod endpoints;
 mod failover;
 #[path = "cluster/files.rs"]
 mod files;
-#[path = "cluster/first_release.rs"]
-mod first_release;
 #[path = "cluster/groups.rs"]
 mod groups;
 #[path = "cluster/health.rs"]
@@ -42,6 +40,8 @@ mod processes;
 mod quorum;
 #[path = "cluster/relay.rs"]
 mod relay;
+#[path = "cluster/releases.rs"]
+mod releases;
 #[path = "cluster/renewal.rs"]
 mod renewal;
 #[path = "cluster/restarts.rs"]

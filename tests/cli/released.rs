@@ -1,4 +1,7 @@
-//! Data that a released build wrote opens completely.
+//! Data that a released build wrote opens completely, and programs that were written for one keep working.
+
+#[path = "released/second.rs"]
+mod second;
 
 use std::fs;
 use std::process::Command;
@@ -12,18 +15,18 @@ use pando_supervision::mail::report::{Page, dead_letters, mailboxes};
 use pando_supervision::{Cluster, RULES, apply, report};
 use pando_tests::cluster::{SOON, path};
 use pando_tests::namespace;
-use pando_tests::wait::wait_until_blocking;
+use pando_tests::wait::{wait_until, wait_until_blocking};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::dev::{Dev, run};
 
 /// These fields depend on the moment of the question, and not only on what is stored.
-const MOMENTARY: [&str; 4] = ["uptime_ms", "oldest_ms", "blocked", "waiting"];
+const MOMENTARY: [&str; 5] = ["uptime_ms", "live", "oldest_ms", "blocked", "waiting"];
 
 #[tokio::test]
 async fn each_voter_holds_what_the_first_release_showed() {
-    let folder = unpacked();
+    let folder = unpacked("d9f8942");
     let events = shown(&folder, "events.json");
     for node in ["n1", "n2", "n3"] {
         let states = states_from(&folder, node, events.len() as u64).await;
@@ -51,7 +54,7 @@ fn a_cluster_of_the_first_release_starts_and_keeps_working() {
         return namespace::run_again("released::a_cluster_of_the_first_release_starts_and_keeps_working", &["--net"]);
     }
     namespace::raise_loopback();
-    let folder = unpacked();
+    let folder = unpacked("d9f8942");
     let mut dev = Dev::start(folder.path(), "dev --data data");
     let pando = |line: &str| run(folder.path(), line).with_code(0);
     let version = || pando("cluster status --output json").json()["rules"].clone();
@@ -67,10 +70,31 @@ fn a_cluster_of_the_first_release_starts_and_keeps_working() {
     dev.interrupt(folder.path());
 }
 
-fn unpacked() -> TempDir {
+#[tokio::test]
+async fn the_programs_of_both_releases_still_work() {
+    let cluster = super::one_node().await;
+    wait_until("the rules", SOON, async || cluster.status().await, |row| row.rules == Some(RULES)).await;
+    for (program, tree, read) in [
+        (env!("CARGO_BIN_EXE_outside-d9f8942"), "first", "event: supervisor_started"),
+        (env!("CARGO_BIN_EXE_outside-32b8368"), "second", "log of n1: got first"),
+    ] {
+        let ran = Command::new(program).arg(cluster.folder().join("admin")).arg(cluster.address("n1")).output();
+        let expected = format!("known: false\nreply: SECOND\n{read}\nno such path: /{tree}/none\n");
+        assert_eq!(super::Ran::of(&ran.unwrap()).with_code(0).stdout, expected);
+    }
+}
+
+fn unpacked(release: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/released/d9f8942.tar.gz");
-    assert!(Command::new("tar").args(["-xzf", archive]).current_dir(&folder).status().unwrap().success());
+    let archive = format!("{}/fixtures/released/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    assert!(
+        Command::new("tar")
+            .args(["--no-same-owner", "-xzf", &archive])
+            .current_dir(&folder)
+            .status()
+            .unwrap()
+            .success()
+    );
     folder
 }
 

@@ -16,13 +16,13 @@ async fn a_new_key_needs_new_voters_and_runs_only_on_new_nodes() {
 pub async fn a_new_key_waits_for_upgrades_from(older: PathBuf, version: u32) {
     let own_flags = |node: &str| vec!["--label".into(), format!("name={node}")];
     let mut cluster = Cluster::with(Options { program: Some(older), agents: 1, own_flags, ..Options::default() }).await;
-    let spec = |place: &str| {
-        sleepers("name = 't'", &["w"]) + &format!("redirect_stderr = true\nplace.{place} = ['name=n4']\n")
-    };
+    let (key, rest) =
+        if version < 4 { ("redirect_stderr", "true") } else { ("ready.timeout", "'9s'\nready.exec = ['true']") };
+    let spec = |place: &str| sleepers("name = 't'", &["w"]) + &format!("{key} = {rest}\nplace.{place} = ['name=n4']\n");
     let refusal = |cluster: &Cluster, place| {
         std::fs::write(cluster.folder().join("t.toml"), spec(place)).unwrap();
         let (code, text) = said(&cluster.cli(&["apply", "t.toml"]));
-        assert!(code == Some(4) && text.contains("redirect_stderr"), "{code:?}: {text}");
+        assert!(code == Some(4) && text.contains(key), "{code:?}: {text}");
         text
     };
 

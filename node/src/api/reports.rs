@@ -13,7 +13,10 @@ use crate::read_queue::Busy;
 const FEW: usize = 500;
 
 /// Answers a query. The caller answers those about nodes and Raft.
-pub(super) fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
+///
+/// # Errors
+/// The state does not have what the query names.
+pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
     Ok(match query {
         Query::Tree(None) | Query::Usage(None) => Found::Tree(report::tree(cluster, None)),
         Query::Tree(Some(path)) | Query::Usage(Some(path)) => {

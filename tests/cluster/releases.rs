@@ -1,4 +1,4 @@
-//! Programs of the first release work in one cluster with those of this build.
+//! Programs of earlier releases work in one cluster with those of this build.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -6,13 +6,17 @@ use std::process::Command;
 use pando_protocol::client::Client;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Change, Found, Query};
-use pando_tests::cluster::{Cluster, Options, SOON, path, said};
+use pando_tests::cluster::{Cluster, Options, SOON, free_socket, path, said, sleepers};
 use pando_tests::overload::{talker, waiting};
 use pando_tests::programs;
 use pando_tests::wait::{wait_until, wait_until_blocking};
 use tokio_util::sync::CancellationToken;
 
 use super::versions::{a_new_key_waits_for_upgrades_from, upgrade};
+
+fn second_release() -> PathBuf {
+    std::env::var_os("PANDO_SECOND_RELEASE").expect("PANDO_SECOND_RELEASE").into()
+}
 
 fn first_release() -> PathBuf {
     std::env::var_os("PANDO_FIRST_RELEASE").expect("PANDO_FIRST_RELEASE").into()
@@ -25,9 +29,53 @@ async fn nodes_of_the_first_release_are_named_as_too_old_for_a_new_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the programs of the second release in PANDO_SECOND_RELEASE; `.ci/long` builds them"]
+async fn nodes_of_the_second_release_are_named_as_too_old_for_a_new_key() {
+    a_new_key_waits_for_upgrades_from(second_release().join("pando-node"), 6).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the programs of the first release in PANDO_FIRST_RELEASE; `.ci/long` builds them"]
-async fn both_command_lines_work_at_each_step_of_an_upgrade_under_old_and_new_leaders() {
-    let old = first_release();
+async fn both_command_lines_work_at_each_step_of_an_upgrade_from_the_first_release() {
+    upgrade_under_old_and_new_leaders(first_release()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the programs of the second release in PANDO_SECOND_RELEASE; `.ci/long` builds them"]
+async fn both_command_lines_work_at_each_step_of_an_upgrade_from_the_second_release() {
+    upgrade_under_old_and_new_leaders(second_release()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the programs of the second release in PANDO_SECOND_RELEASE; `.ci/long` builds them"]
+async fn nodes_of_the_second_release_lose_no_bytes_in_silence_and_serve_no_restricted_address() {
+    let program = Some(second_release().join("pando-node"));
+    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, program, ..Options::patient() }).await;
+    cluster.apply_once_rules_are_raised(&(sleepers("name = 't'", &["w"]) + "ports.http = 'auto'")).await;
+    std::fs::write(cluster.folder().join("input"), "exit 3").unwrap();
+    let run = |cluster: &Cluster, script: &str, input: &str| {
+        let input = std::fs::File::open(cluster.folder().join(input)).unwrap();
+        said(&cluster.cli_command(&["run", "sh", "-c", script]).stdin(input).output().unwrap())
+    };
+    assert_eq!(run(&cluster, "echo text", "/dev/null"), (Some(0), "text\n".into()));
+    assert_eq!(run(&cluster, r"printf '\351'", "/dev/null").0, Some(125));
+    assert_eq!(run(&cluster, "sleep 1; sh", "input").0, Some(125));
+
+    upgrade(&mut cluster, "n1").await;
+    let service = format!("ports.http = 'auto'\nservice = {{ port = {}, allow = '10.0.0.0/8' }}", free_socket().port());
+    cluster.apply_once_rules_are_raised(&(sleepers("name = 'u'", &["w"]) + &service)).await;
+    assert_eq!(run(&cluster, "sh", "input").0, Some(3));
+    assert_eq!(cluster.service_entry().await, "n1");
+    let nodes = || cluster.done(&["node", "ls"]);
+    wait_until_blocking("the note", SOON, nodes, |list| list.contains("too old for allow"));
+    assert!(!cluster.node("n2").log_tail(10_000).contains("accepts the clients"));
+    let new = cluster.cli_command(&[]);
+    let mut old = Command::new(second_release().join("pando"));
+    old.args(["run", "echo", "text"]).envs(new.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    assert_eq!(said(&old.output().unwrap()), (Some(0), "text\n".into()));
+}
+
+async fn upgrade_under_old_and_new_leaders(old: PathBuf) {
     let mut cluster = Cluster::with(Options {
         program: Some(old.join("pando-node")),
         flags: vec!["--log-size".into(), "1".into()],
