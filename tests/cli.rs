@@ -25,6 +25,8 @@ mod failed_messages;
 mod health_checks;
 #[path = "cli/http.rs"]
 mod http;
+#[path = "cli/jobs.rs"]
+mod jobs;
 #[path = "outside/literals.rs"]
 mod literals;
 #[path = "cli/logs.rs"]

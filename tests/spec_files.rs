@@ -4,6 +4,8 @@
 mod checks_and_limits;
 #[path = "spec_files/files.rs"]
 mod files;
+#[path = "spec_files/jobs.rs"]
+mod jobs;
 #[path = "spec_files/limits.rs"]
 mod limits;
 #[path = "spec_files/mistakes.rs"]

@@ -31,6 +31,8 @@ mod growth;
 mod intensity;
 #[path = "supervision/isolation.rs"]
 mod isolation;
+#[path = "supervision/jobs.rs"]
+mod jobs;
 #[cfg(feature = "probes")]
 #[path = "supervision/large_groups.rs"]
 mod large_groups;

@@ -1,7 +1,7 @@
 //! Tells the author of a new tree what the default restart budgets do, because systemd and Compose behave differently.
 
 use pando_protocol::ids::Path;
-use pando_protocol::spec::{Intensity, SupervisorSpec, TreeSpec, Work};
+use pando_protocol::spec::{ChildSpec, Intensity, SupervisorSpec, TreeSpec, Work};
 
 /// Each warning comes with the path that it is about, and is meant to be shown when that path is added. A spec that
 /// changes any budget gets none, because its author knows about budgets.
@@ -10,7 +10,8 @@ pub fn on_default_budgets(spec: &TreeSpec) -> Vec<(Path, String)> {
     if !spec.policies.when_spent.is_empty() || !has_only_defaults(&root, &spec.root, &mut pools) {
         return Vec::new();
     }
-    let has_independent_children = spec.root.children.len() > 1 && !spec.root.strategy.is_group();
+    let has_independent_children =
+        spec.root.children.len() > 1 && spec.root.children.iter().any(spends_budget) && !spec.root.strategy.is_group();
     let of_root = has_independent_children.then_some((root, "all children stop until you restart the tree"));
     let of_pools = pools.into_iter().map(|pool| (pool, "its healthy children are restarted too"));
     let warning = |(path, effect)| {
@@ -21,6 +22,10 @@ pub fn on_default_budgets(spec: &TreeSpec) -> Vec<(Path, String)> {
         (path, text)
     };
     of_root.into_iter().chain(of_pools).map(warning).collect()
+}
+
+fn spends_budget(child: &ChildSpec) -> bool {
+    !matches!(&child.work, Work::Process(process) if process.job.is_some())
 }
 
 /// Also collects the pools without a mailbox. Workers are left out, because their messages wait during a restart.

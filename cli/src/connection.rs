@@ -10,6 +10,7 @@ use clap::Args;
 use pando_protocol::client::identity::Identity;
 use pando_protocol::client::{Client, ClientError, Items};
 use pando_protocol::ids::{NodeName, Path, TreeName};
+use pando_protocol::job::JobRow;
 use pando_protocol::message::{
     Call, Change, Changed, Difference, Found, Freshness, MemberChange, MembersChanged, Query, Reply, Settled, ViewAge,
 };
@@ -213,6 +214,15 @@ impl Connection {
             }
             read => Ok(read?.value),
         }
+    }
+
+    /// The jobs at and below a path, or all.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn jobs(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<JobRow>>, Failure> {
+        let take = |found| if let Found::Jobs(rows) = found { Some(rows) } else { None };
+        self.read(Query::Jobs(at), freshness, take).await
     }
 
     /// The kept specs of a tree.

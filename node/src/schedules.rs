@@ -12,11 +12,49 @@ const STEPS_AT_ONCE: usize = 100;
 /// could silence a schedule for years.
 const CORRECTION_MILLIS: u64 = 3 * 3_600_000;
 
+/// The wall-clock time before which a new leader starts no cron job. Until then it may take dead nodes for alive, and a run
+/// that it gave to one of them would count as failed. The default holds nothing back.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct JobHold(pub u64);
+
+impl JobHold {
+    /// When the leader has to look at a schedule that is due at `due`. The wait never makes a schedule skip a time as missed.
+    fn release(self, cluster: &Cluster, due: u64, id: &ScheduleId) -> u64 {
+        if !id.is_of_job || self.0 <= due {
+            return due;
+        }
+        let Schedule { spec, position, .. } = &*cluster.timetable.schedules[id];
+        match (&position.next, spec.missed) {
+            (NextTime::Unplanned | NextTime::Failed(_), _) => due,
+            (NextTime::At(_), Missed::Once) => self.0,
+            (NextTime::At(_), Missed::Skip) => self.0.min(due + spec.missed_after.as_millis() as u64 / 2),
+        }
+    }
+}
+
+/// When the first message or schedule is due.
+pub fn first_due(cluster: &Cluster, hold: JobHold) -> Option<u64> {
+    let mut first = cluster.timetable.mailboxes.get_min().map(|(due, _)| *due);
+    for (due, id) in &cluster.timetable.by_due {
+        if first.is_some_and(|first| first <= *due) {
+            break;
+        }
+        first = first.into_iter().chain([hold.release(cluster, *due, id)]).min();
+    }
+    first
+}
+
 /// The command for what is due at the wall-clock time `now`, if anything is.
-pub fn due_command(cluster: &Cluster, now: u64, is_memory_short: impl FnOnce() -> bool) -> Option<Command> {
+pub fn due_command(
+    cluster: &Cluster,
+    now: u64,
+    hold: JobHold,
+    is_memory_short: impl FnOnce() -> bool,
+) -> Option<Command> {
     let timetable = &cluster.timetable;
-    let is_due = timetable.first_due()? <= now;
+    let is_due = first_due(cluster, hold)? <= now;
     let due = timetable.by_due.iter().take_while(|(due, _)| *due <= now);
+    let due = due.filter(|(due, id)| hold.release(cluster, *due, id) <= now);
     let ahead = timetable.by_handled.iter().rev().take_while(|(handled, _)| is_far_ahead(*handled, now));
     let keeps_times = cluster.head.rules >= OWED_TIMES.since;
     let steps: Vec<_> = due

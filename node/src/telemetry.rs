@@ -1,5 +1,6 @@
 //! Metrics. They are read off the replicated state when they are asked for, so that every voter tells the same.
 
+mod jobs;
 mod mail;
 mod nodes;
 mod policies;
@@ -96,6 +97,7 @@ pub fn metrics(state: Option<(&Control, &FreshnessView)>, here: &Here) -> String
             nodes::of_nodes(&mut registry, &cluster, control);
             suspects::of_suspects(&mut registry, &cluster);
             policies::of_policies(&mut registry, &cluster);
+            jobs::of_jobs(&mut registry, &cluster);
             mail::of_mailboxes(&mut registry, &cluster);
         }
         of_voter(&mut registry, panics, control.leads(), view);

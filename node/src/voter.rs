@@ -291,6 +291,7 @@ impl VoterTasks<'_> {
             proposals: proposed,
             mail: mailed,
             wall,
+            doubts_nodes_for: config.times.lease + MARGIN + Duration::from_secs(1),
             took: instruments.commit.clone(),
             capacities,
             stop: stop.clone(),

@@ -144,6 +144,11 @@ fields! {
     294 PendingCopy: Detail since 7, "the copy of a waiting child that may still run";
     295 SessionSilence: Detail since 7, "how long a session was silent when its lease ended";
 
+    // Jobs: 330 to 359.
+    330 JobKeys: Demand since 7, "a child with job or cron";
+    331 JobProgress: Detail since 7, "the runs of a job";
+    332 JobSchedule: Detail since 7, "whether a schedule belongs to a job";
+
     // Clients of services, options of checks, and streams of tasks: 380 to 399.
     380 AllowKey: Demand since 7, "the spec key service.allow";
     381 ProxyProtocolKey: Demand since 7, "the spec key service.proxy_protocol";
@@ -206,6 +211,7 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         | Change::Quarantine(_) => return None,
         Change::Token(_) => return Some(TOKENS),
         Change::OnDemand(_) => (5, "a request about children on demand"),
+        Change::Job(..) => (7, "a request about a job"),
         Change::Revert { .. } => (5, "reverting a tree"),
         Change::Restore(_) => (5, "restoring a backup"),
         Change::Scale { .. } => (2, "scaling a pool"),
@@ -249,6 +255,7 @@ fn of_query(query: &Query) -> Option<Feature> {
         Query::Where(_) => return Some(SERVICES),
         Query::ClusterId => (CLUSTER_ID.since, "showing the cluster id"),
         Query::Troubles => (7, "showing troubles"),
+        Query::Jobs(_) => (7, "listing jobs"),
         Query::Specs(_) => (5, "listing the specs of a tree"),
         Query::Usage(_) => (5, "showing the resource usage"),
         Query::Roots => (3, "a summary of all trees"),

@@ -25,6 +25,7 @@ pub mod golden;
 pub mod human;
 pub mod ids;
 pub mod input;
+pub mod job;
 #[cfg(feature = "json")]
 pub mod json;
 pub mod live;

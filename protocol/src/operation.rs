@@ -5,6 +5,7 @@
 
 use crate::backup::RestoreStep;
 use crate::ids::{NodeName, Path, TreeName};
+use crate::job::JobAction;
 use crate::mail::{Leftover, Letters, NewMessage};
 use crate::message::Change;
 use crate::on_demand::OnDemandChange;
@@ -38,6 +39,7 @@ pub enum Operation<'a> {
     PurgeDead { from: &'a Path, letters: &'a Letters },
     PurgeWaiting(&'a Path),
     PurgeMessages { from: &'a Path, ids: &'a [String] },
+    Job(&'a Path, JobAction),
 }
 
 impl Change {
@@ -80,6 +82,7 @@ impl Change {
             Self::Quarantine(path) => Operation::Quarantine(path),
             Self::Scale { pool, count } => Operation::Scale { pool, count: *count },
             Self::OnDemand(change) => Operation::OnDemand(change),
+            Self::Job(path, action) => Operation::Job(path, *action),
             Self::Drain(node) => Operation::Drain(node),
             Self::Undrain(node) => Operation::Undrain(node),
             Self::Send { to, messages, asks } => Operation::Send { to, messages, asks: asks.as_ref(), when: None },

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::added;
 use crate::files::ChildFile;
 use crate::ids::{ChildId, Path, TreeName};
+use crate::job::JobSpec;
 use crate::on_demand::OnDemand;
 
 mod budget;
@@ -245,6 +246,9 @@ pub struct ProcessSpec {
     /// a run with `on_disconnect = "continue"` to its node. It has no meaning in a tree.
     #[serde(default, with = "added::LocalRestarts")]
     pub local_restarts: Option<Box<(Restart, Backoff)>>,
+    /// Set if it runs to its end, once or on a schedule.
+    #[serde(default, with = "added::JobKeys")]
+    pub job: Option<Box<JobSpec>>,
 }
 
 /// A program and its arguments.
@@ -490,6 +494,7 @@ impl ProcessSpec {
             files: Box::default(),
             max_node_losses: None,
             local_restarts: None,
+            job: None,
             alive: None,
             port: None,
             ports: Box::default(),

@@ -21,6 +21,11 @@ pub fn full(at: u64) -> String {
     format!("{year}-{month:02}-{:02}T{}", day + 1, time_of_day(at))
 }
 
+/// Like [`full`], but without the milliseconds: `2026-11-30T12:03:04Z`.
+pub fn to_second(at: u64) -> String {
+    full(at - at % 1_000).replace(".000Z", "Z")
+}
+
 /// Like [`full`], but without the date if that is the date of `now`. This is for screens that are redrawn.
 pub fn short(at: u64, now: u64) -> String {
     if at / DAY == now / DAY { time_of_day(at) } else { full(at) }

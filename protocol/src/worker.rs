@@ -19,7 +19,7 @@ use std::time::Duration;
 
 pub use client::{Failure, Progress, Reply, SOCKET_VARIABLE, Worker, WorkerError};
 pub use lines::{Line, Lines};
-pub use words::{FromWorker, Message, ToWorker};
+pub use words::{FromWorker, Message, MessageDetails, ToWorker};
 
 use crate::mail::MAX_PAYLOAD;
 

@@ -26,10 +26,10 @@ use pando_supervision::{Cluster, Command, EndProof, ReportedLeadership, Stamp, a
 use pando_tests::rules::load::Load;
 use pando_tests::rules::names::{change_name, observation_name};
 use pando_tests::rules::sizes::{CONSTANT, LINEAR};
-use pando_tests::rules::specs::{nested, path, permanent, process, tree};
+use pando_tests::rules::specs::{nested, path, permanent, process, tree, written};
 
 /// Kinds of commands: five without a kind of their own, and every change and observation.
-const KINDS: usize = 5 + 19 + 10;
+const KINDS: usize = 5 + 20 + 10;
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const SUPERVISORS: usize = 10;
 /// Children of each.
@@ -109,7 +109,10 @@ fn of_members(bed: &Bed) -> Vec<(&'static str, Bed, Command)> {
     let (one, pool) = (path("/t/s5/c50"), path("/w/p"));
     let stopped = bed.after(bed.write(Change::Stop(one.clone())));
     let changed = tree("t", |_| {}, supervisors("changed"));
+    let cron = written("name = 'j'", &[("a", "cron = '@daily'")]);
+    let with_job = bed.after(bed.write(Change::Apply(cron)));
     vec![
+        ("", with_job.clone(), with_job.write(Change::Job(path("/j/a"), pando_protocol::job::JobAction::Run))),
         ("nothing is due", bed.clone(), Command::Tick),
         ("same", bed.clone(), bed.write(Change::Apply(thousand()))),
         ("1,000 changed", bed.clone(), bed.write(Change::Apply(changed))),

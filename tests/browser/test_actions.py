@@ -2,10 +2,11 @@
 
 import json
 import os
+from typing import Any
 
 import pytest
 
-from grove import wait_until
+from grove import Grove, wait_until
 
 
 def act(page, label, announcement):
@@ -100,3 +101,18 @@ def test_a_purge_asks_again_if_more_messages_wait(grove, app, page):
     page.follow("Purge waiting")
     act(page, "Resume delivery", "0 waiting messages")
     assert grove.mailbox("/app/jobs")["purged"] == 2
+
+
+def test_a_failed_job_is_shown_run_and_paused(grove: Grove, page: Any) -> None:
+    grove.apply("""
+        name = "nightly"
+        children = [{ id = "backup", command = ["false"], cron = "0 3 29 2 *" }]
+    """)
+    page.open("tree?path=/nightly/backup")
+    act(page, "Run now", "This starts a run of /nightly/backup.")
+    wait_until("the failure", lambda: grove.json("job", "ls", "nightly")[0]["failed"] == 1)
+    act(page, "Pause schedule", "This pauses the schedule")
+    act(page, "Resume schedule", "This resumes the schedule")
+    page.shows("-02-29 03:00:00 UTC", ".figures")
+    page.open("")
+    page.shows("/nightly/backup has failed")

@@ -111,6 +111,7 @@ fn web() -> ChildSpec {
         env_files: Default::default(),
         on_disconnect: OnDisconnect::Stop,
         local_restarts: None,
+        job: None,
         mailbox: None,
         files: Box::default(),
         max_node_losses: None,

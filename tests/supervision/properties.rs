@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use pando_supervision::EventKind;
-use pando_tests::rules::coverage::{Coverage, OF_POLICIES};
+use pando_tests::rules::coverage::{Coverage, OF_JOBS, OF_POLICIES};
 use pando_tests::rules::generator;
 use pando_tests::rules::on_demand;
 use pando_tests::rules::sim::Sim;
-use pando_tests::rules::{is_long_run, outages, policies};
+use pando_tests::rules::{is_long_run, jobs, outages, policies};
 
 /// Commands of one sequence, before its healing.
 const COMMANDS: usize = 200;
@@ -126,6 +126,11 @@ fn random_sequences_with_children_on_demand_break_no_rule_and_heal() {
 #[test]
 fn random_sequences_with_outages_break_no_rule_and_heal() {
     sequences_reach([EventKind::ChildUnreachable, EventKind::ChildReachable], outages::run);
+}
+
+#[test]
+fn random_sequences_with_jobs_break_no_rule_and_heal() {
+    sequences_reach(OF_JOBS, jobs::run);
 }
 
 fn sequences_reach<const N: usize>(kinds: [EventKind; N], run: fn(u64, usize) -> Result<Sim, String>) {

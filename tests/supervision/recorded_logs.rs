@@ -31,7 +31,7 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 13] = [
+const STORIES: [(&str, Story); 14] = [
     ("trees", trees),
     ("groups", groups),
     ("losses", losses),
@@ -43,6 +43,7 @@ const STORIES: [(&str, Story); 13] = [
     ("liveness", super::liveness::story),
     ("on_demand", crate::on_demand::story),
     ("outages", crate::outages::story),
+    ("jobs", crate::jobs::story),
     ("tokens", crate::access::story),
     ("restore", super::backups::story),
 ];

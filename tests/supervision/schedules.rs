@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_node::schedules::due_command;
+use pando_node::schedules::{JobHold, due_command};
 use pando_protocol::ids::ClientId;
 use pando_protocol::mail::{Leftover, MAX_BATCH, MailboxRow, NewMessage, Sent};
 use pando_protocol::message::{Change, Changed, DifferenceKind, MailChanged, Write};
@@ -80,7 +80,7 @@ impl Leader {
 
     fn due(&self) -> Option<Command> {
         let is_sweeping = self.cluster.mail.values().any(|mailbox| !mailbox.sweeps.is_empty());
-        due_command(&self.cluster, self.wall, || false).or(is_sweeping.then_some(Command::Tick))
+        due_command(&self.cluster, self.wall, JobHold::default(), || false).or(is_sweeping.then_some(Command::Tick))
     }
 
     /// Sets the clock to each of these times, and does what is due then.
@@ -272,9 +272,13 @@ fn times_that_pass_while_no_leader_can_plan_a_schedule_count_as_missed() {
     let (id, schedule) = informed.timetable.schedules.get_min().cloned().unwrap();
     std::sync::Arc::make_mut(&mut informed.timetable.schedules[&id]).spec.zone = "UTC".into();
     assert!(matches!(schedule.position.next, NextTime::Failed(_)));
-    assert_eq!(due_command(&informed, time("02:30:59"), || false), None, "it is tried once a minute");
+    assert_eq!(
+        due_command(&informed, time("02:30:59"), JobHold::default(), || false),
+        None,
+        "it is tried once a minute"
+    );
     leader.wall = time("02:31");
-    leader.command(due_command(&informed, leader.wall, || false).unwrap()).unwrap();
+    leader.command(due_command(&informed, leader.wall, JobHold::default(), || false).unwrap()).unwrap();
     leader.visit("02:31");
     assert_eq!(leader.queue(), "01:00");
 }

@@ -99,7 +99,7 @@ pub fn compare(golden: &mut Golden) {
         line(182, |of: Member| of.fatal_runs, Some(Arc::new(evidence))),
         line(183, |of: Head| of.loss_watch, Arc::new(watch)),
     ];
-    let outages = of_outages(golden);
+    let outages = [of_outages(golden), of_jobs(golden)].concat();
     golden.bytes(
         "added",
         &[&lines[..], &of_schedules(), &of_policies(), &on_demand(), &health_and_limits(), &of_services(), &outages]
@@ -147,6 +147,35 @@ fn of_outages(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         line(293, |of: Run| of.outage, Some(Box::new(outage))),
         line(294, |of: Pending| of.cut_off, Some(Box::new(copy))),
         line(295, |of: Session| of.silent_for, time),
+    ]
+}
+
+fn of_jobs(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::job::JobSpec;
+    use pando_supervision::cluster::{JobState, Occasion, Process, StopReason};
+    use pando_supervision::state::schedules::ScheduleId;
+
+    let (time, mut spec) = (Duration::from_millis(1_500), JobSpec::default());
+    spec.schedule = Some(super::samples::schedules::spec(pando_protocol::spec::Missed::Skip));
+    (spec.timeout, spec.retries, spec.scheduled_for) = (Some(time), 2, Some(300));
+    let state = JobState {
+        occasion: Some(Occasion { time: Some(300), failures: 1 }),
+        deadline: Some(time),
+        paused: true,
+        last_times: [2, 3],
+        last_success: Some(4),
+        last_duration: Some(time * 2),
+        failure: Some("text".into()),
+        succeeded: 5,
+        failed: 6,
+        skipped: 7,
+        is_skipping: false,
+    };
+    golden.values("JobTimeout", &[StopReason::Timeout]);
+    vec![
+        line(330, |of: ProcessSpec| of.job, Some(Box::new(spec))),
+        line(331, |of: Process| of.job, Some(Box::new(state))),
+        line(332, |of: ScheduleId| of.is_of_job, true),
     ]
 }
 

@@ -11,6 +11,7 @@ use pando_protocol::spec::TreeSpec;
 use pando_protocol::spec_file::{self, SpecBundle, SpecFileError};
 use tokio::time::Instant;
 
+use crate::commands::job::NextTimes;
 use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
@@ -59,7 +60,7 @@ impl ApplyCommand {
         let spec = bundle.spec;
         let root = Path::root(&spec.name);
         let advice = advice::on_default_budgets(&spec);
-        let begun = Instant::now();
+        let (begun, next_times) = (Instant::now(), NextTimes::of(&spec));
         let change = Change::apply(spec, self.leaving.leftover());
         let changed = match self.wait {
             true => connection.change_within(change, WaitLimit(self.timeout).time()).await?,
@@ -67,6 +68,7 @@ impl ApplyCommand {
         };
         let same = format!("{root} already matches the spec: nothing was changed");
         output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
+        next_times.show(connection).await?;
         let is_new =
             |path: &Path| changed.differences.iter().any(|one| one.path == *path && one.what == DifferenceKind::Added);
         for (_, text) in advice.iter().filter(|(path, _)| is_new(path)).take(2) {
@@ -94,8 +96,10 @@ fn warn(spec: &TreeSpec) {
 
 async fn show_difference(connection: &Connection, spec: TreeSpec) -> Result<(), Failure> {
     let same = format!("{} already matches the spec: apply would change nothing", Path::root(&spec.name));
+    let next_times = NextTimes::of(&spec);
     let read = connection.diff(spec, Freshness::Linearizable).await?;
     output::emit(&differences::render(&read.value, &same, output::wants_colour()))?;
+    next_times.show(connection).await?;
     Reading::default().judge(&read.view)
 }
 

@@ -7,6 +7,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::json::DifferenceJson;
 
 use crate::commands::apply::read_spec;
+use crate::commands::job::NextTimes;
 use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
@@ -30,13 +31,20 @@ impl DiffCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let spec = read_spec(&self.file)?.spec;
         let same = format!("{} already matches the spec: apply would change nothing", Path::root(&spec.name));
-        let read = with(target, async |connection| connection.diff(spec, self.reading.freshness()).await).await?;
-        match self.reading.output {
-            OutputFormat::Table => output::emit(&differences::render(&read.value, &same, output::wants_colour()))?,
-            OutputFormat::Json => {
-                output::emit_json(&read.value.into_iter().map(DifferenceJson::from).collect::<Vec<_>>())?;
+        let next_times = NextTimes::of(&spec);
+        with(target, async |connection| {
+            let read = connection.diff(spec, self.reading.freshness()).await?;
+            match self.reading.output {
+                OutputFormat::Table => {
+                    output::emit(&differences::render(&read.value, &same, output::wants_colour()))?;
+                    next_times.show(connection).await?;
+                }
+                OutputFormat::Json => {
+                    output::emit_json(&read.value.into_iter().map(DifferenceJson::from).collect::<Vec<_>>())?;
+                }
             }
-        }
-        self.reading.judge(&read.view)
+            self.reading.judge(&read.view)
+        })
+        .await
     }
 }

@@ -15,6 +15,7 @@ pub mod events;
 pub mod explain;
 pub mod history;
 pub mod instances;
+pub mod job;
 pub mod kill;
 pub mod logs;
 pub mod mailbox;

@@ -22,8 +22,9 @@ use crate::values;
 
 /// Runs a command for each message of a mailbox; use it as the `command` of a child that has a mailbox
 ///
-/// The command gets the payload on standard input. Its standard output is the reply. Its environment has
-/// PANDO_MESSAGE_ID, PANDO_ATTEMPT, PANDO_LIFE, and each header as PANDO_HEADER_NAME. Headers such as trace-id and
+/// The command gets the payload on standard input. Its standard output is the reply if a sender waits for one,
+/// and goes to the log otherwise. Its environment has PANDO_MESSAGE_ID,
+/// PANDO_ATTEMPT, PANDO_LIFE, and each header as PANDO_HEADER_NAME. Headers such as trace-id and
 /// trace_id share one variable; PANDO_HEADERS has all headers under their exact names, as a JSON object.
 /// PANDO_REDELIVERED is 1 if the message may have run before, and 0 if it has not.
 ///
@@ -55,7 +56,10 @@ impl WorkCommand {
         let worker = Worker::connect().await.map_err(ended)?;
         let worker = worker.starts(true).prefetch(concurrency).concurrency(concurrency as usize);
         let (progress, broken) = (worker.progress(), OnceCell::new());
-        let handle = async |message: Message| match handler::run(&command, &message, || progress.say(&message.id)).await
+        let handle = async |message: Message, details| match handler::run(&command, &message, details, || {
+            progress.say(&message.id)
+        })
+        .await
         {
             Handled::Done(reply) => Ok(reply),
             Handled::Failed(failure) => Err(failure),
@@ -64,7 +68,7 @@ impl WorkCommand {
                 Err(worker::Failure::quit())
             }
         };
-        worker.run(&handle).await.map_err(ended)?;
+        worker.run_with_details(&handle).await.map_err(ended)?;
         broken.get().map_or(Ok(()), |why| Err(Failure::failed(anyhow!("cannot run {:?}: {why}", command[0]))))
     }
 }

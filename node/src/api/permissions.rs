@@ -120,6 +120,7 @@ fn stays_within(call: &Call, within: &Path) -> bool {
 fn read_path(query: &Query) -> Option<Path> {
     match query {
         Query::Tree(path) | Query::Usage(path) | Query::Where(path) | Query::Mailboxes(path) => path.clone(),
+        Query::Jobs(path) => path.clone(),
         Query::Explain(path) | Query::History(path) | Query::Settled(path) => Some(path.clone()),
         Query::Messages { of, .. }
         | Query::Message { of, .. }
@@ -142,6 +143,7 @@ fn changed_path(change: &Change) -> Option<Path> {
         | Operation::Stop(path)
         | Operation::Restart(path)
         | Operation::Quarantine(path)
+        | Operation::Job(path, _)
         | Operation::Pause(path)
         | Operation::Resume(path)
         | Operation::PurgeWaiting(path)
@@ -195,6 +197,7 @@ fn deed(call: &Call) -> Deed {
             | Query::Usage(_)
             | Query::Where(_)
             | Query::Troubles
+            | Query::Jobs(_)
             | Query::Explain(_)
             | Query::History(_)
             | Query::Nodes
@@ -239,6 +242,7 @@ fn deed_of(change: &Change) -> Deed {
         | Operation::Restore(_)
         | Operation::RemoveNode { .. }
         | Operation::Quarantine(_)
+        | Operation::Job(..)
         | Operation::Scale { .. }
         | Operation::OnDemand(_)
         | Operation::Token(_)

@@ -27,6 +27,10 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
         Query::Where(Some(path)) => Found::Instances(existing(cluster, &path, |cluster, path| {
             Some(report::services::instances(cluster, Some(path)))
         })?),
+        Query::Jobs(None) => Found::Jobs(report::jobs(cluster, None)),
+        Query::Jobs(Some(path)) => {
+            Found::Jobs(existing(cluster, &path, |cluster, path| Some(report::jobs(cluster, Some(path))))?)
+        }
         Query::Roots => Found::Tree(report::roots(cluster)),
         Query::Explain(path) => Found::Explanation(Box::new(existing(cluster, &path, report::explain)?)),
         Query::History(path) => Found::History(existing(cluster, &path, report::history)?),
@@ -76,7 +80,9 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
     match query {
         Query::Mailboxes(_) if cluster.timetable.schedules.len() > FEW => true,
         Query::Tree(None) | Query::Usage(None) | Query::Where(None) | Query::Roots | Query::Mailboxes(None) => is_large,
+        Query::Jobs(None) => is_large,
         Query::Tree(Some(path))
+        | Query::Jobs(Some(path))
         | Query::Usage(Some(path))
         | Query::Where(Some(path))
         | Query::Explain(path)

@@ -11,6 +11,7 @@ mod discovery;
 mod document;
 mod events;
 mod files;
+mod jobs;
 mod logs;
 mod mailboxes;
 mod on_demand;
@@ -70,6 +71,7 @@ fn described() -> ApiRoutes {
         dead_letters::routes,
         discovery::routes,
         events::routes,
+        jobs::routes,
         on_demand::routes,
         mailboxes::routes,
         scheduled::routes,

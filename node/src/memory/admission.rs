@@ -136,6 +136,7 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
         | Operation::Undrain(_)
         | Operation::RemoveNode { .. }
         | Operation::Quarantine(_)
+        | Operation::Job(..)
         | Operation::Token(_)
         | Operation::Pause(_)
         | Operation::Resume(_)

@@ -53,7 +53,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
     };
     match change.operation() {
         Operation::Apply(spec, _) => members(&spec.root).max(of_tree(&spec.name)),
-        Operation::OnDemand(_) => 1,
+        Operation::OnDemand(_) | Operation::Job(..) => 1,
         Operation::Revert { .. } => MOST,
         Operation::Delete(tree, _) => of_tree(tree),
         Operation::Start(path) | Operation::Stop(path) | Operation::Restart(path) | Operation::Quarantine(path) => {

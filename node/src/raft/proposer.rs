@@ -29,7 +29,7 @@ use crate::control::{Leadership, NotProposed, Proposal, Published};
 use crate::instruments::Durations;
 use crate::memory::admission::{Admission, is_memory_short};
 use crate::memory::capacity::Capacities;
-use crate::schedules;
+use crate::schedules::{self, JobHold};
 use crate::troubles::WallClock;
 
 /// Commands in one entry.
@@ -61,6 +61,8 @@ pub struct Proposer {
     pub mail: mpsc::Receiver<Proposal>,
     /// The time of day.
     pub wall: WallClock,
+    /// For how long a new leader may take a dead node for alive.
+    pub doubts_nodes_for: Duration,
     /// How long entries take.
     pub took: Durations,
     /// How much the voters can hold.
@@ -130,6 +132,7 @@ impl Proposer {
         };
         let mut waiting: Vec<Proposal> = Vec::new();
         let mut last_tick = clock.now();
+        let knows_nodes = Instant::now() + self.doubts_nodes_for;
         let mut is_turn_of_others = false;
         let mut has_old_countdowns = self.published.borrow().cluster.has_countdowns();
         loop {
@@ -148,7 +151,7 @@ impl Proposer {
             let left_over = waiting.len();
             let mut is_tick = false;
             if waiting.is_empty() {
-                let tick = clock.instant(self.tick_due(last_tick, &clock));
+                let tick = clock.instant(self.tick_due(last_tick, &clock, self.job_hold(knows_nodes)));
                 tokio::select! {
                     biased;
                     () = self.stop.cancelled() => return,
@@ -172,7 +175,7 @@ impl Proposer {
             // This goes first, so that a spec cannot take away a time that has already come. If it has kept all others out of
             // an entry, they get the next one.
             let others = waiting.len();
-            if !is_turn_of_others && let Some(command) = self.scheduled(round) {
+            if !is_turn_of_others && let Some(command) = self.scheduled(round, self.job_hold(knows_nodes)) {
                 waiting.insert(0, Proposal { command, round: None, reply: oneshot::channel().0, room: None });
             }
             self.write(&clock, &id, &mut waiting).await;
@@ -208,20 +211,25 @@ impl Proposer {
         }
     }
 
+    fn job_hold(&self, until: Instant) -> JobHold {
+        let left = until.checked_duration_since(Instant::now());
+        left.map_or_else(JobHold::default, |left| JobHold(self.wall.now() + left.as_millis() as u64))
+    }
+
     /// The command for the scheduled messages and cron times that are due.
-    fn scheduled(&self, round: u64) -> Option<Command> {
+    fn scheduled(&self, round: u64, hold: JobHold) -> Option<Command> {
         self.published.borrow().cluster.timetable.first_due().filter(|_| self.wall.is_checked(round))?;
         let cluster = self.published.borrow().cluster.clone();
-        schedules::due_command(&cluster, self.wall.now(), || is_memory_short(&cluster, &self.capacities))
+        schedules::due_command(&cluster, self.wall.now(), hold, || is_memory_short(&cluster, &self.capacities))
     }
 
     /// When the next tick is due, in cluster time.
-    fn tick_due(&self, last_tick: Duration, clock: &Clock) -> Duration {
+    fn tick_due(&self, last_tick: Duration, clock: &Clock, hold: JobHold) -> Duration {
         let published = self.published.borrow();
         let idle = published.cluster.head.now + IDLE_TICK;
         let due = next_deadline(&published.cluster).map_or(idle, |deadline| deadline.min(idle));
         let in_cluster_time = |at: u64| clock.now() + Duration::from_millis(at.saturating_sub(self.wall.now()));
-        let scheduled = published.cluster.timetable.first_due().map(in_cluster_time);
+        let scheduled = schedules::first_due(&published.cluster, hold).map(in_cluster_time);
         scheduled.map_or(due, |at| at.min(due)).max(last_tick + TICK_GAP)
     }
 
@@ -330,6 +338,7 @@ fn weight(command: &Command) -> usize {
             | Operation::Undrain(_)
             | Operation::RemoveNode { .. }
             | Operation::Quarantine(_)
+            | Operation::Job(..)
             | Operation::Scale { .. }
             | Operation::Token(_)
             | Operation::Pause(_)

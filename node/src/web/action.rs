@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 use pando_protocol::ids::{ClientId, NodeName, Path};
+use pando_protocol::job::JobAction;
 use pando_protocol::mail::{Leftover, Letters};
 use pando_protocol::message::{Call, Change, Changed, Freshness, MailChanged, Write};
 use pando_protocol::rejection::Rejection;
@@ -33,6 +34,7 @@ pub enum PageAction {
     Redrive(Path),
     PurgeDead(Path),
     PurgeWaiting(Path),
+    Job(Path, JobAction),
 }
 
 /// What became of a form.
@@ -58,6 +60,9 @@ impl PageAction {
             "redrive" => Self::Redrive(address.path()?),
             "purge" => Self::PurgeDead(address.path()?),
             "purge-waiting" => Self::PurgeWaiting(address.path()?),
+            "run-job" => Self::Job(address.path()?, JobAction::Run),
+            "pause-job" => Self::Job(address.path()?, JobAction::Pause),
+            "resume-job" => Self::Job(address.path()?, JobAction::Resume),
             other => return Err(Rejection::BadRequest(format!("there is no action {other:?}"))),
         })
     }
@@ -77,15 +82,21 @@ impl PageAction {
             Self::Redrive(_) => ("redrive", "Redrive"),
             Self::PurgeDead(_) => ("purge", "Purge"),
             Self::PurgeWaiting(_) => ("purge-waiting", "Purge waiting"),
+            Self::Job(_, JobAction::Run) => ("run-job", "Run now"),
+            Self::Job(_, JobAction::Pause) => ("pause-job", "Pause schedule"),
+            Self::Job(..) => ("resume-job", "Resume schedule"),
         }
     }
 
     /// The page of the member, node or mailbox.
     fn subject(&self) -> PageAddress {
         match self {
-            Self::Start(path) | Self::Stop(path) | Self::Restart(path) | Self::Scale(path) | Self::Revert(path) => {
-                PageAddress::at("tree", path)
-            }
+            Self::Start(path)
+            | Self::Stop(path)
+            | Self::Restart(path)
+            | Self::Scale(path)
+            | Self::Revert(path)
+            | Self::Job(path, _) => PageAddress::at("tree", path),
             Self::Drain(node) | Self::Undrain(node) => PageAddress::of_node(node),
             Self::Pause(path)
             | Self::Resume(path)
@@ -112,6 +123,7 @@ impl PageAction {
             Self::Redrive(from) => Change::Redrive { from, letters, rate: None },
             Self::PurgeDead(from) => Change::PurgeDead { from, letters },
             Self::PurgeWaiting(path) => Change::PurgeWaiting(path),
+            Self::Job(path, action) => Change::Job(path, action),
         }
     }
 
@@ -199,6 +211,9 @@ pub fn receipt(address: &PageAddress) -> Markup {
         "undrain" => "The node accepts children again.".into(),
         "pause" => "Delivery is paused.".into(),
         "resume" => "Delivery has resumed.".into(),
+        "run-job" => "The job starts a run.".into(),
+        "pause-job" => "The schedule is paused.".into(),
+        "resume-job" => "The schedule has resumed.".into(),
         "redrive" => format!("{} redriven.", counted(moved, "dead letter was", "dead letters were")),
         "purge" => format!("{} purged.", counted(moved, "dead letter was", "dead letters were")),
         "purge-waiting" => format!("{} purged.", counted(moved, "waiting message was", "waiting messages were")),

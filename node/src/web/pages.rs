@@ -1,6 +1,7 @@
 //! The pages. Each is a function from the state and an address to HTML.
 
 mod events;
+mod job;
 mod log;
 mod mailboxes;
 mod member;

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::Path;
+use pando_protocol::job::JobAction;
 use pando_protocol::mail::MailboxRow;
 use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{Kind, NodeRow, NodeState, State, TreeRow, Verdict};
@@ -200,6 +201,10 @@ fn judge(cluster: &Cluster, row: &TreeRow) -> Option<(PageTone, &'static str)> {
         || cluster.process(&row.path).is_some_and(|process| process.phase == ProcessPhase::Down(DownReason::Rule));
     let phrase = match row.verdict {
         Verdict::Failed => "has failed",
+        Verdict::Short if row.state == State::Running && cluster.is_job(&row.path) => {
+            return Some((PageTone::Quiet, "is a job that has not ended yet"));
+        }
+        Verdict::Stopped if row.state == State::Waiting => "is paused",
         Verdict::Unreachable => "is unreachable",
         _ if cluster.run(&row.path).is_some_and(pando_supervision::cluster::Run::fails_a_check) => {
             return Some((PageTone::Bad, "fails its health check"));
@@ -226,6 +231,10 @@ fn of_member(survey: &StateSurvey, trouble: &MemberTrouble<'_>) -> Option<Cluste
         problem.address = PageAddress::at("tree", &pool);
     }
     problem.action = match row.verdict {
+        Verdict::Failed if survey.cluster.is_job(path) => {
+            row.node.is_none().then(|| PageAction::Job(path.clone(), JobAction::Run))
+        }
+        Verdict::Stopped if row.state == State::Waiting => Some(PageAction::Job(path.clone(), JobAction::Resume)),
         Verdict::Failed if others > 0 => path.parent().map(PageAction::Start),
         Verdict::Looping if others > 0 => path.parent().map(PageAction::Restart),
         Verdict::Failed | Verdict::Looping => Some(PageAction::Restart(path.clone())),
@@ -250,7 +259,7 @@ fn of_member(survey: &StateSurvey, trouble: &MemberTrouble<'_>) -> Option<Cluste
         problem = problem.fact(if is_the_reason { "Why" } else { "Last run" }, whose + &cause.message);
         problem.stderr.clone_from(&cause.stderr);
     }
-    if row.verdict != Verdict::Failed {
+    if row.verdict != Verdict::Failed || survey.cluster.is_job(path) {
         problem = problem.fact("Now", &explanation.now);
     }
     Some(if row.state == State::Running && row.waiting.is_none() {

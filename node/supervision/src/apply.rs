@@ -96,7 +96,11 @@ impl Transition<'_> {
         match command {
             Command::Tick => Ok(Done::Ticked),
             Command::SendDue { steps, is_memory_short } => {
-                steps.into_iter().for_each(|step| self.mail().step_schedule(step, is_memory_short));
+                for step in steps {
+                    if let Some((job, time)) = self.mail().step_schedule(step, is_memory_short) {
+                        self.job_is_due(&job, time);
+                    }
+                }
                 self.mail().release_due();
                 Ok(Done::Ticked)
             }
@@ -166,6 +170,7 @@ impl Transition<'_> {
             Operation::Delete(tree, leftover) => (self.delete(tree, leftover)?, None),
             Operation::Scale { pool, count } => (self.scale(pool, count)?, None),
             Operation::OnDemand(change) => (self.change_on_demand(change)?, None),
+            Operation::Job(path, action) => (self.change_job(path, action)?, None),
             Operation::Start(path) => (self.operator_start(path)?, None),
             Operation::Stop(path) => (self.operator_stop(path)?, None),
             Operation::Restart(path) => (self.operator_restart(path)?, None),

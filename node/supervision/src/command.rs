@@ -301,6 +301,12 @@ event_kinds! {
     ChildSpawned = "child_spawned",
     /// A spawned child has ended for good and is forgotten.
     ChildGone = "child_gone",
+    /// The run of a job has failed, and no retry is left.
+    JobFailed = "job_failed",
+    /// An operator paused the schedule of a job.
+    JobPaused = "job_paused",
+    /// An operator resumed the schedule of a job.
+    JobResumed = "job_resumed",
 }
 
 /// Who leads and who takes part in Raft.

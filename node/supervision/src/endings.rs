@@ -2,6 +2,7 @@
 
 pub mod causes;
 pub(crate) mod exits;
+mod jobs;
 mod legacy_charges;
 mod liveness;
 mod workers;

@@ -1,6 +1,7 @@
 //! What people see of the state. Nothing here changes it.
 
 pub(crate) mod explain;
+mod jobs;
 mod liveness;
 mod policies;
 pub mod reach;
@@ -10,5 +11,6 @@ pub mod views;
 pub(crate) mod waiting;
 
 pub use explain::explain;
+pub use jobs::jobs;
 pub use policies::kept_specs;
 pub use views::*;

@@ -5,6 +5,7 @@ pub(crate) mod diff;
 pub mod escalation;
 mod handover;
 pub(crate) mod isolation;
+pub(crate) mod jobs;
 pub(crate) mod operators;
 pub mod revert;
 mod rollout_plan;

@@ -9,6 +9,7 @@ use crate::added;
 use crate::backup::BackupRecord;
 use crate::files::FileReply;
 use crate::ids::{Incarnation, NodeName, Path};
+use crate::job::JobRow;
 use crate::logs::{LogPosition, LogPositions};
 use crate::mail::{DeadLetterRow, MailboxRow, MessageRow, Payload};
 use crate::rejection::Rejection;
@@ -116,6 +117,8 @@ pub enum Found {
     ClusterId(Option<crate::ids::ClusterId>),
     /// Troubles, causes before their effects.
     Troubles(Vec<Trouble>),
+    /// Jobs in order of path.
+    Jobs(Vec<JobRow>),
 }
 
 /// What became of a message whose sender waits for a reply.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::added;
 use crate::backup::RestoreStep;
 use crate::ids::{ClientId, NodeName, Path, TreeName};
+use crate::job::JobAction;
 use crate::mail::{Leftover, Letters, NewMessage, Sent};
 use crate::on_demand::OnDemandChange;
 use crate::schedule::SendTime;
@@ -134,6 +135,8 @@ pub enum Change {
     },
     /// Spawns or ends the child of a template, or renews a task.
     OnDemand(OnDemandChange),
+    /// Runs, pauses or resumes a job.
+    Job(Path, JobAction),
 }
 
 /// What a change did.

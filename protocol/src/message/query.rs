@@ -112,4 +112,6 @@ pub enum Query {
     ClusterId,
     /// The troubles that the asked voter knows of: [`Found::Troubles`]. It needs no leader.
     Troubles,
+    /// The jobs at and below a path, or all: [`Found::Jobs`].
+    Jobs(Option<Path>),
 }

@@ -17,6 +17,7 @@ use crate::mail::MAX_MAIL_BYTES;
 mod confinement;
 mod disconnect;
 mod health;
+mod jobs;
 mod on_demand;
 mod ports;
 mod process;
@@ -41,8 +42,15 @@ impl TreeSpec {
     /// # Errors
     /// Every mistake, in the order of the spec; at least one, and not more than a thousand.
     pub fn check(&self) -> Result<(), Vec<SpecMistake>> {
-        let mut check =
-            Check { members: 0, files: 0, spawned: 0, mistakes: Vec::new(), colocated_by: None, grouped_by: None };
+        let mut check = Check {
+            members: 0,
+            files: 0,
+            spawned: 0,
+            cron_jobs: 0,
+            mistakes: Vec::new(),
+            colocated_by: None,
+            grouped_by: None,
+        };
         let root = Path::root(&self.name);
         check.supervisor(&root, &self.root);
         check.task(self);
@@ -65,6 +73,7 @@ struct Check {
     files: usize,
     /// The sum of the `max_children` so far.
     spawned: u32,
+    cron_jobs: usize,
     mistakes: Vec<SpecMistake>,
     /// The outermost supervisor above that keeps everything below it on one node.
     colocated_by: Option<Path>,
@@ -117,6 +126,7 @@ impl Check {
         }
         self.backoff(at, &child.backoff);
         self.stray_parameters(at, child);
+        self.job(at, child);
         match &child.work {
             Work::Supervisor(spec) => self.supervisor(at, spec),
             Work::Pool(pool) if child.template().is_some() => self.template(at, child, pool),

@@ -6,7 +6,8 @@ use std::ops::RangeInclusive;
 
 use super::check::Written;
 use super::{
-    Attempts, Command, LivenessCheck, MailboxSpec, ProcessSpec, Ready, SpecMistake, SupervisorSpec, TreeSpec, Work,
+    Attempts, Command, LivenessCheck, MailboxSpec, Pool, ProcessSpec, Ready, SpecMistake, SupervisorSpec, TreeSpec,
+    Work,
 };
 use crate::cron_fields::long_step;
 use crate::ids::Path;
@@ -18,15 +19,35 @@ const LENT_PORTS: RangeInclusive<u16> = 32_768..=60_999;
 const UNLIKELY_CORES: u32 = 100;
 
 impl TreeSpec {
-    /// The warnings to show when this spec is applied, in the order of its children.
+    /// The warnings to show when this spec is applied.
     pub fn warnings(&self) -> Vec<SpecMistake> {
         let mut warnings = below(&Path::root(&self.name), &self.root);
         warnings.extend(self.policies.schedules.iter().flat_map(|(at, schedules)| {
             let steps = schedules.iter().filter_map(|schedule| long_step(&schedule.cron));
             steps.map(|what| SpecMistake { at: at.clone(), key: "mailbox.schedule".into(), what })
         }));
+        if !self.policies.schedules.is_empty() {
+            let scheduled = self.children().into_iter().filter(|(at, _)| self.policies.schedules.contains_key(at));
+            warnings.extend(scheduled.filter_map(|(at, child)| default_timeout(at, &child.work)));
+        }
         warnings
     }
+}
+
+/// The default suits short messages, whereas scheduled work often takes long.
+fn default_timeout(at: Path, work: &Work) -> Option<SpecMistake> {
+    let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else { return None };
+    let timeout = spec.mailbox.as_ref()?.handling_timeout;
+    let what = format!(
+        "comes with the default handling_timeout of {}, so a handler that takes longer is killed: set another \
+         handling_timeout, or run the command as a child with the key cron",
+        Written(timeout)
+    );
+    (timeout == MailboxSpec::default().handling_timeout).then(|| SpecMistake {
+        at,
+        key: "mailbox.schedule".into(),
+        what,
+    })
 }
 
 fn below(at: &Path, spec: &SupervisorSpec) -> Vec<SpecMistake> {
@@ -49,6 +70,7 @@ fn process(at: &Path, spec: &ProcessSpec) -> Vec<SpecMistake> {
     warn("ports", spec.ports.iter().find_map(|port| lent_port(port.number?)));
     warn("service.port", spec.service.as_ref().and_then(|service| lent_port(service.port)));
     warn("service.address", open_service(spec));
+    warn("cron", spec.cron().and_then(|schedule| long_step(&schedule.cron)));
     warn("cpu", spec.resource_limits().millicores.and_then(cores));
     if let Ready::Exec { command: probe, .. } = &spec.ready {
         warn("ready.exec", command(probe));

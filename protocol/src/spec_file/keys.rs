@@ -9,6 +9,7 @@ use super::document::Element;
 use super::values::SpecReader;
 use crate::files::Checksum;
 use crate::ids::Path;
+use crate::job::MAX_RETRIES;
 use crate::on_demand::MAX_SPAWNED;
 use crate::spec::{
     AutoShutdown, Backoff, CheckHeaders, CheckOptions, ChildSpec, Command, ExitAction, Intensity, IpNetwork,
@@ -121,6 +122,13 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("count" => count = integer(0..=u32::MAX))),
     (PROCESSES, key!("mailbox" => process.mailbox = mailbox())),
     (PROCESSES, key!("redirect_stderr" => process.redirect_stderr = boolean())),
+    (PROCESSES, key!("job" => job.job = boolean())),
+    (PROCESSES, key!("cron" => job.schedule.cron = string("a text such as \"0 3 * * *\""))),
+    (PROCESSES, key!("zone" => job.schedule.zone = string("a text such as \"Europe/Berlin\""))),
+    (PROCESSES, key!("missed" => job.schedule.missed = choice(MISSED))),
+    (PROCESSES, key!("missed_after" => job.schedule.missed_after = duration("1m"))),
+    (PROCESSES, key!("timeout" => job.timeout = duration("6h"))),
+    (PROCESSES, key!("retries" => job.retries = integer(0..=MAX_RETRIES))),
     (ALL, key!("update" => update = update())),
     (ALL, key!("after" => after = dependencies())),
     (ALL, key!("when_spent" => when_spent = choice(WHEN_SPENT))),
@@ -224,7 +232,7 @@ pub(super) const SCHEDULE: &[SpecKey<ScheduleSpec>] = &[
     key!("cron" => cron = string("a text such as \"0 3 * * *\"")),
     key!("zone" => zone = string("a text such as \"Europe/Berlin\"")),
     key!("payload" => payload = string("a text")),
-    key!("missed" => missed = choice(&[("once", Missed::Once), ("skip", Missed::Skip)])),
+    key!("missed" => missed = choice(MISSED)),
     key!("missed_after" => missed_after = duration("1m")),
 ];
 
@@ -240,6 +248,7 @@ const AUTO_SHUTDOWNS: &[(&str, AutoShutdown)] = &[
 ];
 const RESTARTS: &[(&str, Restart)] =
     &[("permanent", Restart::Permanent), ("transient", Restart::Transient), ("temporary", Restart::Temporary)];
+const MISSED: &[(&str, Missed)] = &[("once", Missed::Once), ("skip", Missed::Skip)];
 const OTHERWISE: &[(&str, Otherwise)] = &[("halt", Otherwise::Halt), ("revert", Otherwise::Revert)];
 const WHEN_SPENT: &[(&str, WhenSpent)] = &[("escalate", WhenSpent::Escalate), ("hold", WhenSpent::Hold)];
 const ACTIONS: &[(&str, ExitAction)] = &[
@@ -307,6 +316,7 @@ pub(super) struct MemberKeys {
     pub run_as: RunAs,
     pub count: Option<u32>,
     pub max_children: Option<u32>,
+    pub job: JobKeys,
 }
 
 impl Default for MemberKeys {
@@ -330,8 +340,18 @@ impl Default for MemberKeys {
             run_as: RunAs::default(),
             count: None,
             max_children: None,
+            job: JobKeys::default(),
         }
     }
+}
+
+/// The values of [`MEMBER`] that make a job.
+#[derive(Default)]
+pub(super) struct JobKeys {
+    pub job: Option<bool>,
+    pub schedule: ScheduleSpec,
+    pub timeout: Option<Duration>,
+    pub retries: u32,
 }
 
 /// The values of [`INTENSITY`].

@@ -5,6 +5,7 @@ use super::keys::{MEMBER, MemberKeys, MemberKind, SpecKey, is_member_key};
 use super::mistake::RawMistake;
 use super::spelling::{advice_for, nearest, our_word_for};
 use super::values::{SpecReader, TableEntries};
+use super::walk::jobs::is_job_key;
 
 impl SpecReader<'_> {
     /// Reads the keys of the current member.
@@ -32,13 +33,16 @@ impl SpecReader<'_> {
     ) -> Option<(T, TableEntries<'n>)> {
         let fields = self.table(element, expected)?;
         let mut values = T::default();
+        let is_inline = !self.text.get(element.span.clone()).is_some_and(|source| source.starts_with('['));
         for entry in fields.entries() {
             match keys.iter().find(|key| key.name == entry.key) {
                 Some(key) => {
                     self.places.key(&self.at, format!("{name}.{}", entry.key), entry);
                     (key.read)(self, &entry.element, &mut values);
                 }
-                None if is_member_key(&entry.key) => self.misplaced(entry, name, element),
+                None if is_member_key(&entry.key) && !(is_job_key(&entry.key) && is_inline) => {
+                    self.misplaced(entry, name, element)
+                }
                 None => self.findings.push(unknown(entry, keys.iter().map(|key| key.name))),
             }
         }
@@ -63,7 +67,8 @@ pub(super) fn is_misspelled(fields: TableEntries<'_>, missing: &str) -> bool {
 
 fn not_a_key_of(kind: MemberKind, entry: &KeyValue) -> RawMistake {
     if entry.key == "schedule" {
-        let what = "\"schedule\" is a key of a mailbox: write mailbox = { schedule = [...] }";
+        let what = "\"schedule\" is a key of a mailbox: write mailbox = { schedule = [...] }, or use the key cron to \
+                    run this command at fixed times";
         return RawMistake::new(entry.key_span.clone(), what);
     }
     let finding = unknown(entry, kind.keys().map(|key| key.name));

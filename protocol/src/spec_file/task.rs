@@ -12,7 +12,22 @@ use crate::spec::Work;
 
 const CHILD: &str = "task";
 /// With these keys, a task would not be a single run of a single process.
-pub(super) const REFUSED: [&str; 7] = ["id", "restart", "on_exit", "count", "max_children", "children", "mailbox"];
+pub(super) const REFUSED: [&str; 14] = [
+    "id",
+    "restart",
+    "on_exit",
+    "count",
+    "max_children",
+    "children",
+    "mailbox",
+    "job",
+    "cron",
+    "zone",
+    "missed",
+    "missed_after",
+    "timeout",
+    "retries",
+];
 
 /// The process in the tree of a task.
 pub fn task_path(tree: &TreeName) -> Path {

@@ -17,6 +17,7 @@ mod confinement;
 mod disconnect;
 mod files;
 mod health;
+pub(super) mod jobs;
 mod policies;
 mod ports;
 mod process;
@@ -81,8 +82,12 @@ impl SpecReader<'_> {
         self.at = parent.child(&id);
         self.places.member(&self.at, fields.get("id").map_or(span.clone(), |element| element.span.clone()));
         let kind = self.kind(fields, span);
+        let earlier = self.findings.len();
         let mut member = self.member(fields, kind).with_whole_process();
         self.complete_template(fields, &mut member);
+        if kind == MemberKind::Process {
+            self.complete_job(fields, &mut member, self.findings.len() == earlier);
+        }
         self.at = parent;
         let MemberKeys { restart, backoff, significant, .. } = member;
         let supervises = kind == MemberKind::Supervisor || fields.get("children").is_some();

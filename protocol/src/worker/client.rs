@@ -17,7 +17,7 @@ use tokio::net::UnixStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::{FromWorker, Line, Lines, MAX_LINE_TO_WORKER, Message, ToWorker};
+use super::{FromWorker, Line, Lines, MAX_LINE_TO_WORKER, Message, MessageDetails, ToWorker};
 use crate::mail::{MAX_FAILURE, Payload};
 
 /// The variable that holds the path of the socket.
@@ -169,7 +169,7 @@ impl Progress {
 pub struct Worker {
     stream: UnixStream,
     lines: Lines,
-    waiting: VecDeque<Message>,
+    waiting: VecDeque<(Message, MessageDetails)>,
     /// Messages that are worked on, by their ids: of no other may the node hear that it goes on.
     working_on: HashSet<String>,
     /// Lines that were said and not written, from `written` on.
@@ -246,9 +246,22 @@ impl Worker {
     ///
     /// # Errors
     /// The connection failed, or one side does not keep to the protocol.
-    pub async fn run<H, F, R>(mut self, handle: H) -> Result<(), WorkerError>
+    pub async fn run<H, F, R>(self, handle: H) -> Result<(), WorkerError>
     where
         H: Fn(Message) -> F,
+        F: Future<Output = Result<R, Failure>>,
+        R: Into<Reply>,
+    {
+        self.run_with_details(|message, _| handle(message)).await
+    }
+
+    /// Like [`Self::run`], for a handler that also wants the details of each message.
+    ///
+    /// # Errors
+    /// The connection failed, or one side does not keep to the protocol.
+    pub async fn run_with_details<H, F, R>(mut self, handle: H) -> Result<(), WorkerError>
+    where
+        H: Fn(Message, MessageDetails) -> F,
         F: Future<Output = Result<R, Failure>>,
         R: Into<Reply>,
     {
@@ -259,18 +272,18 @@ impl Worker {
         loop {
             let mut begun = Vec::new();
             while working.len() + begun.len() < self.concurrency
-                && let Some(message) = self.take_up()
+                && let Some((message, details)) = self.take_up()
             {
                 if self.starts {
                     self.started(&message.id);
                 }
-                begun.push(message);
+                begun.push((message, details));
             }
             // Before any of them is worked on: a crash must find the node told.
             self.flush().await?;
-            for message in begun {
+            for (message, details) in begun {
                 let id = message.id.clone();
-                working.push(handle(message).map(|outcome| (id, outcome.map(Into::into))));
+                working.push(handle(message, details).map(|outcome| (id, outcome.map(Into::into))));
             }
             if self.is_over && working.is_empty() {
                 return Ok(());
@@ -297,7 +310,7 @@ impl Worker {
     pub async fn next(&mut self) -> Result<Option<Message>, WorkerError> {
         self.say_ready(None);
         loop {
-            if let Some(message) = self.take_up() {
+            if let Some((message, _)) = self.take_up() {
                 return Ok(Some(message));
             }
             self.flush().await?;
@@ -373,12 +386,12 @@ impl Worker {
         }
     }
 
-    fn take_up(&mut self) -> Option<Message> {
-        let message = self.waiting.pop_front()?;
+    fn take_up(&mut self) -> Option<(Message, MessageDetails)> {
+        let (message, details) = self.waiting.pop_front()?;
         if !self.starts {
             self.working_on.insert(message.id.clone()); // Getting it is starting it.
         }
-        Some(message)
+        Some((message, details))
     }
 
     /// What is said of a message before it is settled goes before that: the node holds it against a worker when it hears of one
@@ -420,7 +433,7 @@ impl Worker {
     /// Nothing more is worked on: what waits goes back.
     fn give_back(&mut self) {
         self.is_over = true;
-        let ids: Vec<String> = self.waiting.drain(..).map(|message| message.id).collect();
+        let ids: Vec<String> = self.waiting.drain(..).map(|(message, _)| message.id).collect();
         // In a few lines: none may be too long.
         for ids in ids.chunks(100) {
             self.say(&FromWorker::Returned { ids: ids.to_vec() });
@@ -437,8 +450,9 @@ impl Worker {
             let Line::Whole(line) = line else {
                 return Err(WorkerError::Misunderstood("a line that is too long".into()));
             };
-            match ToWorker::parse(line).map_err(WorkerError::Misunderstood)? {
-                ToWorker::Message(message) => self.waiting.push_back(message),
+            let (word, details) = ToWorker::parse_with_details(line).map_err(WorkerError::Misunderstood)?;
+            match word {
+                ToWorker::Message(message) => self.waiting.push_back((message, details)),
                 ToWorker::Stop => {
                     self.give_back();
                     return Ok(());

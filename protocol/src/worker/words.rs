@@ -36,6 +36,21 @@ impl Message {
     }
 }
 
+/// What the line of a message says beside the [`Message`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MessageDetails {
+    /// Whether a sender waits for the reply. Older nodes never say so.
+    pub asked: bool,
+}
+
+impl MessageDetails {
+    /// Appends the line of a message with these details, with its end.
+    pub fn write(self, message: &Message, to: &mut Vec<u8>) {
+        write(&MessageLine(message, self), to);
+    }
+}
+
 /// A line to a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ToWorker {
@@ -106,8 +121,18 @@ impl ToWorker {
     /// # Errors
     /// It is none of these; why, in words.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
-        let LineFields { kind, id, error, attempt, life, redelivered, payload, payload_base64, headers, .. } =
-            LineFields::parse(line)?;
+        Self::of(LineFields::parse(line)?)
+    }
+
+    /// Like [`Self::parse`], and also returns the details if the line is a message.
+    pub(super) fn parse_with_details(line: &[u8]) -> Result<(Self, MessageDetails), String> {
+        let fields = LineFields::parse(line)?;
+        let details = MessageDetails { asked: fields.asked.unwrap_or_default() };
+        Ok((Self::of(fields)?, details))
+    }
+
+    fn of(fields: LineFields) -> Result<Self, String> {
+        let LineFields { kind, id, error, attempt, life, redelivered, payload, payload_base64, headers, .. } = fields;
         match kind.as_deref() {
             Some("message") => {
                 let payload = bytes("payload", payload, payload_base64, MAX_LINE_TO_WORKER)?;
@@ -189,6 +214,7 @@ struct LineFields {
     payload: Option<String>,
     payload_base64: Option<String>,
     headers: Option<Headers>,
+    asked: Option<bool>,
     // From it.
     starts: Option<bool>,
     prefetch: Option<u32>,
@@ -259,23 +285,43 @@ fn write(line: &impl Serialize, to: &mut Vec<u8>) {
     to.push(b'\n');
 }
 
+struct MessageLine<'m>(&'m Message, MessageDetails);
+
+impl MessageLine<'_> {
+    /// Details that have their default value are left out.
+    fn write_fields<M: SerializeMap>(&self, line: &mut M) -> Result<(), M::Error> {
+        let Self(message @ Message { id, attempt, life, payload, headers }, MessageDetails { asked }) = self;
+        line.serialize_entry("type", "message")?;
+        line.serialize_entry("id", id)?;
+        line.serialize_entry("attempt", attempt)?;
+        line.serialize_entry("life", life)?;
+        write_bytes(line, ["payload", "payload_base64"], payload)?;
+        if message.is_redelivered() {
+            line.serialize_entry("headers", &message.sent_headers().collect::<BTreeMap<_, _>>())?;
+            line.serialize_entry("redelivered", &true)?;
+        } else {
+            line.serialize_entry("headers", headers)?;
+        }
+        if *asked {
+            line.serialize_entry("asked", asked)?;
+        }
+        Ok(())
+    }
+}
+
+impl Serialize for MessageLine<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut line = serializer.serialize_map(None)?;
+        self.write_fields(&mut line)?;
+        line.end()
+    }
+}
+
 impl Serialize for ToWorker {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut line = serializer.serialize_map(None)?;
         match self {
-            Self::Message(message @ Message { id, attempt, life, payload, headers }) => {
-                line.serialize_entry("type", "message")?;
-                line.serialize_entry("id", id)?;
-                line.serialize_entry("attempt", attempt)?;
-                line.serialize_entry("life", life)?;
-                write_bytes(&mut line, ["payload", "payload_base64"], payload)?;
-                if message.is_redelivered() {
-                    line.serialize_entry("headers", &message.sent_headers().collect::<BTreeMap<_, _>>())?;
-                    line.serialize_entry("redelivered", &true)?;
-                } else {
-                    line.serialize_entry("headers", headers)?;
-                }
-            }
+            Self::Message(message) => MessageLine(message, MessageDetails::default()).write_fields(&mut line)?,
             Self::Stop => line.serialize_entry("type", "stop")?,
             Self::Error { error } => {
                 line.serialize_entry("type", "error")?;

@@ -20,6 +20,7 @@ async fn every_documented_route_works() {
     files(&curl);
     backups(&cluster, &curl);
     on_demand(&curl);
+    jobs(&cluster, &curl);
     members(&mut cluster, &curl);
     let uncalled = document::operations().map(|(name, _)| name).filter(|name| !curl.succeeded.borrow().contains(name));
     assert_eq!(uncalled.collect::<Vec<_>>(), [""; 0], "these routes need a test");
@@ -238,6 +239,19 @@ fn on_demand(curl: &Curl) {
     curl.send("PUT /v1/tasks/job?abandon_after=1h", task).ok();
     until(curl, "history/job/task", "/0/cause/code", 7);
     curl.ok("POST /v1/tasks/job/renew");
+}
+
+fn jobs(cluster: &Cluster, curl: &Curl) {
+    spec_file(cluster, "j.toml", "name = 'j'\n[[children]]\nid = 'a'\ncommand = ['true']\ncron = '0 3 29 2 *'");
+    pando(cluster, "apply j.toml").with_code(0);
+    curl.ok("POST /v1/run-job/j/a");
+    until(curl, "jobs/j", "/0/succeeded", 1);
+    for (verb, paused) in [("pause", true), ("resume", false)] {
+        curl.ok(&format!("POST /v1/{verb}-job/j/a"));
+        assert_eq!(curl.ok("GET /v1/jobs/j/a")[0]["paused"], paused);
+    }
+    assert_eq!(curl.ok("GET /v1/jobs"), printed(cluster, "job ls"));
+    curl.call("POST /v1/run-job/j").problem("conflict");
 }
 
 fn members(cluster: &mut Cluster, curl: &Curl) {

@@ -16,6 +16,7 @@ use pando_supervision::state::history::HISTORY_KEPT;
 
 mod drains;
 mod groups;
+mod jobs;
 mod mail;
 mod on_demand;
 mod policies;
@@ -40,7 +41,7 @@ pub fn check(cluster: &Cluster) -> Result<(), Vec<Broken>> {
 type Invariant = fn(&Cluster) -> Result<(), Broken>;
 
 /// Every invariant of one state, by its name.
-const ALL: [(&str, Invariant); 43] = [
+const ALL: [(&str, Invariant); 44] = [
     ("the indexes match the state", pando_supervision::check::the_indexes_match_the_state),
     ("a session lists exactly the runs assigned under it", a_session_lists_exactly_the_runs_assigned_under_it),
     ("no run is assigned under a session that is over", no_run_is_assigned_under_a_session_that_is_over),
@@ -79,6 +80,7 @@ const ALL: [(&str, Invariant); 43] = [
         groups::no_group_is_pending_while_all_of_it_fits_a_drained_node_it_goes_back_to,
     ),
     ("children on demand leave nothing behind", on_demand::children_on_demand_leave_nothing_behind),
+    ("each job has its schedule and its timeout", jobs::each_job_has_its_schedule_and_its_timeout),
     ("updates and gates lose nothing", policies::updates_and_gates_lose_nothing),
     ("messages are conserved", mail::messages_are_conserved),
     ("each message stands where its state says", mail::each_message_stands_where_its_state_says),
@@ -309,6 +311,7 @@ fn queue_and_timers_name_only_what_waits(cluster: &Cluster) -> Result<(), Broken
             Some(_) | None => cluster.pending_at(path).map(|pending| pending.not_before),
         };
         let waits_until = waits_until.or_else(|| cluster.run(path)?.lost_at());
+        let waits_until = waits_until.or_else(|| cluster.process(path)?.job.as_ref()?.deadline);
         if waits_until != Some(*at) || *at <= cluster.head.now {
             return Err(format!("{path} has a timer at {at:?} and waits until {waits_until:?}"));
         }

@@ -16,6 +16,7 @@ pub mod generator;
 pub mod groups;
 pub mod handover;
 pub mod healing;
+pub mod jobs;
 pub mod ledger;
 pub mod load;
 pub mod names;

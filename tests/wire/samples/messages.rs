@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::ids::{ClientId, Incarnation, SessionId};
+use pando_protocol::job::{JobAction, JobRow};
 use pando_protocol::logs::{LogPosition, LogReadOptions, LogResume};
 use pando_protocol::message::{
     Answer, Call, Change, Changed, Difference, DifferenceKind, Found, Freshness, Item, LogLine, MemberChange,
@@ -28,6 +29,9 @@ pub fn calls() -> Vec<Call> {
     let spawn = OnDemandChange::Spawn(path(), [("user".into(), "alice".into())].into());
     let on_demand = [spawn, OnDemandChange::Despawn(path()), OnDemandChange::RenewTask(path().tree())];
     calls.extend(on_demand.map(Change::OnDemand).map(write));
+    calls
+        .extend([JobAction::Run, JobAction::Pause, JobAction::Resume].map(|action| write(Change::Job(path(), action))));
+    calls.push(read(Query::Jobs(Some(path()))));
     calls.push(read(Query::Tokens(Some(tokens::HASH))));
     calls.extend(queries().into_iter().map(read));
     calls.extend([
@@ -141,6 +145,12 @@ pub fn answers() -> Vec<Answer> {
     answers.extend(of_task.map(|reply| Ok(Reply::Task(reply))));
     answers.push(found(Found::ClusterId(Some(pando_protocol::ids::ClusterId(300)))));
     answers.push(found(Found::Troubles(vec![Trouble::new("slow_disk", node(), "it is slow".into(), "check it")])));
+    let mut job = JobRow::new(path());
+    (job.cron, job.zone, job.problem) = (Some("@daily".into()), Some("UTC".into()), Some("why".into()));
+    (job.active, job.stopped, job.next, job.last_success, job.last_duration_ms) =
+        (true, true, Some(1), Some(2), Some(3));
+    (job.succeeded, job.failed, job.skipped) = (4, 5, 6);
+    answers.push(found(Found::Jobs(vec![job])));
     answers.push(found(Found::Instances(vec![InstanceRow {
         path: path(),
         incarnation: Some(Incarnation(4)),

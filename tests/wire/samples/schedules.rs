@@ -70,7 +70,7 @@ pub fn row() -> ScheduleRow {
 }
 
 fn id(twin: u32) -> ScheduleId {
-    ScheduleId { mailbox: path(), cron: "0 3 * * *".into(), zone: "UTC".into(), twin }
+    ScheduleId { mailbox: path(), cron: "0 3 * * *".into(), zone: "UTC".into(), twin, is_of_job: false }
 }
 
 fn position(next: NextTime) -> SchedulePosition {

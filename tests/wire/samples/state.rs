@@ -226,6 +226,7 @@ fn process(phase: ProcessPhase) -> Process {
     let refusal =
         Refusal { count: 2, at: Duration::from_secs(3), why: "no such program".into(), failing_for: Duration::ZERO };
     Process {
+        job: None,
         spec: Arc::new(super::specs::processes().remove(1)),
         window: Window::default(),
         refusals: BTreeMap::from([(super::node(), refusal)]),

@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 
 use pando_protocol::mail::MAX_FAILURE;
-use pando_protocol::worker::{Failure, Message};
+use pando_protocol::worker::{Failure, Message, MessageDetails};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{ChildStdin, Command};
 
@@ -30,8 +30,8 @@ pub enum Handled {
 }
 
 /// Runs `command`, and calls `report` whenever the command reports progress.
-pub async fn run(command: &[String], message: &Message, report: impl Fn()) -> Handled {
-    let (status, pipes) = match until_exit(command, message, report).await {
+pub async fn run(command: &[String], message: &Message, details: MessageDetails, report: impl Fn()) -> Handled {
+    let (status, pipes) = match until_exit(command, message, details, report).await {
         Ok(exited) => exited,
         Err(error) if error.kind() == io::ErrorKind::ArgumentListTooLong => {
             return Handled::Failed(Failure::reject("its headers do not fit into the environment of the command"));
@@ -53,11 +53,12 @@ pub async fn run(command: &[String], message: &Message, report: impl Fn()) -> Ha
 async fn until_exit(
     command: &[String],
     message: &Message,
+    details: MessageDetails,
     report: impl Fn(),
 ) -> io::Result<(ExitStatus, HandlerPipes)> {
     let progress = ProgressFile::new()?;
     let mut child = prepared(command, message).env("PANDO_PROGRESS", progress.path()).spawn()?;
-    let (input, mut pipes) = (child.stdin.take(), HandlerPipes::of(&mut child));
+    let (input, mut pipes) = (child.stdin.take(), HandlerPipes::of(&mut child, details.asked));
     let serve = async { tokio::join!(progress.watch(report), write(input, message.payload.bytes()), pipes.read()).0 };
     let status = tokio::select! {
         status = child.wait() => status?,
@@ -123,7 +124,9 @@ mod tests {
         let _alone = OWN_CHILDREN.lock().await;
         let headers = Headers::from([("Trace_Id".into(), "t6".into()), ("trace-id".into(), "t7".into())]);
         let message = Message { id: "m1".into(), attempt: 2, life: 1, payload: payload.into(), headers };
-        run(&command.iter().map(ToString::to_string).collect::<Vec<_>>(), &message, report).await
+        let mut details = MessageDetails::default();
+        details.asked = true;
+        run(&command.iter().map(ToString::to_string).collect::<Vec<_>>(), &message, details, report).await
     }
 
     async fn handled(script: &str, payload: &str) -> Handled {

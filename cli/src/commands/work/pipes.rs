@@ -1,6 +1,7 @@
 //! Reads a handler's standard output and standard error.
 
 use std::collections::VecDeque;
+use std::io::Write;
 use std::time::Duration;
 
 use pando_protocol::mail::MAX_PAYLOAD;
@@ -26,7 +27,15 @@ pub struct HandlerPipes {
     /// At most one byte more than a reply may have.
     reply: Vec<u8>,
     reply_room: u64,
+    /// Set if the node has not said that a sender waits. The reply is still sent, because an older node never says so.
+    log: Option<OutputLog>,
     stderr: ErrorLines,
+}
+
+/// Copies standard output into the log of the worker.
+#[derive(Default)]
+struct OutputLog {
+    is_within_line: bool,
 }
 
 struct ErrorLines {
@@ -37,10 +46,16 @@ struct ErrorLines {
 
 impl HandlerPipes {
     /// Takes the pipes of `child`. Panics if it has none.
-    pub fn of(child: &mut Child) -> Self {
+    pub fn of(child: &mut Child, is_asked: bool) -> Self {
         let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("piped output");
         let stderr = ErrorLines { pipe: BufReader::new(stderr), unfinished: Vec::new(), last: VecDeque::new() };
-        Self { stdout, reply: Vec::new(), reply_room: MAX_PAYLOAD as u64 + 1, stderr }
+        Self {
+            stdout,
+            reply: Vec::new(),
+            reply_room: MAX_PAYLOAD as u64 + 1,
+            log: (!is_asked).then(OutputLog::default),
+            stderr,
+        }
     }
 
     /// Reads until both pipes are closed. Cancel-safe.
@@ -48,8 +63,12 @@ impl HandlerPipes {
         let stdout = async {
             while let Ok(length @ 1..) = (&mut self.stdout).take(self.reply_room).read_buf(&mut self.reply).await {
                 self.reply_room -= length as u64;
+                self.log.iter_mut().for_each(|log| log.write(&self.reply[self.reply.len() - length..]));
             }
-            _ = tokio::io::copy(&mut self.stdout, &mut tokio::io::sink()).await;
+            let mut rest = vec![0; 8 << 10];
+            while let Ok(length @ 1..) = self.stdout.read(&mut rest).await {
+                self.log.iter_mut().for_each(|log| log.write(&rest[..length]));
+            }
         };
         tokio::join!(stdout, self.stderr.read());
     }
@@ -62,6 +81,7 @@ impl HandlerPipes {
             stderr::pass_on(b"\n");
         }
         self.stderr.end_line();
+        self.log.iter_mut().filter(|log| log.is_within_line).for_each(|log| log.write(b"\n"));
         let output = (std::mem::take(&mut self.reply), self.stderr.last.make_contiguous().join("\n"));
         // A background process would die of SIGPIPE if it wrote to a closed pipe.
         if is_open && let Ok(permit) = LEFT_OPEN.try_acquire() {
@@ -72,6 +92,15 @@ impl HandlerPipes {
             });
         }
         output
+    }
+}
+
+impl OutputLog {
+    /// A log that cannot be written must not fail the message.
+    fn write(&mut self, bytes: &[u8]) {
+        let mut stdout = std::io::stdout().lock();
+        _ = stdout.write_all(bytes).and_then(|()| stdout.flush());
+        self.is_within_line = !bytes.ends_with(b"\n");
     }
 }
 

@@ -8,6 +8,7 @@
 //! | `PANDO_INCARNATION` | the number of this run: a fencing token that grows from run to run |
 //! | `PANDO_NODE` `PANDO_TREE` `PANDO_SESSION` | where, in which tree and under which session (a number) it runs |
 //! | `PANDO_PARAM_…` | the parameters of a spawned child |
+//! | `PANDO_SCHEDULED_FOR` | only for a run that the schedule of a job has started |
 //! | `PANDO_MARK` | the mark of the node's data folder, by which leftovers are found |
 //! | `NOTIFY_SOCKET` | only if the spec's `ready` or `alive` is `notify` |
 //! | `WATCHDOG_USEC` | only if `alive` is `notify` |
@@ -22,7 +23,9 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path as FilePath;
 
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
+use pando_protocol::job::SCHEDULED_FOR_VARIABLE;
 use pando_protocol::spec::ProcessSpec;
+use pando_protocol::timestamp;
 use pando_protocol::worker::SOCKET_VARIABLE;
 
 use super::ports::RunPorts;
@@ -110,6 +113,9 @@ impl BaseEnvironment {
         ];
         variables
             .extend(numbers.into_iter().filter_map(|(key, number)| Some((key.into(), number?.to_string().into()))));
+        if let Some(time) = spec.job.as_ref().and_then(|job| job.scheduled_for) {
+            variables.insert(SCHEDULED_FOR_VARIABLE.into(), timestamp::to_second(time).into());
+        }
         if let Some(socket) = sockets.notify {
             variables.insert("NOTIFY_SOCKET".into(), socket.into());
         }

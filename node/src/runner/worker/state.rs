@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use pando_protocol::mail::{Hand, MAX_FAILURE, Readiness, Settlement, Word};
 use pando_protocol::worker::{
-    FromWorker, Line, MAX_LINE, Message, NONSENSE_IN_A_ROW, NONSENSE_IN_A_RUN, READY_WITHIN, ToWorker,
+    FromWorker, Line, MAX_LINE, Message, MessageDetails, NONSENSE_IN_A_ROW, NONSENSE_IN_A_RUN, READY_WITHIN, ToWorker,
 };
 use tokio::time::Instant;
 
@@ -319,7 +319,9 @@ impl WorkerState {
             };
             self.held.insert(number, DeliveryStage::Given);
             self.numbers.insert(message.id.clone(), number);
-            ToWorker::Message(message).write(to);
+            let mut details = MessageDetails::default();
+            details.asked = self.asked.contains(&number);
+            details.write(&message, to);
         }
     }
 

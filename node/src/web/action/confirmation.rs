@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::job::JobAction;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{MAX_MEMBERS, Restart};
 use pando_protocol::view::{Kind, State, TreeRow, Verdict};
@@ -138,6 +139,17 @@ pub fn effect(action: &PageAction, visit: &PageVisit, until: Duration) -> Result
         ),
         PageAction::Resume(path) => {
             plain(format!("This delivers {}.", waiting(path)?), "New messages are delivered again too.")
+        }
+        PageAction::Job(path, action) => {
+            survey.explain(path)?;
+            let (verb, detail) = match action {
+                JobAction::Run => ("starts a run", "A time of its schedule is skipped while that run has not ended."),
+                JobAction::Pause => {
+                    ("pauses the schedule", "A run that has begun goes on. You can still run the job yourself.")
+                }
+                _ => ("resumes the schedule", "The times that have passed are not made up."),
+            };
+            plain(format!("This {verb} of {path}."), detail)
         }
         PageAction::Redrive(path) => ActionEffect {
             detail: "Each message waits for a worker again. \

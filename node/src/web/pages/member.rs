@@ -8,7 +8,7 @@ use pando_protocol::view::{Explanation, HistoryRow, Kind, State, TreeRow};
 use pando_supervision::cluster::Supervisor;
 use pando_supervision::report;
 
-use super::{PageContent, PageVisit, events, is_small, log, trees};
+use super::{PageContent, PageVisit, events, is_small, job, log, trees};
 use crate::web::action::PageAction;
 use crate::web::address::PageAddress;
 use crate::web::widgets::{
@@ -56,6 +56,10 @@ fn buttons(row: &TreeRow, visit: &PageVisit) -> Markup {
         State::Stopped | State::Finished => &[PageAction::Start],
         _ => &[PageAction::Restart, PageAction::Stop],
     };
+    let actions = match job::at(path, visit) {
+        Some(job) => job::actions(&job, visit),
+        None => actions.iter().map(|action| action(path.clone())).collect(),
+    };
     let mailbox = [Some(path.clone()), path.parent()].into_iter().flatten().find(|at| cluster.mailbox(at).is_some());
     html! {
         @if let Some(mailbox) = mailbox { a.button href=(PageAddress::at("mailbox", &mailbox)) { "Mailbox" } }
@@ -63,7 +67,7 @@ fn buttons(row: &TreeRow, visit: &PageVisit) -> Markup {
             @if is_small(cluster, path) { a.button href=(PageAddress::at("log", path)) { "Logs" } }
             @if supervisor.is_pool { (PageAction::Scale(path.clone()).button(visit)) }
         }
-        @for action in actions { (action(path.clone()).button(visit)) }
+        @for action in actions { (action.button(visit)) }
     }
 }
 
@@ -77,7 +81,11 @@ fn figures(row: &TreeRow, visit: &PageVisit) -> Markup {
             } @else {
                 @if row.node.is_some() { (figure("Node", node_link(row.node.as_ref()), "")) }
                 @if row.uptime_ms.is_some() { (figure("Up", trees::uptime(row, visit), "")) }
-                (figure("Restarts", number(row.restarts), ""))
+                @if let Some(job) = job::at(&row.path, visit) {
+                    (job::figures(&job))
+                } @else {
+                    (figure("Restarts", number(row.restarts), ""))
+                }
             }
             @if let Some(usage) = trees::live(row, visit).and_then(|live| live.usage) {
                 (figure("Memory", usage.memory_text(), "")) (figure("CPU", usage.cpu_text(), ""))

@@ -155,6 +155,8 @@ impl Transition<'_> {
             self.start(path);
         } else if let Some(run) = self.cluster.run(path).filter(|run| run.lost_at().is_some()) {
             self.end_countdown(path, run.clone());
+        } else {
+            self.time_out(path);
         }
     }
 }

@@ -30,7 +30,7 @@ use crate::versions::{RULES_4, RULES_5, RULES_6, RULES_7};
 /// Endings in a row that may go unpaid; the next is charged whatever it is, so that nothing restarts for ever for free.
 pub const MAX_UNPAID: u32 = 3;
 /// Nodes that may refuse to start a child, each once a round, before its budget pays.
-const REFUSALS_BEFORE_CHARGE: usize = 2;
+pub(super) const REFUSALS_BEFORE_CHARGE: usize = 2;
 /// Who pays for the end of a temporary child.
 const NEVER_RESTARTED: &str = "nobody: a temporary child is never restarted";
 
@@ -40,6 +40,7 @@ impl Transition<'_> {
         if matches!(&over, RunEnd::Exited { exit, .. } if is_service_stop(self.cluster, path, &run, exit)) {
             run.stopping.get_or_insert(StopReason::Shutdown);
         }
+        let job = self.job_ending(path, &run, &over);
         self.take_off(path, &run);
         self.forget_failing(path, &run);
         let process = self.process(path);
@@ -55,7 +56,8 @@ impl Transition<'_> {
             RunEnd::NeverStarted | RunEnd::Stopped { .. } => {}
             RunEnd::Lost { .. } => *self.member(path).node_losses.entry(run.node.clone()).or_default() += 1,
         }
-        let cause = cause_of(self.cluster, path, &run, &over, &spec);
+        let mut cause = cause_of(self.cluster, path, &run, &over, &spec);
+        job.iter().for_each(|job| job.add_duration(&mut cause));
         let mut text = format!("{path} ended on {}: {}", run.node, cause.message);
         if cause.class == CauseClass::Normal && spec.parameters().is_some() && self.cluster.follows(RULES_7) {
             text += pando_protocol::sentences::NORMAL_END;
@@ -79,6 +81,9 @@ impl Transition<'_> {
         };
         if self.cluster.follows(RULES_4) {
             *self.member(path).exits.entry(kind).or_default() += 1;
+        }
+        if let Some(job) = job {
+            return self.job_over(path, &run, &cause, job, brake);
         }
         let charged = self.member(path).charged_restarts();
         if let Some(why) = self.unwanted(path, &run) {
@@ -141,7 +146,7 @@ impl Transition<'_> {
     }
 
     /// Why a child must stay down however it ended; `None` if its restart type decides.
-    fn unwanted(&mut self, path: &Path, run: &Run) -> Option<&'static str> {
+    pub(super) fn unwanted(&mut self, path: &Path, run: &Run) -> Option<&'static str> {
         // A temporary child that ends by itself has come to its own end, whatever its group is about.
         let own_end = is_temporary(self.cluster, path) && run.stopping.is_none();
         let parent = self.cluster.above(path).next().map(|(_, parent)| parent.is_up());
@@ -163,7 +168,7 @@ impl Transition<'_> {
         }
     }
 
-    fn stay_down(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, why: &str, brake: Duration) {
+    pub(super) fn stay_down(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, why: &str, brake: Duration) {
         let unbegun = !has_begun(run);
         let is_temporary = self.member(path).restart == Restart::Temporary;
         let decision = match is_taken_down(self.cluster, path) {
@@ -346,7 +351,7 @@ impl Transition<'_> {
         self.note(path, cause, false, payer, "tried on another node at once".into());
     }
 
-    fn note_refusal(&mut self, path: &Path, run: &Run, cause: &CauseChain) {
+    pub(super) fn note_refusal(&mut self, path: &Path, run: &Run, cause: &CauseChain) {
         let (now, keeps_time) = (self.now(), self.cluster.follows(RULES_4));
         let why = cause.outermost().map(|cause| cause.message.clone()).unwrap_or_default();
         let process = self.process(path);

@@ -1,4 +1,4 @@
-//! Cron schedules. The leader computes their times, and these rules send one message for each.
+//! Cron schedules. The leader computes their times, and these rules send one message for each, or pass it on to a job.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,8 @@ impl Mail<'_> {
         let mut twins = BTreeMap::new();
         for spec in specs {
             let twin = *twins.entry((&spec.cron, &spec.zone)).and_modify(|twin| *twin += 1).or_insert(0);
-            let id = ScheduleId { mailbox: mailbox.clone(), cron: spec.cron.clone(), zone: spec.zone.clone(), twin };
+            let (cron, zone) = (spec.cron.clone(), spec.zone.clone());
+            let id = ScheduleId { mailbox: mailbox.clone(), cron, zone, twin, is_of_job: false };
             let schedule = match old.remove(&id) {
                 Some(known) => Schedule { spec: spec.clone(), ..Arc::unwrap_or_clone(known) },
                 None => {
@@ -37,19 +38,18 @@ impl Mail<'_> {
         old.keys().for_each(|id| timetable.remove(id));
     }
 
-    /// Moves a schedule on, and sends its message in the same command.
-    pub fn step_schedule(&mut self, step: ScheduleStep, is_memory_short: bool) {
+    /// Moves a schedule on, and sends its message in the same command. If a job is due instead, returns it and the time.
+    pub fn step_schedule(&mut self, step: ScheduleStep, is_memory_short: bool) -> Option<(Path, u64)> {
         let ScheduleStep { id, from, to, reason } = step;
-        let Some(known) = self.cluster.timetable.schedules.get(&id).filter(|known| known.position == from) else {
-            return;
-        };
+        let known = self.cluster.timetable.schedules.get(&id).filter(|known| known.position == from)?;
         let mut schedule = Schedule { position: to, ..Schedule::clone(known) };
+        let mut due = None;
         match (reason, schedule.spec.missed) {
             (StepReason::Planned, _) => {}
-            (StepReason::Due(time), _) => self.fire(&id, &mut schedule, time, is_memory_short),
+            (StepReason::Due(time), _) => due = Some(time),
             (StepReason::Missed(time), Missed::Once) => {
                 self.disturbed(&id, &format!("has missed its times since {} and fires once", timestamp::full(time)));
-                self.fire(&id, &mut schedule, time, is_memory_short);
+                due = Some(time);
             }
             (StepReason::Missed(time), Missed::Skip) => {
                 self.disturbed(&id, &format!("has missed its times since {} and skips them", timestamp::full(time)));
@@ -58,12 +58,17 @@ impl Mail<'_> {
                 self.disturbed(&id, "starts again from now, because the leader's clock went back by hours");
             }
         }
+        if let Some(time) = due.filter(|_| !id.is_of_job) {
+            self.fire(&id, &mut schedule, time, is_memory_short);
+        }
         if let NextTime::Failed(why) = &schedule.position.next
             && schedule.position.next != from.next
         {
             self.disturbed(&id, &format!("cannot be planned: {why}"));
         }
+        let job = due.filter(|_| id.is_of_job).map(|time| (id.mailbox.clone(), time));
         self.cluster.timetable.insert(id, Arc::new(schedule));
+        job
     }
 
     /// A full mailbox still takes one message from each schedule, so a busy moment does not cost a nightly job.
@@ -90,7 +95,7 @@ impl Mail<'_> {
     }
 
     fn disturbed(&mut self, id: &ScheduleId, what: &str) {
-        let ScheduleId { mailbox, cron, zone, twin: _ } = id;
+        let ScheduleId { mailbox, cron, zone, .. } = id;
         self.event(
             EventKind::ScheduleDisturbed,
             mailbox,

@@ -61,6 +61,9 @@ fn spec_for_node(cluster: &Cluster, path: &Path, spec: &Arc<ProcessSpec>) -> Arc
     if spec.on_disconnect == OnDisconnect::Continue {
         Arc::make_mut(&mut spec).local_restarts = cluster.member(path).map(|own| Box::new((own.restart, own.backoff)));
     }
+    if let Some(time) = spec.job.as_ref().and_then(|_| cluster.process(path)?.occasion()?.time) {
+        Arc::make_mut(&mut spec).job.iter_mut().for_each(|job| job.scheduled_for = Some(time));
+    }
     spec
 }
 

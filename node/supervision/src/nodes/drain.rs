@@ -23,6 +23,8 @@ impl Transition<'_> {
         let mut moves: BTreeSet<Path> = runs_on(known).into_iter().collect();
         let reserved = known.sessions.values().flat_map(|session| &session.kept);
         moves.extend(reserved.filter(|path| !is_held_or_removed(self.cluster, path)).cloned());
+        // A job finishes where it runs, so it does not move.
+        moves.retain(|path| !self.cluster.is_job(path));
         if !was_drained {
             self.unindexed.extend(runs_on(known));
             self.node(name).drained = true; // Places that are kept there are ways back from here on.
@@ -122,7 +124,7 @@ fn is_missed_since_it_left(cluster: &Cluster, path: &Path, name: &NodeName) -> b
         ProcessPhase::Down(_) => is_startable(cluster, path) && could_run_there(),
         ProcessPhase::Assigned(run) => run.node != *name && !matches!(run.stage, Stage::Ready { .. }),
     };
-    if !is_missing || !is_to_start(cluster, path) {
+    if !is_missing || process.spec.job.is_some() || !is_to_start(cluster, path) {
         return false;
     }
     // Not the last in the book: a crash that messages were accused of is charged late.

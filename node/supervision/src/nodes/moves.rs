@@ -13,7 +13,7 @@ use crate::placement::choice::{choose, has_place};
 use crate::placement::drained::keeps_way_back;
 use crate::placement::gathering::{ColocatedSet, taken_along};
 use crate::placement::waiting::cooldown;
-use crate::state::cluster::{Cluster, Group, ProcessPhase, Run, Stage, StopReason, Supervisor};
+use crate::state::cluster::{Cluster, Group, Process, ProcessPhase, Run, Stage, StopReason, Supervisor};
 use crate::state::groups::{
     colocated_by, group_of, is_apart, is_group, is_taken_down_with, moves_as_one, restarting_with,
 };
@@ -113,10 +113,13 @@ impl Transition<'_> {
     }
 
     /// Asks a temporary run to end, once nothing of its group is to go on where it is: it is never started again, so it needs no place,
-    /// and has nobody to wait for where it is on its own. `left_on` is where others were found to be already.
+    /// and has nobody to wait for where it is on its own. A job may finish. `left_on` is where others were found to be already.
     fn end_with_its_group(&mut self, path: &Path, left_on: &mut BTreeMap<Path, BTreeSet<NodeName>>) {
         let Some(run) = self.cluster.run(path).filter(|run| is_staying(self.cluster, run)) else { return };
         if !goes_on(self.cluster, path) || is_taken_down_with(self.cluster, path) {
+            return;
+        }
+        if self.cluster.process(path).is_some_and(Process::runs_to_its_end) {
             return;
         }
         let beside = group_of(self.cluster, path);

@@ -5,12 +5,12 @@ use std::time::Duration;
 use pando_protocol::cause::{Cause, CauseChain, CauseClass};
 use pando_protocol::ids::Path;
 use pando_protocol::spec::{Intensity, Restart};
-use pando_protocol::view::{Explanation, State, TreeRow};
+use pando_protocol::view::{Explanation, Kind, State, TreeRow, Verdict};
 
 use crate::report::policies::update_story;
 use crate::report::views::{rows, state};
 use crate::report::waiting::{WaitReasons, awaited, is_back, waiting};
-use crate::report::{liveness, start_failures};
+use crate::report::{jobs, liveness, start_failures};
 use crate::state::cluster::{
     Body, Cluster, CutOffCopy, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, StopReason, Supervisor,
     SupervisorPhase, Then,
@@ -33,11 +33,18 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
     };
     let avoided = start_failures::start_failures(entries_within(&cluster.members, path), cluster.head.now);
     let window = covering_window(cluster, path, member);
+    let mut now = with_evidence(now_sentence(cluster, path, member), cluster, path)
+        + &liveness::of_pool(cluster, path).unwrap_or_default();
+    let mut next = next_sentence(cluster, path, member, &row, rows.as_slice());
+    let mut gives_up = gives_up(cluster, path, member);
+    if let Some(job) = jobs::story(cluster, path, member, &now) {
+        let waits = row.waiting.as_ref().map(|waiting| format!("waits: {waiting}"));
+        (now, next, gives_up) = (job.now.unwrap_or(now), job.next.or(waits).unwrap_or(next), job.gives_up);
+    }
     Some(Explanation {
-        now: with_evidence(now_sentence(cluster, path, member), cluster, path)
-            + &liveness::of_pool(cluster, path).unwrap_or_default(),
-        next: next_sentence(cluster, path, member, &row, rows.as_slice()),
-        gives_up: gives_up(cluster, path, member),
+        now,
+        next,
+        gives_up,
         update: update_story(cluster, path),
         last: last_ending(cluster, path).cloned(),
         window,
@@ -90,7 +97,7 @@ fn has_failed(member: &Member) -> bool {
 }
 
 fn covering_window(cluster: &Cluster, path: &Path, member: &Member) -> Vec<Cause> {
-    if member.is_down() && !has_failed(member) {
+    if (member.is_down() && !has_failed(member)) || cluster.is_job(path) {
         return Vec::new(); // Nothing that is down can crash, and what lets it run again empties the window.
     }
     // Until a failed supervisor starts again, its window is shown as it was at the crash that spent the budget.
@@ -262,9 +269,13 @@ fn next_of_children(row: &TreeRow, below: &[TreeRow]) -> String {
     if alive == configured {
         return "it keeps its children running".into();
     }
-    let is_missing = |row: &&TreeRow| row.state != State::Running;
+    let is_missing = |row: &&TreeRow| match row.kind {
+        Kind::Process => row.alive == 0,
+        Kind::Supervisor => row.state != State::Running,
+    };
     let first = below.iter().filter(is_missing).find_map(|row| Some((&row.path, row.waiting.as_ref()?)));
-    let failed = below.iter().find(|row| row.state == State::Failed).map(|row| format!("; {} has failed", row.path));
+    let failed =
+        below.iter().find(|row| row.verdict == Verdict::Failed).map(|row| format!("; {} has failed", row.path));
     let why = failed.or(first.map(|(path, waiting)| format!("; {path} waits: {waiting}"))).unwrap_or_default();
     format!("waits until its children are ready: {alive} of {configured} are ready so far{why}")
 }

@@ -89,6 +89,7 @@ pub(super) fn awaited_dependency(cluster: &Cluster, path: &Path) -> Option<Strin
     let gate = cluster.gates.gates.get(at)?;
     Some(match &gate.scout {
         _ if cluster.member(at).is_none() => format!("its dependency {at} does not exist"),
+        _ if gate.wake.is_none() && cluster.is_job(at) => format!("the job {at} has not succeeded yet"),
         _ if gate.wake.is_none() => format!("its dependency {at} is not ready"),
         Some((scout, ..)) => format!("{scout} tries their dependency {at} first"),
         None if *not_before > cluster.head.now => {
@@ -115,8 +116,9 @@ pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], sett
         let below = rows.iter().filter(|row| row.state == State::Failed).map(|row| row.path.clone());
         settled.stuck = below.chain(upwards(path)).find_map(|at| {
             let cause = cluster.member(&at).filter(|member| member.has_failed_alone())?.last_cause()?;
+            let verb = if cluster.is_job(&at) { "job run" } else { "start" };
             Some(format!(
-                "{at} has failed and stays down: {cause}; `pando start {at}` or a corrected spec starts it again"
+                "{at} has failed and stays down: {cause}; `pando {verb} {at}` or a corrected spec starts it again"
             ))
         });
         let convicted = || {

@@ -11,6 +11,7 @@ use crate::state::queries::{is_temporary, runs_on};
 /// The children that run on a node, and those on other nodes that their groups restart with them.
 pub fn of_drain(cluster: &Cluster, node: &NodeName) -> Vec<Path> {
     let mut runs = cluster.nodes.get(node).map(|node| runs_on(node)).unwrap_or_default();
+    runs.retain(|path| !cluster.is_job(path)); // A job finishes where it runs.
     // The first member of a group takes along all that the later ones do, so each group is walked once.
     runs.sort_by_cached_key(|path| (path.depth(), position(cluster, path)));
     let mut reached = BTreeSet::new();

@@ -12,6 +12,7 @@ use pando_protocol::view::{
 
 use crate::command::Event;
 use crate::mail::Mailbox;
+use crate::report::jobs;
 use crate::report::policies::{add_outlook, update_progress, update_stage};
 use crate::report::start_failures::start_failures;
 use crate::report::waiting::{WaitReasons, pending_for, turn, waiting};
@@ -72,9 +73,16 @@ fn add_subtree(cluster: &Cluster, root: &Path, detail: Detail, rows: &mut Vec<Tr
     }
 }
 
-/// Adds the rows below the member whose row is the last one, and puts their sums into that row.
-fn add_below(cluster: &Cluster, member: &Member, detail: Detail, rows: &mut Vec<TreeRow>, missing: &mut WaitReasons) {
-    let Body::Supervisor(supervisor) = &member.body else { return };
+/// Adds the rows below the member whose row is the last one, and puts their sums into that row. Returns a sentence
+/// about the first job below that has failed.
+fn add_below(
+    cluster: &Cluster,
+    member: &Member,
+    detail: Detail,
+    rows: &mut Vec<TreeRow>,
+    missing: &mut WaitReasons,
+) -> Option<String> {
+    let Body::Supervisor(supervisor) = &member.body else { return None };
     let (own, mut sums) = (rows.len() - 1, SubtreeTotals::default());
     if detail == Detail::Rows {
         rows.reserve(supervisor.children.len());
@@ -110,8 +118,9 @@ fn add_below(cluster: &Cluster, member: &Member, detail: Detail, rows: &mut Vec<
             }
         };
         rows.push(next);
-        add_below(cluster, child, detail, rows, missing);
+        let failed_below = add_below(cluster, child, detail, rows, missing);
         sums.add(&rows[at], rows[at].restart_rate);
+        sums.failed_job = sums.failed_job.or(failed_below).or_else(|| jobs::failure(cluster, &rows[at]));
     }
     let row = &mut rows[own];
     (row.alive, row.configured) = (sums.alive, sums.configured);
@@ -120,6 +129,8 @@ fn add_below(cluster: &Cluster, member: &Member, detail: Detail, rows: &mut Vec<
         sums.worst = sums.worst.into_iter().chain([Verdict::Waiting]).min_by_key(|verdict| rank(*verdict));
     }
     row.verdict = supervisor_verdict(row, &sums);
+    row.waiting = row.waiting.take().or_else(|| sums.failed_job.clone());
+    sums.failed_job
 }
 
 /// The workers of a pool by their numbers. One pass over them is much quicker than a search for each.
@@ -149,7 +160,8 @@ impl<'a> PlacementWait<'a> {
         let Body::Process(Process { phase: ProcessPhase::Pending(pending), spec, .. }) = &member.body else {
             return None;
         };
-        let is_plain = pending.not_before <= cluster.head.now && !member.is_held() && !member.removed;
+        let is_plain =
+            pending.not_before <= cluster.head.now && !member.is_held() && !member.removed && spec.job.is_none();
         let reason = pending.waits_for.as_deref().filter(|_| is_plain)?;
         // The newer rules work the reason out when it is asked for.
         let reason = (!cluster.follows(RULES_3)).then_some(reason);
@@ -164,6 +176,7 @@ struct SubtreeTotals {
     rate: u32,
     /// The verdict below that matters most.
     worst: Option<Verdict>,
+    failed_job: Option<String>,
 }
 
 impl SubtreeTotals {
@@ -243,6 +256,7 @@ fn row(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReason
             .and_then(|at| cluster.mailbox(&at))
             .is_some_and(|mailbox| mailbox.workers.get(path).is_some_and(|worker| worker.is_sick()));
     row.verdict = if is_sick { Verdict::Looping } else { own_verdict(member, &row) };
+    jobs::adjust_row(cluster, member, &mut row);
     row
 }
 
@@ -358,7 +372,10 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
         _ => None,
     };
     let is_missing = |row: &&TreeRow| match row.state {
-        State::Running | State::Finished => false,
+        // Nobody waits for the runs of a cron job.
+        _ if cluster.is_cron_job(&row.path) => false,
+        State::Running => row.alive == 0 && cluster.is_job(&row.path),
+        State::Finished => false,
         State::Stopped => cluster.member(&row.path).is_some_and(|member| is_missed(cluster, &row.path, member)),
         State::Waiting
         | State::BackingOff

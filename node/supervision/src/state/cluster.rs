@@ -33,11 +33,13 @@ use crate::state::suspicion::LossWatch;
 pub use crate::state::replies::ClientReplies;
 
 mod children;
+mod job;
 mod liveness;
 mod member;
 mod outage;
 
 pub use children::{Children, Tail};
+pub use job::{JobState, Occasion};
 pub use liveness::{FailingCheck, PoolRecovery};
 pub use member::{
     Body, DownReason, Group, Handover, HistoryEntry, Hold, Member, Pending, Process, ProcessPhase, Refusal,
@@ -70,7 +72,7 @@ pub struct Cluster {
     pub pending: OrdSet<(u64, Path)>,
     /// Supervisors whose children are to be on one node and are not: a new spec asks for it, and no node could take all yet.
     pub apart: OrdSet<Path>,
-    /// When something happens by itself: a delay ends, or an unreachable run counts as ended.
+    /// When something happens by itself: a delay ends, a job times out, or an unreachable run counts as ended.
     pub timers: OrdSet<(Duration, Path)>,
     /// The mailboxes of workers and pools, and closed ones with dead letters.
     pub mail: OrdMap<Path, Arc<Mailbox>>,

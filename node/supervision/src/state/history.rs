@@ -37,9 +37,11 @@ impl Transition<'_> {
     pub fn record(&mut self, path: &Path, entry: HistoryEntry) {
         // The text about a budget differs with each charge. Any other text names another payer.
         let ignores_payer = entry.charged || !self.cluster.follows(RULES_4);
+        // Each run of a job keeps its own duration.
+        let may_fold = !self.cluster.is_job(path);
         let member = self.member(path);
         match member.history.last_mut() {
-            Some(last) if is_same(last, &entry) && (ignores_payer || last.payer == entry.payer) => {
+            Some(last) if may_fold && is_same(last, &entry) && (ignores_payer || last.payer == entry.payer) => {
                 *last = Arc::new(HistoryEntry { count: last.count + entry.count, first: last.first, ..entry });
             }
             _ => {

@@ -28,11 +28,15 @@ impl Cluster {
     }
 
     /// Whether the children that depend on this member may start. A pool needs one ready worker. Another supervisor needs
-    /// all its children. A job that has ended normally counts as ready.
+    /// all its children except cron jobs. A process that has ended normally counts as ready, and a job only then.
     pub(crate) fn is_available(&self, path: &Path) -> bool {
         let Some(member) = self.member(path).filter(|member| !member.removed) else { return false };
         match &member.body {
+            Body::Process(process) if process.spec.cron().is_some() => {
+                process.job.as_ref().is_some_and(|job| job.last_success.is_some() && job.failure.is_none())
+            }
             _ if is_finished(member) => has_succeeded(member),
+            Body::Process(process) if process.spec.job.is_some() => false,
             Body::Process(_) => self.healthy_run(path).is_some(),
             Body::Supervisor(supervisor) if !supervisor.is_up() => false,
             Body::Supervisor(_) if member.is_template() => true,
@@ -42,7 +46,7 @@ impl Cluster {
                     children.any(|worker| self.is_available(&worker))
                 } else {
                     // The last child usually becomes ready last, which ends the search early.
-                    children.rev().all(|child| self.is_available(&child))
+                    children.rev().all(|child| self.is_available(&child) || self.is_cron_job(&child))
                 }
             }
         }

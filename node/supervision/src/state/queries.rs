@@ -36,7 +36,8 @@ pub(crate) fn returns(stopping: Option<StopReason>) -> bool {
             | StopReason::Supervisor
             | StopReason::Shutdown
             | StopReason::Drain
-            | StopReason::Move,
+            | StopReason::Move
+            | StopReason::Timeout,
         ) => false,
     }
 }

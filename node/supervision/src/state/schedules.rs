@@ -42,7 +42,7 @@ impl ScheduledMail {
 /// Identifies a schedule across specs. A new payload or position in the list leaves it the same schedule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ScheduleId {
-    /// Its mailbox.
+    /// Its mailbox, or its job.
     pub mailbox: Path,
     /// Its expression.
     pub cron: Arc<str>,
@@ -50,6 +50,9 @@ pub struct ScheduleId {
     pub zone: Arc<str>,
     /// How many schedules before it have the same mailbox, expression and zone.
     pub twin: u32,
+    /// Whether it starts a job. A closed mailbox may have the same path as a job.
+    #[serde(default, with = "added::JobSchedule")]
+    pub is_of_job: bool,
 }
 
 /// A cron schedule and how far it has come.
@@ -129,8 +132,24 @@ impl Timetable {
 
     /// The schedules of one mailbox.
     pub fn of<'t>(&'t self, mailbox: &'t Path) -> impl Iterator<Item = (&'t ScheduleId, &'t Arc<Schedule>)> {
-        let first = ScheduleId { mailbox: mailbox.clone(), cron: Arc::default(), zone: Arc::default(), twin: 0 };
-        self.schedules.range(first..).take_while(move |(id, _)| id.mailbox == *mailbox)
+        self.from(mailbox).take_while(move |(id, _)| id.mailbox == *mailbox).filter(|(id, _)| !id.is_of_job)
+    }
+
+    /// The schedule of one job.
+    pub fn of_job(&self, job: &Path) -> Option<&Schedule> {
+        let mut own = self.from(job).take_while(|(id, _)| id.mailbox == *job);
+        own.find(|(id, _)| id.is_of_job).map(|(_, schedule)| schedule.as_ref())
+    }
+
+    /// The schedules of the jobs below a supervisor.
+    pub(crate) fn of_jobs<'t>(&'t self, top: &'t Path) -> impl Iterator<Item = (&'t ScheduleId, &'t Arc<Schedule>)> {
+        let near = self.from(top).take_while(|(id, _)| id.mailbox.as_str().starts_with(top.as_str()));
+        near.filter(|(id, _)| id.is_of_job && id.mailbox.is_within(top))
+    }
+
+    fn from<'t>(&'t self, path: &Path) -> impl Iterator<Item = (&'t ScheduleId, &'t Arc<Schedule>)> + use<'t> {
+        let (cron, zone) = Default::default();
+        self.schedules.range(ScheduleId { mailbox: path.clone(), cron, zone, twin: 0, is_of_job: false }..)
     }
 
     pub(crate) fn insert(&mut self, id: ScheduleId, schedule: Arc<Schedule>) {

@@ -12,6 +12,7 @@ use crate::placement::fit::has_labels;
 use crate::state::cluster::{Body, Cluster, DownReason, Member, Node, Process, ProcessPhase, Stage, Supervisor};
 use crate::state::sharing::Compared;
 use crate::state::subtree::{upwards, within};
+use crate::tree::jobs::{keeps_spec, restarts_job};
 use crate::tree::rollout_plan::{RolloutPlan, ensure_old_versions_stay, plan_rollouts};
 use crate::tree::specs::SpecOrigin;
 use crate::tree::tasks::refuse_to_change_task;
@@ -235,7 +236,10 @@ fn compare_process(
         return Err(kind_changed(path, member, "supervisor", "process"));
     };
     let mut keys = own_keys(member, Some(child));
-    keys.extend(compared.keys(&process.spec, spec));
+    // A job that runs may have an older spec than its tree.
+    let keeps_spec = keeps_spec(process, spec) && !member.removed;
+    let applied = keeps_spec.then(|| cluster.wanted_spec(path)).flatten();
+    keys.extend(compared.keys(applied.unwrap_or(&process.spec), spec));
     if member.removed {
         found.push(Difference::new(path.clone(), DifferenceKind::Added));
     } else if !keys.is_empty() {
@@ -244,7 +248,7 @@ fn compare_process(
         } else {
             DifferenceKind::Changed
         };
-        if affects_placement(&keys) {
+        if affects_placement(&keys) && !keeps_spec {
             refuse_to_strand(cluster, path, spec)?;
         }
         found.push(Difference { path: path.clone(), what, keys, waits_for: None, at_once: None });
@@ -337,6 +341,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         local_restarts: _,
         mailbox,
         redirect_stderr,
+        job,
     } = spec;
     push_if(keys, known.command != *command, "command");
     push_if(keys, known.env != *env || known.env_files != *env_files, "env");
@@ -371,10 +376,30 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     push_if(keys, known.on_disconnect != *on_disconnect, "on_disconnect");
     push_if(keys, known.mailbox != *mailbox, "mailbox");
     push_if(keys, known.redirect_stderr != *redirect_stderr, "redirect_stderr");
+    if known.job != *job {
+        job_keys(known, spec, keys);
+    }
+}
+
+fn job_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>) {
+    let [old, new] = [known, spec].map(|spec| spec.job.as_deref().cloned().unwrap_or_default());
+    let [old_times, new_times] = [&old, &new].map(|job| job.schedule.clone().unwrap_or_default());
+    let earlier = keys.len();
+    push_if(keys, old_times.cron != new_times.cron, "cron");
+    push_if(keys, old_times.zone != new_times.zone, "zone");
+    push_if(keys, old_times.missed != new_times.missed, "missed");
+    push_if(keys, old_times.missed_after != new_times.missed_after, "missed_after");
+    push_if(keys, old.timeout != new.timeout, "timeout");
+    push_if(keys, old.retries != new.retries, "retries");
+    let only_becomes_job = keys.len() == earlier;
+    push_if(keys, only_becomes_job, "job");
 }
 
 /// Whether a process must start afresh for a new spec. `keys` are the keys that differ.
 pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSpec, keys: &[String]) -> bool {
+    if let Some(restarts) = restarts_job(known, spec) {
+        return restarts;
+    }
     keys.iter().any(|key| match (key.as_str(), &known.phase) {
         ("files" | "parameters", _) => true,
         (key, _) if ENFORCED.contains(&key) => true,

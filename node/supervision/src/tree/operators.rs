@@ -11,7 +11,7 @@ use crate::state::cluster::{
     Body, Cluster, DownReason, Hold, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then,
 };
 use crate::state::nearest::nearest;
-use crate::state::queries::is_finished;
+use crate::state::queries::{goes_on, is_finished};
 use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
 use crate::tree::isolation::retry_failed_below;
@@ -29,7 +29,8 @@ impl Transition<'_> {
             return Err(Rejection::WrongState { path: path.clone(), why });
         }
         let was_held = self.member(path).is_held();
-        if !was_held && !self.member(path).is_down() {
+        let awaits_its_time = self.cluster.is_cron_job(path) && goes_on(self.cluster, path);
+        if !was_held && (!self.member(path).is_down() || awaits_its_time) {
             return Ok(retry_failed_below(self, path));
         }
         let parent_up = path.parent().is_none_or(|parent| self.supervisor(&parent).is_up());
@@ -116,6 +117,12 @@ impl Transition<'_> {
     /// Stops and starts a member, with an empty budget and base backoff.
     pub fn operator_restart(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
         known(self.cluster, path)?;
+        if self.cluster.is_cron_job(path) {
+            let why = format!(
+                "is a cron job, so it cannot be restarted: `pando job run {path}` runs it now, and `pando kill {path}` ends a run"
+            );
+            return Err(Rejection::WrongState { path: path.clone(), why });
+        }
         if path.parent().is_some_and(|parent| !self.supervisor(&parent).is_up()) {
             return Err(parent_down(path));
         }

@@ -140,6 +140,8 @@ impl RolloutPlanner<'_> {
     fn add_child(&mut self, at: &Path, child: &ChildSpec, scope: &Path, policy: UpdatePolicy) {
         let cluster = self.cluster;
         let (paths, new) = match &child.work {
+            // A job has no old version that serves meanwhile. What depends on it waits for its new run.
+            Work::Process(spec) if spec.job.is_some() => return,
             Work::Process(spec) => (vec![at.clone()], spec),
             Work::Pool(pool) if child.template().is_some() => {
                 (cluster.spawned_below(at).map(|id| at.child(id)).collect(), &pool.process)
@@ -232,7 +234,9 @@ impl RolloutPlanner<'_> {
     /// Whether the old spec of a process is still valid in the new tree.
     fn may_keep(&self, path: &Path, old: &ProcessSpec, new: &ProcessSpec) -> bool {
         let is_bound = || upwards(path).any(|at| self.binding.contains(&at));
-        old.mailbox.is_some() == new.mailbox.is_some() && !(old.on_disconnect.outlives_lease() && is_bound())
+        old.job.is_none()
+            && old.mailbox.is_some() == new.mailbox.is_some()
+            && !(old.on_disconnect.outlives_lease() && is_bound())
     }
 
     /// Whether nothing is lost if a process gets the new spec at once.

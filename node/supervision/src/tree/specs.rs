@@ -26,6 +26,7 @@ use crate::state::text::quantity;
 use crate::state::transition::Transition;
 use crate::tree::diff::{affects_placement, changes_kind, compare, needs_restart, own_keys};
 use crate::tree::isolation::retry_failed;
+use crate::tree::jobs::keeps_spec;
 use crate::tree::rollout_plan::ensure_old_version_stays;
 use crate::tree::rollouts::begin_rollouts;
 use crate::versions::{RULES_4, RULES_5};
@@ -126,6 +127,7 @@ impl Transition<'_> {
         // Their dependencies may have changed.
         self.to_pace.extend(entries_within(&self.cluster.gates.waiting, &root).map(|(path, _)| path.clone()));
         self.mail().put_mailboxes(&root, Some(&spec), leftover);
+        self.put_job_schedules(&root, Some(&spec));
         self.start_root(&root);
         self.end_delays(&differences);
         self.note_apart(&root);
@@ -301,6 +303,10 @@ impl Transition<'_> {
         let Some(known) = self.cluster.process(path) else { return };
         keys.extend(self.compared.keys(&known.spec, spec));
         let restarts = !keys.is_empty() && needs_restart(self.cluster, known, spec, &keys);
+        if keeps_spec(known, spec) {
+            return; // It gets the new spec when its run ends.
+        }
+        self.change_job_kind(path, spec);
         if !restarts && !keys.is_empty() {
             self.process(path).spec = spec.clone();
             self.cluster.update_spread(path);
@@ -443,6 +449,7 @@ impl Transition<'_> {
         self.mail().put_mailboxes(&root, None, leftover);
         self.cluster.rollouts.remove_tree(&root);
         self.cluster.tasks.remove(&root);
+        self.put_job_schedules(&root, None);
         self.remove(&root, None);
         Ok(vec![Difference::new(root, DifferenceKind::Removed)])
     }
@@ -573,6 +580,7 @@ fn new_process(spec: &Arc<ProcessSpec>) -> Process {
         refused_by: BTreeSet::new(),
         place: None,
         phase: ProcessPhase::Down(DownReason::Supervisor),
+        job: None,
     }
 }
 

@@ -213,7 +213,7 @@ impl Transition<'_> {
                 continue;
             }
             match (&self.member(&child).body, after) {
-                (Body::Process(_), _) => self.wait_for_place(&child, after),
+                (Body::Process(_), _) => self.start_process(&child, after),
                 (Body::Supervisor(_), _) => self.start(&child),
             }
         }

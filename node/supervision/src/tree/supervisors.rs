@@ -39,7 +39,7 @@ impl Transition<'_> {
             Body::Process(process) => match process.phase {
                 ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) => {}
                 ProcessPhase::Down(_) if held => process.phase = ProcessPhase::Down(DownReason::Held),
-                ProcessPhase::Down(_) => self.wait_for_place(path, brake),
+                ProcessPhase::Down(_) => self.start_process(path, brake),
             },
             Body::Supervisor(supervisor) => match supervisor.phase {
                 SupervisorPhase::Up { .. } | SupervisorPhase::Stopping { .. } => {}

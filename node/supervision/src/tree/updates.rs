@@ -15,6 +15,9 @@ impl Transition<'_> {
     /// Moves a run if its node violates its new `place` or `slots`, and notes that in the difference.
     pub fn refit(&mut self, Difference { path, what, .. }: &mut Difference, before: &Cluster) {
         let Some((old, new)) = before.process(path).zip(self.cluster.process(path)) else { return };
+        if new.runs_to_its_end() {
+            return;
+        }
         let (spec, Some(run)) = (new.spec.clone(), self.cluster.run(path).cloned()) else { return };
         let node = &self.cluster.nodes[&run.node];
         let fits = has_labels(node, &spec) && u64::from(spec.slots) <= free(node) + u64::from(run.slots);

@@ -17,7 +17,8 @@ impl Check {
 
     pub(super) fn on_disconnect(&mut self, at: &Path, spec: &ProcessSpec) {
         let choice = spec.on_disconnect;
-        if !choice.outlives_lease() {
+        // A job refuses the other choices with a reason of its own.
+        if !choice.outlives_lease() || (spec.job.is_some() && choice != OnDisconnect::Keep) {
             return;
         }
         if spec.abandon_after().is_some() && choice != OnDisconnect::Keep {

@@ -5,13 +5,18 @@ use std::sync::Arc;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Restart;
 use pando_supervision::check::{colocated_by, is_held_or_removed};
-use pando_supervision::cluster::{Body, Cluster, Group, ProcessPhase, Run, Stage, StopReason, SupervisorPhase};
+use pando_supervision::cluster::{
+    Body, Cluster, Group, Process, ProcessPhase, Run, Stage, StopReason, SupervisorPhase,
+};
 
 use super::{Broken, processes};
 
 /// Where nothing else of its group runs there, or is to, it is asked to end.
 pub(super) fn no_temporary_child_is_left_alone_on_a_drained_node(cluster: &Cluster) -> Result<(), Broken> {
-    for (path, ..) in processes(cluster).filter(|(_, member, _)| member.restart == Restart::Temporary) {
+    let may_finish = |process: &Process| process.runs_to_its_end();
+    for (path, ..) in
+        processes(cluster).filter(|(_, member, process)| member.restart == Restart::Temporary && !may_finish(process))
+    {
         let Some(run) = cluster.run(path).filter(|run| run.stopping.is_none()) else { continue };
         let is_drained = cluster.nodes.get(&run.node).is_some_and(|node| node.drained);
         let above = std::iter::successors(path.parent(), Path::parent).filter_map(|above| cluster.supervisor(&above));

@@ -14,7 +14,8 @@ fn is_outdated(cluster: &Cluster, path: &Path) -> bool {
 
 pub(super) fn updates_and_gates_lose_nothing(cluster: &Cluster) -> Result<(), Broken> {
     for (path, member, process) in processes(cluster) {
-        let is_old = !member.removed && cluster.wanted_spec(path) != Some(&process.spec);
+        // A job gets its new spec when its run ends.
+        let is_old = !member.removed && !process.runs_to_its_end() && cluster.wanted_spec(path) != Some(&process.spec);
         if is_old != is_outdated(cluster, path) {
             return Err(format!(
                 "{path} has an old spec: {is_old}, and its stage is {:?}",

@@ -18,7 +18,7 @@ use pando_supervision::cluster::{
 use pando_supervision::state::clients::REPLY_BYTES_KEPT;
 
 use super::policies::has_its_turn;
-use super::{Broken, drains, mail, policies, processes};
+use super::{Broken, drains, jobs, mail, policies, processes};
 
 /// Checks what must hold between a state and the one after it.
 ///
@@ -34,7 +34,7 @@ pub fn check_step(before: &Cluster, after: &Cluster) -> Result<(), Vec<Broken>> 
 type StepInvariant = fn(&Cluster, &Cluster) -> Result<(), Broken>;
 
 /// Every invariant of a step, by its name.
-const ALL: [(&str, StepInvariant); 24] = [
+const ALL: [(&str, StepInvariant); 25] = [
     ("what clients were answered is weighed", what_clients_were_answered_is_weighed),
     ("incarnations of a path grow", incarnations_of_a_path_grow),
     ("a run keeps its place", a_run_keeps_its_place),
@@ -51,6 +51,7 @@ const ALL: [(&str, StepInvariant); 24] = [
     ("what ends on a drained node can go back", what_ends_on_a_drained_node_can_go_back),
     ("a move has its place before it begins", a_move_has_its_place_before_it_begins),
     ("a temporary child ends with the last of its group", drains::a_temporary_child_ends_with_the_last_of_its_group),
+    ("a job costs no budget and outlasts new specs", jobs::a_job_costs_no_budget_and_outlasts_new_specs),
     ("an update keeps its pace", policies::an_update_keeps_its_pace),
     ("an isolated process spends no shared budget", policies::an_isolated_process_spends_no_shared_budget),
     (
@@ -321,7 +322,8 @@ fn what_a_node_gives_back_unbegun_is_run(before: &Cluster, after: &Cluster) -> R
         let is_asked_for = matches!(run.stopping, Some(StopReason::Shutdown | StopReason::Drain | StopReason::Group));
         // Of a session that is over nobody knows what was started.
         let is_known = after.session(&run.node, run.session).is_some_and(|session| !session.silent);
-        let is_finished = after.process(path).is_some_and(Process::has_finished);
+        // A cron job skips a time that a restart of its supervisor has prevented.
+        let is_finished = after.process(path).is_some_and(Process::has_finished) && !after.is_cron_job(path);
         if run.stage == Stage::Assigned && is_asked_for && is_known && is_finished {
             return Err(format!("{path} was given back by {} before it ever ran, and is finished", run.node));
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pando_protocol::ids::{Incarnation, NodeName, Path};
+use pando_protocol::job::JobSpec;
 
 /// Every process that runs anywhere, whatever the cluster knows of it.
 #[derive(Debug, Clone, Default)]
@@ -10,6 +11,8 @@ pub struct Copies {
     live: BTreeMap<Path, (NodeName, Incarnation)>,
     started: BTreeSet<Incarnation>,
     newest: BTreeMap<Path, Incarnation>,
+    /// How often each cron job has started for each time.
+    runs_for: BTreeMap<(Path, u64), u32>,
 }
 
 impl Copies {
@@ -29,6 +32,20 @@ impl Copies {
         }
         self.newest.insert(path.clone(), incarnation);
         self.live.insert(path.clone(), (node.clone(), incarnation));
+        Ok(())
+    }
+
+    /// The process that starts is a job.
+    ///
+    /// # Errors
+    /// It has started for the same time before, and has no retry left.
+    pub fn start_job(&mut self, path: &Path, job: &JobSpec) -> Result<(), String> {
+        let Some(time) = job.scheduled_for else { return Ok(()) };
+        let runs = self.runs_for.entry((path.clone(), time)).or_default();
+        *runs += 1;
+        if *runs > 1 + job.retries {
+            return Err(format!("never twice for one time: {path} starts {runs} times for {time}"));
+        }
         Ok(())
     }
 

@@ -48,6 +48,9 @@ pub const OF_POLICIES: [EventKind; 5] = [
     EventKind::ChildFailed,
 ];
 
+/// The events that only the sequences with jobs reach.
+pub const OF_JOBS: [EventKind; 3] = [EventKind::JobFailed, EventKind::JobPaused, EventKind::JobResumed];
+
 /// How often each was accepted and made a difference, and how often each kind of event happened.
 #[derive(Debug, Clone, Default)]
 pub struct Coverage {
@@ -120,6 +123,8 @@ impl Coverage {
         let kinds = kinds.filter(|kind| !matches!(kind, EventKind::ChildUnhealthy | EventKind::ChildRecovered));
         // So have templates.
         let kinds = kinds.filter(|kind| !matches!(kind, EventKind::ChildSpawned | EventKind::ChildGone));
+        // So have jobs.
+        let kinds = kinds.filter(|kind| !OF_JOBS.contains(kind));
         // Restores have their own sequences.
         let kinds = kinds.filter(|kind| **kind != EventKind::BackupRestored);
         let events = kinds.map(|kind| format!("event {}", kind.as_str()));

@@ -26,6 +26,7 @@ pub fn heal(sim: &mut Sim, roomy_one: Option<usize>) -> Result<(), String> {
     if !first_rows.eq(report::roots(&sim.cluster)) {
         return Err("`status` and `tree` show different sums".into());
     }
+    sim.jobs_succeed = true;
     let nodes: Vec<NodeName> = sim.runners.keys().cloned().collect();
     for (nth, node) in nodes.iter().enumerate() {
         sim.end_ghosts(node)?;
@@ -77,6 +78,7 @@ fn everything_runs_or_waits_for_an_operator(sim: &Sim) -> Result<(), String> {
         let waits_for_an_operator = row.waiting.as_ref().is_some_and(|waiting| waiting.contains("`pando "));
         let is_whole = match row.state {
             State::Running => true,
+            State::Waiting if sim.cluster.is_cron_job(&row.path) && next.contains("`pando job run") => true,
             State::Waiting if waits_for_an_operator => true,
             State::Stopped | State::Finished | State::Failed => next.contains("`pando "),
             State::Waiting

@@ -249,6 +249,9 @@ fn what_never_started_is_tried_elsewhere(step: Step<'_>) -> Result<(), String> {
     if member.restart != Restart::Temporary || member.is_held() || member.removed || !goes_on || !stands_alone {
         return Ok(());
     }
+    if step.before.wanted_spec(path) != Some(&process.spec) && process.spec.job.is_some() {
+        return Ok(()); // Its new spec may not ask for this run any more.
+    }
     let had_room = |node: &Node| {
         let used: u64 = node.sessions.values().map(|session| u64::from(session.used)).sum();
         used + u64::from(run.slots) <= u64::from(node.slots)
@@ -312,7 +315,9 @@ fn starts_after_a_loss_are_braked(step: Step<'_>, applied: &Applied) -> Result<(
             // Where a group was taken down that is one no more, all of it waits for one delay. What waits for other nodes to come back
             // does so for all of them.
             Some(ProcessPhase::Pending(pending)) if pending.not_before > step.now() && pending.waits_for.is_none() => {
-                if !is_taken_down(step.before, path) && step.after.suspicion(path).is_none() {
+                // The retry of a job has a delay of its own.
+                if !is_taken_down(step.before, path) && step.after.suspicion(path).is_none() && !step.after.is_job(path)
+                {
                     held.push(pending.not_before);
                 }
             }

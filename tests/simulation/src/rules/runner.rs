@@ -77,6 +77,11 @@ impl LocalRun {
         Self { path, state, due, started, ready: None, keep: false, spec: None, kill_at: None, has_crashed: false }
     }
 
+    /// The exit code with which it succeeds, if it is a job.
+    pub fn success_of_job(&self) -> Option<u8> {
+        self.spec.as_ref().filter(|spec| spec.job.is_some())?.normal_exit.first().copied()
+    }
+
     fn on_disconnect(&self) -> OnDisconnect {
         self.spec.as_ref().map_or(OnDisconnect::Stop, |spec| spec.on_disconnect)
     }
@@ -346,6 +351,9 @@ impl Runner {
         }
         if run.on_disconnect() != OnDisconnect::Continue {
             copies.start(&run.path, &self.name, incarnation)?;
+        }
+        if let Some(job) = run.spec.as_ref().and_then(|spec| spec.job.as_ref()) {
+            copies.start_job(&run.path, job)?;
         }
         (run.state, run.started) = (Local::Running, now);
         // Some have a measure of their own, and say it later.

@@ -55,9 +55,11 @@ pub struct Sim {
     pub coverage: Coverage,
     /// Whether a machine says its version when it has joined. Children with newer keys wait for that.
     pub announces_versions: bool,
+    /// Whether the run of a job succeeds at once if its machine behaves.
+    pub jobs_succeed: bool,
     handovers: Handovers,
     next_nonce: u64,
-    /// Whether a tree has had a policy. The books know only plain budgets, so the invariants of policies replace them.
+    /// Whether a tree has had a policy or a job. The books know only plain budgets, so the invariants of policies replace them.
     has_policies: bool,
 }
 
@@ -67,7 +69,7 @@ impl Sim {
     /// # Errors
     /// What does not hold, with the evidence.
     pub fn step(&mut self, command: Command) -> Result<Applied, String> {
-        let stamp = Stamp { at: self.now, wall: WALL + u64::try_from(self.now.as_millis()).unwrap_or(0) };
+        let stamp = Stamp { at: self.now, wall: self.wall() };
         self.log.push((stamp, command.clone()));
         self.run_guards();
         let is_due = next_deadline(&self.cluster).is_some_and(|due| due <= self.now);
@@ -83,6 +85,11 @@ impl Sim {
             return Err("what is due happens before the command: a tick before it makes a difference".into());
         }
         Ok(applied)
+    }
+
+    /// The wall clock, in milliseconds.
+    pub fn wall(&self) -> u64 {
+        WALL + u64::try_from(self.now.as_millis()).unwrap_or(0)
     }
 
     /// Lets the guards do what is due by now.
@@ -119,6 +126,7 @@ impl Sim {
         }
         held(invariants::check_step(before, &self.cluster))?;
         self.has_policies |= self.cluster.trees.values().any(|tree| tree.policies != Default::default());
+        self.has_policies |= self.cluster.members.keys().any(|path| self.cluster.is_job(path));
         if !self.has_policies {
             self.ledger.check(step, &applied)?;
         }
@@ -427,7 +435,11 @@ impl Sim {
             runner.exit(incarnation, ExitHow::Signal(Signal::TERM), Some(""), now, &mut self.copies);
         }
         for incarnation in runner.in_state(Local::Running) {
-            if runner.runs[&incarnation].ready.is_none() {
+            if self.jobs_succeed
+                && let Some(code) = runner.runs[&incarnation].success_of_job()
+            {
+                runner.exit(incarnation, ExitHow::Code(code), Some(""), now, &mut self.copies);
+            } else if runner.runs[&incarnation].ready.is_none() {
                 runner.ready(incarnation, now);
             }
         }

@@ -10,7 +10,7 @@ use pando_protocol::ids::{ChildId, Incarnation, NodeName, SessionId};
 use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, ProcessSpec, Restart, Shutdown, Signal, Strategy};
 use serde::{Deserialize, Serialize};
 
-use super::{Children, CutOffCopy, FailingCheck, PoolRecovery, RunOutage, Tail};
+use super::{Children, CutOffCopy, FailingCheck, JobState, PoolRecovery, RunOutage, Tail};
 use crate::state::gates::GateStage;
 use crate::state::intensity::{Rate, Window};
 use crate::state::suspicion::LossEvidence;
@@ -124,6 +124,9 @@ pub struct Process {
     pub place: Option<Reservation>,
     /// What it does.
     pub phase: ProcessPhase,
+    /// Its runs and results, if it is a job.
+    #[serde(default, with = "added::JobProgress")]
+    pub job: Option<Box<JobState>>,
 }
 
 /// Room on a node, kept for a child that has no run there yet.
@@ -260,6 +263,8 @@ pub enum StopReason {
     Move,
     /// Its node was cut off for longer than `stop_after`. Since version 7 of the rules.
     Disconnect,
+    /// It is a job, and has run for longer than its `timeout`. Since version 7 of the rules.
+    Timeout,
 }
 
 /// Why something is down.
@@ -273,7 +278,7 @@ pub enum DownReason {
     Finished,
     /// A rule of `on_exit` stopped it.
     Rule,
-    /// It has spent its budget, and its siblings keep running. Since version 5 of the rules.
+    /// It has spent its budget or is a job that has failed, and its siblings keep running. Since version 5 of the rules.
     Failed,
 }
 
@@ -535,6 +540,7 @@ impl StopReason {
             Self::Drain => "stopped for the drain of its node",
             Self::Move => "stopped to move with all that it stays together with",
             Self::Disconnect => "stopped because its node was cut off for longer than stop_after",
+            Self::Timeout => "stopped by its timeout",
         }
     }
 }

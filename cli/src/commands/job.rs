@@ -1,0 +1,193 @@
+//! `pando job`: children that run to their end, once or on a schedule.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use clap::{Args, Subcommand};
+use pando_protocol::cron::CronTimes;
+use pando_protocol::ids::Path;
+use pando_protocol::job::{JobAction, JobRow};
+use pando_protocol::message::{Change, Freshness};
+use pando_protocol::safe_text::one_line;
+use pando_protocol::schedule::describe_due;
+use pando_protocol::spec::{MAX_TIME, TreeSpec};
+use tokio::time::Instant;
+
+use crate::connection::{Connection, Reading, unconfirmed, with};
+use crate::context::Target;
+use crate::exit::Failure;
+use crate::output::{self, Cell, OutputFormat, Style, Table};
+use crate::waiting::WaitProgress;
+use crate::{human, values, waiting};
+
+/// Lists, runs, pauses and resumes jobs
+///
+/// A job is a child with the key `cron`, or with `job = true`. `pando history` shows its runs, and `pando logs` its output.
+#[derive(Debug, Args)]
+pub struct JobCommand {
+    #[command(subcommand)]
+    verb: JobVerb,
+}
+
+#[derive(Debug, Subcommand)]
+enum JobVerb {
+    /// Lists jobs with their next times and last results
+    Ls {
+        /// Only the jobs at and below this path
+        #[arg(value_parser = values::path)]
+        path: Option<Path>,
+        #[command(flatten)]
+        reading: Reading,
+    },
+    /// Starts a run now, also if the schedule is paused; refused while the last run has not ended
+    Run {
+        /// The job
+        #[arg(value_parser = values::path)]
+        path: Path,
+        /// Wait for the result, and fail unless the run succeeds
+        #[arg(long)]
+        wait: bool,
+        /// How long --wait waits; the run goes on after that [default: until the run has ended]
+        #[arg(long, value_name = "DURATION", value_parser = human::parse_duration, requires = "wait")]
+        timeout: Option<Duration>,
+    },
+    /// Lets the times of a cron job pass; a run that has begun goes on
+    Pause {
+        /// The job
+        #[arg(value_parser = values::path)]
+        path: Path,
+    },
+    /// Ends a pause; the times that have passed are not made up
+    Resume {
+        /// The job
+        #[arg(value_parser = values::path)]
+        path: Path,
+    },
+}
+
+impl JobCommand {
+    /// Does what was asked.
+    ///
+    /// # Errors
+    /// The cluster refuses the request or cannot be reached, or the run that was waited for did not succeed.
+    pub async fn run(self, target: &Target) -> Result<(), Failure> {
+        with(target, async |connection| match self.verb {
+            JobVerb::Ls { path, reading } => list(connection, path, reading).await,
+            JobVerb::Run { path, wait: true, timeout } => run_and_wait(connection, &path, timeout).await,
+            JobVerb::Run { path, .. } => {
+                connection.change(Change::Job(path.clone(), JobAction::Run)).await?;
+                output::emit(&format!("{path} starts a run: `pando logs {path} --follow` shows its output\n"))
+            }
+            JobVerb::Pause { path } => {
+                let changed = connection.change(Change::Job(path.clone(), JobAction::Pause)).await?;
+                let verb = if changed.differences.is_empty() { "was already" } else { "is" };
+                output::emit(&format!("{path} {verb} paused until `pando job resume {path}`\n"))
+            }
+            JobVerb::Resume { path } => {
+                let changed = connection.change(Change::Job(path.clone(), JobAction::Resume)).await?;
+                let what =
+                    if changed.differences.is_empty() { "is not paused: nothing was changed" } else { "is resumed" };
+                output::emit(&format!("{path} {what}\n"))
+            }
+        })
+        .await
+    }
+}
+
+async fn list(connection: &Connection, path: Option<Path>, reading: Reading) -> Result<(), Failure> {
+    let read = connection.jobs(path, reading.freshness()).await?;
+    match reading.output {
+        OutputFormat::Table => output::emit(&render(&read.value, human::now(), output::wants_colour()))?,
+        OutputFormat::Json => output::emit_json(&read.value)?,
+    }
+    reading.judge(&read.view)
+}
+
+async fn run_and_wait(connection: &Connection, path: &Path, timeout: Option<Duration>) -> Result<(), Failure> {
+    let started = Instant::now();
+    let before = connection.jobs(Some(path.clone()), Freshness::Linearizable).await?.value.pop();
+    let (succeeded, failed) = before.map_or((0, 0), |job| (job.succeeded, job.failed));
+    connection.change(Change::Job(path.clone(), JobAction::Run)).await?;
+    let what = format!("the run of {path}");
+    let ended = waiting::until(&what, started, timeout.unwrap_or(MAX_TIME), async || {
+        let mut read = connection.jobs(Some(path.clone()), Freshness::Linearizable).await?;
+        Ok(match read.value.pop() {
+            _ if !read.view.confirmed => WaitProgress::Unsure(unconfirmed(&read.view)),
+            Some(job) if job.active && (job.succeeded, job.failed) == (succeeded, failed) => {
+                WaitProgress::NotYet("it has not ended yet".into())
+            }
+            job => WaitProgress::There(job),
+        })
+    });
+    match ended.await? {
+        Some(job) if job.failed > failed => {
+            let why = job.problem.unwrap_or_else(|| "the run has failed".into());
+            Err(Failure::failed(anyhow!("{path}: {why}; `pando logs {path}` shows its output")))
+        }
+        Some(job) if job.succeeded > succeeded => {
+            output::emit(&format!("{path} has succeeded after {}\n", human::millis(job.last_duration_ms.unwrap_or(0))))
+        }
+        _ => Err(Failure::failed(anyhow!("the run of {path} was stopped: `pando history {path}` says why"))),
+    }
+}
+
+fn render(jobs: &[JobRow], now: u64, colour: bool) -> String {
+    if jobs.is_empty() {
+        return "no jobs: a child with the key cron or with job = true is one\n".into();
+    }
+    let mut table =
+        Table::new(["JOB", "STATE", "CRON", "ZONE", "NEXT", "LAST SUCCESS", "LAST RUN TOOK", "SKIPPED", "PROBLEM"]);
+    for job in jobs {
+        let state = match job {
+            JobRow { stopped: true, .. } => "stopped",
+            JobRow { active: true, paused: true, .. } => "active, paused",
+            JobRow { active: true, .. } => "active",
+            JobRow { paused: true, .. } => "paused",
+            JobRow { cron: Some(_), .. } => "waiting",
+            JobRow { problem: Some(_), .. } => "failed",
+            _ => "finished",
+        };
+        let text = |text: &Option<String>| one_line(text.as_deref().unwrap_or_default()).into_owned();
+        let next = job.next.filter(|_| !job.paused && !job.stopped);
+        table.row([
+            job.path.as_str().into(),
+            state.into(),
+            text(&job.cron).into(),
+            text(&job.zone).into(),
+            next.map(|next| describe_due(next, now)).unwrap_or_default().into(),
+            job.last_success.map_or_else(|| "never".into(), |at| human::ago(at, now)).into(),
+            job.last_duration_ms.map(human::millis).unwrap_or_default().into(),
+            job.cron.as_ref().map(|_| job.skipped.to_string()).unwrap_or_default().into(),
+            Cell::styled(text(&job.problem), Style::Red),
+        ]);
+    }
+    table.render(colour)
+}
+
+/// The next time of each cron job in a spec, by this machine's clock.
+pub struct NextTimes(Vec<(Path, u64)>);
+
+impl NextTimes {
+    /// Computes the times for `spec`.
+    pub fn of(spec: &TreeSpec) -> Self {
+        let next = |cron, zone| CronTimes::new(cron, zone).and_then(|times| times.after(human::now())).ok();
+        Self(spec.cron_jobs().filter_map(|(path, times)| Some((path, next(&times.cron, &times.zone)?))).collect())
+    }
+
+    /// Prints a line for each job, and says which of them an operator has paused or stopped.
+    ///
+    /// # Errors
+    /// Standard output cannot be written.
+    pub async fn show(self, connection: &Connection) -> Result<(), Failure> {
+        let Some((first, _)) = self.0.first() else { return Ok(()) };
+        // The tree may not exist yet, and the times are worth showing in any case.
+        let known = connection.jobs(Some(Path::root(&first.tree())), Freshness::Linearizable).await;
+        let known = known.map(|read| read.value).unwrap_or_default();
+        let line = |(path, next): &(Path, u64)| match known.iter().find(|job| job.path == *path) {
+            Some(job) if job.paused => format!("{path} stays paused until `pando job resume {path}`\n"),
+            Some(job) if job.stopped => format!("{path} is stopped, so it does not run at its times\n"),
+            _ => format!("{path} runs next at {}\n", describe_due(*next, human::now())),
+        };
+        output::emit(&self.0.iter().map(line).collect::<String>())
+    }
+}

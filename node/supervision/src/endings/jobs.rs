@@ -1,0 +1,185 @@
+//! What follows when the run of a job ends. No restart budget pays for it, so it never stops its tree.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::cause::{Cause, CauseChain, CauseClass};
+use pando_protocol::ids::Path;
+use pando_protocol::timestamp;
+
+use crate::command::EventKind;
+use crate::endings::causes::RunEnd;
+use crate::endings::exits::REFUSALS_BEFORE_CHARGE;
+use crate::placement::choice::fits_elsewhere_alone;
+use crate::state::cluster::{DownReason, Occasion, Process, Run, Stage, StopReason};
+use crate::state::gates::GateStage;
+use crate::state::groups::is_taken_down;
+use crate::state::intensity::{delay, dice};
+use crate::state::queries::is_held_or_removed;
+use crate::state::text::{human, when};
+use crate::state::transition::Transition;
+use crate::tree::jobs::has_new_work;
+
+const PAYER: &str = "nobody: a job spends no restart budget";
+
+/// What is known of a run that is over, beside its cause.
+#[derive(Clone, Copy)]
+pub(super) struct JobEnding {
+    /// It is missing if the run began before the child became this kind of job.
+    occasion: Option<Occasion>,
+    /// How long it ran. It is `None` if it is certain that no process has started.
+    ran: Option<Duration>,
+}
+
+impl Transition<'_> {
+    /// Looks at the run of a job before it is taken down. It is `None` if the child is no job.
+    pub(super) fn job_ending(&mut self, path: &Path, run: &Run, over: &RunEnd) -> Option<JobEnding> {
+        let occasion = self.cluster.process(path).filter(|process| process.spec.job.is_some())?.occasion();
+        self.cancel_timeout(path);
+        let ran = match (over, run.stage) {
+            (RunEnd::Exited { exit, .. }, _) => Some(exit.ran),
+            (RunEnd::NeverStarted, _) => None,
+            _ if run.gate == GateStage::Waiting => None,
+            // The report of its start may have been lost with its node.
+            (_, Stage::Assigned) => Some(Duration::ZERO),
+            (_, Stage::Started { at, .. } | Stage::Ready { at, .. }) => Some(self.now().saturating_sub(at)),
+        };
+        Some(JobEnding { occasion, ran })
+    }
+
+    /// Records the result of a run, and decides what follows.
+    pub(super) fn job_over(
+        &mut self,
+        path: &Path,
+        run: &Run,
+        cause: &Arc<CauseChain>,
+        ending: JobEnding,
+        brake: Duration,
+    ) {
+        let Some(Cause { class, message, .. }) = cause.outermost() else { return };
+        let (retries, has_new_work, is_same_kind) = self.adopt_new_spec(path);
+        let unwanted = self.unwanted(path, run);
+        let (Some(occasion), Some(ran)) = (ending.occasion, ending.ran) else {
+            return match unwanted {
+                Some(why) => self.stay_down(path, run, cause, why, brake),
+                None if ending.occasion.is_some() && is_same_kind => self.run_again(path, cause, "starts", brake),
+                None => {
+                    self.job(path).occasion = None;
+                    self.begin_afresh(path, cause, "starts again with the new spec".into(), brake);
+                }
+            };
+        };
+        let job = self.job(path);
+        (job.occasion, job.last_duration) = (None, Some(ran));
+        let has_succeeded = *class == CauseClass::Normal;
+        if has_succeeded {
+            let wall = self.wall;
+            let job = self.job(path);
+            (job.last_success, job.failure, job.succeeded) = (Some(wall), None, job.succeeded + 1);
+        }
+        let name = match occasion.time {
+            Some(time) => format!("the run for {}", timestamp::to_second(time)),
+            None => "the run".into(),
+        };
+        let is_cron = self.cluster.is_cron_job(path);
+        let is_by_operator = is_held_or_removed(self.cluster, path) || run.stopping == Some(StopReason::Operator);
+        let is_called_off = unwanted.is_some() || run.stopping.is_some_and(|reason| !is_failure(reason));
+        if is_called_off && is_cron && !has_succeeded && !is_by_operator {
+            self.note_failure(path, &name, message);
+        }
+        if let Some(why) = unwanted {
+            // A group restart may still be under way although the supervisor is no group any more. It would end the job for good.
+            let must_return = is_taken_down(self.cluster, path) && !has_succeeded;
+            self.stay_down(path, run, cause, why, brake);
+            if must_return && self.cluster.process(path).is_some_and(Process::has_finished) {
+                self.set_down(path, DownReason::Supervisor);
+            }
+            return;
+        }
+        let result = match has_succeeded {
+            true => "has succeeded",
+            false if is_called_off => "was interrupted",
+            false => "has failed",
+        };
+        if has_new_work || is_called_off {
+            let then = if is_cron { "" } else { "; runs again" };
+            return self.begin_afresh(path, cause, format!("{name} {result}{then}"), brake);
+        }
+        if *class == CauseClass::StartFailed && is_same_kind && self.has_another_node(path, run, cause) {
+            self.job(path).occasion = Some(occasion);
+            return self.run_again(path, cause, "tried on another node", Duration::ZERO);
+        }
+        if !has_succeeded && is_same_kind && occasion.failures < retries {
+            let failures = occasion.failures + 1;
+            self.job(path).occasion = Some(Occasion { failures, ..occasion });
+            let wait = delay(&self.member(path).backoff, occasion.failures, dice(path, run.incarnation.0));
+            let decision = format!("{name} {result}; retry {failures} of {retries} starts");
+            return self.run_again(path, cause, &decision, wait.max(brake));
+        }
+        self.note(path, cause, false, PAYER.into(), format!("{name} {result}"));
+        self.set_down(path, if has_succeeded || is_cron { DownReason::Finished } else { DownReason::Failed });
+        if has_succeeded {
+            self.significant_ended(path);
+        } else {
+            self.note_failure(path, &name, message);
+        }
+    }
+
+    /// Gives a job the spec that was applied during its run. Returns its retries, whether that spec asks for a run of
+    /// its own, and whether the job still has or lacks a schedule.
+    fn adopt_new_spec(&mut self, path: &Path) -> (u32, bool, bool) {
+        let old = self.process(path).spec.clone();
+        let is_removed = self.member(path).removed;
+        let new = self.cluster.wanted_spec(path).filter(|_| !is_removed).unwrap_or(&old).clone();
+        if new != old {
+            self.release_place(path);
+            self.process(path).spec = new.clone();
+            self.cluster.update_spread(path);
+        }
+        let retries = new.job.as_ref().map_or(0, |job| job.retries);
+        (retries, has_new_work(&old, &new), old.cron().is_some() == new.cron().is_some())
+    }
+
+    /// A program that could not be started has done nothing, so another node may try it without a retry.
+    fn has_another_node(&mut self, path: &Path, run: &Run, cause: &CauseChain) -> bool {
+        self.note_refusal(path, run, cause);
+        self.process(path).refused_by.len() < REFUSALS_BEFORE_CHARGE && fits_elsewhere_alone(self.view(), path)
+    }
+
+    fn run_again(&mut self, path: &Path, cause: &Arc<CauseChain>, decision: &str, after: Duration) {
+        self.note(path, cause, false, PAYER.into(), format!("{decision} {}", when(after)));
+        self.release_place(path);
+        self.wait_for_place(path, after);
+    }
+
+    fn begin_afresh(&mut self, path: &Path, cause: &Arc<CauseChain>, decision: String, after: Duration) {
+        self.note(path, cause, false, PAYER.into(), decision);
+        self.release_place(path);
+        self.start_process(path, after);
+    }
+
+    /// Makes a job a problem until a run succeeds. `name` says which run has failed.
+    pub(crate) fn note_failure(&mut self, path: &Path, name: &str, message: &str) {
+        let job = self.job(path);
+        (job.failure, job.failed) = (Some(message.to_owned()), job.failed + 1);
+        self.event(EventKind::JobFailed, Some(path), None, format!("{path}: {name} has failed: {message}"));
+    }
+}
+
+impl JobEnding {
+    /// Adds the duration of the run to a cause whose message lacks it.
+    pub(super) fn add_duration(self, cause: &mut Cause) {
+        let lacks_it = matches!(cause.class, CauseClass::Stopped | CauseClass::NodeLost | CauseClass::Unhealthy);
+        if let Some(ran) = self.ran.filter(|ran| lacks_it && !ran.is_zero()) {
+            cause.message.push_str(&format!(" after {}", human(ran)));
+        }
+    }
+}
+
+/// Whether a run that is stopped for this reason has failed, so that `retries` applies. Otherwise somebody has called it off.
+fn is_failure(reason: StopReason) -> bool {
+    matches!(
+        reason,
+        StopReason::Timeout | StopReason::Shutdown | StopReason::Drain | StopReason::Move | StopReason::Disconnect
+    )
+}

@@ -1,0 +1,147 @@
+//! What people see of jobs.
+
+use pando_protocol::ids::Path;
+use pando_protocol::job::JobRow;
+use pando_protocol::timestamp;
+use pando_protocol::view::{State, TreeRow, Verdict};
+
+use crate::state::cluster::{Body, Cluster, Member, Process};
+use crate::state::policies::has_succeeded;
+use crate::state::queries::{goes_on, is_drained};
+use crate::state::schedules::NextTime;
+use crate::state::subtree::entries_within;
+use crate::state::text::{human, millis, quantity};
+
+/// The jobs at and below `from`, or all of them, in order of path.
+pub fn jobs(cluster: &Cluster, from: Option<&Path>) -> Vec<JobRow> {
+    let row = |(path, member): (&Path, &std::sync::Arc<Member>)| Some(job_row(cluster, path, as_job(member)?));
+    match from {
+        Some(top) => entries_within(&cluster.members, top).filter_map(row).collect(),
+        None => cluster.members.iter().filter_map(row).collect(),
+    }
+}
+
+fn as_job(member: &Member) -> Option<&Process> {
+    if let Body::Process(process) = &member.body { process.spec.job.as_ref().map(|_| process) } else { None }
+}
+
+fn job_row(cluster: &Cluster, path: &Path, process: &Process) -> JobRow {
+    let mut row = JobRow::new(path.clone());
+    (row.active, row.stopped) = (!process.is_down(), !goes_on(cluster, path));
+    if let Some(job) = &process.job {
+        (row.paused, row.last_success, row.last_duration_ms) =
+            (job.paused, job.last_success, job.last_duration.map(millis));
+        (row.succeeded, row.failed, row.skipped) = (job.succeeded, job.failed, job.skipped);
+        row.problem = job.failure.as_ref().map(|why| format!("its last run has failed: {why}"));
+    }
+    if let Some(schedule) = cluster.timetable.of_job(path) {
+        (row.cron, row.zone) = (Some(schedule.spec.cron.to_string()), Some(schedule.spec.zone.to_string()));
+        match &schedule.position.next {
+            NextTime::Unplanned => {}
+            NextTime::At(next) => row.next = Some(*next),
+            NextTime::Failed(why) => row.problem = Some(format!("its schedule cannot be planned: {why}")),
+        }
+    }
+    row
+}
+
+/// Makes the row of a process that of a job, if it is one. A job counts as ready if it has succeeded. A cron job counts as
+/// ready unless it has a problem.
+pub(super) fn adjust_row(cluster: &Cluster, member: &Member, row: &mut TreeRow) {
+    let Some(process) = as_job(member) else { return };
+    if row.state == State::Running {
+        row.alive = 0;
+        row.verdict = Verdict::Short;
+        row.waiting = Some(end_of_run(cluster, &row.path));
+    }
+    if !goes_on(cluster, &row.path) {
+        return;
+    }
+    if process.spec.cron().is_none() {
+        if process.has_finished() && has_succeeded(member) {
+            (row.alive, row.configured, row.verdict) = (1, 1, Verdict::Healthy);
+        }
+        return;
+    }
+    let job = job_row(cluster, &row.path, process);
+    (row.alive, row.configured) = (u32::from(job.problem.is_none()), 1);
+    if process.has_finished() {
+        (row.state, row.verdict) = (State::Waiting, Verdict::Healthy);
+        row.waiting = Some(next_time(&job));
+    }
+    row.verdict = match row.verdict {
+        _ if job.problem.is_some() => Verdict::Failed,
+        Verdict::Healthy if job.paused && !job.active => Verdict::Stopped,
+        Verdict::Short => Verdict::Healthy,
+        other => other,
+    };
+    if row.verdict == Verdict::Stopped {
+        (row.alive, row.configured) = (0, 0);
+    }
+    if let Some(waiting) = row.waiting.as_mut().filter(|_| job.active && !job.paused && job.next.is_some()) {
+        waiting.push_str(&format!("; then {}", next_time(&job)));
+    }
+}
+
+fn end_of_run(cluster: &Cluster, path: &Path) -> String {
+    match cluster.run(path).filter(|run| is_drained(cluster, &run.node)) {
+        Some(run) => format!("the end of its run, which the drain of {} waits for", run.node),
+        None => "the end of its run".into(),
+    }
+}
+
+fn next_time(job: &JobRow) -> String {
+    match job.next {
+        _ if job.paused => format!("it is paused until `pando job resume {}`", job.path),
+        Some(next) => format!("its next time, {}", timestamp::to_second(next)),
+        None => "its next time, which is not planned yet".into(),
+    }
+}
+
+/// The sentences of `explain` that differ for a job.
+pub(super) struct JobStory {
+    pub now: Option<String>,
+    pub next: Option<String>,
+    pub gives_up: String,
+}
+
+/// What `explain` says about a member if it is a job.
+pub(super) fn story(cluster: &Cluster, path: &Path, member: &Member, now: &str) -> Option<JobStory> {
+    let process = as_job(member)?;
+    let (spec, job) = (process.spec.job.as_ref()?, job_row(cluster, path, process));
+    let again = format!("`pando job run {path}`");
+    let (mut now, next) = match (&job.cron, &job.zone) {
+        _ if job.stopped => return Some(JobStory { now: None, next: None, gives_up: String::new() }),
+        (Some(cron), Some(zone)) if process.has_finished() => (
+            format!("is a job that runs at \"{cron}\" ({zone})"),
+            Some(format!("waits: {}; {again} runs it now", next_time(&job))),
+        ),
+        _ if member.has_failed_alone() => {
+            ("is a job".into(), Some(format!("nothing, until {again} or a spec that changes it")))
+        }
+        _ if process.has_finished() && has_succeeded(member) => (
+            "is a job that has succeeded".into(),
+            Some(format!("nothing, until {again}, a new start of its supervisor, or a spec that changes its work")),
+        ),
+        _ => (now.trim_end_matches(" and is ready").to_owned(), None),
+    };
+    now.extend(job.problem.iter().map(|problem| format!("; {problem}")));
+    if job.skipped > 0 {
+        now += &format!("; it has skipped {}", quantity(cluster, job.skipped, "time[|s]"));
+    }
+    let failures = process.occasion().map_or(0, |occasion| occasion.failures);
+    let runs = quantity(cluster, spec.retries.saturating_sub(failures) + 1, "failed run[|s]");
+    let deadline = process.job.as_ref().and_then(|job| job.deadline);
+    let limit = deadline.map(|at| format!("; this run times out in {}", human(at.saturating_sub(cluster.head.now))));
+    let until = if job.cron.is_some() { ", until its next time" } else { "" };
+    let gives_up = match job.active {
+        true => format!("after {runs}{until}; its tree keeps running{}", limit.unwrap_or_default()),
+        false => String::new(),
+    };
+    Some(JobStory { now: Some(now), next, gives_up })
+}
+
+/// What a supervisor shows if this row of its child is that of a job with a problem.
+pub(super) fn failure(cluster: &Cluster, row: &TreeRow) -> Option<String> {
+    (row.verdict == Verdict::Failed && cluster.is_job(&row.path)).then(|| format!("the job {} has failed", row.path))
+}

@@ -1,0 +1,71 @@
+//! What the cluster remembers of a job. `tree/jobs.rs` and `endings/jobs.rs` have the rules.
+
+use std::time::Duration;
+
+use pando_protocol::ids::Path;
+use serde::{Deserialize, Serialize};
+
+use super::{Cluster, Process, ProcessPhase};
+use crate::state::gates::GateStage;
+
+/// The progress and the results of a job. Times in `u64` are wall-clock milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobState {
+    /// What the current run is for. If the process is down, a stop has prevented that run.
+    pub occasion: Option<Occasion>,
+    /// When the current run reaches its timeout, in cluster time.
+    pub deadline: Option<Duration>,
+    /// Whether an operator has paused the schedule.
+    pub paused: bool,
+    /// The last two times of the schedule that should have started a run, the older one first. Missing ones are 0.
+    pub last_times: [u64; 2],
+    /// When the last successful run ended.
+    pub last_success: Option<u64>,
+    /// How long the last run took.
+    pub last_duration: Option<Duration>,
+    /// Why the job has failed, until a run succeeds.
+    pub failure: Option<String>,
+    /// How often it has succeeded.
+    pub succeeded: u64,
+    /// How often it has failed with no retry left.
+    pub failed: u64,
+    /// The times that it has skipped.
+    pub skipped: u64,
+    /// Whether the last time was skipped. Only the first of several skips has an event.
+    pub is_skipping: bool,
+}
+
+/// One reason to run a job: a time of its schedule, the start of its supervisor, or the request of an operator.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Occasion {
+    /// The time of the schedule, if that is the reason.
+    pub time: Option<u64>,
+    /// The runs for it that have failed.
+    pub failures: u32,
+}
+
+impl Process {
+    /// Whether it is a job whose run may have begun. Neither a new spec nor a drain interrupts such a run.
+    pub fn runs_to_its_end(&self) -> bool {
+        self.spec.job.is_some()
+            && self.occasion().is_some()
+            && matches!(&self.phase, ProcessPhase::Assigned(run) if run.gate != GateStage::Waiting)
+    }
+
+    /// What the run of a job is for, if there is one or one is about to start.
+    pub fn occasion(&self) -> Option<Occasion> {
+        self.job.as_ref().filter(|_| !self.is_down())?.occasion
+    }
+}
+
+impl Cluster {
+    /// Whether the member at `path` is a job, with or without a schedule.
+    pub fn is_job(&self, path: &Path) -> bool {
+        self.process(path).is_some_and(|process| process.spec.job.is_some())
+    }
+
+    /// Whether the member at `path` is a job with a schedule.
+    pub fn is_cron_job(&self, path: &Path) -> bool {
+        self.process(path).is_some_and(|process| process.spec.cron().is_some())
+    }
+}

@@ -1,0 +1,231 @@
+//! When a job starts. `endings/jobs.rs` says what follows when a run ends. See `docs/jobs.md`.
+//!
+//! ```text
+//!             its time, its supervisor starts, or `job run`            a node has room
+//!   Down ─────────────────────────────────────────────────► Pending ─────────────────► Assigned
+//!    ▲                                                         ▲───────── a retry ────────┤
+//!    └──────────────────────────── success, or no retry is left ──────────────────────────┘
+//! ```
+//!
+//! A job is a temporary child, so no other rule starts it again. Between its runs, a cron job is down as finished.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::ids::Path;
+use pando_protocol::job::JobAction;
+use pando_protocol::message::{Difference, DifferenceKind};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::spec::{ProcessSpec, TreeSpec};
+use pando_protocol::timestamp;
+
+use crate::command::EventKind;
+use crate::state::cluster::{Cluster, DownReason, JobState, Occasion, Process, ProcessPhase, StopReason};
+use crate::state::queries::{goes_on, is_held_or_removed};
+use crate::state::schedules::{NextTime, Schedule, ScheduleId, SchedulePosition};
+use crate::state::steps::CHILD;
+use crate::state::transition::Transition;
+use crate::tree::operators::known;
+
+impl Transition<'_> {
+    /// The state of the job at `path`, to be changed.
+    pub fn job(&mut self, path: &Path) -> &mut JobState {
+        self.process(path).job.get_or_insert_default()
+    }
+
+    /// Starts a process that is down, not before `after` from now. A cron job only begins to wait for its next time.
+    pub fn start_process(&mut self, path: &Path, after: Duration) {
+        if self.cluster.is_cron_job(path) {
+            self.drop_occasion(path);
+            self.set_down(path, DownReason::Finished);
+        } else if self.cluster.is_job(path) {
+            self.begin_occasion(path, None, after);
+        } else {
+            self.wait_for_place(path, after);
+        }
+    }
+
+    /// If a stop has come between a time and its run or retry, that must not go unnoticed.
+    fn drop_occasion(&mut self, path: &Path) {
+        match self.process(path).job.as_mut().and_then(|job| job.occasion.take()) {
+            Some(Occasion { time: Some(_), failures: 0 }) => self.job(path).skipped += 1,
+            Some(Occasion { failures: 1.., .. }) => {
+                self.note_failure(path, "the run", "a stop has prevented its retry")
+            }
+            Some(_) | None => {}
+        }
+    }
+
+    fn begin_occasion(&mut self, path: &Path, time: Option<u64>, after: Duration) {
+        self.job(path).occasion = Some(Occasion { time, failures: 0 });
+        self.member(path).forget_failures();
+        self.unsettled.insert(path.clone());
+        self.wait_for_place(path, after);
+    }
+
+    /// A time of a job's schedule has come.
+    pub fn job_is_due(&mut self, path: &Path, time: u64) {
+        self.work += CHILD;
+        if !self.cluster.is_job(path) || is_held_or_removed(self.cluster, path) || self.job(path).paused {
+            return;
+        }
+        let obstacle = obstacle(self.cluster, path);
+        let job = self.job(path);
+        job.last_times = [job.last_times[1], time];
+        job.skipped += u64::from(obstacle.is_some());
+        let was_skipping = std::mem::replace(&mut job.is_skipping, obstacle.is_some());
+        match obstacle {
+            None => self.begin_occasion(path, Some(time), Duration::ZERO),
+            Some(why) if !was_skipping => {
+                let text = format!("{path} skips its times from {} on, because {why}", timestamp::to_second(time));
+                self.event(EventKind::ScheduleDisturbed, Some(path), None, text);
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Does what an operator asks of a job.
+    pub fn change_job(&mut self, path: &Path, action: JobAction) -> Result<Vec<Difference>, Rejection> {
+        known(self.cluster, path)?;
+        let refusal = |why: String| Err(Rejection::WrongState { path: path.clone(), why });
+        if !self.cluster.is_job(path) {
+            return refusal(
+                "is not a job: only a child with cron or job = true is, and `pando job ls` lists them".into(),
+            );
+        }
+        if action == JobAction::Run {
+            if let Some(why) = obstacle(self.cluster, path) {
+                return refusal(format!(
+                    "cannot run now, because {why}: `pando explain {path}` says what it waits for"
+                ));
+            }
+            self.begin_occasion(path, None, Duration::ZERO);
+            self.event(EventKind::MemberStarted, Some(path), None, format!("{path} was run by an operator"));
+            return Ok(vec![Difference::new(path.clone(), DifferenceKind::Started)]);
+        }
+        if self.cluster.timetable.of_job(path).is_none() {
+            return refusal(format!("has no cron schedule to pause or resume: `pando stop {path}` stops it"));
+        }
+        let paused = action == JobAction::Pause;
+        if self.cluster.process(path).and_then(|process| process.job.as_ref()).is_some_and(|job| job.paused) == paused {
+            return Ok(Vec::new());
+        }
+        self.job(path).paused = paused;
+        let (kind, verb) = if paused { (EventKind::JobPaused, "paused") } else { (EventKind::JobResumed, "resumed") };
+        self.event(kind, Some(path), None, format!("the schedule of {path} was {verb} by an operator"));
+        Ok(vec![Difference { keys: vec![verb.into()], ..Difference::new(path.clone(), DifferenceKind::Changed) }])
+    }
+
+    /// The run of a process has started. If it is a job with a timeout, that counts from now.
+    pub fn begin_timeout(&mut self, path: &Path) {
+        let process = self.cluster.process(path).filter(|process| process.runs_to_its_end());
+        let Some(timeout) = process.and_then(|process| process.spec.job.as_ref()?.timeout) else { return };
+        let deadline = self.now().saturating_add(timeout);
+        self.job(path).deadline = Some(deadline);
+        self.cluster.timers.insert((deadline, path.clone()));
+    }
+
+    /// Takes the timeout of a run away. Returns whether there was one.
+    pub fn cancel_timeout(&mut self, path: &Path) -> bool {
+        let deadline = self.cluster.process(path).and_then(|process| process.job.as_ref()?.deadline);
+        let Some(deadline) = deadline else { return false };
+        self.job(path).deadline = None;
+        self.cluster.timers.remove(&(deadline, path.clone()));
+        true
+    }
+
+    /// The timer of a run is due.
+    pub fn time_out(&mut self, path: &Path) {
+        if self.cancel_timeout(path) {
+            self.stop_run(path, StopReason::Timeout);
+        }
+    }
+
+    /// Prepares a process for a spec with which it becomes another kind of job, or begins or ceases to be one. What it was
+    /// about to run for is void then.
+    pub fn change_job_kind(&mut self, path: &Path, new: &ProcessSpec) {
+        if self.cluster.process(path).is_none_or(|process| job_kind(&process.spec) == job_kind(new)) {
+            return;
+        }
+        self.cancel_timeout(path);
+        self.stand_down(path);
+        let process = self.process(path);
+        match &mut process.job {
+            Some(job) if new.job.is_some() => job.occasion = None,
+            other => *other = None,
+        }
+    }
+
+    /// Makes the schedules of a tree's jobs those of its spec. A schedule keeps its position unless its times change.
+    pub fn put_job_schedules(&mut self, root: &Path, tree: Option<&TreeSpec>) {
+        let mut old: BTreeMap<Path, (ScheduleId, Arc<Schedule>)> = self
+            .cluster
+            .timetable
+            .of_jobs(root)
+            .map(|(id, one)| (id.mailbox.clone(), (id.clone(), one.clone())))
+            .collect();
+        old.values().for_each(|(id, _)| self.cluster.timetable.remove(id));
+        for (path, spec) in tree.into_iter().flat_map(TreeSpec::cron_jobs) {
+            let known = old.remove(&path);
+            let (cron, zone) = (spec.cron.clone(), spec.zone.clone());
+            let id = ScheduleId { mailbox: path, cron, zone, twin: 0, is_of_job: true };
+            let position = match known {
+                Some((same, known)) if same == id => known.position.clone(),
+                // An edited expression must not repeat a time that an earlier leader with a faster clock has fired.
+                other => {
+                    let handled = other.map_or(0, |(_, known)| known.position.handled).max(self.wall);
+                    SchedulePosition { handled, next: NextTime::Unplanned, failed_at: 0 }
+                }
+            };
+            let schedule = Schedule { spec: spec.clone(), position, last: None, lacks_room: false };
+            self.cluster.timetable.insert(id, Arc::new(schedule));
+        }
+        // A later schedule must not begin paused.
+        for path in old.keys() {
+            if self.cluster.process(path).is_some_and(|process| process.job.is_some()) {
+                let job = self.job(path);
+                (job.paused, job.last_times) = (false, [0; 2]);
+            }
+        }
+    }
+}
+
+/// Why a job cannot start a run now.
+fn obstacle(cluster: &Cluster, path: &Path) -> Option<&'static str> {
+    match &cluster.process(path)?.phase {
+        _ if is_held_or_removed(cluster, path) => Some("an operator has stopped it"),
+        _ if !goes_on(cluster, path) => Some("its supervisor is not up"),
+        ProcessPhase::Assigned(run) if !run.is_gated() => Some("its last run has not ended"),
+        ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) => Some("its last run still waits to start"),
+        ProcessPhase::Down(DownReason::Finished | DownReason::Failed) => None,
+        ProcessPhase::Down(_) => Some("it waits for other children of its tree to end"),
+    }
+}
+
+/// `None` for a process that is no job, and otherwise whether it has a schedule.
+fn job_kind(spec: &ProcessSpec) -> Option<bool> {
+    spec.job.as_ref().map(|job| job.schedule.is_some())
+}
+
+/// Whether a job that has succeeded with the `old` spec has to run again. A cron job waits for its next time instead.
+pub(crate) fn has_new_work(old: &ProcessSpec, new: &ProcessSpec) -> bool {
+    let is_same = (&old.command, &old.env, &old.env_files, &old.cwd, &old.files)
+        == (&new.command, &new.env, &new.env_files, &new.cwd, &new.files);
+    new.cron().is_none() && (old.cron().is_some() || !is_same)
+}
+
+/// Whether a new spec starts a process afresh. It is `None` unless one of the two specs is that of a job.
+pub(crate) fn restarts_job(known: &Process, new: &ProcessSpec) -> Option<bool> {
+    Some(match (known.spec.job.is_some(), new.job.is_some()) {
+        (false, false) => return None,
+        (true, true) if known.runs_to_its_end() => false,
+        (true, true) if known.has_finished() => has_new_work(&known.spec, new),
+        _ => true,
+    })
+}
+
+/// Whether a process keeps its present spec until its run has ended.
+pub(crate) fn keeps_spec(known: &Process, new: &ProcessSpec) -> bool {
+    known.runs_to_its_end() && new.job.is_some()
+}

@@ -1,0 +1,54 @@
+//! The keys `job` and `cron`, and the keys that only jobs have.
+
+use super::super::keys::MemberKeys;
+use super::super::values::{SpecReader, TableEntries};
+use crate::cron::{BadCron, CronTimes};
+use crate::job::JobSpec;
+use crate::spec::Restart;
+
+/// The keys that mean nothing without `cron`.
+const OF_SCHEDULES: [&str; 3] = ["zone", "missed", "missed_after"];
+/// The keys that mean nothing without `job` or `cron`.
+const OF_JOBS: [&str; 2] = ["timeout", "retries"];
+
+/// Whether only jobs have this key. Such a word in an inline table is more likely a wrong name than a misplaced key.
+pub(in crate::spec_file) fn is_job_key(name: &str) -> bool {
+    OF_SCHEDULES.contains(&name) || OF_JOBS.contains(&name)
+}
+
+impl SpecReader<'_> {
+    /// Makes a child with `cron` or `job = true` a job. `is_readable` says whether its keys were read without a mistake.
+    pub fn complete_job(&mut self, fields: TableEntries<'_>, member: &mut MemberKeys, is_readable: bool) {
+        let (cron, keys) = (fields.get("cron"), std::mem::take(&mut member.job));
+        let is_job = cron.is_some() || keys.job == Some(true);
+        // The missing key may be there with a mistake, and then that is the only thing to say.
+        let given = |names: &'static [&'static str]| {
+            names.iter().filter(move |_| is_readable).filter_map(move |name| fields.entry(name))
+        };
+        for entry in given(&OF_SCHEDULES).filter(|_| cron.is_none()) {
+            let what = format!("{} means nothing without cron: add a cron expression, or remove this key", entry.key);
+            self.refuse(&entry.key_span, what);
+        }
+        for entry in given(&OF_JOBS).filter(|_| !is_job) {
+            let what = format!("only a job has {}: add cron or job = true, or remove this key", entry.key);
+            self.refuse(&entry.key_span, what);
+        }
+        if !is_job {
+            return;
+        }
+        if let Some(entry) = fields.entry("job").filter(|_| keys.job == Some(false)) {
+            self.refuse(&entry.key_span, "a child with cron is always a job: remove job = false, or remove cron");
+        }
+        if let Some(cron) = cron.filter(|_| is_readable && keys.schedule.mistake().is_none())
+            && let Err(error) = CronTimes::new(&keys.schedule.cron, &keys.schedule.zone)
+        {
+            let place = fields.get("zone").filter(|_| error == BadCron::Zone).unwrap_or(cron);
+            self.refuse(&place.span, error.to_string());
+        }
+        if fields.get("restart").is_none() {
+            member.restart = Restart::Temporary;
+        }
+        let (schedule, timeout, retries) = (cron.map(|_| keys.schedule), keys.timeout, keys.retries);
+        member.process.job = Some(Box::new(JobSpec { schedule, timeout, retries, scheduled_for: None }));
+    }
+}
