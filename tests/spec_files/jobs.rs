@@ -57,7 +57,7 @@ fn a_wrong_or_incomplete_job_is_refused_with_the_reason() {
         ("job = true\nzone = 'UTC'", 6, "nothing without cron"),
         ("timeout = '1h'", 5, "only a job has timeout"),
         ("job = 'yes'\nretries = 1", 5, "true or false"),
-        ("ready = { notify = true, timeout = '1s' }", 5, "unknown key"),
+        ("place = { timeout = '1s' }", 5, "unknown key"),
         ("cron = '@daily'\n[children.place]\ntimeout = '1s'", 7, "move it above"),
     ] {
         let mistake = only_mistake(&format!("{CHILD}{keys}"));
