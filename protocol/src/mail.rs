@@ -36,7 +36,7 @@ pub const MAX_FAILURE: usize = 4 << 10;
 pub const MAX_BATCH: usize = 10_000;
 /// Most bytes of messages in one request: with it, no request comes near the bound of a frame.
 pub const MAX_BATCH_BYTES: usize = 2 << 20;
-/// A delivery has this header if its message may have run before. A line to a worker has a field of its own for it.
+/// A [`Hand`] has this header if its message may have run before. The runner turns it into a field of the line.
 pub const REDELIVERED: &str = "pando-redelivered";
 /// The reason in a rejection begins with these words if the mailbox does not know a message id.
 pub const UNKNOWN_MESSAGE: &str = "knows no message";

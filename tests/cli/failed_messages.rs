@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use pando_tests::cluster::{Cluster, Options, SOON, repository};
+use pando_tests::cluster::{Cluster, NodeProcess, Options, SOON, repository};
 use pando_tests::wait::{pass, wait_until};
 use pando_tests::{needs, programs};
 use serde_json::Value;
@@ -141,7 +141,7 @@ async fn the_loss_of_all_nodes_at_once_makes_no_dead_letter() {
     if start(&cluster, 3, "", None).await {
         send(&cluster, ["sleep 3".into()]);
         wait_until("the job to start", SOON, async || runs(&cluster), |runs| !runs.is_empty()).await;
-        cluster.nodes().for_each(|node| node.kill());
+        cluster.nodes().for_each(NodeProcess::kill);
         for node in ["n1", "n2", "n3"] {
             cluster.node(node).wait_for_guard();
             cluster.node(node).start();
@@ -181,4 +181,17 @@ async fn a_failed_tree_is_in_the_log_of_the_node() {
     let log = cluster.node("n1").log();
     let read = async || fs::read_to_string(&log).unwrap_or_default();
     wait_until("the line", SOON, read, |text| text.contains("a tree has failed") && text.contains("exit code 1")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_payload_for_which_the_handler_finds_no_command_becomes_a_dead_letter() {
+    let cluster = one_node().await;
+    let command = format!("[{:?}, 'work', '--', 'sh']", programs::folder().join("pando"));
+    cluster
+        .apply_once_rules_are_raised(&format!(
+            "name = 't'\n[[children]]\nid = 'w'\ncommand = {command}\nmailbox = {{}}"
+        ))
+        .await;
+    send(&cluster, ["no-such-program".into(), "true".into()]);
+    assert_eq!((emptied(&cluster), restarts(&cluster, "crash").await), ([1, 1, 3], [0.0, 3.0]));
 }

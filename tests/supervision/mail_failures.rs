@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use pando_protocol::mail::Word;
+use pando_protocol::mail::{Settlement, Word};
 use pando_protocol::message::Change;
+use pando_protocol::session::Observation;
 use pando_protocol::spec::Attempts;
 use pando_protocol::view::Verdict;
 use pando_supervision::{EventKind, report};
@@ -111,6 +112,21 @@ fn a_worker_that_crashes_on_every_new_message_escalates_and_its_fix_handles_the_
     story.set(|wanted| wanted.version = 2);
     work(&mut story, 2, |_, _| false);
     assert_eq!((story.row().done, story.row().dead), (100, 0));
+}
+
+#[test]
+fn what_the_old_version_reports_while_it_stops_does_not_make_the_new_one_sick() {
+    let mut story = Story::new(&["n1"], 1, |_| {});
+    story.send(8);
+    story.sim.wanted.version = 2;
+    story.sim.apply_wanted().expect("it is applied");
+    let node = story.node_of(0);
+    let failed = |hand| Settlement { hand, word: Word::Failed { error: "the old bug".into() } };
+    let runner = &mut story.sim.machines.get_mut(&node).expect("it is known").runner;
+    runner.say(Observation::Settled((1..=8).map(failed).collect()));
+    story.settle();
+    story.until_ready(0);
+    assert_eq!((story.row().charged, story.row().workers[0].sick, story.holds(0).len()), (8, false, 8));
 }
 
 #[test]

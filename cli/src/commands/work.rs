@@ -30,8 +30,8 @@ use crate::values;
 ///
 /// Exit code 0 means that the message is done. 65 rejects it, and it becomes a dead letter at once. 75 and any other
 /// code mean that the attempt failed: the last lines of standard error are recorded, and the message is retried
-/// according to the mailbox's settings. If the command cannot be started, or exits with 126 or 127, the message goes
-/// back uncharged and the worker exits with an error.
+/// according to the mailbox's settings. If the command cannot be started, the message goes back uncharged and the
+/// worker exits with an error. After 126 or 127 it exits too, which counts as a crash on the message.
 ///
 /// A command that runs longer than the mailbox's handling_timeout (30s by default) is killed. To report progress and
 /// restart that timeout, it touches or writes to the file in PANDO_PROGRESS: touch "$PANDO_PROGRESS"
@@ -57,12 +57,16 @@ impl WorkCommand {
         let worker = worker.starts(true).prefetch(concurrency).concurrency(concurrency as usize);
         let (progress, broken) = (worker.progress(), OnceCell::new());
         let handle = async |message: Message, details| match handler::run(&command, &message, details, || {
-            progress.say(&message.id)
+            progress.say(&message.id);
         })
         .await
         {
             Handled::Done(reply) => Ok(reply),
             Handled::Failed(failure) => Err(failure),
+            Handled::Broken(why) => {
+                broken.get_or_init(|| why);
+                Err(worker::Failure::crash())
+            }
             Handled::NotStarted(why) => {
                 broken.get_or_init(|| why);
                 Err(worker::Failure::quit())

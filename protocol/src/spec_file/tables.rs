@@ -41,7 +41,7 @@ impl SpecReader<'_> {
                     (key.read)(self, &entry.element, &mut values);
                 }
                 None if is_member_key(&entry.key) && !(is_job_key(&entry.key) && is_inline) => {
-                    self.misplaced(entry, name, element)
+                    self.misplaced(entry, name, element);
                 }
                 None => self.findings.push(unknown(entry, keys.iter().map(|key| key.name))),
             }

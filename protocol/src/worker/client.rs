@@ -74,6 +74,7 @@ enum Consequence {
     Retry,
     Reject,
     Quit,
+    Crash,
 }
 
 impl Failure {
@@ -91,6 +92,12 @@ impl Failure {
     /// [`Worker::run`] finishes the messages in progress and returns. Exit with an error afterwards.
     pub fn quit() -> Self {
         Self { error: String::new(), consequence: Consequence::Quit }
+    }
+
+    /// Like [`Self::quit`], but the message has run and may be at fault. The worker keeps it, so the exit that must
+    /// follow counts as a crash on it.
+    pub fn crash() -> Self {
+        Self { error: String::new(), consequence: Consequence::Crash }
     }
 }
 
@@ -229,8 +236,8 @@ impl Worker {
         self
     }
 
-    /// Most messages that [`Self::run`] works on at once, at least 1. Default 1. A crash with several started accuses all of
-    /// them, and each is tried alone after it.
+    /// Most messages that [`Self::run`] works on at once, at least 1. Default 1. After a crash with several started,
+    /// they are retried in halves.
     pub fn concurrency(mut self, concurrency: usize) -> Self {
         self.concurrency = concurrency.max(1);
         self
@@ -338,8 +345,10 @@ impl Worker {
 
     /// It could not be handled.
     pub fn failed(&mut self, id: &str, Failure { error, consequence }: &Failure) {
-        if *consequence == Consequence::Quit {
-            self.returned(id);
+        if matches!(consequence, Consequence::Quit | Consequence::Crash) {
+            if *consequence == Consequence::Quit {
+                self.returned(id);
+            }
             return self.give_back();
         }
         let end = error.floor_char_boundary(MAX_FAILURE);

@@ -1,13 +1,11 @@
 //! The lines themselves.
 
-use std::collections::BTreeMap;
-
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{MAX_LINE_TO_WORKER, repair};
 use crate::input::{is_wide_text, without_bom};
-use crate::mail::{Headers, MAX_PAYLOAD, Payload, REDELIVERED};
+use crate::mail::{Headers, MAX_PAYLOAD, Payload};
 
 /// A message, as its worker gets it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,24 +22,14 @@ pub struct Message {
     pub headers: Headers,
 }
 
-impl Message {
-    /// Whether it may have run before, wholly or in part. Runs that a stop or a crash cut short do not raise `attempt`.
-    pub fn is_redelivered(&self) -> bool {
-        self.headers.contains_key(REDELIVERED)
-    }
-
-    /// The headers that its sender gave it.
-    pub fn sent_headers(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.headers.iter().filter(|(name, _)| *name != REDELIVERED)
-    }
-}
-
 /// What the line of a message says beside the [`Message`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MessageDetails {
     /// Whether a sender waits for the reply. Older nodes never say so.
     pub asked: bool,
+    /// Whether the message may have run before. A run that a stop or a node loss cut short does not raise `attempt`.
+    pub redelivered: bool,
 }
 
 impl MessageDetails {
@@ -127,21 +115,19 @@ impl ToWorker {
     /// Like [`Self::parse`], and also returns the details if the line is a message.
     pub(super) fn parse_with_details(line: &[u8]) -> Result<(Self, MessageDetails), String> {
         let fields = LineFields::parse(line)?;
-        let details = MessageDetails { asked: fields.asked.unwrap_or_default() };
+        let details =
+            MessageDetails { asked: fields.asked == Some(true), redelivered: fields.redelivered == Some(true) };
         Ok((Self::of(fields)?, details))
     }
 
     fn of(fields: LineFields) -> Result<Self, String> {
-        let LineFields { kind, id, error, attempt, life, redelivered, payload, payload_base64, headers, .. } = fields;
+        let LineFields { kind, id, error, attempt, life, payload, payload_base64, headers, .. } = fields;
         match kind.as_deref() {
             Some("message") => {
                 let payload = bytes("payload", payload, payload_base64, MAX_LINE_TO_WORKER)?;
                 let (attempt, life) = (attempt.ok_or(missing("attempt"))?, life.ok_or(missing("life"))?);
                 let id = id.ok_or(missing("id"))?;
-                let (payload, mut headers) = (payload.unwrap_or_default(), headers.unwrap_or_default());
-                if redelivered == Some(true) {
-                    headers.insert(REDELIVERED.into(), "true".into());
-                }
+                let (payload, headers) = (payload.unwrap_or_default(), headers.unwrap_or_default());
                 Ok(Self::Message(Message { id, attempt, life, payload, headers }))
             }
             Some("stop") => Ok(Self::Stop),
@@ -290,17 +276,15 @@ struct MessageLine<'m>(&'m Message, MessageDetails);
 impl MessageLine<'_> {
     /// Details that have their default value are left out.
     fn write_fields<M: SerializeMap>(&self, line: &mut M) -> Result<(), M::Error> {
-        let Self(message @ Message { id, attempt, life, payload, headers }, MessageDetails { asked }) = self;
+        let Self(Message { id, attempt, life, payload, headers }, MessageDetails { asked, redelivered }) = self;
         line.serialize_entry("type", "message")?;
         line.serialize_entry("id", id)?;
         line.serialize_entry("attempt", attempt)?;
         line.serialize_entry("life", life)?;
         write_bytes(line, ["payload", "payload_base64"], payload)?;
-        if message.is_redelivered() {
-            line.serialize_entry("headers", &message.sent_headers().collect::<BTreeMap<_, _>>())?;
-            line.serialize_entry("redelivered", &true)?;
-        } else {
-            line.serialize_entry("headers", headers)?;
+        line.serialize_entry("headers", headers)?;
+        if *redelivered {
+            line.serialize_entry("redelivered", redelivered)?;
         }
         if *asked {
             line.serialize_entry("asked", asked)?;

@@ -46,9 +46,10 @@ async fn the_folder_and_the_backup_of_the_second_release_give_working_clusters()
     // The data names fixed ports.
     if !namespace::is_inside() {
         let name = "released::second::the_folder_and_the_backup_of_the_second_release_give_working_clusters";
-        return if needs::programs(&["python3"]) {
-            namespace::run_again(name, &["--net"])
-        };
+        if needs::programs(&["python3"]) {
+            namespace::run_again(name, &["--net"]);
+        }
+        return;
     }
     namespace::raise_loopback();
     let folder = unpacked("32b8368");

@@ -27,6 +27,8 @@ pub enum Handled {
     Failed(Failure),
     /// The handler is broken for this reason. The message is not at fault.
     NotStarted(String),
+    /// The handler ran, but its shell could not run a command. The fault may lie with the handler or with the message.
+    Broken(String),
 }
 
 /// Runs `command`, and calls `report` whenever the command reports progress.
@@ -43,7 +45,7 @@ pub async fn run(command: &[String], message: &Message, details: MessageDetails,
         Some(0) => Handled::Done(Some(reply).filter(|reply| !reply.is_empty())),
         Some(REJECTED) => Handled::Failed(Failure::reject(describe(status, &last_lines))),
         Some(NOT_EXECUTABLE | NOT_FOUND) => {
-            Handled::NotStarted(describe(status, last_lines.lines().last().unwrap_or_default()))
+            Handled::Broken(describe(status, last_lines.lines().last().unwrap_or_default()))
         }
         _ => Handled::Failed(Failure::retry(describe(status, &last_lines))),
     }
@@ -57,7 +59,7 @@ async fn until_exit(
     report: impl Fn(),
 ) -> io::Result<(ExitStatus, HandlerPipes)> {
     let progress = ProgressFile::new()?;
-    let mut child = prepared(command, message).env("PANDO_PROGRESS", progress.path()).spawn()?;
+    let mut child = prepared(command, message, details).env("PANDO_PROGRESS", progress.path()).spawn()?;
     let (input, mut pipes) = (child.stdin.take(), HandlerPipes::of(&mut child, details.asked));
     let serve = async { tokio::join!(progress.watch(report), write(input, message.payload.bytes()), pipes.read()).0 };
     let status = tokio::select! {
@@ -67,7 +69,7 @@ async fn until_exit(
     Ok((status, pipes))
 }
 
-fn prepared(command: &[String], message: &Message) -> Command {
+fn prepared(command: &[String], message: &Message, details: MessageDetails) -> Command {
     let (program, arguments) = command.split_first().expect("a command of at least one word");
     let mut prepared = Command::new(program);
     prepared.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
@@ -75,10 +77,9 @@ fn prepared(command: &[String], message: &Message) -> Command {
     prepared.process_group(0);
     prepared.env("PANDO_MESSAGE_ID", without_nul(&message.id));
     prepared.env("PANDO_ATTEMPT", message.attempt.to_string()).env("PANDO_LIFE", message.life.to_string());
-    prepared.env("PANDO_REDELIVERED", if message.is_redelivered() { "1" } else { "0" });
-    let headers: std::collections::BTreeMap<_, _> = message.sent_headers().collect();
-    prepared.env("PANDO_HEADERS", serde_json::json!(headers).to_string());
-    for (name, value) in headers {
+    prepared.env("PANDO_REDELIVERED", if details.redelivered { "1" } else { "0" });
+    prepared.env("PANDO_HEADERS", serde_json::json!(message.headers).to_string());
+    for (name, value) in &message.headers {
         prepared.env(variable(name), without_nul(value));
     }
     prepared
@@ -154,8 +155,8 @@ mod tests {
         let retry = |error: &str| Handled::Failed(Failure::retry(error));
         assert_eq!(exit(65).await, Handled::Failed(Failure::reject("exit code 65: one\ntwo")));
         assert_eq!(exit(75).await, retry("exit code 75: one\ntwo"));
-        assert_eq!(exit(126).await, Handled::NotStarted("exit code 126: two".into()));
-        assert_eq!(exit(127).await, Handled::NotStarted("exit code 127: two".into()));
+        assert_eq!(exit(126).await, Handled::Broken("exit code 126: two".into()));
+        assert_eq!(exit(127).await, Handled::Broken("exit code 127: two".into()));
         assert!(matches!(reporting(&["/no/such/program"], "", || ()).await, Handled::NotStarted(_)));
         assert_eq!(handled("kill -9 $$", "").await, retry("signal 9"));
         let last: Vec<_> = (31..=50).map(|number: u32| number.to_string()).collect();

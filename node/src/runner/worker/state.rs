@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
-use pando_protocol::mail::{Hand, MAX_FAILURE, Readiness, Settlement, Word};
+use pando_protocol::mail::{Hand, MAX_FAILURE, REDELIVERED, Readiness, Settlement, Word};
 use pando_protocol::worker::{
     FromWorker, Line, MAX_LINE, Message, MessageDetails, NONSENSE_IN_A_ROW, NONSENSE_IN_A_RUN, READY_WITHIN, ToWorker,
 };
@@ -314,13 +314,14 @@ impl WorkerState {
                 line.write(to);
                 continue;
             }
-            let Some((number, _, message)) = self.may_give().then(|| self.waiting.pop_front()).flatten() else {
+            let Some((number, _, mut message)) = self.may_give().then(|| self.waiting.pop_front()).flatten() else {
                 return;
             };
             self.held.insert(number, DeliveryStage::Given);
             self.numbers.insert(message.id.clone(), number);
             let mut details = MessageDetails::default();
             details.asked = self.asked.contains(&number);
+            details.redelivered = message.headers.remove(REDELIVERED).is_some();
             details.write(&message, to);
         }
     }

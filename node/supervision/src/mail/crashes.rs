@@ -69,8 +69,8 @@ impl Mail<'_> {
         let ended = mailbox.worker(worker, |worker| worker.run.take_if(|known| known.incarnation == run.incarnation));
         let Some(ended) = ended else { return Blame::default() };
         let is_recycled = class == Some(CauseClass::Normal) && ended.has_handled;
-        // If the worker had started nothing, only a crash casts suspicion on its messages. A liveness check does not.
-        let has_crashed = !is_recycled && !ended.stopping && class != Some(CauseClass::ReaperLost);
+        // If the worker had started nothing, only a crash or a hang casts suspicion on its messages.
+        let has_crashed = !is_recycled && class != Some(CauseClass::ReaperLost);
         let unstarted = if excuse.is_none() && (has_crashed || !started.is_empty()) { unstarted } else { &[] };
         let involved: BTreeSet<&u64> = started.iter().chain(unstarted).collect();
         let (mut suspects, mut has_started) = (Vec::new(), false);
@@ -228,7 +228,9 @@ impl Mail<'_> {
     pub(super) fn stop_waiting_for_absent_workers(&mut self, at: &Path) {
         let Some(mailbox) = self.cluster.mailbox(at) else { return };
         let is_absent = |path: &&Path| {
-            self.cluster.run(path).is_none_or(|run| run.stopping.is_some() || self.cluster.is_unreachable(run))
+            self.cluster
+                .run(path)
+                .is_none_or(|run| run.stopping.is_some() || run.is_gated() || self.cluster.is_unreachable(run))
         };
         let quiet = mailbox.watched.iter().filter(|path| mailbox.workers[*path].quiet.is_some());
         let absent: Vec<Path> = quiet.chain(&mailbox.searcher).filter(is_absent).cloned().collect();

@@ -17,7 +17,9 @@ impl Mail<'_> {
         self.stop_waiting_for_absent_workers(at);
         self.end_search_if_over(at);
         loop {
-            self.judge(at);
+            if self.is_legacy() {
+                self.judge(at);
+            }
             let Some(mailbox) = self.cluster.mailbox(at) else { return false };
             if mailbox.paused || mailbox.closed.is_some() || !mailbox.sweeps.is_empty() {
                 return false;
@@ -116,6 +118,8 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
         let was_held = known.trouble.as_ref().is_some_and(|trouble| trouble.delivered || trouble.life > 1);
         if was_held && cluster.follows(RULES_7) {
             headers.insert(REDELIVERED.into(), "true".into());
+        } else {
+            headers.remove(REDELIVERED);
         }
         let hand = Hand {
             number: *number,

@@ -40,7 +40,7 @@ impl Mail<'_> {
         self.worker_is_well(at, worker);
     }
 
-    /// Closes all open cases before the cluster moves on to version 7. Nobody pays for them. Suspects stay suspects.
+    /// Closes all open cases before the cluster moves on to version 7. Nobody pays for them. Waiting suspects stay suspects.
     pub fn close_legacy_cases(&mut self) {
         let has_cases = |mailbox: &Mailbox| {
             !mailbox.accusations.is_empty()

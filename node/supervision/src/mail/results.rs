@@ -76,7 +76,10 @@ impl Mail<'_> {
         self.note_attempt(at, *number, self.attempt(held, node, AttemptEnd::Failed, error, Payer::Message));
         self.charge_message(at, *number);
         self.mailbox(at).trouble(*number, |trouble| (trouble.accused, trouble.suspicion) = (true, Suspicion::None));
-        self.note_setback(at, worker, *number, AttemptEnd::Failed, error);
+        // The failures of a run that is being replaced must not make its successor sick.
+        if self.mailbox(at).workers[worker].is_ready() {
+            self.note_setback(at, worker, *number, AttemptEnd::Failed, error);
+        }
         self.put_back(at, *number, true);
     }
 

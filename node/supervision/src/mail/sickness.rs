@@ -58,18 +58,21 @@ impl Mail<'_> {
         // The first worker that recovers reports the dead letters of the whole outage.
         let (spent, mut first) = (mailbox.spent(), (own.spent_before, own.since));
         let mut is_announced = own.is_announced;
-        for other in mailbox.watched.clone() {
+        let has_unreported =
+            |path: &&Path| mailbox.workers[*path].setbacks.as_ref().is_some_and(|other| other.spent_before < spent);
+        for other in mailbox.watched.iter().filter(has_unreported).cloned().collect::<Vec<_>>() {
             mailbox.worker(&other, |other| {
                 if let Some(setbacks) = other.setbacks.as_mut().map(Arc::make_mut) {
                     first = first.min((setbacks.spent_before, setbacks.since));
-                    is_announced |= setbacks.is_announced && spent > first.0;
+                    is_announced |= setbacks.is_announced;
                     (setbacks.spent_before, setbacks.since) = (spent, wall);
                 }
             });
         }
         let (dead, since) = (spent - first.0, first.1);
         let has_lasted = u128::from(wall.saturating_sub(since)) >= LONGEST_REST.as_millis();
-        if !is_announced && !(dead > 0 && has_lasted) {
+        let is_news = is_announced || (dead > 0 && has_lasted);
+        if !is_news {
             return;
         }
         let mut text = format!("{worker} is no longer sick: it {reason}");

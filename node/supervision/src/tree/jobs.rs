@@ -51,7 +51,7 @@ impl Transition<'_> {
         match self.process(path).job.as_mut().and_then(|job| job.occasion.take()) {
             Some(Occasion { time: Some(_), failures: 0 }) => self.job(path).skipped += 1,
             Some(Occasion { failures: 1.., .. }) => {
-                self.note_failure(path, "the run", "a stop has prevented its retry")
+                self.note_failure(path, "the run", "a stop has prevented its retry");
             }
             Some(_) | None => {}
         }

@@ -34,6 +34,8 @@ impl Books {
         if !matches!(word, Word::Untouched | Word::Returned) {
             self.handled.insert(held.incarnation);
         }
+        let is_asked = step.before.run(&held.worker).is_some_and(|run| run.stopping.is_some())
+            || step.before.session(node, session).is_some_and(|session| session.leaving);
         match word {
             Word::Done { .. } => {
                 self.end(number, Place::Done, now);
@@ -41,7 +43,9 @@ impl Books {
             }
             Word::Failed { .. } => {
                 (self.entry(number).returns, self.entry(number).suspicion) = (0, Suspicion::None);
-                self.note_setback(&held.worker, number);
+                if !is_asked {
+                    self.note_setback(&held.worker, number);
+                }
                 self.charge(number, now);
                 self.reach("failed");
             }
@@ -59,8 +63,6 @@ impl Books {
             }
             Word::Returned => {
                 self.put_back(number, None, now);
-                let is_asked = step.before.run(&held.worker).is_some_and(|run| run.stopping.is_some())
-                    || step.before.session(node, session).is_some_and(|session| session.leaving);
                 let entry = self.entry(number);
                 if entry.place == Place::Waiting && !is_asked {
                     entry.returns += 1;
@@ -123,7 +125,7 @@ impl Books {
         let mailbox = self.at.as_ref().and_then(|at| step.before.mailbox(at));
         let Some(known) = mailbox.and_then(|mailbox| mailbox.workers.get(path)?.run.as_ref()) else { return false };
         let is_recycled = exit.how == ExitHow::Code(0) && self.handled.contains(&run.incarnation);
-        let blames_unstarted = !asked && (!started.is_empty() || !(is_recycled || known.stopping));
+        let blames_unstarted = !asked && (!started.is_empty() || !is_recycled);
         let mut suspects = Vec::new();
         for number in self.held(path).collect::<Vec<_>>() {
             let entry = self.entry(number);
