@@ -92,6 +92,7 @@ async fn other_users_cannot_read_the_data_of_a_new_or_an_earlier_node() {
     let data = cluster.node("n1").data();
     let rights_of_others = |name: &str| fs::metadata(data.join(name)).unwrap().mode() & 0o077;
     assert_eq!(["log", "logs"].map(rights_of_others), [0, 0]);
+    assert_eq!(rights_of_others("work") & 0o066, 0);
     for (mode, left) in [(0o755, 0), (0o750, 0o050)] {
         cluster.node("n1").kill();
         fs::set_permissions(&data, PermissionsExt::from_mode(mode)).unwrap();

@@ -130,16 +130,18 @@ async fn only_allowed_clients_connect_and_the_child_learns_their_address_on_any_
 
 #[tokio::test]
 async fn a_restart_waits_for_an_answer_but_not_for_an_idle_connection() {
-    let Some(service) = Service::start(0, "drain = '1h', wait = '60s'", LISTENS).await else { return };
+    let Some(service) = Service::start(0, "drain = '30s', wait = '60s'", LISTENS).await else { return };
     let (idle, mut busy) = (service.connect(), service.connect());
     let (old, _) = exchange(&idle, "hello\n").unwrap();
     exchange(&busy, "hello\n").unwrap();
     service.until_metric("connections", "state=\"open\"", |count| count == 2.0).await;
     busy.write_all(b"slow\n").unwrap();
+    let began = Instant::now();
     service.cluster.done(&["restart", "/t/web"]);
     assert_eq!(exchange(&busy, "").unwrap(), (old, "slow\n".into()));
     let next = || exchange(&service.connect(), "hello\n").unwrap().0;
     wait_until_blocking("the new run to answer", SOON, next, |pid| *pid != old);
+    assert!(began.elapsed() < Duration::from_secs(30), "the idle connection has used up the drain");
 }
 
 #[tokio::test]

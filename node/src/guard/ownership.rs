@@ -46,7 +46,15 @@ pub fn hide_private_data(data: &Path) -> io::Result<()> {
             _ => {}
         }
     }
-    Ok(())
+    // Children may run as other users, or change to them. These must still pass, but they need not list the folders.
+    let work = data.join("work");
+    _ = fs::create_dir(&work);
+    match fs::metadata(&work).map(|found| found.mode()) {
+        Ok(mode) if mode & closed & 0o066 != 0 => {
+            fs::set_permissions(&work, Permissions::from_mode(mode & !(closed & 0o066)))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The permissions to take away in a data folder with this mode. If its administrator has let only the group read it, for

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::input::TaskInput;
 use crate::connection::Connection;
 use crate::exit::Failure;
-use crate::{output, stderr};
+use crate::output;
 
 /// The pause after a failed request grows from the first to the second. The first one fails if the run is still starting.
 const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(250)];
@@ -177,6 +177,5 @@ fn write(is_stderr: bool, bytes: &[u8]) -> Result<(), Failure> {
     if !is_stderr {
         return output::emit_unfiltered(bytes);
     }
-    stderr::pass_on(bytes);
-    Ok(())
+    io::Write::write_all(&mut io::stderr(), bytes).map_err(Failure::from_output)
 }

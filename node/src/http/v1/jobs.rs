@@ -41,7 +41,7 @@ async fn get_jobs(request: ApiRequest) -> ApiResult {
 }
 
 async fn job_page(request: &ApiRequest, at: Option<Path>) -> ApiResult {
-    let (rows, view) = read!(request, Query::Jobs(at), Jobs);
+    let (rows, view) = read!(request, Query::Jobs, Jobs, at at);
     request.page(rows, |row| row.path.as_str(), &view)
 }
 

@@ -176,7 +176,7 @@ impl PortBoard {
         tokio::select! {
             () = self.hurry.cancelled() => {}
             _ = timeout(limit, ports.connections.wait()) => {}
-            () = ports.traffic.until_idle(), if is_alone => {}
+            () = ports.traffic.until_idle(limit), if is_alone => {}
         }
     }
 

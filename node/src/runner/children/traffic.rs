@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-/// Connections are idle if nothing has happened on them for so long.
+/// Connections are idle if nothing has happened on them for at least so long.
 const QUIET: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
@@ -32,10 +32,12 @@ impl Default for RunTraffic {
 }
 
 impl RunTraffic {
-    /// Returns when no client waits for an answer, and no byte has moved for a moment.
-    pub async fn until_idle(&self) {
+    /// Returns when no client waits for an answer, and no byte has moved for a fifth of `drain`. An answer may pause,
+    /// and a long `drain` says that the user expects long answers.
+    pub async fn until_idle(&self, drain: Duration) {
+        let quiet = QUIET.max(drain / 5);
         let last = || self.began + Duration::from_millis(self.last.load(Ordering::SeqCst));
-        while self.busy.load(Ordering::SeqCst) > 0 || last().elapsed() < QUIET {
+        while self.busy.load(Ordering::SeqCst) > 0 || last().elapsed() < quiet {
             sleep(LOOK_EVERY).await;
         }
     }

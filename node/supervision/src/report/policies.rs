@@ -89,6 +89,12 @@ pub(super) fn awaited_dependency(cluster: &Cluster, path: &Path) -> Option<Strin
     let gate = cluster.gates.gates.get(at)?;
     Some(match &gate.scout {
         _ if cluster.member(at).is_none() => format!("its dependency {at} does not exist"),
+        _ if gate.wake.is_none() && cluster.is_job(at) && cluster.member(at)?.is_held() => {
+            format!("the job {at} is stopped; `pando start {at}` lets it run again")
+        }
+        _ if gate.wake.is_none() && cluster.is_cron_job(at) => {
+            format!("the job {at} has not succeeded yet; `pando job run {at}` runs it before its next time")
+        }
         _ if gate.wake.is_none() && cluster.is_job(at) => format!("the job {at} has not succeeded yet"),
         _ if gate.wake.is_none() => format!("its dependency {at} is not ready"),
         Some((scout, ..)) => format!("{scout} tries their dependency {at} first"),

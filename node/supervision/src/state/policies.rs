@@ -33,7 +33,9 @@ impl Cluster {
         let Some(member) = self.member(path).filter(|member| !member.removed) else { return false };
         match &member.body {
             Body::Process(process) if process.spec.cron().is_some() => {
-                process.job.as_ref().is_some_and(|job| job.last_success.is_some() && job.failure.is_none())
+                let stays_cron = self.wanted_spec(path).is_none_or(|spec| spec.cron().is_some());
+                stays_cron
+                    && process.job.as_ref().is_some_and(|job| job.last_success.is_some() && job.failure.is_none())
             }
             _ if is_finished(member) => has_succeeded(member),
             Body::Process(process) if process.spec.job.is_some() => false,

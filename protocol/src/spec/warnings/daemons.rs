@@ -5,7 +5,7 @@ use crate::spec::Command;
 const CONTAINER_TOOLS: [&str; 6] = ["docker", "docker-compose", "podman", "podman-compose", "nerdctl", "ctr"];
 const STARTING_WORDS: [&str; 4] = ["run", "start", "up", "exec"];
 
-/// The warning for such a command. It also looks into scripts, and behind wrappers such as `sudo`.
+/// The warning for such a command. It also looks into the text after `sh -c`, and behind wrappers such as `sudo`.
 pub(super) fn warning(command: &Command) -> Option<String> {
     let line = command.to_string().replace("\\\n", " ");
     let found = line.split([';', '&', '|', '\n']).find_map(|statement| {
