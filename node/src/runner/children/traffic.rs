@@ -104,7 +104,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_connection_is_not_idle_while_an_answer_is_awaited_or_on_its_way() {
         let run = Arc::<RunTraffic>::default();
-        let is_idle_within = async |time| timeout(time, run.until_idle()).await.is_ok();
+        let is_idle_within = async |time| timeout(time, run.until_idle(QUIET)).await.is_ok();
         let connection = ConnectionTraffic::new(run.clone());
         assert!(!is_idle_within(QUIET / 2).await && is_idle_within(QUIET).await);
         connection.client_sends();
@@ -116,5 +116,14 @@ mod tests {
         connection.client_sends();
         drop(connection);
         assert!(is_idle_within(QUIET * 2).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_longer_drain_lets_an_answer_pause_for_longer() {
+        for (drain, quiet) in [(1, 1), (5, 1), (30, 6)] {
+            let traffic = RunTraffic::default();
+            traffic.until_idle(Duration::from_secs(drain)).await;
+            assert_eq!(traffic.began.elapsed().as_secs(), quiet);
+        }
     }
 }
