@@ -189,7 +189,7 @@ async fn a_payload_for_which_the_handler_finds_no_command_becomes_a_dead_letter(
     let command = format!("[{:?}, 'work', '--', 'sh']", programs::folder().join("pando"));
     cluster
         .apply_once_rules_are_raised(&format!(
-            "name = 't'\n[[children]]\nid = 'w'\ncommand = {command}\nmailbox = {{}}"
+            "name = 't'\n[[children]]\nid = 'w'\ncount = 1\ncommand = {command}\nmailbox = {{}}"
         ))
         .await;
     send(&cluster, ["no-such-program".into(), "true".into()]);

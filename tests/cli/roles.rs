@@ -6,7 +6,7 @@ use pando_tests::cluster::{Cluster, Options};
 use super::{Ran, TREE, apply_with_mailboxes, pando, spec_file};
 
 /// Every verb that reads.
-const READING: [&str; 22] = [
+const READING: [&str; 24] = [
     "tree",
     "status",
     "explain /t/stay",
@@ -24,6 +24,8 @@ const READING: [&str; 22] = [
     "apply t.toml --dry-run",
     "mailbox",
     "mailbox ls",
+    "mailbox wait /t/fed",
+    "job ls",
     "schedule ls",
     "mailbox show /t/fed",
     "mailbox ls /t/fed --messages",
@@ -31,7 +33,7 @@ const READING: [&str; 22] = [
     "dead-letters redrive /t/fed --dry-run",
 ];
 /// Every verb that only an admin may use.
-const CHANGING: [&str; 35] = [
+const CHANGING: [&str; 38] = [
     "apply t.toml",
     "delete t",
     "delete t --purge",
@@ -46,6 +48,9 @@ const CHANGING: [&str; 35] = [
     "run -- true",
     "reload /t/stay",
     "revert t",
+    "job run /t/stay",
+    "job pause /t/stay",
+    "job resume /t/stay",
     "token create ci --role viewer",
     "token ls",
     "token revoke ci",

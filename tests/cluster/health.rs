@@ -129,9 +129,10 @@ fn are_those_of_the_manual(metrics: &Answer) {
     let listed: BTreeSet<&str> = names.map(|name| name.strip_suffix("_total").unwrap_or(name)).collect();
     let kinds = metrics.body.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let told: BTreeSet<&str> = kinds.filter_map(|line| line.split(' ').next()).chain([ONLY_WITH_SUSPECTS]).collect();
-    // A node has these only while it runs such a child, or while there is a job.
-    let missing =
-        listed.difference(&told).filter(|name| !name.starts_with("pando_child_") && !name.starts_with("pando_job_"));
+    // A node has these only while it runs such a child, or while there is a job or a service.
+    let is_occasional =
+        |name: &str| ["pando_child_", "pando_job_", "pando_service_"].iter().any(|of| name.starts_with(of));
+    let missing = listed.difference(&told).filter(|name| !is_occasional(name));
     assert_eq!(missing.chain(told.difference(&listed)).copied().collect::<Vec<_>>(), [""; 0]);
 }
 

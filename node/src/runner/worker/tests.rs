@@ -219,7 +219,7 @@ async fn a_worker_that_does_not_read_holds_up_neither_its_stop_nor_its_end() {
     assert!(matches!(played.outputs().await, RunReport::StopSent(None)));
     played.handle.ended();
     let RunReport::Closed(remains) = played.outputs().await else { panic!("not closed") };
-    assert_eq!(remains, Remains::default(), "it started nothing");
+    assert_eq!(remains, Remains { unstarted: vec![1], ..Remains::default() }, "it started nothing");
 }
 
 #[tokio::test]

@@ -103,7 +103,10 @@ fn a_worker_that_says_what_it_starts_gets_all_and_is_accused_of_what_it_started(
     scene.of("started", 2);
     scene.of("started", 3);
     assert_eq!(scene.of("done", 2).settlements, [done(2)]);
-    assert_eq!(scene.state.remains(), Remains { started: vec![3], blamed: vec![], unstarted: vec![], refused: None });
+    assert_eq!(
+        scene.state.remains(),
+        Remains { started: vec![3], blamed: vec![], unstarted: vec![1, 4], refused: None }
+    );
 }
 
 #[test]
@@ -157,7 +160,7 @@ fn what_was_not_wholly_written_when_the_worker_closed_is_not_started() {
     scene.state.write(&mut Vec::new());
     scene.state.closed(scene.now);
     scene.state.written(scene.now);
-    assert_eq!(scene.state.remains(), Remains::default());
+    assert_eq!(scene.state.remains(), Remains { unstarted: vec![1], ..Remains::default() });
 }
 
 #[test]
@@ -283,7 +286,7 @@ fn one_that_gets_one_at_a_time_hangs_from_when_it_got_it() {
 }
 
 #[test]
-fn one_that_holds_messages_and_starts_none_is_idle_and_none_is_blamed() {
+fn one_that_holds_messages_and_starts_none_is_idle_and_those_that_it_got_are_reported() {
     for reads in [true, false] {
         let mut scene = starting(&[1, 2]);
         if reads {
@@ -291,7 +294,10 @@ fn one_that_holds_messages_and_starts_none_is_idle_and_none_is_blamed() {
         }
         assert_eq!(scene.after(LIMIT - Duration::from_secs(1)), None);
         assert_eq!(scene.after(Duration::from_secs(1)), Some(KillReason::Idle(LIMIT)));
-        assert_eq!(scene.state.remains(), Remains::default());
+        assert_eq!(
+            scene.state.remains(),
+            Remains { unstarted: if reads { vec![1, 2] } else { vec![] }, ..Remains::default() }
+        );
     }
 }
 
@@ -364,7 +370,11 @@ fn progress_that_crosses_with_the_end_of_its_message_does_no_harm() {
         assert!(!scene.lines().iter().any(|line| line.starts_with("error")));
         scene.state.deliver(vec![again.clone()], scene.now);
     }
-    assert_eq!(scene.state.remains(), Remains::default(), "nor does it start the next attempt");
+    assert_eq!(
+        scene.state.remains(),
+        Remains { unstarted: vec![2], ..Remains::default() },
+        "nor does it start the next attempt"
+    );
 }
 
 #[test]
