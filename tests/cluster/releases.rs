@@ -63,7 +63,10 @@ async fn nodes_of_the_second_release_lose_no_bytes_in_silence_and_serve_no_restr
 
     upgrade(&mut cluster, "n1").await;
     let service = format!("ports.http = 'auto'\nservice = {{ port = {}, allow = '10.0.0.0/8' }}", free_socket().port());
-    cluster.apply_once_rules_are_raised(&(sleepers("name = 'u'", &["w"]) + &service)).await;
+    std::fs::write(cluster.folder().join("u.toml"), sleepers("name = 'u'", &["w"]) + &service).unwrap();
+    // The old agent would refuse to pass the new key on.
+    let apply = || said(&cluster.cli(&["--endpoints", cluster.address("n1"), "apply", "u.toml"]));
+    wait_until_blocking("the rules to be raised", SOON, apply, |(code, _)| *code == Some(0));
     assert_eq!(run(&cluster, "sh", "input").0, Some(3));
     assert_eq!(cluster.service_entry().await, "n1");
     let nodes = || cluster.done(&["node", "ls"]);

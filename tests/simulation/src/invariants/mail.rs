@@ -504,7 +504,8 @@ pub(super) fn an_entry_sweeps_so_many_and_no_more(before: &Cluster, after: &Clus
             let is_charged = |letter: &Arc<DeadLetter>| {
                 letter.kind == DeathKind::Attempts && letter.trouble.charged > message.charged()
             };
-            let waited = !matches!(message.state, State::Held(_));
+            // Undecided messages return together, like those that a worker held.
+            let waited = !matches!(message.state, State::Held(_) | State::Undecided);
             waited && !new.messages.contains_key(*number) && !new.dead.get(number).is_some_and(is_charged)
         };
         let messages =
