@@ -113,6 +113,6 @@ def test_a_failed_job_is_shown_run_and_paused(grove: Grove, page: Any) -> None:
     wait_until("the failure", lambda: grove.json("job", "ls", "nightly")[0]["failed"] == 1)
     act(page, "Pause schedule", "This pauses the schedule")
     act(page, "Resume schedule", "This resumes the schedule")
-    page.shows("-02-29 03:00:00 UTC")
-    page.open("")
+    page.shows("-02-29 03:00:00 UTC", ".figures")
+    page.open("./")
     page.shows("/nightly/backup has failed")
