@@ -11,18 +11,24 @@ ARG CARGO_PROFILE_RELEASE_CODEGEN_UNITS
 COPY Cargo.toml Cargo.lock ./
 COPY protocol/Cargo.toml protocol/
 COPY node/supervision/Cargo.toml node/supervision/
+COPY node/guard/Cargo.toml node/guard/
+COPY node/host/Cargo.toml node/host/
+COPY node/runner/Cargo.toml node/runner/
+COPY node/consensus/Cargo.toml node/consensus/
+COPY node/api/Cargo.toml node/api/
+COPY node/frontends/Cargo.toml node/frontends/
 COPY node/Cargo.toml node/
 COPY cli/Cargo.toml cli/
 COPY examples/Cargo.toml examples/
 COPY tests/Cargo.toml tests/
 COPY tests/simulation/Cargo.toml tests/simulation/
-RUN for package in protocol node/supervision node cli examples tests tests/simulation; do \
+RUN for package in protocol node/*/ node cli examples tests tests/simulation; do \
       mkdir $package/src && echo '//! Empty.' >$package/src/lib.rs || exit 1; \
       printf '//! Empty.\nfn main() {}\n' >$package/src/main.rs || exit 1; \
     done \
  && mkdir examples/workers && cp examples/src/main.rs examples/workers/worker.rs \
  && cargo build --release --locked \
- && rm -r protocol/src node/supervision/src node/src cli/src examples/src examples/workers
+ && rm -r protocol/src node/*/src node/src cli/src examples/src examples/workers
 
 # The real sources. They may be older than the empty ones, and cargo goes by the time of change.
 COPY protocol protocol

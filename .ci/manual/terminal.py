@@ -36,7 +36,7 @@ def enter_private_network() -> None:
 
 
 class Terminal:
-    """A folder with `examples` and `target/release`, like a checkout, and the servers that were started in it."""
+    """A folder with `examples` and `target/debug`, like a checkout, and the servers that were started in it."""
 
     def __init__(self, home: Path, programs: Path) -> None:
         self.home = home
@@ -45,7 +45,7 @@ class Terminal:
         home.chmod(0o711)  # Children with another user have their folders below it.
         (home / "examples").symlink_to(REPOSITORY / "examples")
         (home / "target").mkdir()
-        (home / "target/release").symlink_to(programs)
+        (home / "target/debug").symlink_to(programs)
 
     def run(self, command: str) -> str:
         """Returns the output of a command, or raises Failure if the command fails."""
@@ -105,7 +105,7 @@ class Terminal:
 def open_terminal(programs: Path) -> Iterator[Terminal]:
     for name in ("pando", "pando-node", "shop-web", "shop-load", "shop-feed", "mail-worker"):
         if not (programs / name).is_file():
-            sys.exit(f"{programs} does not contain {name}: run `cargo build --release` and pass target/release")
+            sys.exit(f"{programs} does not contain {name}: run `cargo build` and pass target/debug")
     with tempfile.TemporaryDirectory() as home:
         terminal = Terminal(Path(home), programs.resolve())
         try:

@@ -14,12 +14,12 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use pando_protocol::input;
+use pando_protocol::replace::FileReplacement;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::Failure;
@@ -186,16 +186,9 @@ impl Contexts {
 pub fn replace_file(file: &Path, text: &str) -> anyhow::Result<()> {
     let Some(folder) = file.parent() else { bail!("{} names no file", file.display()) };
     fs::create_dir_all(folder).with_context(|| format!("cannot make the folder {}", folder.display()))?;
-    let aside = file.with_extension(format!("{}.new", std::process::id()));
-    let written = fs::File::create(&aside)
-        .and_then(|mut new| new.write_all(text.as_bytes()).and_then(|()| new.sync_all()))
-        .and_then(|()| fs::rename(&aside, file));
-    if let Err(error) = written {
-        // The text aside is of no use to anybody, and the error that matters is the one at hand.
-        let _ = fs::remove_file(&aside);
-        return Err(anyhow::Error::new(error).context(format!("cannot replace {}", file.display())));
-    }
-    Ok(())
+    // Several commands may run at once.
+    let replacement = FileReplacement::of(file).through(file.with_extension(format!("{}.new", std::process::id())));
+    replacement.write(text.as_bytes()).with_context(|| format!("cannot replace {}", file.display()))
 }
 
 /// The cluster that the flags, the environment and the context file name together.

@@ -40,8 +40,8 @@ tests:
         exp_alerts:
           - exp_labels: { mailbox: /shop/orders, severity: critical }
             exp_annotations:
-              summary: "a worker of /shop/orders crashes on one message after the other: a bad deploy, or a dependency is down"
-              todo: "pando mailbox /shop/orders names it; pando explain PATH says why it ended"
+              summary: "a worker of /shop/orders fails or crashes on one message after the other: a bad deploy, or a dependency is down"
+              todo: "pando mailbox /shop/orders names it; pando events shows its last error"
       - eval_time: 6m
         alertname: PandoSickWorker
         exp_alerts: []

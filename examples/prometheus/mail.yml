@@ -14,8 +14,8 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "a worker of {{ $labels.mailbox }} crashes on one message after the other: a bad deploy, or a dependency is down"
-          todo: "pando mailbox {{ $labels.mailbox }} names it; pando explain PATH says why it ended"
+          summary: "a worker of {{ $labels.mailbox }} fails or crashes on one message after the other: a bad deploy, or a dependency is down"
+          todo: "pando mailbox {{ $labels.mailbox }} names it; pando events shows its last error"
       - alert: PandoMailboxStuck
         expr: max by (cluster, job, mailbox) (pando_mailbox_oldest_age_seconds) > 300 and max by (cluster, job, mailbox) (rate(pando_mailbox_done_total[5m])) == 0
         for: 5m

@@ -16,7 +16,6 @@ use pando_protocol::added;
 use pando_protocol::ids::ClusterId;
 use pando_supervision::Command;
 use rand::Rng;
-use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::control::Control;
@@ -42,7 +41,7 @@ const PROPOSE_AGAIN: Duration = Duration::from_millis(200);
 #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
 pub fn load(config: &Config, directory: &Directory, affiliation: &Affiliation) -> Result<()> {
     if let Ok(why) = std::fs::read_to_string(config.data.join(SUPERSEDED)) {
-        crate::program::forbid_restart();
+        crate::restart::forbid_restart();
         bail!("this node does not start: {}", with_advice(why.trim(), &config.data));
     }
     let file = config.data.join(FILE);
@@ -60,13 +59,8 @@ pub fn load(config: &Config, directory: &Directory, affiliation: &Affiliation) -
     Ok(())
 }
 
-/// Keeps the members on this node's card current, and saves its cluster id, until `stop`.
-pub fn keep(
-    affiliation: Affiliation,
-    directory: &Directory,
-    disk: Disk,
-    stop: CancellationToken,
-) -> impl Future<Output = ()> + use<> {
+/// Keeps the members on this node's card current, and saves its cluster id.
+pub fn keep(affiliation: Affiliation, directory: &Directory, disk: Disk) -> impl Future<Output = ()> + use<> {
     let (mut known, mut card, mut saved) = (directory.watch(), affiliation.watch(), affiliation.id());
     let show_members = async move {
         loop {
@@ -84,16 +78,11 @@ pub fn keep(
             saved = Some(id);
         }
     };
-    async move { _ = stop.run_until_cancelled(async { tokio::join!(show_members, save_id) }).await }
+    async move { _ = tokio::join!(show_members, save_id) }
 }
 
-/// Runs on a voter until `stop`. It takes the id from the state, and shows on the card whether a leader confirms that state.
-pub async fn follow_state(
-    affiliation: Affiliation,
-    control: Control,
-    freshness: FreshnessTracker,
-    stop: CancellationToken,
-) {
+/// Runs on a voter. It takes the id from the state, and shows on the card whether a leader confirms that state.
+pub async fn follow_state(affiliation: Affiliation, control: Control, freshness: FreshnessTracker) {
     let take_id = async {
         let id = identify(&control).await;
         affiliation.update(|card| card.cluster = id.or(card.cluster));
@@ -118,13 +107,13 @@ pub async fn follow_state(
             }
         }
     };
-    stop.run_until_cancelled(async { tokio::join!(take_id, show_confirmation) }).await;
+    tokio::join!(take_id, show_confirmation);
 }
 
 /// Waits until another cluster claims this node, and notes that in the data folder. Returns why the node must end.
 pub async fn until_superseded(affiliation: &Affiliation, disk: &Disk) -> String {
     let why = affiliation.superseded().await;
-    crate::program::forbid_restart();
+    crate::restart::forbid_restart();
     _ = tokio::time::timeout(WRITE_LIMIT, save(disk, SUPERSEDED, format!("{why}\n"))).await;
     with_advice(&why, disk.folder())
 }

@@ -15,8 +15,8 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::input;
 use pando_protocol::spec::Label;
 
-pub(crate) use self::values::switch;
 use self::values::{AddressOrOff, CommaList};
+use crate::http::HttpsConfig;
 use crate::storage::retention::DEFAULT_LOG_BYTES;
 use crate::traces::Collector;
 
@@ -48,7 +48,7 @@ pub struct Arguments {
     voters: Vec<CommaList<(NodeName, String)>>,
     /// Never create a cluster; wait to be added with `pando cluster members add`. --voters names existing voters to
     /// contact
-    #[arg(long, env = "PANDO_NODE_JOIN", value_parser = values::switch)]
+    #[arg(long, env = "PANDO_NODE_JOIN", value_parser = crate::switch::switch)]
     join: bool,
     /// A label of this node, for placement: key=value
     #[arg(long = "label", env = "PANDO_NODE_LABELS", value_name = "KEY=VALUE", value_parser = values::labels)]
@@ -78,7 +78,7 @@ pub struct Arguments {
     #[arg(long, env = "PANDO_NODE_HTTPS_KEY", value_name = "FILE", requires = "https_cert")]
     https_key: Option<PathBuf>,
     /// Serve /metrics only to callers with the token or certificate of a viewer or admin
-    #[arg(long, env = "PANDO_NODE_PRIVATE_METRICS", value_parser = values::switch)]
+    #[arg(long, env = "PANDO_NODE_PRIVATE_METRICS", value_parser = crate::switch::switch)]
     private_metrics: bool,
     /// Requests per second that one IP address may make to the HTTP API and the web page
     #[arg(long, env = "PANDO_NODE_HTTP_RATE", default_value_t = 5_000, value_name = "N", value_parser = values::rate)]
@@ -215,17 +215,6 @@ pub struct Config {
     pub times: Times,
     /// The version of the rules up to which it goes: that of this build.
     pub rules: u32,
-}
-
-/// The HTTP port with TLS.
-#[derive(Debug, Clone)]
-pub struct HttpsConfig {
-    /// Where it listens.
-    pub address: SocketAddr,
-    /// The file with its certificate chain.
-    pub certificate: PathBuf,
-    /// The file with its private key.
-    pub key: PathBuf,
 }
 
 impl Config {

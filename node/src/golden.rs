@@ -26,9 +26,8 @@ use pando_protocol::trouble::Trouble;
 use pando_supervision::{Batch, Cluster, Command, Stamp, apply};
 
 use crate::directory::{self, Directory, KnownMembers};
-use crate::files::{PeerFileAnswer, PeerFileCall};
 use crate::memory::capacity::Capacity;
-use crate::peer::{PeerAnswer, PeerCall, PeerItem};
+use crate::peer::{PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall, PeerItem};
 use crate::raft::sealed::Sealed;
 use crate::raft::types::{self, Types};
 use crate::raft::wire::{
@@ -284,7 +283,7 @@ fn identity_file(golden: &mut Golden) {
         let former = tempfile::tempdir().unwrap();
         fs::write(former.path().join("node.id"), bytes).unwrap();
         let opened = open(former.path());
-        assert_eq!((opened.raft_id(), opened.is_fresh()), (u64::MAX, false));
+        assert_eq!(opened.raft_id(), u64::MAX);
     }
 }
 

@@ -1,55 +1,40 @@
-//! The node of a Pando cluster: the control plane of a voter, and the runner that every node has.
+//! The node of a Pando cluster. This crate reads the flags, connects the parts, and shuts them down in order.
 //!
 //! ```text
-//!   transport ─┬─ raft streams ──► raft ──► storage          control: the handle to it all
-//!              ├─ clients ───────► api ───► control
-//!              ├─ sessions ──────► sessions ─► control       the leader's half
-//!              └─ voters ◄─ runner ──► guard ──► reapers      the node's half
+//!   frontends             HTTP, the web page, services, metrics
+//!   api                   the calls of clients
+//!   consensus | runner    the replicated state | the lease and the children of this node
+//!   host                  threads, disk, memory, connections
+//!   guard                 the processes that start and kill children
 //! ```
 //!
-//! The rooms `raft`, `runner`, `api` and `sessions` do not reach into one another: [`node::run`] builds them and connects
-//! them with handles and channels.
+//! Each part is a crate that uses only those below it. [`node::run`] builds them and connects them with handles and
+//! channels. This crate exports their modules again, for tests and simulations.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
 
-pub mod api;
-pub mod builds;
-pub mod cgroups;
 mod cluster_id;
 pub mod config;
-pub mod control;
-pub mod directory;
-pub mod disk;
-mod doors;
-pub mod files;
-pub mod freshness;
 #[cfg(test)]
 mod golden;
-pub mod guard;
-pub mod http;
-pub mod instruments;
-pub mod launcher;
-pub mod local;
+pub mod host;
 mod logging;
-pub mod memory;
 pub mod node;
-pub mod peer;
 pub mod program;
-pub mod raft;
-pub mod read_queue;
-pub mod runner;
-pub mod schedules;
-pub mod services;
-pub mod sessions;
-pub mod storage;
-mod survivor;
+mod resources;
+#[cfg(test)]
+mod session_tests;
+mod stream_router;
 mod systemd;
-pub mod telemetry;
-mod threads;
-pub mod traces;
-pub mod transport;
-pub mod troubles;
-pub mod upgrade;
 pub mod voter;
-pub mod wakeups;
-pub mod web;
+
+pub use pando_node_api::{self as api, local, read_queue};
+pub use pando_node_consensus::{
+    control, freshness, instruments, raft, schedules, sessions, storage, survivor, troubles, types,
+};
+pub use pando_node_frontends::{http, services, switch, telemetry, web};
+pub use pando_node_guard as guard;
+pub use pando_node_host::{
+    builds, deadline, directory, disk, memory, peer, played, restart, threads, traces, transport, upgrade,
+};
+pub use pando_node_runner as runner;

@@ -10,7 +10,7 @@ use tracing_subscriber::filter::{Directive, LevelFilter};
 use tracing_subscriber::fmt::MakeWriter;
 
 use self::backlog::Backlog;
-use crate::systemd;
+use crate::guard::journal;
 
 /// Standard error belongs to the whole process, and so do the lines that wait for it.
 static BACKLOG: Backlog = Backlog::new();
@@ -22,6 +22,9 @@ const DEFAULT: &str = "info,openraft=error,chunked_wal=warn,raft_log=warn,quinn=
 
 /// A word that begins like one of these is a module. Any other single word is meant as a level.
 const MODULES: [&str; 6] = ["pando", "openraft", "chunked_wal", "raft_log", "quinn", "rustls"];
+
+/// The crates of the node, without `pando_node_`. The log names a module after its crate, and a filter may leave that out.
+const CRATES: [&str; 6] = ["api", "consensus", "frontends", "guard", "host", "runner"];
 
 /// Calls [`flush`] when it is dropped.
 #[must_use]
@@ -68,7 +71,7 @@ impl MakeWriter<'_> for LineWriter {
 
 impl Write for LineWriter {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        let priority = systemd::priority(self.0).as_bytes();
+        let priority = journal::priority(self.0).as_bytes();
         let lines = text.split_inclusive(|byte| *byte == b'\n').flat_map(|line| [priority, line]);
         (&BACKLOG).write_all(&lines.collect::<Vec<_>>().concat()).map(|()| text.len())
     }
@@ -85,13 +88,17 @@ pub fn flush() {
 
 /// Only a level replaces the default filter, so no other value can switch the log off.
 fn filter(wanted: &str, warn: impl Fn(String)) -> String {
-    let mut directives = vec![DEFAULT];
+    let mut directives = vec![DEFAULT.to_owned()];
     for part in wanted.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let names_module = part.contains(['=', ':', '[']) || MODULES.iter().any(|module| part.starts_with(module));
         if part.parse::<LevelFilter>().is_ok() {
-            directives[0] = part;
+            directives[0] = part.to_owned();
         } else if names_module && part.parse::<Directive>().is_ok() {
-            directives.push(part);
+            directives.push(part.to_owned());
+            if let Some(module) = part.strip_prefix("pando_node::") {
+                directives.push(format!("pando_node_{module}"));
+                directives.extend(CRATES.map(|name| format!("pando_node_{name}::{module}")));
+            }
         } else {
             warn(format!(
                 "PANDO_LOG: {part:?} is ignored: expected error, warn, info, debug, trace, off or MODULE=LEVEL"
@@ -119,23 +126,39 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_voter_that_is_down_does_not_fill_the_log_with_its_missed_heartbeats() {
+    /// The messages that pass the filter `wanted`.
+    fn logged(wanted: &str, log: impl FnOnce()) -> Vec<String> {
         let written = Written::default();
         let writer = written.clone();
         let subscriber = tracing_subscriber::fmt()
-            .with_env_filter(filter("", |why| panic!("{why}")))
+            .with_env_filter(filter(wanted, |why| panic!("{why}")))
             .with_writer(move || writer.clone())
             .with_ansi(false)
             .finish();
-        tracing::subscriber::with_default(subscriber, || {
+        tracing::subscriber::with_default(subscriber, log);
+        let text = String::from_utf8(written.0.lock().unwrap().clone()).unwrap();
+        text.lines().map(|line| line.rsplit(": ").next().unwrap().to_owned()).collect()
+    }
+
+    #[test]
+    fn a_filter_finds_a_module_in_any_crate_of_the_node() {
+        let log = || {
+            tracing::debug!(target: "pando_node_consensus::raft::members", "raft");
+            tracing::debug!(target: "pando_node_consensus::storage", "storage");
+            tracing::debug!(target: "pando_node_runner::session", "runner");
+        };
+        assert_eq!(logged("pando_node::raft=debug,pando_node::runner::session=debug", log), ["raft", "runner"]);
+        assert_eq!(logged("pando_node=debug", log), ["raft", "storage", "runner"]);
+    }
+
+    #[test]
+    fn a_voter_that_is_down_does_not_fill_the_log_with_its_missed_heartbeats() {
+        let lines = logged("", || {
             tracing::warn!(target: "openraft::core::heartbeat::worker", "failed to send a heartbeat");
             tracing::info!(target: "chunked_wal::file_lock", "lock acquired");
             tracing::error!(target: "openraft::core::raft_core", "raft stops");
             tracing::info!(target: "pando_node::node", "the node starts");
         });
-        let text = String::from_utf8(written.0.lock().unwrap().clone()).unwrap();
-        let lines: Vec<_> = text.lines().map(|line| line.rsplit(": ").next().unwrap()).collect();
         assert_eq!(lines, ["raft stops", "the node starts"]);
     }
 }

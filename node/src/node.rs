@@ -1,45 +1,41 @@
 //! One node: starts its parts and connects them. The module `shutdown` ends them in order.
 
+mod checks;
 mod last_votes;
 mod obituary;
-mod resources;
 mod shutdown;
 mod stop_requests;
 
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use futures_util::FutureExt;
 use pando_protocol::session::NodeRole;
 use rand::Rng;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-pub use self::obituary::report_death;
 use self::obituary::{obituary_limit, tell_guard, voters_to_tell};
-pub(crate) use self::resources::own_identity;
-pub use self::resources::{FolderClaim, Resources};
-use crate::api::{Api, NodeApi};
+use crate::api::Api;
 use crate::config::Config;
 use crate::control::Control;
-use crate::doors::Doors;
-use crate::files;
+use crate::deadline::until_stopped;
 use crate::freshness::FreshnessTracker;
 use crate::guard::GuardLock;
+use crate::host::{Host, Linux};
 use crate::http;
 use crate::local::LocalChildren;
 use crate::read_queue::ReadQueue;
+use crate::resources::{FolderClaim, Resources};
 use crate::runner::children::{ChildOptions, ChildProcesses};
 use crate::runner::voters::{OwnVoter, connect};
 use crate::runner::{ChildEvent, Facts, Feeds, LeaseTimes, Runner, RunnerHandle};
-use crate::services::{self, DnsSockets, UnservedAddresses};
-use crate::sessions::{KeeperHandle, LeaseKeeper, take_beat};
+use crate::services::{self, DnsSockets, ServiceSetup};
+use crate::sessions::{LeaseTask, LeaseTaskHandle, take_beat};
+use crate::stream_router::{StreamHandlers, StreamRouter};
 use crate::systemd;
 use crate::threads::Pool;
-use crate::traces;
 use crate::transport::{liveness, server};
-use crate::troubles;
 use crate::upgrade::AfterShutdown;
 use crate::voter::ControlPlane;
 use crate::web::Dashboard;
@@ -51,14 +47,14 @@ const TUNNELS_WAITING: usize = 256;
 
 type NodeRunner = Runner<ChildProcesses>;
 /// What a voter needs to serve the sessions of runners.
-type SessionService = (Control, KeeperHandle);
+type SessionService = (Control, LeaseTaskHandle);
 
 /// Runs a node until it is asked to shut down, or cannot continue.
 ///
 /// # Errors
 /// Why it cannot continue, and what to do. The process must then exit, and the guard kills the remaining children.
 pub async fn run(config: Config) -> Result<AfterShutdown> {
-    StartedNode::start(config).await?.run().await
+    StartedNode::start(config, Arc::new(Linux)).await?.run().await
 }
 
 /// A node that answers requests, but does not run children yet.
@@ -76,11 +72,11 @@ impl StartedNode {
     ///
     /// # Errors
     /// If the identity, the data folder or an address cannot be used, or if the guard does not start.
-    pub async fn start(config: Config) -> Result<Self> {
+    pub async fn start(config: Config, host: Arc<dyn Host>) -> Result<Self> {
         let mut tasks = JoinSet::new();
-        let (resources, claim) = Resources::open(config, &mut tasks).await?;
+        let (resources, claim) = Resources::open(config, host, &mut tasks).await?;
         let Resources { config, credentials, stop, .. } = &resources;
-        let (tcp, web) = resources::listen(config, &resources.cluster).await?;
+        let (tcp, web) = crate::resources::listen(config, &resources.cluster).await?;
         let dns = config.dns.map(DnsSockets::open).transpose()?;
         let voter = match config.takes_part() {
             true => Some(ControlPlane::start(&resources).await?),
@@ -92,11 +88,11 @@ impl StartedNode {
         tasks.spawn(liveness::serve(tcp, credentials.clone(), obituaries, tunnels, stop.clone()));
         let sessions = control.clone().map(|control| serve_sessions(control, died, &resources, &mut tasks));
         if let Some(control) = control.clone().filter(|_| resources.traces.is_on()) {
-            let follow = traces::follow(control, resources.traces.clone(), resources.cluster.clone(), stop.clone());
-            tasks.spawn_on(follow, &Pool::Work.handle());
+            let follow = crate::telemetry::traces::follow(control, resources.traces.clone(), resources.cluster.clone());
+            tasks.spawn_on(until_stopped(stop, follow), &Pool::Work.handle());
         }
         let runner = RunnerParts::start(claim, sessions.clone(), &resources, &mut tasks).await?;
-        tasks.spawn(troubles::watch(&resources, control, runner.handle.clone()));
+        tasks.spawn(checks::watch(&resources, control, runner.handle.clone()));
         let local = LocalChildren::new(
             config.name.clone(),
             resources.disk.clone(),
@@ -104,10 +100,9 @@ impl StartedNode {
             runner.children.board(),
         );
         let report = systemd::report(local.clone(), resources.troubles.clone());
-        tasks.spawn(stop.clone().run_until_cancelled_owned(report).map(drop));
+        tasks.spawn(until_stopped(stop, report));
         let (api, dashboard) = serve_api(voter.as_ref(), sessions, &local, &resources, &mut tasks);
-        let forward = services::serve(&resources, local.board().ports.clone(), api.unserved.clone(), dialled);
-        tasks.spawn_on(forward, &Pool::Work.handle());
+        tasks.spawn_on(services::serve(service_setup(&resources, &api), dialled, stop.clone()), &Pool::Work.handle());
         if let Some(dns) = dns {
             tasks.spawn_on(dns.serve(api.clone(), config.advertise.clone(), stop.clone()), &Pool::Read.handle());
         }
@@ -116,6 +111,11 @@ impl StartedNode {
             serve_http(web, api, dashboard, &resources, &mut tasks);
         }
         Ok(Self { resources, voter, freshness, runner, tasks })
+    }
+
+    /// The handle to the replicated state. An agent has none.
+    pub fn control(&self) -> Option<Control> {
+        self.voter.as_ref().map(|voter| voter.control.clone())
     }
 }
 
@@ -127,12 +127,9 @@ fn serve_sessions(
     tasks: &mut JoinSet<()>,
 ) -> SessionService {
     let Resources { config, stop, .. } = resources;
-    let (keeper, handle) = LeaseKeeper::new(control.clone(), config.times.lease, died, stop.clone());
-    tasks.spawn(keeper.run());
-    tasks.spawn_on(
-        stop.clone().run_until_cancelled_owned(services::derive_routes(control.clone())).map(drop),
-        &Pool::Work.handle(),
-    );
+    let (lease_task, handle) = LeaseTask::new(control.clone(), config.times.lease, died, stop.clone());
+    tasks.spawn(lease_task.run());
+    tasks.spawn_on(until_stopped(stop, services::derive_routes(control.clone())), &Pool::Work.handle());
     (control, handle)
 }
 
@@ -143,9 +140,9 @@ fn serve_api(
     local: &LocalChildren,
     resources: &Resources,
     tasks: &mut JoinSet<()>,
-) -> (Arc<NodeApi>, Arc<Dashboard>) {
+) -> (Arc<Api>, Arc<Dashboard>) {
     let Resources { config, cluster, endpoint, peers, directory, memory, traces, stop, .. } = resources;
-    let (control, keeper) = sessions.clone().unzip();
+    let (control, lease_task) = sessions.clone().unzip();
     let (freshness, upkeep) = control.as_ref().map(|_| FreshnessTracker::new()).unzip();
     let api = Arc::new(Api {
         own: config.name.clone(),
@@ -158,31 +155,27 @@ fn serve_api(
         children: local.clone(),
         files: resources.files.clone(),
         traces: traces.clone(),
-        leases: keeper,
+        leases: lease_task,
         memory: memory.clone(),
         reads: Default::default(),
         writers: Default::default(),
         build: resources.build.clone(),
         upgrade: resources.upgrade.clone(),
         backing_up: Default::default(),
-        unserved: UnservedAddresses::default(),
+        unserved: Default::default(),
         troubles: resources.troubles.clone(),
     });
     if let Some((control, freshness)) = control.clone().zip(api.freshness.clone()) {
-        tasks.spawn(crate::cluster_id::follow_state(
-            peers.affiliation().clone(),
-            control.clone(),
-            freshness.clone(),
-            stop.clone(),
-        ));
-        let follow = files::upkeep::run(resources.files.clone(), control, freshness, stop.clone());
-        tasks.spawn_on(follow, &Pool::Work.handle());
+        let identify = crate::cluster_id::follow_state(peers.affiliation().clone(), control.clone(), freshness.clone());
+        tasks.spawn(until_stopped(stop, identify));
+        let follow = crate::api::file_upkeep::run(resources.files.clone(), control, freshness);
+        tasks.spawn_on(until_stopped(stop, follow), &Pool::Work.handle());
     }
     if let Some((control, upkeep)) = control.zip(upkeep) {
-        tasks.spawn(api.clone().keep_fresh(control, upkeep, stop.clone()));
+        tasks.spawn(until_stopped(stop, api.clone().keep_fresh(control, upkeep)));
     }
     let dashboard = Dashboard::new(api.clone(), resources.credentials.clone());
-    let doors = Doors {
+    let handlers = StreamHandlers {
         api: api.clone(),
         dashboard: dashboard.clone(),
         service: voter.map(|voter| voter.service.clone()),
@@ -193,16 +186,31 @@ fn serve_api(
         endpoint.clone(),
         resources.credentials.clone(),
         resources.tuning.clone(),
-        Arc::new(doors),
+        StreamRouter(Arc::new(handlers)),
         stop.clone(),
     ));
     (api, dashboard)
 }
 
+fn service_setup(resources: &Resources, api: &Api) -> ServiceSetup {
+    ServiceSetup {
+        own: resources.config.name.clone(),
+        advertise: resources.config.advertise.clone(),
+        credentials: resources.credentials.clone(),
+        routes: resources.directory.routes(),
+        children: api.children.board().ports.clone(),
+        unserved: api.unserved.clone(),
+        troubles: resources.troubles.clone(),
+        counts: resources.service_counts.clone(),
+        dial: resources.tuning.dial,
+        memory: resources.memory.reading().usable,
+    }
+}
+
 /// Starts to serve HTTP.
 fn serve_http(
     web: http::HttpPorts,
-    api: Arc<NodeApi>,
+    api: Arc<Api>,
     dashboard: Arc<Dashboard>,
     resources: &Resources,
     tasks: &mut JoinSet<()>,
@@ -243,16 +251,11 @@ impl RunnerParts {
         let Resources { config, peers, directory, tuning, stop, .. } = resources;
         let FolderClaim { lock, mark, record } = claim;
         let (children, events) = launch_children(resources, lock, mark).await?;
-        tasks.spawn(tell_guard(
-            children.clone(),
-            config.name.clone(),
-            directory.clone(),
-            peers.affiliation().clone(),
-            stop.clone(),
-        ));
-        let own_voter = sessions.map(|(control, keeper)| OwnVoter {
+        let telling = tell_guard(children.clone(), config.name.clone(), directory.clone(), peers.affiliation().clone());
+        tasks.spawn(until_stopped(stop, telling));
+        let own_voter = sessions.map(|(control, lease_task)| OwnVoter {
             name: config.name.clone(),
-            beat: Arc::new(move |beat, answer| take_beat(&control.own, beat, answer, &control, &keeper)),
+            beat: Arc::new(move |beat, answer| take_beat(&control.own, beat, answer, &control, &lease_task)),
         });
         let is_voter = config.takes_part() && !config.joins;
         let facts = Facts {
@@ -261,7 +264,7 @@ impl RunnerParts {
             role: if is_voter { NodeRole::Voter } else { NodeRole::Agent },
             labels: config.labels.clone(),
             slots: config.slots,
-            pid: std::process::id(),
+            pid: resources.host.pid(),
         };
         let (voters, heard, links) =
             connect(own_voter, &resources.build, peers, directory, &resources.troubles.detours, tuning.dial, stop);
@@ -288,6 +291,7 @@ async fn launch_children(
     options.traces = traces.clone();
     options.files = files.clone();
     options.disk = disk.clone();
+    options.machine = resources.host.machine();
     options.cgroups = resources.cgroups.clone();
     Pool::Lease.run(ChildProcesses::launch(options)).await.context("cannot start the guard")
 }

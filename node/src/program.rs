@@ -5,7 +5,6 @@ mod backup;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -14,7 +13,8 @@ use rustix::process::{Resource, getrlimit};
 use tracing::Level;
 
 use crate::config::{Arguments, Config, environment};
-use crate::{builds, guard, launcher, logging, node, systemd, threads, upgrade};
+use crate::guard::{journal, launcher};
+use crate::{builds, guard, host, logging, node, systemd, threads, upgrade};
 
 /// Whoever supervises a node starts it again when it ends with this.
 const START_AGAIN: u8 = 70;
@@ -31,13 +31,6 @@ pando-node guard            started by the node itself
 pando-node sweep DATA       kills the processes that a dead node left behind; runs automatically
 ";
 
-static IS_RESTART_FORBIDDEN: AtomicBool = AtomicBool::new(false);
-
-/// Makes a failing node exit with the status that tells its supervisor not to start it again.
-pub(crate) fn forbid_restart() {
-    IS_RESTART_FORBIDDEN.store(true, Ordering::Relaxed);
-}
-
 /// Runs the program that the command line asks for: a node, its guard, or the launcher. `rules` is the version of the rules up
 /// to which a node goes: that of this build, but for tests of upgrades.
 pub fn main(rules: u32) -> ExitCode {
@@ -45,7 +38,7 @@ pub fn main(rules: u32) -> ExitCode {
     let mut words = std::env::args_os();
     let program = words.next().unwrap_or_default();
     match words.next().as_deref().and_then(|word| word.to_str()) {
-        Some("guard") => guard::main(&mut node::report_death),
+        Some("guard") => guard::main(&mut host::report_death),
         Some("sweep") => guard::sentinel::main(words.next().unwrap_or_default().as_ref()),
         Some("launch") => launcher::main(words),
         Some("--help" | "-h" | "help") => {
@@ -82,18 +75,18 @@ pub fn main(rules: u32) -> ExitCode {
 }
 
 fn warn(what: String) {
-    _ = writeln!(io::stderr(), "{}pando-node: warning: {what}", systemd::priority(Level::WARN));
+    _ = writeln!(io::stderr(), "{}pando-node: warning: {what}", journal::priority(Level::WARN));
 }
 
 fn complain(why: &str) {
-    _ = writeln!(io::stderr(), "{}pando-node: {why}", systemd::priority(Level::ERROR));
+    _ = writeln!(io::stderr(), "{}pando-node: {why}", journal::priority(Level::ERROR));
 }
 
 /// Running nodes of earlier builds read this output before they switch to this program, so it must stay as it is.
 fn check(arguments: Arguments, rules: u32) -> ExitCode {
     let checked = || {
         let config = arguments.check()?;
-        node::own_identity(&config)?;
+        crate::resources::own_identity(&config)?;
         config.family_warning().into_iter().for_each(warn);
         anyhow::Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&builds::own(rules))?)?)
     };
@@ -129,16 +122,15 @@ fn run(arguments: Arguments, rules: u32) -> ExitCode {
     let ended = runtime.block_on(node::run(config));
     // Blocking reads of standard input and logs must not hold up the end.
     runtime.shutdown_timeout(Duration::from_millis(200));
-    match ended
-        .and_then(|next| upgrade::switch_if_wanted(next, open_files).context("cannot start the installed program"))
-    {
+    let switch = |next| upgrade::switch_if_wanted(next, open_files, logging::flush);
+    match ended.and_then(|next| switch(next).context("cannot start the installed program")) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let why = format!("{error:#}");
             tracing::error!(why, "the node ends");
             logging::flush();
             complain(&why);
-            ExitCode::from(if IS_RESTART_FORBIDDEN.load(Ordering::Relaxed) { USAGE } else { START_AGAIN })
+            ExitCode::from(if crate::restart::is_restart_forbidden() { USAGE } else { START_AGAIN })
         }
     }
 }

@@ -6,12 +6,10 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use pando_protocol::client::identity::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 use pando_protocol::safe_text::one_line;
-use tracing::Level;
 
 use crate::local::LocalChildren;
 use crate::threads::Pool;
@@ -61,21 +59,6 @@ pub async fn report(children: LocalChildren, troubles: Troubles) {
         for pool in [Pool::Lease, Pool::Work] {
             _ = pool.handle().spawn(async {}).await;
         }
-    }
-}
-
-/// What a line on standard error begins with, so that the journal knows its priority. It is empty for other outputs.
-pub fn priority(level: Level) -> &'static str {
-    static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
-        let own = rustix::fs::fstat(rustix::stdio::stderr()).map(|file| format!("{}:{}", file.st_dev, file.st_ino));
-        own.is_ok_and(|own| std::env::var("JOURNAL_STREAM") == Ok(own))
-    });
-    match level {
-        _ if !*IS_JOURNAL => "",
-        Level::ERROR => "<3>",
-        Level::WARN => "<4>",
-        Level::INFO => "<6>",
-        _ => "<7>",
     }
 }
 

@@ -1,57 +1,48 @@
 //! The control plane of a voter: storage, Raft and its tasks, and the handle to them.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use futures_util::FutureExt;
-use pando_supervision::Command;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
-use crate::control::{
-    CHANGES_WAITING, ChangeRequest, Control, Leadership, MailLane, PROOFS_WAITING, PROPOSALS_WAITING, ProofRequest,
-    Proposal, RaftQuestion, members_of,
-};
+use crate::control::{ChangeRequest, Control, EventFeed, ProofRequest, Proposal, Published, members_of};
+use crate::deadline::until_stopped;
 use crate::directory::Directory;
 use crate::instruments::Instruments;
 use crate::memory::Memory;
 use crate::memory::capacity::Capacities;
-use crate::node::Resources;
-use crate::peer::{OtherNodes, PeerAnswer, PeerCall};
+use crate::peer::{PeerAnswer, PeerCall};
 use crate::raft::config::{RaftTimes, raft_config};
 use crate::raft::fatal::reason;
 use crate::raft::network::{Deadlines, Network};
 use crate::raft::proposer::Proposer;
 use crate::raft::service::{Evidence, Service};
-use crate::raft::state_machine::{EventFeed, Published, Rules, StateMachine};
+use crate::raft::state_machine::{RULES, Rules, StateMachine};
 use crate::raft::votes::{Election, VotingLog};
-use crate::raft::{Raft, bootstrap, campaign, leadership, members, pace, progress, questions, raising, standing};
+use crate::raft::{Raft, bootstrap, campaign, leader_record, leadership, members, progress, questions, raising};
+use crate::resources::Resources;
 use crate::sessions::MARGIN;
 use crate::storage::identity::DataFolder;
 use crate::storage::log::{Cut, LogOptions, LogStore};
-use crate::storage::retention::{Limits, OnDisk, Retention};
-use crate::storage::snapshot::{Snapshot, SnapshotStore};
+use crate::storage::retention::{Limits, Retention};
+use crate::storage::snapshot::SnapshotStore;
 use crate::threads::Pool;
 use crate::transport::{Credentials, Peers};
 use crate::troubles::WallClock;
-use crate::wakeups::HeartbeatTimer;
-
-/// Raft with the node's storage.
-pub type NodeRaft = Raft;
-/// What serves the Raft streams of other voters.
-pub type NodeService = Service<StateMachine, SnapshotStore>;
 
 /// The running control plane.
 pub struct ControlPlane {
     /// The handle to the replicated state.
     pub control: Control,
     /// Serves the Raft streams of other voters.
-    pub service: NodeService,
+    pub service: Service,
     /// Raft itself, for the end.
-    pub raft: NodeRaft,
+    pub raft: Raft,
     /// The log, for backups without a leader.
     pub log: LogStore,
     failed: watch::Receiver<Option<String>>,
@@ -70,24 +61,23 @@ impl ControlPlane {
         storage.log = storage.log.on(disk.clone());
         let state_ended = machine.end();
         let raft = start_raft(machine, &storage, config, folder, credentials, peers).await?;
-        let (control, ends) = make_control(config, &storage, &raft);
+        let VoterStorage { log, snapshots, published, events, instruments, election } = storage;
+        // Between two heartbeats of a quiet leader nobody answers anything.
+        let is_followed = leadership::is_followed(&raft, config.times.heartbeat * 2);
+        let (control, ends) = Control::new(config.name.clone(), published.clone(), events, instruments, is_followed);
         let mut parts = VoterTasks { raft: &raft, control: &control, config, peers, stop, tasks: JoinSet::new() };
-        parts.propose(ends.proposed, ends.mailed, memory, troubles.clock.clone());
-        parts.lead(ends.asked, credentials, directory, &storage.election);
-        parts.manage_members(ends.wanted);
-        parts.raise_rules();
-        let mut tasks = parts.tasks;
-        let watch = progress::watch(raft.clone(), control.clone(), troubles.clone());
-        tasks.spawn(stop.clone().run_until_cancelled_owned(watch).map(drop));
-        tasks.spawn(questions::answer(raft.clone(), folder.raft_id(), ends.about_raft, TRANSFER_LIMIT, stop.clone()));
+        parts.propose(ends.proposals, ends.mail, memory, troubles.clock.clone());
+        parts.lead(ends.proofs, credentials, directory, &election);
+        parts.manage_members(ends.changes);
+        parts.spawn(raising::raise(raft.clone(), control.clone(), peers.clone(), config.rules));
+        parts.spawn(progress::watch(raft.clone(), control.clone(), troubles.clone()));
+        parts.spawn(questions::answer(raft.clone(), folder.raft_id(), ends.questions, TRANSFER_LIMIT));
 
-        let VoterStorage { log, snapshots, published, election, .. } = storage;
         let (fail, failed) = watch::channel(None);
         let retention = Retention {
             log: log.clone(),
             snapshots: snapshots.clone(),
             limits: Limits::for_size(config.log_bytes),
-            wall,
             kept: ends.on_disk,
         };
         let evidence = Evidence::default();
@@ -100,11 +90,10 @@ impl ControlPlane {
             !config.joins,
             directory.watch(),
             published,
-            ends.led,
+            ends.leadership,
             // After this the others have elected another one, where they could.
             config.times.election_max * 2,
             state_ended,
-            stop.clone(),
         );
         let (affiliation, disk) = (peers.affiliation().clone(), disk.clone());
         let follow = async move {
@@ -114,10 +103,11 @@ impl ControlPlane {
                 ended = follow => ended,
             }
         };
-        tasks.spawn(watch_over(raft.clone(), peers.clone(), beginning, retention, follow, fail, stop.clone()));
-        let name = config.name.clone();
-        let service = Service::new(raft.clone(), snapshots, name, directory.clone(), evidence, rules.known);
-        let service = service.sharing(election).protecting(log.clone());
+        parts.spawn(watch_over(raft.clone(), peers.clone(), beginning, retention, follow, fail));
+        let tasks = parts.tasks;
+        let (own, directory, rules) = (config.name.clone(), directory.clone(), rules.known);
+        let service =
+            Service { raft: raft.clone(), log: log.clone(), snapshots, own, directory, evidence, rules, election };
         Ok(Self { control, service, raft, log, failed, tasks })
     }
 
@@ -128,8 +118,8 @@ impl ControlPlane {
         let mut reason = failed.clone();
         tokio::select! {
             biased;
-            why = failed.wait_for(Option::is_some) => {
-                why.ok().and_then(|why| why.clone()).unwrap_or_else(|| "its watch has ended".into())
+            why = failed.wait_for(Option::is_some).map(|why| why.ok().and_then(|why| why.clone())) => {
+                why.unwrap_or_else(|| "its watch has ended".into())
             }
             Some(ended) = tasks.join_next() => match ended {
                 // Where Raft has ended, its tasks may notice before the reason is told.
@@ -204,7 +194,7 @@ async fn start_raft(
     folder: &DataFolder,
     credentials: &Credentials,
     peers: &Peers,
-) -> Result<NodeRaft> {
+) -> Result<Raft> {
     let VoterStorage { log, instruments, election, .. } = storage;
     let times = config.times;
     let raft_times =
@@ -212,58 +202,17 @@ async fn start_raft(
     let raft_config = raft_config(credentials.now().cluster(), &raft_times)
         .validate()
         .context("the Raft timeouts are inconsistent")?;
-    let network = Network::<Snapshot>::new(peers.clone(), Deadlines::of(times.heartbeat, times.election_max));
-    let network = network.sharing(election.clone(), instruments.replication.clone());
+    let (deadlines, progress) = (Deadlines::of(times.heartbeat, times.election_max), instruments.replication.clone());
+    let network = Network { peers: peers.clone(), deadlines, election: election.clone(), progress };
     let log = VotingLog::new(log.clone(), folder.raft_id(), election.clone(), times.election_max);
-    NodeRaft::new(folder.raft_id(), Arc::new(raft_config), network, log, machine.noting(instruments.clone()))
+    Raft::new(folder.raft_id(), Arc::new(raft_config), network, log, machine.noting(instruments.clone()))
         .await
         .map_err(|fatal| anyhow!("raft does not start: {}", reason(&fatal)))
 }
 
-/// The other ends of the channels in a [`Control`].
-struct ControlEnds {
-    proposed: mpsc::Receiver<Proposal>,
-    mailed: mpsc::Receiver<Proposal>,
-    asked: mpsc::Receiver<ProofRequest>,
-    about_raft: mpsc::Receiver<RaftQuestion>,
-    wanted: mpsc::Receiver<ChangeRequest>,
-    led: watch::Sender<Leadership>,
-    on_disk: watch::Sender<OnDisk>,
-}
-
-fn make_control(config: &Config, storage: &VoterStorage, raft: &NodeRaft) -> (Control, ControlEnds) {
-    let VoterStorage { published, events, instruments, .. } = storage;
-    let (proposals, proposed) = mpsc::channel(PROPOSALS_WAITING);
-    let (mail, mailed) = MailLane::new();
-    let (proofs, asked) = mpsc::channel(PROOFS_WAITING);
-    let (asking, about_raft) = mpsc::channel(64);
-    let (changes, wanted) = mpsc::channel(CHANGES_WAITING);
-    let (led, leadership) = watch::channel(leadership::unknown());
-    let (disk_usage, on_disk) = watch::channel(OnDisk::default());
-    // Between two heartbeats of a quiet leader nobody answers anything.
-    let is_followed = leadership::is_followed(raft, config.times.heartbeat * 2);
-    let control = Control {
-        builds: Default::default(),
-        routes: Default::default(),
-        own: config.name.clone(),
-        proposals,
-        mail,
-        proofs,
-        is_followed,
-        questions: asking,
-        changes,
-        published: published.clone(),
-        leadership,
-        events: events.clone(),
-        instruments: instruments.clone(),
-        on_disk,
-    };
-    (control, ControlEnds { proposed, mailed, asked, about_raft, wanted, led, on_disk: disk_usage })
-}
-
 /// Starts the tasks that work beside Raft.
 struct VoterTasks<'a> {
-    raft: &'a NodeRaft,
+    raft: &'a Raft,
     control: &'a Control,
     config: &'a Config,
     peers: &'a Peers,
@@ -272,6 +221,11 @@ struct VoterTasks<'a> {
 }
 
 impl VoterTasks<'_> {
+    /// Starts a task that ends when the node stops.
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(until_stopped(self.stop, task));
+    }
+
     /// Writes commands to the log, as long as the voters have memory for them.
     fn propose(
         &mut self,
@@ -280,10 +234,10 @@ impl VoterTasks<'_> {
         memory: &Memory,
         wall: WallClock,
     ) {
-        let Self { raft, control, config, peers, stop, ref mut tasks } = *self;
+        let Self { raft, control, config, peers, stop, .. } = *self;
         let Control { published, instruments, .. } = control;
         let capacities = Capacities::new(config.name.clone(), memory.clone());
-        tasks.spawn(ask_capacities(capacities.clone(), control.clone(), peers.clone(), stop.clone()));
+        self.spawn(ask_capacities(capacities.clone(), control.clone(), peers.clone()));
         let proposer = Proposer {
             raft: raft.clone(),
             published: published.clone(),
@@ -296,10 +250,10 @@ impl VoterTasks<'_> {
             capacities,
             stop: stop.clone(),
         };
-        tasks.spawn_on(proposer.run(), &Pool::Work.handle());
+        self.tasks.spawn_on(proposer.run(), &Pool::Work.handle());
     }
 
-    /// Confirms this voter's leadership, paces its heartbeats, and starts an election if the leader dies.
+    /// Confirms this voter's leadership, and starts an election if the leader dies.
     fn lead(
         &mut self,
         asked: mpsc::Receiver<ProofRequest>,
@@ -307,60 +261,24 @@ impl VoterTasks<'_> {
         directory: &Directory,
         election: &Election,
     ) {
-        let Self { raft, control, config: Config { times, .. }, stop, ref mut tasks, .. } = *self;
-        tasks.spawn(leadership::prove(raft.clone(), asked, times.election_max, stop.clone()));
-        let timer = HeartbeatTimer::new().ok();
-        tasks.spawn(pace::keep(raft.clone(), times.heartbeat, times.election_min, timer, stop.clone()));
-        tasks.spawn(standing::tell(raft.clone(), control.clone(), directory.clone(), stop.clone()));
-        let (held, _) = watch::channel(None);
-        tasks.spawn(campaign::watch_leader(
-            raft.clone(),
-            credentials.clone(),
-            times.election_max,
-            election.clone(),
-            held,
-            stop.clone(),
-        ));
+        let Self { raft, control, config: Config { times, .. }, .. } = *self;
+        self.spawn(leadership::prove(raft.clone(), asked, times.election_max));
+        self.spawn(leader_record::keep_current(raft.clone(), control.clone(), directory.clone()));
+        self.spawn(campaign::watch_leader(raft.clone(), credentials.clone(), times.election_max, election.clone()));
     }
 
     /// Adds and removes voters.
     fn manage_members(&mut self, wanted: mpsc::Receiver<ChangeRequest>) {
-        let Self { raft, control: Control { published, .. }, config, peers, stop, ref mut tasks } = *self;
-        let (state, ruled) = (published.clone(), published.clone());
-        let keeper = members::Keeper {
+        let Self { raft, control: Control { published, .. }, config, peers, .. } = *self;
+        let membership_task = members::MembershipTask {
             raft: raft.clone(),
-            neighbours: peers.clone(),
+            peers: peers.clone(),
             configured: config.voters.clone(),
             session_is_over: config.times.lease + MARGIN,
-            // What is kept may run on after a lease, and knows nothing of Raft.
-            leases: Box::new(move |name| state.borrow().cluster.nodes.get(name).map_or(0, |node| node.leases())),
-            rules: Box::new(move || ruled.borrow().cluster.head.rules),
+            published: published.clone(),
             changes: wanted,
-            stop: stop.clone(),
         };
-        tasks.spawn(keeper.run());
-    }
-
-    /// Switches the cluster to newer rules once all voters know them.
-    fn raise_rules(&mut self) {
-        let Self { raft, control, config, peers, stop, ref mut tasks } = *self;
-        let known = config.rules;
-        let (leading, raising) = (control.clone(), control.clone());
-        let behind = async move || leading.leads_by_rules_below(known).await;
-        let propose = async move |version| {
-            tracing::info!(version, "every voter knows newer rules: switching the cluster to them");
-            // Where it leads no more the next leader asks anew.
-            _ = raising.propose(Command::RaiseRules(version)).await;
-        };
-        tasks.spawn(raising::raise(
-            raft.clone(),
-            peers.clone(),
-            known,
-            raising::ASK_EVERY,
-            behind,
-            propose,
-            stop.clone(),
-        ));
+        self.spawn(membership_task.run());
     }
 }
 
@@ -377,13 +295,12 @@ fn beginning(config: &Config, evidence: &Evidence) -> bootstrap::Beginning {
 
 /// The tasks whose end is the end of the process: what follows Raft's core, the beginning of the cluster, and the bounds of the log.
 async fn watch_over(
-    raft: NodeRaft,
+    raft: Raft,
     peers: Peers,
     beginning: bootstrap::Beginning,
     retention: Retention,
     follow: impl Future<Output = Result<(), String>>,
     fail: watch::Sender<Option<String>>,
-    stop: CancellationToken,
 ) {
     let begin = async {
         match bootstrap::bootstrap(&raft, &peers, &beginning).await {
@@ -391,22 +308,21 @@ async fn watch_over(
             Err(error) => Err(format!("{:#}", anyhow::Error::new(error))),
         }
     };
-    let keep = retention.run(raft.clone(), stop.clone());
+    let keep = retention.run(raft.clone());
     let why = tokio::select! {
         biased;
-        () = stop.cancelled() => return,
         ended = follow => ended,
         failed = begin => failed,
         ended = keep => ended.map_err(|error| format!("{:#}", anyhow::Error::new(error))),
     };
     if let Err(why) = why {
         _ = fail.send_replace(Some(why));
-        stop.cancelled().await;
+        std::future::pending::<()>().await;
     }
 }
 
-/// Asks the other members how much they can hold, while this node leads and until `stop`.
-async fn ask_capacities(capacities: Capacities, control: Control, peers: Peers, stop: CancellationToken) {
+/// Asks the other members how much they can hold, while this node leads.
+async fn ask_capacities(capacities: Capacities, control: Control, peers: Peers) {
     let (control, peers) = (&control, &peers);
     let members = || async move {
         _ = control.leadership.clone().wait_for(|leadership| leadership.leads).await;
@@ -419,14 +335,11 @@ async fn ask_capacities(capacities: Capacities, control: Control, peers: Peers, 
             _ => None,
         }
     };
-    stop.run_until_cancelled(capacities.keep(members, ask)).await;
+    capacities.keep(members, ask).await;
 }
 
 /// A member has this long to say how much it can hold.
 const CAPACITY_LIMIT: Duration = Duration::from_secs(1);
-/// The rules of this build.
-pub(crate) const RULES: Rules =
-    Rules { apply: pando_supervision::apply, version: |cluster| cluster.head.rules, known: pando_supervision::RULES };
 /// The only configured voter listens this long for a cluster that exists before it begins one: members dial several times in
 /// it.
 const LISTENS: Duration = Duration::from_secs(1);
@@ -436,7 +349,3 @@ const TRANSFER_LIMIT: Duration = Duration::from_secs(5);
 const REASON_LIMIT: Duration = Duration::from_millis(500);
 /// Raft and its tasks have this long to end.
 const END_LIMIT: Duration = Duration::from_secs(3);
-
-fn wall() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
-}

@@ -6,7 +6,7 @@
 
 use std::fmt::Debug;
 
-use pando_node::guard::words::{FromGuard, FromReaper, ToGuard, ToReaper};
+use pando_node::guard::messages::{FromGuard, FromReaper, ToGuard, ToReaper};
 use pando_node::peer::{PeerAnswer, PeerCall, PeerItem};
 use pando_node::raft::wire;
 use pando_node::transport::liveness::FirstWord;

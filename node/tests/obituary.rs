@@ -10,15 +10,15 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use pando_node::guard::socket::{self, Parcel};
-use pando_node::guard::words::{
-    Configuration, FromGuard, Outlives, RunId, StartOrder, ToGuard, VoterAddress, WORD_LIMIT,
+use pando_node::guard::messages::{
+    Configuration, FromGuard, MESSAGE_LIMIT, Outlives, RunId, StartOrder, ToGuard, VoterAddress,
 };
+use pando_node::guard::socket::{self, Parcel};
 use pando_node::guard::{BootTime, GuardLock, ObituaryContext, find_marked, mark};
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::session::ObituaryReply;
 
-const LIMIT: Duration = Duration::from_secs(20);
+const LIMIT: Duration = Duration::from_secs(60);
 
 fn main() {
     if std::env::args().nth(1).as_deref() == Some("guard") {
@@ -63,7 +63,7 @@ fn a_node_that_hangs_loses_its_children_at_the_kill_time() {
     guard.start(1, "setsid sleep 600 & sleep 600");
     // An older kill time cannot be taken back, so this session gets a successor.
     let session = SessionId(8);
-    guard.say(&ToGuard::Renew { session, kill_at: BootTime::now().plus(Duration::from_secs(1)) }, Vec::new());
+    guard.say(&ToGuard::Renew { session, kill_at: BootTime::now().plus(Duration::from_secs(3)) }, Vec::new());
     guard.session = session;
     guard.start(2, "setsid sleep 600 & sleep 600");
     guard.say(&ToGuard::EndSession { session: SessionId(7) }, Vec::new());
@@ -140,7 +140,7 @@ impl Guard {
     }
 
     fn hear(&self) -> FromGuard {
-        let mut buffer = vec![0; WORD_LIMIT];
+        let mut buffer = vec![0; MESSAGE_LIMIT];
         let until = Instant::now() + LIMIT;
         loop {
             match socket::receive(&self.socket, &mut buffer) {

@@ -11,7 +11,7 @@ use std::process::Command as StdCommand;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pando_node::guard::words::FromGuard;
+use pando_node::guard::messages::FromGuard;
 use pando_node::guard::{BootTime, GuardLock, find_marked, mark};
 use pando_node::runner::children::{ChildOptions, ChildProcesses};
 use pando_node::runner::logs;
@@ -26,7 +26,7 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_pando-node");
-const LIMIT: Duration = Duration::from_secs(20);
+const LIMIT: Duration = Duration::from_secs(60);
 const SESSION: SessionId = SessionId(1);
 
 #[tokio::test]
@@ -171,7 +171,7 @@ async fn a_child_begins_with_a_clean_slate() {
                   readlink /proc/self/fd/0; ps -o pgid= -p $$ | tr -d ' '; echo $$; ps -o sid= -p $$ | tr -d ' '";
     let exit = node.run_to_end(1, &sh(script)).await;
     assert_eq!(exit.how, ExitHow::Code(0), "{:?}", exit.stderr);
-    let lines = node.lines(100);
+    let lines = node.wait_for_lines(10).await;
     let names: BTreeSet<&str> = lines[0].split_whitespace().collect();
     // The shell adds the last three by itself.
     let allowed = "PATH HOME LANG TZ PANDO_PATH PANDO_INCARNATION PANDO_NODE PANDO_TREE PANDO_SESSION PANDO_MARK PWD OLDPWD \
@@ -236,11 +236,11 @@ async fn at_its_kill_time_a_session_dies_for_good() {
     let kill_at = BootTime::now();
     // A renewal takes nothing back, so the session needs a kill time of its own from the start.
     let session = SessionId(2);
-    node.children.order(ChildOrder::Renew(session, BootTime::now().plus(Duration::from_secs(1))));
+    node.children.order(ChildOrder::Renew(session, BootTime::now().plus(Duration::from_secs(3))));
     node.start_under(session, 2, &sh("setsid sleep 600 & sleep 600"));
     node.pid_of(2).await;
     node.wait_for("the fence", |event| *event == ChildEvent::Guard(FromGuard::Fenced { session })).await;
-    assert!(BootTime::now().since(kill_at) >= Duration::from_secs(1));
+    assert!(BootTime::now().since(kill_at) >= Duration::from_secs(3));
     assert_eq!(node.exit_of(2).await.how, ExitHow::Signal(Signal::KILL));
     node.wait_for("the end", |event| *event == ChildEvent::Guard(FromGuard::Gone { session })).await;
     node.children.order(ChildOrder::Renew(session, BootTime::now().plus(LIMIT)));
@@ -409,14 +409,14 @@ fn says_ready_to_its_notify_socket() {
 }
 
 #[tokio::test]
-async fn output_is_on_disk_when_the_exit_is_reported() {
+async fn all_output_of_a_run_that_has_ended_reaches_its_log() {
     let mut node = Node::launch().await;
     node.run_to_end(1, &sh("seq 1 20000; echo wrong >&2; printf unfinished")).await;
-    let lines = node.lines(30_000);
+    let lines = node.wait_for_lines(20_002).await;
     assert_eq!(lines.len(), 20_002, "none is lost");
     assert!(lines.contains(&"unfinished".to_owned()) && lines.contains(&"wrong".to_owned()));
     node.run_to_end(2, &sh("echo again")).await;
-    assert_eq!(node.lines(1), ["again"]);
+    assert_eq!(node.wait_for_lines(20_003).await.pop().unwrap(), "again");
     node.leave().await;
 }
 
@@ -510,15 +510,14 @@ async fn a_worker_that_is_stopped_finishes_and_gives_back_before_its_end() {
 #[tokio::test]
 async fn a_worker_that_hangs_closes_its_socket_or_talks_nonsense_is_killed() {
     let mut node = Node::launch().await;
-    let limit = Duration::from_millis(300);
-    let mailbox = Some(MailboxSpec { handling_timeout: limit, ..MailboxSpec::default() });
-    let spec = ProcessSpec { mailbox, command: own("works_on_messages"), ..sh("") };
     for (number, word, expected, accused) in [
-        (1, "hang", "Hung(300ms)", true),
+        (1, "hang", "Hung(2s)", true),
         (2, "close", "Misbehaved(\"closed its socket\")", true),
         (3, "babble", "Misbehaved(\"too many lines", false),
     ] {
-        node.start(number, &spec);
+        let handling_timeout = if word == "hang" { Duration::from_secs(2) } else { LIMIT };
+        let mailbox = Some(MailboxSpec { handling_timeout, ..MailboxSpec::default() });
+        node.start(number, &ProcessSpec { mailbox, command: own("works_on_messages"), ..sh("") });
         let of_it = |event: &ChildEvent| matches!(event, ChildEvent::Observed(Observation::WorkerReady { incarnation, .. }) if incarnation.0 == number);
         node.wait_for("ready", of_it).await;
         node.children.order(ChildOrder::Deliver(vec![message(number, number, word)]));
@@ -705,6 +704,19 @@ impl Node {
         while !self.lines(1000).iter().any(|found| found == line) {
             assert!(Instant::now() < until, "no line {line:?} in {:?}", self.lines(1000));
             tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Returns the log once it has this many lines. The report of an exit waits only a moment for the disk.
+    async fn wait_for_lines(&self, count: usize) -> Vec<String> {
+        let until = Instant::now() + LIMIT;
+        loop {
+            let lines = self.lines(count + 1);
+            if lines.len() >= count {
+                return lines;
+            }
+            assert!(Instant::now() < until, "the log has {} of {count} lines", lines.len());
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 

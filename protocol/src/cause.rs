@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::added;
+use crate::added::table as added;
 use crate::ids::{Incarnation, NodeName, Path};
 use crate::spec::Signal;
 

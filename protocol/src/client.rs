@@ -102,6 +102,14 @@ impl Client {
         })
     }
 
+    /// Sends from this endpoint, which must come from [`quic::bind_dialler`]. Pando's simulator needs this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_socket(mut self, endpoint: Endpoint) -> Self {
+        self.socket = OnceLock::from(endpoint);
+        self
+    }
+
     /// Another time than 3 s for finding a node that answers, over all endpoints.
     pub fn with_dial_limit(mut self, limit: Duration) -> Self {
         self.dial_limit = limit;

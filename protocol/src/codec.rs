@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::appendix::Appendix;
-use crate::added::{Feature, FieldKind};
+use crate::added::table::{Feature, FieldKind};
 
 mod appendix;
 mod reader;

@@ -52,24 +52,38 @@ pub fn children(count: usize) -> String {
 /// The text is not a duration. The error gives examples.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let expected = || format!("{text:?} is not a duration: expected something like 500ms, 1.5s, 2m, 1h30m or 7d");
-    let (mut rest, mut millis) = (text.trim(), 0.0);
+    let nanos = nanos_of(text.trim(), "s").or_else(|| parse_nanos(text)).ok_or_else(expected)?;
+    u64::try_from(nanos.saturating_add(500_000) / 1_000_000).map(Duration::from_millis).map_err(|_| expected())
+}
+
+/// Reads one or more pairs of a number and a unit, as nanoseconds. Specs and flags both use this.
+pub(crate) fn parse_nanos(text: &str) -> Option<u128> {
+    let (mut rest, mut nanos) = (text.trim(), 0_u128);
     loop {
         let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len()));
         let (unit, after) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
-        let millis_each = match unit.trim() {
-            "" if number == text.trim() => 1e3,
-            unit => millis_of_unit(unit).ok_or_else(expected)?.into(),
-        };
-        millis += number.parse::<f64>().map_err(|_| expected())? * millis_each;
+        nanos = nanos.saturating_add(nanos_of(number, unit.trim())?);
         rest = after;
         if rest.is_empty() {
-            return u64::try_from(millis.round() as u128).map(Duration::from_millis).map_err(|_| expected());
+            return Some(nanos);
         }
     }
 }
 
-/// The length of a unit of time. Specs and flags know the same units.
-pub(crate) fn millis_of_unit(unit: &str) -> Option<u32> {
+/// The result saturates, so that the caller can say that the time is too long.
+fn nanos_of(number: &str, unit: &str) -> Option<u128> {
+    let per_unit = u128::from(millis_of_unit(unit)?) * 1_000_000;
+    let (whole, decimals) = number.split_once('.').unwrap_or((number, ""));
+    if matches!(number, "" | ".") || !whole.bytes().chain(decimals.bytes()).all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    // Further decimals are less than a nanosecond of the largest unit.
+    let fraction = format!("{decimals:0<15.15}").parse::<u128>().ok()? * per_unit / 10_u128.pow(15);
+    let whole = format!("0{whole}").parse().unwrap_or(u128::MAX);
+    Some(whole.saturating_mul(per_unit).saturating_add(fraction))
+}
+
+fn millis_of_unit(unit: &str) -> Option<u32> {
     Some(match unit {
         "ms" | "msec" => 1,
         "s" | "sec" | "secs" | "second" | "seconds" => 1_000,

@@ -38,6 +38,8 @@ pub mod operation;
 pub mod page;
 pub mod readiness;
 pub mod rejection;
+#[cfg(feature = "client")]
+pub mod replace;
 pub mod role;
 pub mod safe_text;
 pub mod schedule;

@@ -15,7 +15,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-use crate::added;
+use crate::added::table as added;
 use crate::cause::CauseClass;
 use crate::ids::{Incarnation, NodeName, Path};
 use crate::schedule::ScheduleRow;
@@ -37,7 +37,8 @@ pub const MAX_BATCH: usize = 10_000;
 /// Most bytes of messages in one request: with it, no request comes near the bound of a frame.
 pub const MAX_BATCH_BYTES: usize = 2 << 20;
 /// A [`Hand`] has this header if its message may have run before. The runner turns it into a field of the line.
-pub const REDELIVERED: &str = "pando-redelivered";
+/// Neither `--header` nor an HTTP header can have this name, and the cluster refuses it from other senders.
+pub const REDELIVERED: &str = "pando=redelivered";
 /// The reason in a rejection begins with these words if the mailbox does not know a message id.
 pub const UNKNOWN_MESSAGE: &str = "knows no message";
 /// The reason in a rejection begins with these words if a message cannot be shown because a worker has finished it.

@@ -11,7 +11,7 @@ mod query;
 
 use serde::{Deserialize, Serialize};
 
-use crate::added;
+use crate::added::table as added;
 use crate::files::FileCall;
 use crate::ids::{NodeName, Path};
 use crate::logs::LogReadOptions;

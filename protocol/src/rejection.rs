@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::added;
+use crate::added::table as added;
 use crate::ids::{NodeName, Path, TreeName};
 use crate::role::Role;
 use crate::spec::SpecMistake;

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::added;
+use crate::added::table as added;
 use crate::cause::Exit;
 use crate::ids::{Incarnation, NodeName, Path, SessionId};
 use crate::mail::{Hand, Readiness, Settlement};

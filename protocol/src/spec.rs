@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::added;
+use crate::added::table as added;
 use crate::files::ChildFile;
 use crate::ids::{ChildId, Path, TreeName};
 use crate::job::JobSpec;

@@ -2,23 +2,22 @@
 
 use std::time::Duration;
 
+use jiff::civil::Date;
+
 use crate::human;
 
 const DAY: u64 = 86_400_000;
+const EPOCH: Date = Date::constant(1970, 1, 1);
+/// The calendar repeats itself after 400 years, which have this many days.
+const CYCLE_DAYS: u64 = 146_097;
 
 /// Date, time and zone as one word: `2026-11-30T12:03:04.120Z`.
 pub fn full(at: u64) -> String {
-    let days = at / DAY;
-    let mut year = 1970 + days / 366;
-    while days_before(year + 1) <= days {
-        year += 1;
-    }
-    let (mut month, mut day) = (1, days - days_before(year));
-    while day >= days_in(month, year) {
-        day -= days_in(month, year);
-        month += 1;
-    }
-    format!("{year}-{month:02}-{:02}T{}", day + 1, time_of_day(at))
+    // Jiff's calendar ends with the year 9999, but every number must have a text.
+    let (cycles, days) = (at / DAY / CYCLE_DAYS, at / DAY % CYCLE_DAYS);
+    let date = EPOCH.saturating_add(Duration::from_millis(days * DAY));
+    let year = u64::from(date.year().unsigned_abs()) + cycles * 400;
+    format!("{year}-{:02}-{:02}T{}", date.month(), date.day(), time_of_day(at))
 }
 
 /// Like [`full`], but without the milliseconds: `2026-11-30T12:03:04Z`.
@@ -68,8 +67,8 @@ pub fn since(text: &str) -> Result<Duration, String> {
 /// Days since the epoch.
 fn parse_date(text: &str) -> Option<u64> {
     let [year @ 1970..=9999, month @ 1..=12, day @ 1..=31] = numbers(text, '-')?[..] else { return None };
-    let before = days_before(year) + (1..month).map(|month| days_in(month, year)).sum::<u64>();
-    (day <= days_in(month, year)).then(|| before + day - 1)
+    let date = Date::new(year as i16, month as i8, day as i8).ok()?;
+    Some(date.duration_since(EPOCH).as_hours().unsigned_abs() / 24)
 }
 
 /// Milliseconds since midnight.
@@ -98,21 +97,6 @@ fn numbers(text: &str, separator: char) -> Option<Vec<u64>> {
 fn time_of_day(at: u64) -> String {
     let seconds = at % DAY / 1000;
     format!("{:02}:{:02}:{:02}.{:03}Z", seconds / 3_600, seconds / 60 % 60, seconds % 60, at % 1000)
-}
-
-/// The days from the epoch to the start of a year.
-fn days_before(year: u64) -> u64 {
-    let leap_years = |until: u64| until / 4 - until / 100 + until / 400;
-    (year - 1970) * 365 + leap_years(year - 1) - leap_years(1969)
-}
-
-fn days_in(month: u64, year: u64) -> u64 {
-    match month {
-        2 if days_before(year + 1) - days_before(year) == 366 => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
 }
 
 #[cfg(test)]
@@ -144,6 +128,8 @@ mod tests {
     fn a_time_has_its_zone_and_another_day_has_its_date() {
         assert_eq!(full(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(full(951_868_799_999), "2000-02-29T23:59:59.999Z");
+        assert_eq!(full(253_402_300_800_000), "10000-01-01T00:00:00.000Z");
+        assert_eq!(full(u64::MAX), "584556019-04-03T14:25:51.615Z");
         assert_eq!(short(NOW, NOW + 1), "12:03:04.120Z");
         assert_eq!(short(NOW, NOW + DAY), "2026-11-30T12:03:04.120Z");
     }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::added;
+use crate::added::table as added;
 use crate::cause::{Cause, CauseChain, CauseClass};
 use crate::ids::{Incarnation, NodeName, Path, SessionId};
 use crate::live::LiveRun;

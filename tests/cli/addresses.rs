@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
+use std::time::Duration;
 
-use pando_tests::cluster::{Cluster, Options, SOON, free_socket, send};
+use pando_tests::cluster::{Cluster, Options, SOON, Timers, free_socket, send};
 use pando_tests::needs;
 use pando_tests::wait::wait_until_blocking;
 use rustix::process::Signal;
@@ -34,12 +35,11 @@ fn spec(address: SocketAddr, keys: &str) -> String {
     )
 }
 
-/// A cluster that serves [`spec`], or `None` if Python is missing. Only a node that a test stops loses its lease.
-async fn start(mut options: Options, keys: &str) -> Option<(Cluster, SocketAddr)> {
+/// A cluster that serves [`spec`], or `None` if Python is missing.
+async fn start(options: Options, keys: &str) -> Option<(Cluster, SocketAddr)> {
     if !needs::programs(&["python3"]) {
         return None;
     }
-    options.flags.push("--lease=6000".into());
     let (cluster, address) = (Cluster::with(options).await, free_socket());
     cluster.apply_once_rules_are_raised(&spec(address, keys)).await;
     cluster.whole("/t").await;
@@ -109,7 +109,7 @@ async fn no_new_connection_fails_after_a_kill_of_the_child_its_node_the_leader_o
 
 #[tokio::test]
 async fn agents_share_connections_in_a_pool_and_avoid_a_node_that_hangs() {
-    let options = Options { voters: 1, agents: 2, ..Options::default() };
+    let options = Options { voters: 1, agents: 2, timers: Timers::Lease(Duration::from_secs(6)), ..Options::default() };
     let Some((mut cluster, address)) = start(options, "count = 4").await else { return };
     // The agents get the port and all workers.
     cluster.done(&["node", "drain", "n1"]);
@@ -203,7 +203,7 @@ async fn one_service_cannot_take_all_tunnels_to_a_node() {
         "n2" => ["sh", "-c", "ulimit -n 200 && exec \"$@\"", "sh"].map(String::from).into(),
         _ => Vec::new(),
     };
-    let own_flags = |node: &str| vec!["--lease=6000".into(), format!("--label=name={node}")];
+    let own_flags = |node: &str| vec![format!("--label=name={node}")];
     let options = Options { voters: 1, agents: 1, prefix, own_flags, ..Options::default() };
     let (mut cluster, crowded, other) = (Cluster::with(options).await, free_socket(), free_socket());
     // Without the agent, the voter gets the ports.
@@ -226,7 +226,7 @@ async fn one_service_cannot_take_all_tunnels_to_a_node() {
     let warns = || cluster.node("n2").log_tail(10_000).contains("too many connections to one service");
     wait_until_blocking("the warning", SOON, warns, |has_warned| *has_warned);
     EchoClient::connect(other).echo(1);
-    waiting[0].set_read_timeout(Some(std::time::Duration::from_millis(200))).unwrap();
+    waiting[0].set_read_timeout(Some(Duration::from_millis(200))).unwrap();
     assert!(waiting[0].peek(&mut [0]).is_err(), "the 19th client waits");
     served.clear();
     let greeted = |client| std::thread::spawn(|| EchoClient::greeted(client).unwrap().echo(1));

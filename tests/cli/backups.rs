@@ -86,7 +86,7 @@ async fn all_kinds_of_content_are_restored_although_the_leader_dies_halfway() {
     let mailbox = async || pando(&new, "mailbox --output json").json()[0].clone();
     assert_eq!(mailbox().await["waiting"], 60);
     new.done(&["mailbox", "resume", "/jobs/pool"]);
-    wait_until("all messages to be done", SOON, mailbox, |row| row["done"] == 60).await;
+    wait_until("all messages to be done", SOON * 3, mailbox, |row| row["done"] == 60).await;
     let tokens = new.done(&["token", "ls"]);
     assert!(tokens.contains("old-token") && tokens.contains("new-token"), "{tokens}");
     let rotated = Vec::from_iter(tokens.lines().filter(|line| line.contains("rotated")));

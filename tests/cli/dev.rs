@@ -1,10 +1,12 @@
 //! `pando dev` and `pando certs`: clusters out of nothing.
 
 use std::fs::{self, File};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use pando_tests::cluster::{SOON, marked_processes};
+use pando_tests::cluster::{SOON, Timers, marked_processes};
 use pando_tests::programs;
 use pando_tests::wait::wait_until_blocking;
 use rustix::process::{Pid, Signal, kill_process};
@@ -16,6 +18,11 @@ fn command(folder: &Path, line: &str) -> Command {
     command.args(line.split(' ')).current_dir(folder).stdin(Stdio::null());
     for variable in ["PANDO_ENDPOINTS", "PANDO_IDENTITY", "PANDO_CONTEXT"] {
         command.env_remove(variable);
+    }
+    // The nodes inherit these variables.
+    for flag in Timers::SHORT.flags() {
+        let (name, value) = flag.trim_start_matches('-').split_once('=').expect("a flag with a value");
+        command.env(format!("PANDO_NODE_{}", name.to_uppercase().replace('-', "_")), value);
     }
     command.env("PANDO_HOME", folder.join("home")).env("XDG_STATE_HOME", folder.join("state"));
     command
@@ -126,7 +133,7 @@ fn a_child_that_needs_longer_than_a_lease_to_stop_has_its_grace_when_all_nodes_g
     let mut dev = Dev::start(folder, "dev --nodes 3");
     let (begun, stopped) = (folder.join("begun"), folder.join("stopped"));
     let script = format!(
-        "trap 'sleep 3; touch {}; exit 0' TERM; touch {}; while :; do sleep 0.1; done",
+        "trap 'sleep 5; touch {}; exit 0' TERM; touch {}; while :; do sleep 0.1; done",
         stopped.display(),
         begun.display()
     );
@@ -169,4 +176,23 @@ fn certificates_are_made_once_and_a_context_beside_them() {
     assert!(again.stdout.starts_with("was there  CA of cluster grove: ca\n"), "{again:#?}");
     let other = run(folder, "certs --ca ca --cluster forest --node n3").with_code(2);
     assert!(other.stderr.contains("grove"), "{other:#?}");
+}
+
+#[test]
+fn a_node_moves_if_another_dev_has_claimed_its_port() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = folder.path();
+    let port = || {
+        let layout = fs::read(folder.join("state/pando/dev/dev.json")).expect("the layout");
+        serde_json::from_slice::<serde_json::Value>(&layout).expect("JSON")["nodes"][0]["port"].to_string()
+    };
+    Dev::start(folder, "dev --nodes 3").interrupt(folder);
+    let before = port();
+    let claim = SocketAddr::from_abstract_name(format!("pando-dev/port/{before}")).expect("a name");
+    // If this fails, the `pando dev` of another test holds the claim, which serves as well.
+    let _claim = UnixDatagram::bind_addr(&claim);
+    let mut dev = Dev::start(folder, "dev");
+    assert_ne!(port(), before);
+    run(folder, "tree").with_code(0);
+    dev.interrupt(folder);
 }

@@ -2,10 +2,13 @@
 
 use std::process::Command;
 
-use pando_tests::cluster::{Cluster, Options, SOON, free_socket, sleepers};
+use pando_protocol::client::ClientError;
+use pando_protocol::message::Call;
+use pando_tests::cluster::{Cluster, Options, SOON, Timers, free_socket, name, sleepers};
 use pando_tests::needs;
-use pando_tests::wait::wait_until_blocking;
+use pando_tests::wait::{wait_until, wait_until_blocking};
 use rustix::process::Signal;
+use tokio::task::spawn_blocking;
 
 use super::Ran;
 
@@ -16,8 +19,8 @@ async fn long_empty_and_uncertain_answers_follow_the_standards() {
     }
     let port = free_socket().port().to_string();
     let own_flags = |node: &str| vec![format!("--label=name={node}")];
-    let mut options = Options { voters: 1, agents: 1, own_flags, ..Options::default() };
-    options.flags = vec![format!("--dns=0.0.0.0:{port}"), "--lease=60000".into()];
+    let (flags, timers) = (vec![format!("--dns=0.0.0.0:{port}")], Timers::Lease(SOON));
+    let options = Options { voters: 1, agents: 1, timers, flags, own_flags, ..Options::default() };
     let mut cluster = Cluster::with(options).await;
     let pool = "count = 16\nports.http = 'auto'\nplace.require = ['name=n2']\n";
     cluster.apply_once_rules_are_raised(&(sleepers("name = 'shop'", &["web"]) + pool)).await;
@@ -57,4 +60,45 @@ async fn long_empty_and_uncertain_answers_follow_the_standards() {
     cluster.node("n2").signal(Signal::STOP);
     answers(name, &["SERVFAIL"]);
     cluster.node("n2").signal(Signal::CONT);
+}
+
+#[tokio::test]
+async fn a_restarted_voter_does_not_answer_from_its_old_state() {
+    if !needs::programs(&["dig"]) {
+        return;
+    }
+    let mut cluster = Cluster::start().await;
+    cluster.apply_once_rules_are_raised(&sleepers("name = 'old'", &["a"])).await;
+    cluster.make_leader("n1").await;
+    cluster.node("n3").kill();
+    // The voter needs a while to get through these entries.
+    for round in 0..20 {
+        let env = format!("env.FILL = '{}'\n", round.to_string().repeat(30_000));
+        cluster.apply(&(sleepers("name = 'old'", &["a"]) + &env)).await;
+    }
+    cluster.bring_up(&(sleepers("name = 'shop'", &["web"]) + "ports.http = 'auto'\n")).await;
+    let voters = cluster.named(&["n1", "n2"]);
+    cluster.add_agent("n4", &voters, &[]);
+    wait_until("the agent", SOON, async || cluster.node_rows().await.len(), |nodes| *nodes == 4).await;
+
+    let port = free_socket().port().to_string();
+    cluster.node("n3").set_flag(&format!("--dns=127.0.0.1:{port}"));
+    cluster.node("n3").start();
+    let client = cluster.client_of("n3");
+    let upgrade = tokio::spawn(async move {
+        let ask = async || client.call(Call::Upgrade { node: name("n4"), restart: false, force: false }, SOON).await;
+        loop {
+            match ask().await {
+                Err(ClientError::Unreachable { .. }) => {}
+                answer => return format!("{answer:?}"),
+            }
+        }
+    });
+    let words = ["-r", "@127.0.0.1", "-p", &port, "+tries=1", "+time=2", "web.shop.pando"].map(str::to_owned);
+    let dig = move || Ran::of(&Command::new("dig").args(&words).output().unwrap()).stdout;
+    let is_final = |answer: &String| answer.contains("NOERROR") || answer.contains("NXDOMAIN");
+    let answer = spawn_blocking(move || wait_until_blocking("an answer", SOON, dig, is_final)).await.unwrap();
+    assert!(answer.contains("ANSWER: 1,"), "{answer}");
+    let answer = upgrade.await.unwrap();
+    assert!(!answer.contains("NoSuchNode"), "{answer}");
 }

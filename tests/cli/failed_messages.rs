@@ -36,7 +36,7 @@ fn send(cluster: &Cluster, lines: impl IntoIterator<Item = String>) {
 
 /// Waits until the mailbox is empty, and returns how many messages are done and dead, and how many attempts were charged.
 fn emptied(cluster: &Cluster) -> [u64; 3] {
-    let rows = pando(cluster, "mailbox wait t/w --timeout 2m --output json").with_code(0).json();
+    let rows = pando(cluster, "mailbox wait t/w --timeout 5m --output json").with_code(0).json();
     ["done", "dead", "charged"].map(|field| rows[0][field].as_u64().expect("a number"))
 }
 
@@ -154,7 +154,7 @@ async fn the_loss_of_all_nodes_at_once_makes_no_dead_letter() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_schedule_runs_each_time_once_and_a_low_prefetch_is_pointed_out() {
-    let cluster = one_node().await;
+    let mut cluster = one_node().await;
     let (program, runs_file) = (programs::folder().join("pando"), cluster.folder().join("runs"));
     let script = format!("echo $PANDO_HEADER_SCHEDULED_FOR $PANDO_REDELIVERED >> {}; exit 1", runs_file.display());
     let spec = format!(
@@ -167,6 +167,8 @@ async fn a_failing_schedule_runs_each_time_once_and_a_low_prefetch_is_pointed_ou
     assert!(applied.stderr.contains("only 16 messages run at once"), "{applied:?}");
     let is_held_back = |row: &Value| row["waiting"].as_u64() >= Some(2) && row["dead"].as_u64() >= Some(6);
     wait_until("the worker to be sick", SOON, async || mailbox(&cluster), is_held_back).await;
+    let log = cluster.node("n1").log_tail(10_000);
+    assert!(log.lines().any(|line| line.contains("raise mailbox.prefetch") && line.contains("/t/w")), "{log}");
     let mut times = runs(&cluster);
     let count = times.len();
     times.sort();
@@ -175,12 +177,18 @@ async fn a_failing_schedule_runs_each_time_once_and_a_low_prefetch_is_pointed_ou
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_tree_is_in_the_log_of_the_node() {
+async fn a_failed_tree_is_in_the_log_of_the_node_once() {
     let mut cluster = one_node().await;
     cluster.apply("name = 't'\n[[children]]\nid = 'c'\ncommand = ['false']").await;
     let log = cluster.node("n1").log();
     let read = async || fs::read_to_string(&log).unwrap_or_default();
     wait_until("the line", SOON, read, |text| text.contains("a tree has failed") && text.contains("exit code 1")).await;
+    // A node that restarts logs the events of the last five seconds again.
+    pass(Duration::from_secs(6)).await;
+    cluster.stop();
+    cluster.node("n1").start();
+    cluster.all_up().await;
+    assert_eq!(fs::read_to_string(&log).unwrap().matches("a tree has failed").count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

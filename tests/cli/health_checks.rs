@@ -4,7 +4,7 @@ use std::fs;
 
 use pando_protocol::cause::CauseClass;
 use pando_protocol::view::{CauseRow, State};
-use pando_tests::cluster::{Cluster, Options, SOON, free_address};
+use pando_tests::cluster::{Cluster, SOON, free_address};
 use pando_tests::needs;
 use pando_tests::wait::wait_until;
 
@@ -23,11 +23,6 @@ pub async fn shows(cluster: &Cluster, line: &str, text: &str) -> String {
 
 async fn first_ending(cluster: &Cluster, child: &str) -> CauseRow {
     wait_until("an ending", SOON, async || cluster.history(child).await, |rows| !rows.is_empty()).await.remove(0).cause
-}
-
-/// The lease is long, so that a busy machine restarts no worker.
-async fn three_nodes() -> Cluster {
-    Cluster::with(Options { flags: vec!["--lease".into(), "20000".into()], ..Options::default() }).await
 }
 
 fn touch(cluster: &Cluster, name: &str) {
@@ -81,7 +76,7 @@ async fn network_checks_say_why_they_fail_and_a_new_check_needs_no_restart() {
 
 #[tokio::test]
 async fn a_broken_dependency_takes_only_one_worker_of_a_pool_down() {
-    let cluster = three_nodes().await;
+    let cluster = Cluster::start().await;
     touch(&cluster, "database");
     let check = "exec = ['ls', 'database']";
     let keys =
@@ -123,7 +118,7 @@ async fn systemds_client_extends_the_start_and_the_stop_and_feeds_the_watchdog()
 
 #[tokio::test]
 async fn a_template_reloads_each_of_its_children() {
-    let cluster = three_nodes().await;
+    let cluster = Cluster::start().await;
     // The first reload makes the child `w` end before its turn.
     let script = "trap 'touch done; echo reloaded' HUP; echo up
         until test $PANDO_PATH = /t/a/w -a -e done; do sleep 0.1; done";
@@ -138,12 +133,29 @@ async fn a_template_reloads_each_of_its_children() {
     }
 }
 
+/// It must answer its signal within a second, so it starts no program for that. It crashes if another reload is under way.
+const RELOADS: &str = r#"
+import os, signal, socket, time
+node = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+node.connect(os.environ["NOTIFY_SOCKET"].replace("@", "\0", 1))
+def reload(*_):
+    node.send(b"RELOADING=1")
+    os.mkdir("busy")
+    time.sleep(1.2)
+    os.rmdir("busy")
+    node.send(b"READY=1\nSTATUS=new")
+signal.signal(signal.SIGUSR2, reload)
+node.send(b"READY=1")
+while True:
+    time.sleep(99)
+"#;
+
 #[tokio::test]
 async fn a_pool_reloads_in_turns_and_a_bad_configuration_ends_only_its_first_worker() {
-    if !needs::programs(&["systemd-notify"]) {
+    if !needs::programs(&["python3"]) {
         return;
     }
-    let cluster = three_nodes().await;
+    let cluster = Cluster::start().await;
     apply(&cluster, "exec sleep 99", "count = 2").await;
     cluster.whole("/t").await;
     for (line, why) in [
@@ -153,9 +165,9 @@ async fn a_pool_reloads_in_turns_and_a_bad_configuration_ends_only_its_first_wor
     ] {
         assert!(pando(&cluster, line).with_code(4).stderr.contains(why), "{line}");
     }
-    let script = "trap 'systemd-notify RELOADING=1; mkdir busy || exit 1; sleep 1.2; rmdir busy; systemd-notify --ready --status=new' USR2
-        systemd-notify --ready; sleep 99 & while :; do wait; done";
-    apply(&cluster, script, "count = 2\nready = { notify = true }\nreload_signal = 'SIGUSR2'").await;
+    fs::write(cluster.folder().join("reloads.py"), RELOADS).unwrap();
+    let keys = "count = 2\nready = { notify = true, within = '1m' }\nreload_signal = 'SIGUSR2'";
+    apply(&cluster, "exec python3 reloads.py", keys).await;
     cluster.whole("/t").await;
     assert_eq!(pando(&cluster, "reload t/a").with_code(0).stdout.matches("has reloaded").count(), 2);
     shows(&cluster, "explain t/a/1", "status    new").await;

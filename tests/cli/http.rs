@@ -1,18 +1,11 @@
 //! The HTTP API on real nodes. The client is curl, and every answer is compared with the OpenAPI document.
 
-#[path = "http/access.rs"]
 mod access;
-#[path = "http/client.rs"]
 mod client;
-#[path = "http/document.rs"]
 mod document;
-#[path = "http/input.rs"]
 mod input;
-#[path = "http/limits.rs"]
 mod limits;
-#[path = "http/routes.rs"]
 mod routes;
-#[path = "http/streams.rs"]
 mod streams;
 
 use pando_supervision::RULES;

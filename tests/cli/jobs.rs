@@ -1,4 +1,4 @@
-//! Jobs on real nodes that die at the worst moment.
+//! Jobs on real nodes that die at the worst moment. A new leader holds cron jobs back for one lease, so those tests use a short one.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -36,7 +36,7 @@ fn assert_no_time_ran_twice(cluster: &Cluster) {
 
 #[tokio::test]
 async fn no_time_runs_twice_although_the_leader_dies_at_that_moment() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::with(Options::short_lease()).await;
     cluster.apply_once_rules_are_raised(&noting(&cluster, "* * * * * *")).await;
     // The leader dies before, while and after it writes the entry.
     for offset in [-3, 1, 6] {
@@ -54,7 +54,7 @@ async fn no_time_runs_twice_although_the_leader_dies_at_that_moment() {
 
 #[tokio::test]
 async fn after_downtime_the_missed_time_runs_and_does_not_go_to_the_old_session() {
-    let mut cluster = one_node().await;
+    let mut cluster = Cluster::with(Options { voters: 1, ..Options::short_lease() }).await;
     cluster.apply_once_rules_are_raised(&noting(&cluster, "* * * * * *")).await;
     start_after(&cluster, 0).await;
     // No run may be under way when the node dies.
@@ -78,7 +78,7 @@ async fn after_downtime_the_missed_time_runs_and_does_not_go_to_the_old_session(
 
 #[tokio::test]
 async fn a_run_that_dies_with_its_node_has_failed_and_the_next_time_runs_elsewhere() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::with(Options::short_lease()).await;
     spec_file(&cluster, "hold", "");
     cluster.apply_once_rules_are_raised(&noting(&cluster, "* * * * * *")).await;
     let (time, node) = start_after(&cluster, 0).await;
@@ -159,4 +159,16 @@ async fn output_that_nobody_asked_for_goes_to_the_log() {
     let log = async || pando(&cluster, "logs t/w").stdout;
     let log = wait_until("the output", SOON, log, |log| log.contains("first\n") && log.contains("second\n")).await;
     assert!(!log.contains("secret"), "{log}");
+}
+
+#[tokio::test]
+async fn apply_warns_about_a_cron_job_that_no_node_can_take() {
+    let cluster = one_node().await;
+    let spec = noting(&cluster, "@yearly");
+    cluster.apply_once_rules_are_raised(&spec).await;
+    for (keys, is_warned) in [("", false), ("place.require = ['disk=ssd']", true), ("slots = 60000", true)] {
+        spec_file(&cluster, "t.toml", &format!("{spec}\n{keys}"));
+        let ran = pando(&cluster, "apply t.toml").with_code(0);
+        assert_eq!(ran.stderr.contains("/t/j cannot run yet"), is_warned, "{keys}: {}", ran.stderr);
+    }
 }

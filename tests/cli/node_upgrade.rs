@@ -26,7 +26,7 @@ async fn a_node_switches_to_its_installed_program_only_if_that_is_safe() {
         symlink(program, &link).unwrap();
     };
     install(OTHER.as_ref());
-    let mut cluster = Cluster::with(Options { program: Some(link.clone()), agents: 1, ..Options::patient() }).await;
+    let mut cluster = Cluster::with(Options { program: Some(link.clone()), agents: 1, ..Options::default() }).await;
     cluster.bring_up(&sleepers("name = 't'", &["a", "b", "c", "d"])).await;
 
     assert!(pando(&cluster, "node upgrade n2").with_code(0).stdout.contains("already runs"));
@@ -68,7 +68,7 @@ async fn the_operator_is_asked_to_restart_a_node_that_is_too_old_to_restart_itse
 
 #[tokio::test]
 async fn two_of_three_voters_do_not_restart_at_once() {
-    let cluster = Cluster::with(Options::patient()).await;
+    let cluster = Cluster::start().await;
     // The children take long to stop, so a node that has begun its upgrade is not back soon.
     let slow = "count = 3\nshutdown = '50s'\nstop_signal = 'SIGCONT'\ncommand = ['sleep', '1000']";
     cluster.apply_once_rules_are_raised(&format!("name = 't'\n[[children]]\nid = 'p'\n{slow}")).await;
@@ -76,4 +76,16 @@ async fn two_of_three_voters_do_not_restart_at_once() {
     let upgrade = |node| cluster.client().call(Call::Upgrade { node: name(node), restart: true, force: false }, SOON);
     let answers = format!("{:?}", tokio::join!(upgrade("n2"), upgrade("n3")));
     assert!(answers.contains("only 1 of 3 voters would be left"), "{answers}");
+}
+
+#[tokio::test]
+async fn a_voter_without_a_leader_does_not_claim_that_a_node_is_unknown() {
+    let mut cluster = Cluster::start().await;
+    cluster.make_leader("n1").await;
+    cluster.node("n1").kill();
+    cluster.node("n2").kill();
+    let (client, call) = (cluster.client_of("n3"), Call::Upgrade { node: name("n9"), restart: false, force: false });
+    let ask = async || format!("{:?}", client.call(call.clone(), SOON / 10).await);
+    let answer = wait_until("an answer about n9", SOON, ask, |answer| answer.contains("n9")).await;
+    assert!(answer.contains("the last known state has no node n9"), "{answer}");
 }

@@ -58,9 +58,8 @@ impl Drop for Running {
     }
 }
 
-/// The lease is long, so that a slow machine ends no task. The guard of a killed node reports its end at once.
 async fn start(voters: usize, agents: usize) -> Cluster {
-    Cluster::with(Options { voters, agents, flags: vec!["--lease".into(), "20000".into()], ..Options::default() }).await
+    Cluster::with(Options { voters, agents, ..Options::default() }).await
 }
 
 async fn nothing_is_left(cluster: &mut Cluster) {

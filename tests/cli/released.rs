@@ -1,6 +1,5 @@
 //! Data that a released build wrote opens completely, and programs that were written for one keep working.
 
-#[path = "released/second.rs"]
 mod second;
 
 use std::fs;
@@ -51,7 +50,7 @@ async fn each_voter_holds_what_the_first_release_showed() {
 fn a_cluster_of_the_first_release_starts_and_keeps_working() {
     // The data names fixed ports.
     if !namespace::is_inside() {
-        return namespace::run_again("released::a_cluster_of_the_first_release_starts_and_keeps_working", &["--net"]);
+        return namespace::run_again(&["--net"]);
     }
     namespace::raise_loopback();
     let folder = unpacked("d9f8942");

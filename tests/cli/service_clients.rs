@@ -43,7 +43,7 @@ struct Service {
 impl Service {
     /// `None` if Python is missing. `service` and `keys` go into the spec.
     async fn start(agents: usize, service: &str, keys: &str) -> Option<Self> {
-        Self::with(Options { voters: 1, agents, http: true, ..Options::patient() }, service, keys).await
+        Self::with(Options { voters: 1, agents, http: true, ..Options::default() }, service, keys).await
     }
 
     async fn with(options: Options, service: &str, keys: &str) -> Option<Self> {
@@ -198,7 +198,7 @@ async fn an_early_answer_to_an_upload_arrives_well_before_the_reset() {
 async fn clients_beyond_the_limit_show_in_the_metrics_and_in_the_status() {
     // The node forwards 200 / 8 = 25 connections, and one service may have 18 of them.
     let prefix = |_: &str| ["sh", "-c", "ulimit -n 200 && exec \"$@\"", "sh"].map(String::from).into();
-    let options = Options { voters: 1, http: true, prefix, ..Options::patient() };
+    let options = Options { voters: 1, http: true, prefix, ..Options::default() };
     let Some(service) = Service::with(options, "wait = '60s'", LISTENS).await else { return };
     let clients: Vec<_> = (0..30).map(|_| service.connect()).collect();
     service.until_metric("connections", "state=\"queued\"", |count| count == 12.0).await;

@@ -11,7 +11,7 @@ use super::{Ran, pando};
 
 /// Tasks run only on agents, so their streams pass through another node.
 async fn start(voters: usize, agents: usize) -> Cluster {
-    let cluster = Cluster::with(Options { voters, agents, ..Options::patient() }).await;
+    let cluster = Cluster::with(Options { voters, agents, ..Options::default() }).await;
     let is_raised = |row: &pando_protocol::view::ClusterRow| row.rules == Some(pando_supervision::RULES);
     wait_until("the rules", SOON, async || cluster.status().await, is_raised).await;
     (1..=voters).for_each(|voter| _ = cluster.done(&["node", "drain", &format!("n{voter}")]));
@@ -31,6 +31,15 @@ fn run(cluster: &Cluster, flags: &[&str], script: &str, input: impl Into<Stdio>)
 fn file(cluster: &Cluster, content: &[u8]) -> File {
     fs::write(cluster.folder().join("input"), content).unwrap();
     File::open(cluster.folder().join("input")).unwrap()
+}
+
+#[tokio::test]
+async fn output_that_outlives_the_main_process_arrives_or_is_reported_as_missing() {
+    let cluster = start(1, 1).await;
+    let ran = |script| Ran::of(&run(&cluster, &["-n"], script, Stdio::null()).wait_with_output().unwrap());
+    assert_eq!(ran("(sleep 0.3; echo late) & echo early").with_code(0).stdout, "early\nlate\n");
+    let stderr = ran("sleep 600 &").with_code(0).stderr.clone();
+    assert!(stderr.contains("killed 1 process") && stderr.contains("output may be missing"), "{stderr}");
 }
 
 #[tokio::test]
@@ -83,4 +92,12 @@ async fn a_repeated_task_gets_its_whole_input_again() {
     cluster.node(node.trim()).kill();
     let ran = Ran::of(&client.wait_with_output().unwrap()).with_code(0);
     assert!(ran.stdout.ends_with("1000000\n") && ran.stderr.contains("retry 1"), "{ran:#?}");
+}
+
+#[tokio::test]
+async fn a_task_whose_standard_error_cannot_be_written_does_not_count_as_a_success() {
+    let cluster = start(1, 1).await;
+    let full = File::options().write(true).open("/dev/full").unwrap();
+    let mut command = cluster.cli_command(&["run", "-n", "--", "sh", "-c", "echo lost >&2"]);
+    assert_eq!(command.stderr(full).status().unwrap().code(), Some(1));
 }

@@ -1,4 +1,4 @@
-//! Case T26: a wall clock jumps and no child notices; a node process that stands still for longer than its lease wakes up without
+//! A wall clock jumps and no child notices; a node process that stands still for longer than its lease wakes up without
 //! any claim.
 
 use std::path::PathBuf;
@@ -7,21 +7,21 @@ use std::time::{Duration, Instant};
 use pando_protocol::cause::CauseClass;
 use pando_tests::beats::{lives, now, overlap};
 use pando_tests::clock::FakeClock;
-use pando_tests::cluster::{Cluster, LEASE, Options, SOON, sleepers, started_at};
+use pando_tests::cluster::{Cluster, Options, SHORT_LEASE, SOON, sleepers, started_at};
 use pando_tests::rules::is_long_run;
 use pando_tests::wait::{pass, wait_until};
 use rustix::process::Signal;
 
-/// With `PANDO_LONG=1`, n3 stands still for this long. Otherwise it does so for three leases.
+/// With `PANDO_LONG=1`, n3 stands still for this long. Otherwise it does so for two leases.
 const PAUSE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn t26_a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_children() {
+async fn a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_children() {
     // A certificate is over when the wall clock says so, and a node whose clock is two years ahead would trust no other one
     // any more. That is not what this is about, so they are valid for longer.
     let validity = Duration::from_secs(5 * 365 * 24 * 3600);
     let own_flags = |name: &str| vec!["--label".into(), format!("host={name}")];
-    let mut cluster = Cluster::with(Options { own_flags, validity, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options { own_flags, validity, ..Options::short_lease() }).await;
     let Some(clock) = FakeClock::of(&mut cluster, "n2").await else { return };
     let beats = |id: &str| cluster.folder().join(format!("beats-{id}"));
     let (of_n2, of_n3) = (beats("two"), beats("three"));
@@ -45,7 +45,7 @@ async fn t26_a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_childr
         wait_until("the clock to be right", SOON, async || cluster.done(&["status"]), is_right).await;
         cluster.make_leader("n2").await;
         clock.set(offset);
-        pass(LEASE * 2).await;
+        pass(SHORT_LEASE).await;
         wait_until("another leader", SOON, async || cluster.leader().await, |leader| leader != "n2").await;
         cluster.bring_up(&sleepers(&format!("name = '{tree}'"), &["x"])).await;
         let stamps: Vec<_> = cluster.events().await.iter().map(|event| event.at).collect();
@@ -66,23 +66,23 @@ async fn t26_a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_childr
 
     let (old, session) = (cluster.row("/t/three").await, session_of(&cluster, "n3").await);
     assert_eq!(old.node.as_ref().map(ToString::to_string), Some("n3".into()));
-    let (stopped, paused) = (now(), Instant::now());
     cluster.node("n3").signal(Signal::STOP);
+    let (stopped, paused) = (now(), Instant::now());
     let new = cluster.runs_anew("/t/three", &old).await;
     assert_ne!(new.node, old.node);
-    let pause = if is_long_run() { PAUSE } else { LEASE * 3 };
+    let pause = if is_long_run() { PAUSE } else { SHORT_LEASE * 2 };
     pass(pause.saturating_sub(paused.elapsed())).await;
     cluster.node("n3").signal(Signal::CONT);
     let is_new = |now: &Option<String>| now.is_some() && *now != session;
     wait_until("another session of n3", SOON, async || session_of(&cluster, "n3").await, is_new).await;
-    pass(LEASE).await; // Time for whatever it would still do under the old one.
+    pass(Duration::from_secs(1)).await; // Time for whatever it would still do under the old one.
     cluster.whole("/t").await;
 
     let lives = lives(&of_n3);
     assert_eq!((overlap(&lives), lives.len()), (None, 2), "{lives:#?}");
     let (before, after) = (lives[&old.incarnation.expect("it ran").0], lives[&new.incarnation.expect("it runs").0]);
     assert!(
-        before.last <= stopped + LEASE.as_millis() as u64,
+        before.last <= stopped + SHORT_LEASE.as_millis() as u64,
         "the guard stopped it at the lease's end: {lives:#?}, {stopped}"
     );
     assert!(after.first > before.last, "{lives:#?}");

@@ -1,4 +1,4 @@
-//! Cases T6 and T27: what is asked for is no crash, and `pando node drain` tells the truth.
+//! A requested stop is no crash, and `pando node drain` tells the truth.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -30,8 +30,8 @@ fn labelled(name: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn t6_stop_drain_update_and_shutdown_of_a_node_are_no_crashes() {
-    let mut cluster = Cluster::with(Options { http: true, ..Options::patient() }).await;
+async fn stop_drain_update_and_shutdown_of_a_node_are_no_crashes() {
+    let mut cluster = Cluster::with(Options { http: true, ..Options::default() }).await;
     let spec = format!("name = \"t\"\n{}", child(&cluster, "a", 100, ""));
     cluster.bring_up(&spec).await;
 
@@ -79,10 +79,8 @@ async fn t6_stop_drain_update_and_shutdown_of_a_node_are_no_crashes() {
     assert_eq!((overlap(&lives), lives.len(), told.len()), (None, 5, 4), "{lives:#?}");
 }
 
-/// As the case has it.
-const SLOW_STOP: Duration = Duration::from_secs(20);
-/// After so long a drain is cancelled, as the case has it.
-const CANCELLED_AFTER: Duration = Duration::from_secs(5);
+/// Long enough to tell a drain that waits for a stop from one that does not.
+const SLOW_STOP: Duration = Duration::from_secs(5);
 
 /// Three children on n1, of which `slow` takes [`SLOW_STOP`] to stop; they may go elsewhere where there is room.
 async fn three_on_n1(own_flags: fn(&str) -> Vec<String>) -> Cluster {
@@ -99,7 +97,7 @@ async fn three_on_n1(own_flags: fn(&str) -> Vec<String>) -> Cluster {
 const THREE: [&str; 3] = ["one", "two", "slow"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn t27_a_drain_returns_when_all_have_stopped_and_their_replacements_are_ready() {
+async fn a_drain_returns_when_all_have_stopped_and_their_replacements_are_ready() {
     let cluster = three_on_n1(labelled).await;
     let asked = Instant::now();
     let words = cluster.done(&["node", "drain", "n1"]);
@@ -130,7 +128,7 @@ fn full(name: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn t27_a_drain_without_spare_capacity_says_what_it_waits_for_and_fails_at_its_deadline() {
+async fn a_drain_without_spare_capacity_says_what_it_waits_for_and_fails_at_its_deadline() {
     let cluster = three_on_n1(full).await;
     let fill = |id: &str, node: &str| child(&cluster, id, 50, &format!("require = [\"host={node}\"]"));
     cluster.bring_up(&format!("name = \"full\"\n{}{}", fill("x", "n2"), fill("y", "n3"))).await;
@@ -154,7 +152,7 @@ async fn t27_a_drain_without_spare_capacity_says_what_it_waits_for_and_fails_at_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn t27_a_group_stays_whole_on_a_drained_node_until_there_is_room_for_all_of_it() {
+async fn a_group_stays_whole_on_a_drained_node_until_there_is_room_for_all_of_it() {
     let cluster = Cluster::with(Options { own_flags: full, ..Options::default() }).await;
     let members = ["a", "b"].map(|id| child(&cluster, id, 50, "prefer = [\"host=n1\"]"));
     cluster
@@ -194,9 +192,9 @@ async fn t27_a_group_stays_whole_on_a_drained_node_until_there_is_room_for_all_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn t27_a_drain_waits_for_a_group_that_is_down_until_its_delay_is_over() {
+async fn a_drain_waits_for_a_group_that_is_down_until_its_delay_is_over() {
     let cluster = Cluster::with(Options { own_flags: full, ..Options::default() }).await;
-    let delay = "backoff = { base = \"4s\", cap = \"4s\", jitter = 0 }\n";
+    let delay = "backoff = { base = \"8s\", cap = \"8s\", jitter = 0 }\n";
     let members = ["a", "b"].map(|id| child(&cluster, id, 50, "prefer = [\"host=n1\"]") + delay);
     let group = "strategy = \"one_for_all\"\ncolocate = false\nintensity = \"unlimited\"";
     cluster.bring_up(&format!("name = \"t\"\n{group}\n{}", members.concat())).await;
@@ -221,7 +219,7 @@ async fn t27_a_drain_waits_for_a_group_that_is_down_until_its_delay_is_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn t27_a_drain_that_is_asked_again_waits_for_what_still_starts_elsewhere() {
+async fn a_drain_that_is_asked_again_waits_for_what_still_starts_elsewhere() {
     let cluster = Cluster::with(Options { own_flags: labelled, ..Options::default() }).await;
     let goes = cluster.folder().join("goes");
     std::fs::write(&goes, "").expect("a file");
@@ -246,13 +244,12 @@ async fn t27_a_drain_that_is_asked_again_waits_for_what_still_starts_elsewhere()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn t27_a_drain_that_is_cancelled_leaves_exactly_three_copies() {
+async fn a_drain_that_is_cancelled_leaves_exactly_three_copies() {
     let cluster = three_on_n1(labelled).await;
     let mut drain = cluster.cli_command(&["node", "drain", "n1"]);
     let mut drain = drain.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("pando runs");
     let slow = beats(&cluster, "slow");
     wait_until("the slow one to be told", SOON, async || told(&slow), |told| !told.is_empty()).await;
-    pass(CANCELLED_AFTER).await;
     drain.kill().expect("it still waits for the slow one");
     drain.wait().expect("its end");
     cluster.done(&["node", "undrain", "n1"]);

@@ -73,7 +73,8 @@ async fn an_agent_asks_the_next_voter_where_the_first_finds_no_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_leader_a_change_ends_within_its_timeout_and_a_signal_is_no_refusal() {
-    let mut cluster = Cluster::running(&tree()).await;
+    let mut cluster = Cluster::with(Options::short_lease()).await;
+    cluster.bring_up(&tree()).await;
     let home = cluster.home("/t/a").await;
     for other in cluster.others(&home) {
         cluster.node(&other).kill();

@@ -35,7 +35,7 @@ async fn prints(cluster: &Cluster, line: &str) {
 #[tokio::test]
 async fn files_reach_an_agent_and_a_voter_that_was_down_and_need_a_majority() {
     let own_flags = |node: &str| vec!["--label".into(), format!("name={node}")];
-    let mut cluster = Cluster::with(Options { agents: 1, own_flags, ..Options::patient() }).await;
+    let mut cluster = Cluster::with(Options { agents: 1, own_flags, ..Options::default() }).await;
     const ON_AGENT: &str = "place.require = ['name=n4']";
     apply(&cluster, "one", ON_AGENT);
     prints(&cluster, "one on n4").await;

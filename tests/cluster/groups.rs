@@ -1,4 +1,4 @@
-//! Case T9 and a `one_for_all` group over three nodes: A on n1, B on n2, C on n3, each its own witness. An agent n4, where there is
+//! `rest_for_one` and `one_for_all` over three nodes: A on n1, B on n2, C on n3, each its own witness. An agent n4, where there is
 //! one, may take the place of n3.
 
 use std::collections::BTreeMap;
@@ -97,7 +97,7 @@ fn assert_in_order(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn t9_rest_for_one_over_three_nodes_stops_in_reverse_and_starts_in_order_and_leaves_what_stands_before() {
+async fn rest_for_one_over_three_nodes_stops_in_reverse_and_starts_in_order_and_leaves_what_stands_before() {
     let cluster = group("rest_for_one", 0).await;
     let first = row(&cluster, "a").await;
     let began = started_at(first.pid.expect("it runs"));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pando_tests::cluster::{Answer, Cluster, LEASE, Options, SOON, path, repository};
+use pando_tests::cluster::{Answer, Cluster, Options, SHORT_LEASE, SOON, path, repository};
 use pando_tests::wait::wait_until;
 
 /// This metric has no series in a healthy cluster. `suspects.rs` tests it.
@@ -138,7 +138,7 @@ fn are_those_of_the_manual(metrics: &Answer) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_the_loss_of_the_majority() {
-    let mut cluster = Cluster::with(Options { agents: 1, http: true, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options { agents: 1, http: true, ..Options::short_lease() }).await;
     let voters = ["n1", "n2", "n3"];
     cluster.bring_up(SHOP).await;
     cluster.bring_up(MAIL).await;
@@ -163,7 +163,7 @@ async fn health_and_metrics_tell_a_crash_a_loss_a_failed_tree_its_clearing_and_t
         sample(&cluster, voter, "pando_commit_seconds_count", commits).await;
         sample(&cluster, voter, "pando_raft_term", |term| term >= Some(1.0)).await;
         sample(&cluster, voter, "pando_log_bytes", |bytes| bytes > Some(100.0)).await;
-        let age = |age: Option<f64>| age.is_some_and(|age| age < LEASE.as_secs_f64());
+        let age = |age: Option<f64>| age.is_some_and(|age| age < SHORT_LEASE.as_secs_f64());
         sample(&cluster, voter, "pando_lease_age_seconds", age).await;
         let metrics = cluster.get(voter, "/metrics").await.expect("metrics");
         has_every_family_with_its_help(&metrics);

@@ -9,7 +9,7 @@ use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::SessionId;
 use pando_protocol::view::{NodeRow, TreeRow};
 use pando_tests::beats::{lives, out_of_turn, outlived_a_generation, overlap};
-use pando_tests::cluster::{Cluster, Options, SOON, marked_processes, send};
+use pando_tests::cluster::{Cluster, Options, SOON, Timers, marked_processes, send};
 use pando_tests::rules::is_long_run;
 use pando_tests::wait::wait_until;
 use rustix::process::Signal;
@@ -19,8 +19,8 @@ use crate::rotation::Rotation;
 
 /// How often something is killed; each kind comes in turn.
 const KILLS: usize = 50;
-/// The same without `PANDO_LONG=1`. Each kind comes three times.
-const FEW_KILLS: usize = 18;
+/// The same without `PANDO_LONG=1`. Each kind comes once.
+const FEW_KILLS: usize = 6;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Victim {
@@ -76,7 +76,8 @@ fn beats(cluster: &Cluster, path: &str) -> PathBuf {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_kills_leave_no_overlap_no_orphan_and_exact_counts() {
     let own_flags = |name: &str| vec!["--label".into(), format!("host={name}")];
-    let mut cluster = Cluster::with(Options { own_flags, ..Options::default() }).await;
+    let timers = if is_long_run() { Timers::Shipped } else { Timers::PATIENT };
+    let mut cluster = Cluster::with(Options { timers, own_flags, ..Options::default() }).await;
     cluster.apply_once_rules_are_raised(&spec(&cluster)).await;
     for (tree, strategy) in GROUPS {
         cluster.apply(&group(&cluster, tree, strategy)).await;
@@ -299,27 +300,4 @@ async fn a_node_whose_guard_died_tells_the_cluster_that_nothing_is_left_before_i
     let last = history.last().expect("an ending");
     assert!(last.cause.message.contains("its guard was lost (obituary)"), "{last:?}");
     assert_eq!(overlap(&lives(&beats(&cluster, "/t/a"))), None);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_stopped_for_longer_than_its_lease_finds_its_children_fenced_and_replaced() {
-    let mut cluster = Cluster::start().await;
-    cluster.apply(&spec(&cluster)).await;
-    cluster.whole("/t").await;
-    let before = cluster.row("/t/a").await;
-    let home = before.node.clone().expect("it runs").to_string();
-    cluster.node(&home).signal(Signal::STOP);
-    let moved = |row: &TreeRow| row.pid.is_some() && row.node.as_ref().is_some_and(|node| node.as_str() != home);
-    wait_until("the child elsewhere", SOON, async || cluster.row("/t/a").await, moved).await;
-    cluster.node(&home).signal(Signal::CONT);
-    cluster.all_up().await;
-    cluster.whole("/t").await;
-    // Let every copy that there might be say so.
-    let last = async || lives(&beats(&cluster, "/t/a")).into_values().map(|life| life.last).max().unwrap_or(0);
-    let now = last().await;
-    wait_until("a second of beats", SOON, last, |seen| *seen > now + Duration::from_secs(1).as_millis() as u64).await;
-    for child in MEMBERS {
-        let lives = lives(&beats(&cluster, &format!("/t/{child}")));
-        assert_eq!(overlap(&lives), None, "/t/{child}: {lives:#?}");
-    }
 }

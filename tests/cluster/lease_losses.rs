@@ -1,7 +1,7 @@
 //! A node that loses its lease says why.
 
-use pando_tests::cluster::{Cluster, Options, SOON};
-use pando_tests::wait::wait_until;
+use pando_tests::cluster::{Cluster, Options, SHORT_LEASE, SOON};
+use pando_tests::wait::{pass, wait_until};
 use rustix::process::Signal;
 
 async fn lost_for(cluster: &Cluster, node: &str, reason: &str) {
@@ -12,12 +12,12 @@ async fn lost_for(cluster: &Cluster, node: &str, reason: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_tells_its_own_pause_from_voters_that_it_cannot_reach() {
-    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, http: true, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, http: true, ..Options::short_lease() }).await;
     cluster.node("n1").signal(Signal::STOP);
     lost_for(&cluster, "n2", "majority_unreachable").await;
     assert!(cluster.node("n2").log_tail(1_000).contains("this node could not reach n1"));
     // The two leases do not end at the same moment.
-    pando_tests::wait::pass(pando_tests::cluster::LEASE / 2).await;
+    pass(SHORT_LEASE / 2).await;
     cluster.node("n1").signal(Signal::CONT);
     lost_for(&cluster, "n1", "node_stalled").await;
 }

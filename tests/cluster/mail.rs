@@ -223,6 +223,7 @@ async fn dead_letters_are_found_by_their_cause_worker_text_and_age() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes much processor time; `.ci/long` runs it"]
 async fn the_example_of_three_policies_runs_and_shows_what_the_manual_says() {
     let cluster = Cluster::start().await;
     let example = repository().join("examples/poison");

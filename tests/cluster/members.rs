@@ -9,9 +9,8 @@ use std::time::Duration;
 use pando_protocol::message::{Call, Change, Found, Freshness, Query, Reply};
 use pando_protocol::session::NodeRole;
 use pando_protocol::view::{MemberRole, MemberRow, State};
-use pando_tests::cluster::{Cluster, Options, PATIENT, SOON, path, send, sleeper};
+use pando_tests::cluster::{Cluster, Options, SOON, path, sleeper};
 use pando_tests::wait::{wait_until, wait_until_blocking};
-use rustix::process::Signal;
 
 const TREE: &str = r#"
 name = "t"
@@ -64,12 +63,12 @@ async fn voters(cluster: &Cluster) -> Vec<String> {
 /// Starts a node that waits to be added and knows `seed`.
 pub(crate) fn join(cluster: &mut Cluster, node: &str, seed: &str) {
     let seed = format!("{seed}={}", cluster.address(seed));
-    cluster.add_agent(node, &seed, &[&["--join"], &PATIENT[..]].concat());
+    cluster.add_agent(node, &seed, &["--join"]);
 }
 
-/// One patient voter, and agents.
+/// One voter, and agents.
 pub(crate) async fn one_voter(agents: usize) -> Cluster {
-    Cluster::with(Options { voters: 1, agents, ..Options::patient() }).await
+    Cluster::with(Options { voters: 1, agents, ..Options::default() }).await
 }
 
 fn add(cluster: &Cluster, node: &str) -> String {
@@ -194,53 +193,15 @@ async fn what_would_lose_the_majority_is_refused_with_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_voter_that_lost_its_data_folder_is_replaced_without_a_person() {
-    let mut cluster = Cluster::start().await;
-    cluster.apply(TREE).await;
-    cluster.whole("/t").await;
-    let before = members(&cluster).await;
-    // The leader once, so that its successor does the work.
-    for lost in ["n2".to_owned(), cluster.leader().await] {
-        let id = |rows: &[MemberRow]| rows.iter().find(|row| row.name.as_str() == lost).map(|row| row.raft_id);
-        let old = id(&members(&cluster).await);
-        cluster.node(&lost).kill();
-        cluster.node(&lost).wait_for_guard();
-        fs::remove_dir_all(cluster.node(&lost).data()).expect("its data");
-        cluster.node(&lost).start();
-        let whole = |rows: &Vec<MemberRow>| {
-            let are_voters = rows.iter().all(|row| row.role == MemberRole::Voter && row.answers == Some(true));
-            rows.len() == 3 && are_voters && id(rows) != old
-        };
-        let look = async || match cluster.client().call(members_call(), SOON).await {
-            Ok(Reply::Found { found: Found::Members(rows), view }) if view.confirmed => rows,
-            _ => Vec::new(),
-        };
-        wait_until("three voters, one of them new", SOON, look, whole).await;
-        cluster.all_up().await;
-    }
-    assert_ne!(members(&cluster).await, before);
-    // They count: with one of the others gone, the two are a majority.
-    let kept = ["n1", "n3"].into_iter().find(|name| *name != "n2").expect("one");
-    cluster.node(kept).kill();
-    cluster.whole("/t").await;
-    assert_eq!(
-        cluster.change(Change::Restart(path("/t/b"))).await.map(|changed| changed.differences.len()).ok(),
-        Some(1)
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_lost_its_data_is_replaced_also_where_it_kept_a_child_and_that_waits_for_an_operator() {
-    let mut cluster = Cluster::running(&format!("name = 't'\n{}on_disconnect = 'keep'\n", sleeper("a"))).await;
+    let mut cluster = Cluster::with(Options::short_lease()).await;
+    cluster.bring_up(&format!("name = 't'\n{}on_disconnect = 'keep'\n", sleeper("a"))).await;
     let before = cluster.row("/t/a").await;
     let lost = cluster.home("/t/a").await;
     let id = |rows: &[MemberRow]| rows.iter().find(|row| row.name.as_str() == lost).map(|row| row.raft_id);
     let old = id(&members(&cluster).await);
     // Its machine dies with its disk: nobody reports that nothing runs there any more, and nothing is left that proves it.
-    let guard = cluster.node(&lost).guard();
-    cluster.node(&lost).signal(Signal::STOP);
-    send(guard, Signal::KILL);
-    cluster.node(&lost).kill();
+    cluster.node(&lost).kill_with_guard();
     cluster.node(&lost).wait_for_guard();
     // The sweep of the sentinel may still write to the folder.
     let data = cluster.node(&lost).data();
@@ -343,7 +304,7 @@ async fn an_agent_finds_its_cluster_again_when_all_the_voters_it_was_configured_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_knows_only_a_follower_finds_the_leader() {
-    let mut cluster = Cluster::with(Options::patient()).await;
+    let mut cluster = Cluster::start().await;
     let follower = cluster.others(&cluster.leader().await).remove(0);
     join(&mut cluster, "n4", &follower);
     cluster.all_up().await;

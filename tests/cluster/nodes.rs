@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use pando_protocol::view::{NodeRow, NodeState, State, TreeRow};
-use pando_tests::cluster::{Cluster, Options, SOON, said, send, sleeper, sleepers};
+use pando_tests::cluster::{Cluster, Options, SOON, Timers, said, send, sleeper, sleepers};
 use pando_tests::wait::wait_until;
 use rustix::process::Signal;
 
 /// Three voters and the agent n4, on which `child` wants to run.
-async fn with_agent(child: &str) -> Cluster {
+async fn with_agent(timers: Timers, child: &str) -> Cluster {
     let own_flags = |name: &str| vec!["--label".into(), format!("host={name}")];
-    let cluster = Cluster::with(Options { own_flags, agents: 1, ..Options::default() }).await;
+    let cluster = Cluster::with(Options { timers, own_flags, agents: 1, ..Options::default() }).await;
     cluster.bring_up(&format!("name = 't'\n{child}place = {{ prefer = ['host=n4'] }}\n")).await;
     assert_eq!(cluster.home("/t/a").await, "n4");
     cluster
@@ -35,7 +35,7 @@ fn refused(cluster: &Cluster, words: &[&str]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_is_removed_once_it_is_gone_and_is_listed_again_when_it_comes_back() {
-    let mut cluster = with_agent(&sleeper("a")).await;
+    let mut cluster = with_agent(Timers::PATIENT, &sleeper("a")).await;
     let before = cluster.row("/t/a").await;
     let words = refused(&cluster, &["node", "remove", "n4"]);
     assert!(words.contains("1 child counts as running there") && words.contains("`pando node drain n4`"), "{words}");
@@ -58,7 +58,7 @@ async fn a_node_is_removed_once_it_is_gone_and_is_listed_again_when_it_comes_bac
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_silent_node_keeps_starts_elsewhere_only_after_an_operator_removes_it_as_dead() {
-    let mut cluster = with_agent(&format!("{}on_disconnect = 'keep'\n", sleeper("a"))).await;
+    let mut cluster = with_agent(Timers::SHORT, &format!("{}on_disconnect = 'keep'\n", sleeper("a"))).await;
     let before = cluster.row("/t/a").await;
     cluster.node("n4").signal(Signal::STOP);
     is(&cluster, NodeState::Unreachable).await;
@@ -84,13 +84,15 @@ async fn what_a_silent_node_keeps_starts_elsewhere_only_after_an_operator_remove
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_quarantined_stays_down_whatever_restarts_around_it_until_somebody_starts_it() {
     let spec = sleepers("name = 't'\nstrategy = 'one_for_all'", &["a", "b"]);
-    let mut cluster = Cluster::running(&spec).await;
+    // The last nodes that stop wait for a majority until their leases end.
+    let mut cluster = Cluster::with(Options::short_lease()).await;
+    cluster.bring_up(&spec).await;
     let (first, other) = (cluster.row("/t/a").await, cluster.row("/t/b").await);
     cluster.done(&["quarantine", "/t/a"]);
     let is_down = |row: &TreeRow| row.state == State::Stopped && row.pid.is_none();
     wait_until("the stop", SOON, async || cluster.row("/t/a").await, is_down).await;
     let words = cluster.done(&["explain", "/t/a"]);
-    assert!(words.contains("quarantined by an operator, as dangerous to start"), "{words}");
+    assert!(words.contains("as dangerous to start"), "{words}");
 
     // Its group restarts, its spec is applied again, its node goes, and all nodes restart.
     send(other.pid.expect("it runs"), Signal::KILL);
@@ -107,9 +109,9 @@ async fn what_is_quarantined_stays_down_whatever_restarts_around_it_until_somebo
     cluster.whole("/t").await;
     let row = cluster.row("/t/a").await;
     assert_eq!((row.state, row.pid, row.restarts), (State::Stopped, None, 0), "{row:?}");
-    assert!(cluster.done(&["explain", "/t/a"]).contains("quarantined by an operator"));
+    assert!(cluster.done(&["explain", "/t/a"]).contains("is quarantined by"));
 
     cluster.done(&["start", "/t/a"]);
     cluster.runs_anew("/t/a", &first).await;
-    assert!(!cluster.done(&["explain", "/t/a"]).contains("quarantined by an operator"), "it is over");
+    assert!(!cluster.done(&["explain", "/t/a"]).contains("is quarantined by"), "it is over");
 }

@@ -1,4 +1,4 @@
-//! T12 on real processes: ten messages of ten thousand kill whoever works on them, while an agent, a voter and the leader die in turn.
+//! Ten messages of ten thousand kill whoever works on them, while an agent, a voter and the leader die in turn.
 
 use pando_protocol::mail::{DeadLetterRow, DeathKind, Letters, MailboxRow, NewMessage};
 use pando_protocol::message::{Change, Found, Query};
@@ -14,8 +14,9 @@ const AT_ONCE: u32 = 2_500;
 const DONE_BEFORE: u64 = 300;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn t12_ten_of_ten_thousand_are_set_aside_and_charged_three_times_each_whoever_dies_meanwhile() {
-    let mut cluster = Cluster::with(Options { agents: 1, ..Options::default() }).await;
+#[ignore = "takes long without optimization; `.ci/long` runs it"]
+async fn ten_poison_messages_of_ten_thousand_are_set_aside_and_charged_three_times_each_whoever_dies_meanwhile() {
+    let mut cluster = Cluster::with(Options { agents: 1, ..Options::shipped_timers() }).await;
     let tree = r#"
 name = "t"
 [[children]]

@@ -8,7 +8,7 @@ use pando_tests::wait::{pass, wait_until};
 use rustix::process::Signal;
 
 async fn one_node() -> Cluster {
-    Cluster::with(Options { voters: 1, flags: vec!["--lease".into(), "20000".into()], ..Options::default() }).await
+    Cluster::with(Options { voters: 1, ..Options::default() }).await
 }
 
 /// The ids that the processes of a child wrote to the file `pids`, once there are `count`. Removes the file.

@@ -1,11 +1,11 @@
-//! Case T25: two of three nodes are gone. What the survivor runs ends with its lease, but for what is to be kept; what it says is
+//! Two of three nodes are gone. What the survivor runs ends with its lease, but for what is to be kept; what it says is
 //! honest, and when one comes back nothing runs twice and nothing is forgotten.
 
 use std::path::PathBuf;
 
 use pando_protocol::view::TreeRow;
 use pando_tests::beats::{lives, now, overlap};
-use pando_tests::cluster::{Cluster, LEASE, Options, SOON, said, sleepers};
+use pando_tests::cluster::{Cluster, Options, SHORT_LEASE, SOON, said, sleepers};
 use pando_tests::wait::wait_until;
 
 const CHILDREN: [&str; 3] = ["a", "b", "c"];
@@ -17,9 +17,9 @@ fn beats(cluster: &Cluster, child: &str) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn t25_without_a_quorum_the_survivor_stops_its_children_says_so_and_takes_no_orders() {
+async fn without_a_quorum_the_survivor_stops_its_children_says_so_and_takes_no_orders() {
     let own_flags = |name: &str| vec!["--label".into(), format!("host={name}")];
-    let mut cluster = Cluster::with(Options { own_flags, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options { own_flags, ..Options::short_lease() }).await;
     let child = |id: &&str| {
         let (witness, beats) = (env!("CARGO_BIN_EXE_witness"), beats(&cluster, id));
         format!("[[children]]\nid = \"{id}\"\ncommand = [\"{witness}\", \"{}\", \"--helper\"]\n", beats.display())
@@ -62,7 +62,7 @@ async fn t25_without_a_quorum_the_survivor_stops_its_children_says_so_and_takes_
     for row in &there {
         let incarnation = row.incarnation.expect("it ran").0;
         let life = lives(&beats(&cluster, row.path.name()))[&incarnation];
-        assert!(life.last <= alone + LEASE.as_millis() as u64, "{}: {life:?}, alone since {alone}", row.path);
+        assert!(life.last <= alone + SHORT_LEASE.as_millis() as u64, "{}: {life:?}, alone since {alone}", row.path);
     }
     let status = cluster.cli(&["status", "--endpoints", cluster.address(&survivor)]);
     let (table, words) = (String::from_utf8_lossy(&status.stdout), String::from_utf8_lossy(&status.stderr));
@@ -106,4 +106,8 @@ async fn t25_without_a_quorum_the_survivor_stops_its_children_says_so_and_takes_
         assert_eq!(overlap(&lives), None, "/t/{child}: {lives:#?}");
     }
     assert_eq!(cluster.all_children().len(), each_with_its_helper, "one copy of each, with its helper");
+
+    // If its node process dies, the guard kills a kept child like any other.
+    cluster.node(&survivor).kill();
+    cluster.runs_anew(kept.path.as_str(), kept).await;
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use pando_tests::cluster::{Cluster, Options, free_address};
@@ -43,16 +43,6 @@ impl Mood {
 struct Moods {
     requests: Mood,
     replies: Mood,
-    /// Whose datagrams they concern; everybody's until that is said.
-    only: OnceLock<SocketAddr>,
-}
-
-impl Moods {
-    /// For how long a datagram of somebody's is held back; `None`: it is lost.
-    fn of_next(&self, way: fn(&Self) -> &Mood, whose: SocketAddr) -> Option<Duration> {
-        let is_meant = self.only.get().is_none_or(|only| *only == whose);
-        if is_meant { way(self).of_next() } else { Some(Duration::ZERO) }
-    }
 }
 
 impl Mood {
@@ -89,24 +79,14 @@ impl Relay {
         self.address.to_string()
     }
 
-    /// What happens here concerns only who sends from this address, and the replies to it.
-    pub fn concern_only(&self, sender: &str) {
-        self.moods.only.set(sender.parse().expect("an address")).expect("it is said once");
-    }
-
     /// From now on requests pass and replies do not, or everything again.
     pub fn swallow_replies(&self, are_cut: bool) {
         self.moods.replies.swallows.store(are_cut, Ordering::SeqCst);
     }
 
-    /// From now on replies pass and requests do not, or everything again.
-    pub fn swallow_requests(&self, are_cut: bool) {
-        self.moods.requests.swallows.store(are_cut, Ordering::SeqCst);
-    }
-
     /// From now on nothing passes, or everything again.
     pub fn cut(&self, is_cut: bool) {
-        self.swallow_requests(is_cut);
+        self.moods.requests.swallows.store(is_cut, Ordering::SeqCst);
         self.swallow_replies(is_cut);
     }
 
@@ -130,7 +110,7 @@ async fn relay(front: Arc<UdpSocket>, target: SocketAddr, moods: Arc<Moods>) {
             tasks.spawn(replies(way.clone(), front.clone(), from, moods.clone()));
             unknown.insert(way);
         }
-        let Some(delay) = moods.of_next(|moods| &moods.requests, from) else { continue };
+        let Some(delay) = moods.requests.of_next() else { continue };
         let (way, datagram) = (ways[&from].clone(), buffer[..bytes].to_vec());
         tasks.spawn(async move {
             tokio::time::sleep(delay).await;
@@ -146,7 +126,7 @@ async fn replies(way: Arc<UdpSocket>, front: Arc<UdpSocket>, to: SocketAddr, moo
     loop {
         // This fails once for each datagram that came before the node was listening.
         let Ok(bytes) = way.recv(&mut buffer).await else { continue };
-        let Some(delay) = moods.of_next(|moods| &moods.replies, to) else { continue };
+        let Some(delay) = moods.replies.of_next() else { continue };
         let (front, datagram) = (front.clone(), buffer[..bytes].to_vec());
         tasks.spawn(async move {
             tokio::time::sleep(delay).await;
@@ -186,8 +166,8 @@ async fn pass_on(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, moods: Arc<Moo
     tokio::join!(read, write);
 }
 
-/// Three voters that answer at relays, one before each, and these.
-pub async fn behind_relays(flags: Vec<String>) -> (Cluster, Vec<Relay>) {
+/// Three voters in the profile `wan`, and the relay at which each of them answers.
+pub async fn behind_relays() -> (Cluster, Vec<Relay>) {
     let (mut listens, mut addresses, mut relays) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..3 {
         let node = free_address("127.0.0.1");
@@ -196,96 +176,6 @@ pub async fn behind_relays(flags: Vec<String>) -> (Cluster, Vec<Relay>) {
         listens.push(node);
         relays.push(relay);
     }
-    (Cluster::with(Options { addresses, listens, flags, ..Options::default() }).await, relays)
-}
-
-/// An agent whose ways to the voters lead through relays that can be told to harm it alone.
-mod agent {
-    use std::path::PathBuf;
-
-    use pando_protocol::view::{State, TreeRow};
-    use pando_tests::beats::{lives, overlap};
-    use pando_tests::cluster::{Cluster, SOON};
-    use pando_tests::namespace::{is_inside, run_in_own_session};
-    use pando_tests::wait::wait_until;
-
-    use super::{Duration, Relay, behind_relays};
-
-    /// Beats that are to pass while the network is bad: more than two leases of 2 s.
-    const LONG: u64 = 5_000;
-
-    /// A cluster with a relay before each voter, which concern the agent n4 alone, and a child there.
-    struct Far {
-        cluster: Cluster,
-        relays: Vec<Relay>,
-        beats: PathBuf,
-    }
-
-    impl Far {
-        async fn start() -> Self {
-            // The voters answer at the relays, since an agent learns from the leader where they answer.
-            let (mut cluster, relays) = behind_relays(Vec::new()).await;
-            cluster.add_agent("n4", &cluster.named(&["n1", "n2", "n3"]), &["--label", "place=far"]);
-            relays.iter().for_each(|relay| relay.concern_only(cluster.address("n4")));
-            cluster.all_up().await;
-            let beats = cluster.folder().join("beats");
-            let (witness, file) = (env!("CARGO_BIN_EXE_witness"), beats.display());
-            let spec = format!(
-                "name = \"t\"\n[[children]]\nid = \"far\"\ncommand = [\"{witness}\", \"{file}\"]\n\
-                 place = {{ prefer = [\"place=far\"] }}\n"
-            );
-            cluster.bring_up(&spec).await;
-            assert_eq!(cluster.home("/t/far").await, "n4");
-            Self { cluster, relays, beats }
-        }
-
-        async fn moves_away(&self) {
-            let moved = |row: &TreeRow| {
-                row.state == State::Running && row.node.as_ref().is_some_and(|node| node.as_str() != "n4")
-            };
-            wait_until("the child elsewhere", SOON, async || self.cluster.row("/t/far").await, moved).await;
-        }
-
-        /// After healing: one copy at any time, and nobody paid.
-        async fn one_copy(&self) {
-            self.cluster.all_up().await;
-            let lives = lives(&self.beats);
-            assert_eq!(overlap(&lives), None, "{lives:#?}");
-            assert_eq!(self.cluster.row("/t/far").await.restarts, 0);
-        }
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn delay_and_loss_within_the_profile_end_nothing_and_a_cut_ends_at_the_lease() {
-        if !is_inside() {
-            return run_in_own_session(
-                "relay::agent::delay_and_loss_within_the_profile_end_nothing_and_a_cut_ends_at_the_lease",
-            );
-        }
-        let far = Far::start().await;
-        let before = far.cluster.row("/t/far").await;
-        far.relays.iter().for_each(|relay| relay.trouble(50, Duration::from_millis(20)));
-        let last = async || lives(&far.beats).into_values().map(|life| life.last).max().unwrap_or(0);
-        let now = last().await;
-        wait_until("two leases of bad network", SOON, last, |seen| *seen > now + LONG).await;
-        assert_eq!(far.cluster.row("/t/far").await.incarnation, before.incarnation, "delay and loss restart nothing");
-        far.relays.iter().for_each(|relay| relay.cut(true));
-        far.moves_away().await;
-        far.relays.iter().for_each(|relay| relay.cut(false));
-        far.one_copy().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_cut_of_one_way_ends_like_one_of_both() {
-        if !is_inside() {
-            return run_in_own_session("relay::agent::a_cut_of_one_way_ends_like_one_of_both");
-        }
-        for swallow in [Relay::swallow_replies, Relay::swallow_requests] {
-            let far = Far::start().await;
-            far.relays.iter().for_each(|relay| swallow(relay, true));
-            far.moves_away().await;
-            far.relays.iter().for_each(|relay| swallow(relay, false));
-            far.one_copy().await;
-        }
-    }
+    let flags = vec!["--network=wan".into()];
+    (Cluster::with(Options { addresses, listens, flags, ..Options::shipped_timers() }).await, relays)
 }

@@ -50,7 +50,7 @@ async fn both_command_lines_work_at_each_step_of_an_upgrade_from_the_second_rele
 #[ignore = "needs the programs of the second release in PANDO_SECOND_RELEASE; `.ci/long` builds them"]
 async fn nodes_of_the_second_release_lose_no_bytes_in_silence_and_serve_no_restricted_address() {
     let program = Some(second_release().join("pando-node"));
-    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, program, ..Options::patient() }).await;
+    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, program, ..Options::default() }).await;
     cluster.apply_once_rules_are_raised(&(sleepers("name = 't'", &["w"]) + "ports.http = 'auto'")).await;
     std::fs::write(cluster.folder().join("input"), "exit 3").unwrap();
     let run = |cluster: &Cluster, script: &str, input: &str| {
@@ -82,7 +82,7 @@ async fn upgrade_under_old_and_new_leaders(old: PathBuf) {
     let mut cluster = Cluster::with(Options {
         program: Some(old.join("pando-node")),
         flags: vec!["--log-size".into(), "1".into()],
-        ..Options::default()
+        ..Options::shipped_timers()
     })
     .await;
     cluster.apply_once_rules_are_raised(&waiting("waiting", 600)).await;

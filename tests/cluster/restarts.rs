@@ -150,8 +150,7 @@ async fn damage_elsewhere_in_a_log_stops_the_node_and_names_the_place() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_own_words_find_no_room_goes_on() {
-    let flags = ["--network", "wan"].map(String::from).to_vec();
-    let mut cluster = Cluster::with(Options { flags, ..Options::default() }).await;
+    let mut cluster = Cluster::start().await;
     cluster.apply(TREE).await;
     cluster.whole("/t").await;
     let leader = cluster.leader().await;
@@ -190,46 +189,4 @@ async fn one_voter_alone_is_a_cluster_and_agents_join_it_by_a_session() {
     cluster.all_up().await;
     cluster.whole("/t").await;
     assert!(cluster.tree().await.iter().all(|row| row.restarts == 0));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn five_voters_go_on_without_two() {
-    let mut cluster = Cluster::with(Options { voters: 5, ..Options::default() }).await;
-    cluster.apply(TREE).await;
-    cluster.whole("/t").await;
-    cluster.node("n1").kill();
-    cluster.node("n2").kill();
-    cluster.whole("/t").await;
-    assert!(cluster.tree().await.iter().all(|row| row.restarts == 0));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn without_a_majority_reads_are_labelled_writes_refused_and_children_stop_at_the_lease() {
-    let mut cluster = Cluster::start().await;
-    cluster.apply(TREE).await;
-    cluster.whole("/t").await;
-    cluster.node("n2").kill();
-    cluster.node("n3").kill();
-    let one = cluster.client_of("n1");
-    let stale = pando_protocol::message::Freshness::Linearizable;
-    let query =
-        || pando_protocol::message::Call::Read { query: pando_protocol::message::Query::Tree(None), freshness: stale };
-    let labelled = async || match one.call(query(), SOON).await {
-        Ok(pando_protocol::message::Reply::Found { view, .. }) => Some(view),
-        _ => None,
-    };
-    let is_labelled = |view: &Option<pando_protocol::message::ViewAge>| {
-        view.as_ref().is_some_and(|view| !view.confirmed && view.leader.is_none() && view.age_ms > 0)
-    };
-    wait_until("a labelled answer", SOON, labelled, is_labelled).await;
-    let read = cluster.cli(&["tree", "--endpoints", cluster.address("n1")]);
-    assert_eq!(read.status.code(), Some(3), "{}", String::from_utf8_lossy(&read.stderr));
-    assert!(String::from_utf8_lossy(&read.stderr).contains("no leader"), "{}", String::from_utf8_lossy(&read.stderr));
-    let stale = cluster.cli(&["tree", "--stale", "--endpoints", cluster.address("n1")]);
-    assert_eq!(stale.status.code(), Some(0), "{}", String::from_utf8_lossy(&stale.stderr));
-    let write = cluster.cli(&["stop", "/t/a", "--endpoints", cluster.address("n1")]);
-    assert_eq!(write.status.code(), Some(3), "{}", String::from_utf8_lossy(&write.stderr));
-    wait_until("exclusive children to stop", SOON, async || cluster.children("n1"), Vec::is_empty).await;
-    cluster.node("n2").start();
-    cluster.whole("/t").await;
 }

@@ -182,7 +182,7 @@ async fn link(
 #[ignore = "needs the whole machine; `.ci/long` runs it"]
 async fn hundreds_of_agents_keep_their_sessions_while_voters_and_other_agents_come_and_go() {
     let flags = PATIENT.map(str::to_owned).to_vec();
-    let mut cluster = Cluster::with(Options { voters: 1, flags, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options { voters: 1, flags, ..Options::shipped_timers() }).await;
     let authority = Authority::create_or_load(&cluster.folder().join("ca"), "test").expect("an authority");
     let seed = BTreeMap::from([(name("n1"), cluster.address("n1").to_owned())]);
     let seen = Arc::new(Seen::default());

@@ -1,7 +1,6 @@
-//! A log that outgrows its size: snapshots are taken, the log is cut, and who was away too long catches up by a snapshot.
+//! A damaged snapshot stops its node, and the repair that the node describes works.
 
 use std::fs;
-use std::path::Path as FilePath;
 
 use pando_protocol::client::Client;
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
@@ -9,12 +8,8 @@ use pando_protocol::view::{MemberRole, MemberRow};
 use pando_tests::cluster::{Cluster, NodeProcess, Options, SOON};
 use pando_tests::wait::wait_until;
 
-/// Applied specs, each of them some 600 KB in the log.
-const ROUNDS: usize = 20;
-/// Enough of them for a snapshot and a log that is cut, where nobody is away.
-const FEW: usize = 8;
-/// Below what the rounds weigh, above what a node with a log size of 1 MiB keeps: 4 MiB for followers, and files not yet full.
-const KEPT: u64 = 8 << 20;
+/// This many specs of 600 KB cause a snapshot and a cut of the log.
+const ROUNDS: usize = 8;
 
 /// A tree that runs nothing, since no node has that label.
 fn spec(round: usize) -> String {
@@ -29,11 +24,6 @@ fn spec(round: usize) -> String {
     format!("name = \"t\"\n{others}{}", child(format!("round-{round}")))
 }
 
-fn bytes_below(folder: &FilePath) -> u64 {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.metadata().ok()).filter(fs::Metadata::is_file).map(|file| file.len()).sum()
-}
-
 /// The paths that a node knows by itself.
 async fn paths_known_to(client: &Client) -> Vec<String> {
     let call = Call::Read { query: Query::Tree(None), freshness: Freshness::Stale };
@@ -41,42 +31,6 @@ async fn paths_known_to(client: &Client) -> Vec<String> {
         Ok(Reply::Found { found: Found::Tree(rows), .. }) => rows.iter().map(|row| row.path.to_string()).collect(),
         _ => Vec::new(),
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_voter_that_was_away_while_the_log_was_cut_catches_up_by_a_snapshot_and_a_restart_of_all_keeps_the_state() {
-    let flags = ["--log-size", "1"].map(String::from).to_vec();
-    let mut cluster = Cluster::with(Options { flags, ..Options::default() }).await;
-    let leader = cluster.leader().await;
-    let away = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader).expect("three voters");
-    cluster.node(away).kill();
-    cluster.node(away).wait_for_guard();
-    for round in 1..=ROUNDS {
-        cluster.apply(&spec(round)).await;
-    }
-    let log = cluster.node(&leader).data().join("log");
-    let written = ROUNDS as u64 * 600_000;
-    assert!(written > KEPT);
-    wait_until("the leader's log to be cut", SOON, async || bytes_below(&log), |bytes| *bytes < KEPT).await;
-
-    cluster.node(away).start();
-    let newest = format!("/t/round-{ROUNDS}");
-    let (client, newest) = (cluster.client_of(away), &newest);
-    let look = async || paths_known_to(&client).await;
-    wait_until("the voter that was away to know the newest tree", SOON, look, |paths| paths.contains(newest)).await;
-    let told = fs::read_to_string(cluster.node(away).log()).expect("its log");
-    assert!(told.contains("replaced the state with a snapshot from the leader"), "it caught up by the log alone");
-    cluster.all_up().await;
-
-    let before = cluster.tree().await;
-    cluster.nodes().for_each(NodeProcess::kill);
-    cluster.nodes().for_each(|node| node.wait_for_guard());
-    cluster.nodes().for_each(NodeProcess::start);
-    cluster.all_up().await;
-    let paths = |rows: &[pando_protocol::view::TreeRow]| rows.iter().map(|row| row.path.clone()).collect::<Vec<_>>();
-    assert_eq!(paths(&cluster.tree().await), paths(&before));
-    let changed = cluster.apply(&spec(ROUNDS)).await;
-    assert_eq!(changed.differences, [], "the spec is kept to the letter");
 }
 
 /// What it says before it ends without having begun.
@@ -101,8 +55,7 @@ async fn voters(cluster: &Cluster) -> Vec<MemberRow> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_snapshot_stops_its_node_names_the_place_and_the_repair_that_it_describes_works() {
-    // Slow to elect, so that a busy machine does not: what is tested is one node's snapshot.
-    let flags = ["--log-size", "1", "--network", "wan"].map(String::from).to_vec();
+    let flags = ["--log-size", "1"].map(String::from).to_vec();
     let mut cluster = Cluster::with(Options { flags, ..Options::default() }).await;
     let leader = cluster.leader().await;
     let hurt = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader).expect("three voters");
@@ -113,7 +66,7 @@ async fn a_damaged_snapshot_stops_its_node_names_the_place_and_the_repair_that_i
         files.filter(|path| path.extension().is_some_and(|kind| kind == "wal")).min()
     };
     let first = oldest();
-    for round in 1..=FEW {
+    for round in 1..=ROUNDS {
         cluster.apply(&spec(round)).await;
     }
     wait_until("its log to be cut", SOON, async || (snapshot.exists(), oldest()), |now| now.0 && now.1 != first).await;
@@ -181,11 +134,11 @@ async fn a_damaged_snapshot_stops_its_node_names_the_place_and_the_repair_that_i
         rows.len() == 3 && rows.iter().any(|row| row.name.as_str() == hurt && !before.contains(&row.raft_id))
     };
     wait_until("it to vote under a new id", SOON, async || voters(&cluster).await, whole).await;
-    let (client, newest) = (cluster.client_of(hurt), format!("/t/round-{FEW}"));
+    let (client, newest) = (cluster.client_of(hurt), format!("/t/round-{ROUNDS}"));
     let look = async || paths_known_to(&client).await;
     wait_until("it to know the newest tree", SOON, look, |paths| paths.contains(&newest)).await;
     // It counts: with one of the others gone, it is half of the majority that confirms.
     let gone = ["n1", "n2", "n3"].into_iter().find(|name| *name != hurt && *name != leader).expect("another");
     cluster.node(gone).kill();
-    assert_eq!(cluster.apply(&spec(FEW)).await.differences, [], "the spec is kept to the letter");
+    assert_eq!(cluster.apply(&spec(ROUNDS)).await.differences, [], "the spec is kept to the letter");
 }

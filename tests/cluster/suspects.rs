@@ -9,7 +9,7 @@ use pando_tests::wait::wait_until;
 #[tokio::test]
 #[ignore = "waits out two trials; part of .ci/long"]
 async fn a_child_that_kills_its_nodes_is_quarantined_and_its_siblings_run_on() {
-    let mut cluster = Cluster::with(Options { http: true, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options { http: true, ..Options::shipped_timers() }).await;
     let folder = cluster.folder().to_owned();
     let killer = format!(
         "[[children]]\nid = 'killer'\ncwd = {folder:?}\n\

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use pando_protocol::view::{State, TreeRow};
 use pando_tests::cluster::{Cluster, SOON, sleepers};
-use pando_tests::wait::wait_until;
+use pando_tests::wait::{pass, wait_until};
 
 /// The window of the budget, and how often leadership moves in it.
 const WINDOW: Duration = Duration::from_secs(5);
@@ -25,17 +25,22 @@ async fn crashes_further_apart_than_the_window_do_not_escalate_whoever_led_betwe
     crash().await;
     let crashed = Instant::now();
     let begun = cluster.status().await.cluster_time_ms;
-    let asked = Instant::now();
+    let (asked, mut in_transfers) = (Instant::now(), Duration::ZERO);
     for transfer in 1..=TRANSFERS {
         // Long stretches without an entry between two leaders: what passed in them counts.
         let due = crashed + (WINDOW + Duration::from_secs(1)) * transfer / TRANSFERS;
         wait_until("the next transfer", SOON, async || Instant::now(), |now| *now >= due).await;
+        let began = Instant::now();
         cluster.done(&["cluster", "transfer"]);
+        cluster.leader().await;
+        in_transfers += began.elapsed();
     }
     let passed = asked.elapsed();
     let counted = Duration::from_millis(cluster.status().await.cluster_time_ms - begun);
-    // What a commit takes may be lost each time.
-    assert!(counted + Duration::from_millis(500) >= passed, "{passed:?} passed, the cluster counted {counted:?}");
+    // The time of each transfer may be lost, and so may that of the commit before it.
+    let lost = in_transfers + Duration::from_millis(500);
+    assert!(counted + lost >= passed, "{passed:?} passed, the cluster counted {counted:?}");
+    pass(WINDOW.saturating_sub(counted)).await;
     crash().await;
     let rows = cluster.tree().await;
     assert!(rows.iter().all(|row| row.state == State::Running), "{rows:#?}");

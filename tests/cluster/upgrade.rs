@@ -13,7 +13,7 @@ use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec_file::{self, Format};
 use pando_protocol::view::{NodeRow, NodeState, TreeRow, VoterRow};
-use pando_tests::cluster::{Cluster, Options, SOON, path, sleepers};
+use pando_tests::cluster::{Cluster, Options, PATIENT_LEASE, SOON, path, sleepers};
 use pando_tests::programs;
 use pando_tests::wait::wait_until;
 
@@ -21,13 +21,13 @@ use pando_tests::wait::wait_until;
 const TOGETHER: &str = "name = 'together'\nstrategy = 'one_for_all'";
 const ACROSS: &str = "name = 'across'\nstrategy = 'one_for_all'\ncolocate = false";
 const CHILDREN: [&str; 6] = ["/together/a", "/together/b", "/together/c", "/across/a", "/across/b", "/across/c"];
-/// Longest time in which no write may come through. Measured: 0.3 s on a loaded machine, since leadership is handed over.
-const WRITABLE: Duration = Duration::from_secs(5);
+/// Leadership is handed over, so writes never stop for as long as a lease.
+const WRITABLE: Duration = PATIENT_LEASE;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_are_replaced_one_by_one_by_another_build_as_the_manual_says() {
     let older = PathBuf::from(env!("CARGO_BIN_EXE_older-node"));
-    let mut cluster = Cluster::with(Options { program: Some(older), ..Options::patient() }).await;
+    let mut cluster = Cluster::with(Options { program: Some(older), ..Options::default() }).await;
     // The one that spans nodes first, while all of them are empty.
     for tree in [ACROSS, TOGETHER] {
         cluster.bring_up(&sleepers(tree, &["a", "b", "c"])).await;

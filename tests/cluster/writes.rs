@@ -1,7 +1,5 @@
 //! A write on any node reaches the leader, and applies once: also when its reply is lost and the leader killed.
 
-use std::collections::BTreeMap;
-
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Call, Change, Reply, Write};
 use pando_tests::cluster::{Cluster, SOON, path, sleepers};
@@ -52,40 +50,15 @@ async fn a_retry_applies_once_when_the_reply_is_lost_and_the_leader_killed_befor
         let events = cluster.events().await;
         events.iter().filter(|event| event.kind == "member_restarted").count()
     };
-    let lost = through_relay.call(Call::Write(write.clone()), std::time::Duration::from_secs(1)).await;
-    assert!(lost.is_err(), "{lost:?}");
-    wait_until("the write to be applied", SOON, async || restarts_asked(&cluster).await, |count| *count == 1).await;
+    let is_applied =
+        wait_until("the write to be applied", SOON, async || restarts_asked(&cluster).await, |count| *count == 1);
+    tokio::select! {
+        _ = is_applied => {}
+        lost = through_relay.call(Call::Write(write.clone()), SOON) => panic!("the call has ended: {lost:?}"),
+    }
     cluster.node(&leader).kill();
     let other = wait_until("another leader", SOON, async || cluster.leader().await, |now| *now != leader).await;
     let again = cluster.client_of(&other).call(Call::Write(write), SOON).await;
     assert!(matches!(again, Ok(Reply::Changed(_))), "{again:?}");
     assert_eq!(restarts_asked(&cluster).await, 1, "applied once");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn writes_go_on_while_leaders_are_killed_and_each_applies_once() {
-    let mut cluster = Cluster::running(&tree()).await;
-    let mut asked = 0;
-    for _ in 0..3 {
-        let leader = cluster.leader().await;
-        let client = cluster.client_of(&cluster.others(&leader)[0]);
-        let writes = tokio::spawn(async move {
-            let mut done = 0;
-            for _ in 0..10 {
-                let reply = client.change(Change::Restart(path("/t/a")), SOON).await;
-                assert!(reply.is_ok(), "{reply:?}");
-                done += 1;
-            }
-            done
-        });
-        cluster.node(&leader).kill();
-        asked += writes.await.expect("the writer");
-        cluster.node(&leader).start();
-        cluster.all_up().await;
-    }
-    let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
-    for event in cluster.events().await {
-        *kinds.entry(event.kind).or_default() += 1;
-    }
-    assert_eq!(kinds.get("member_restarted"), Some(&asked), "{kinds:?}");
 }

@@ -69,7 +69,7 @@ async fn only_children_and_the_threads_for_beats_and_votes_keep_the_priority_of_
 async fn children_that_use_the_processor_in_every_slot_cost_no_lease() {
     let _alone = crate::MACHINE.lock().await;
     let flags = vec!["--slots=64".into()];
-    let mut cluster = Cluster::with(Options { flags, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options { flags, ..Options::shipped_timers() }).await;
     let jobs = "id = 'job'\ncount = 192\nrestart = 'transient'\n\
                 command = ['bash', '-c', 'read < go; while [ $SECONDS -lt $((${end:=$SECONDS} + 6)) ]; do :; done']";
     let go = cluster.folder().join("go");

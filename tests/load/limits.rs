@@ -1,11 +1,10 @@
 //! The documented size limits, through the command line.
 
-use pando_tests::cluster::{Cluster, Options, PATIENT};
+use pando_tests::cluster::{Cluster, Options};
 use pando_tests::limits;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_command_works_at_its_limit_and_is_refused_above_it() {
     let _alone = crate::MACHINE.lock().await;
-    let flags = PATIENT.map(String::from).into();
-    limits::try_all(&Cluster::with(Options { voters: 1, flags, ..Options::default() }).await).await;
+    limits::try_all(&Cluster::with(Options { voters: 1, ..Options::default() }).await).await;
 }

@@ -22,7 +22,7 @@ async fn fill(cluster: &Cluster) -> String {
 async fn the_voter_with_the_least_memory_decides_and_a_purge_makes_room_again() {
     let _alone = crate::MACHINE.lock().await;
     let own_flags = |name: &str| if name == "n3" { vec!["--memory-limit=160MiB".into()] } else { Vec::new() };
-    let cluster = Cluster::with(Options { own_flags, ..Options::default() }).await;
+    let cluster = Cluster::with(Options { own_flags, ..Options::shipped_timers() }).await;
     cluster.make_leader("n1").await;
     let refusal = fill(&cluster).await;
     assert!(refusal.contains("is full: node n3") && refusal.contains("160 MiB, set by --memory-limit"), "{refusal}");
@@ -37,7 +37,7 @@ async fn the_voter_with_the_least_memory_decides_and_a_purge_makes_room_again() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_limit_on_the_address_space_fills_the_mailbox_and_ends_no_voter() {
     let _alone = crate::MACHINE.lock().await;
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::with(Options::shipped_timers()).await;
     for node in cluster.nodes() {
         let pages = std::fs::read_to_string(format!("/proc/{}/statm", node.pid())).unwrap();
         let size = pages.split(' ').next().unwrap().parse::<u64>().unwrap() * rustix::param::page_size() as u64;
@@ -54,7 +54,8 @@ async fn a_limit_on_the_address_space_fills_the_mailbox_and_ends_no_voter() {
 async fn the_smallest_node_takes_the_largest_message_and_refuses_large_specs_in_time() {
     let _alone = crate::MACHINE.lock().await;
     let cluster =
-        Cluster::with(Options { voters: 1, flags: vec!["--memory-limit=96".into()], ..Options::default() }).await;
+        Cluster::with(Options { voters: 1, flags: vec!["--memory-limit=96".into()], ..Options::shipped_timers() })
+            .await;
     cluster.apply_once_rules_are_raised(&(waiting("t", 1) + "mailbox = {}\n")).await;
     let with_file = |text: String, words: &[&str]| {
         std::fs::write(cluster.folder().join("file.toml"), text).unwrap();

@@ -66,7 +66,7 @@ async fn in_a_crowd_of_readers_status_shows_the_last_change_and_a_tree_is_answer
 #[ignore = "takes long without optimisation; `.ci/long` runs it"]
 async fn tree_status_and_mailbox_work_with_100_000_members_and_one_more_is_refused() {
     let _alone = crate::MACHINE.lock().await;
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::with(Options::shipped_timers()).await;
     let child = |id| format!("{{id='c{id}',command=['x'],mailbox={{}},place={{require=['no=where']}}}},\n");
     let children: String = (1..10_000).map(child).collect();
     for tree in 0..10 {
@@ -85,7 +85,7 @@ async fn tree_status_and_mailbox_work_with_100_000_members_and_one_more_is_refus
 #[ignore = "takes long without optimisation; `.ci/long` runs it"]
 async fn a_long_log_comes_whole_and_in_order_and_an_unreadable_one_is_an_error() {
     let _alone = crate::MACHINE.lock().await;
-    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::default() }).await;
+    let mut cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::shipped_timers() }).await;
     // More than one file of the log takes.
     cluster.bring_up(&format!("name = 't'\n{}", talker(450_000))).await;
     wait_until_blocking("the last line", SOON, || cluster.done(&["logs", "/t/talker"]), |text| text.contains("450000"));

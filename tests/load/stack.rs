@@ -22,10 +22,7 @@ async fn no_request_fails_during_a_deployment_a_broken_one_and_its_revert() {
     let _turn = MACHINE.lock().await;
     // The example has fixed ports.
     if !namespace::is_inside() {
-        return namespace::run_again(
-            "stack::no_request_fails_during_a_deployment_a_broken_one_and_its_revert",
-            &["--net"],
-        );
+        return namespace::run_again(&["--net"]);
     }
     namespace::raise_loopback();
     let cluster = start_stack().await;
@@ -67,7 +64,7 @@ fn can_run() -> bool {
 
 async fn start_stack() -> Cluster {
     let own_flags = |node: &str| vec!["--label".into(), format!("zone={}", if node == "n1" { "a" } else { node })];
-    let cluster = Cluster::with(Options { own_flags, ..Options::patient() }).await;
+    let cluster = Cluster::with(Options { own_flags, ..Options::default() }).await;
     // PostgreSQL and Python use the absolute paths of their folders.
     for folder in ["", "n1", "n2", "n3"] {
         fs::set_permissions(cluster.folder().join(folder), Permissions::from_mode(0o711)).unwrap();

@@ -87,3 +87,19 @@ fn a_spec_that_arrives_as_text_cannot_read_the_disk() {
     let spec = toml(&format!("{CHILD}files = [{{ from = {existing:?}, sha256 = '{ABC}' }}]")).unwrap();
     assert_eq!(spec.sent_files(), [Checksum::of(b"abc")].into());
 }
+
+#[test]
+fn a_shell_script_that_starts_a_container_gets_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    for (name, content, is_warned) in [
+        ("start.sh", "set -e\nexec docker \\\n  run web\n", true),
+        ("start", "#!/usr/bin/env bash\npodman run web\n", true),
+        ("notes.sh", "# docker run web\nexec web # not docker run\n", false),
+        ("README.md", "docker run web\n", false),
+    ] {
+        fs::write(folder.path().join(name), content).unwrap();
+        fs::write(folder.path().join("shop.toml"), format!("{CHILD}files = ['{name}']\n")).unwrap();
+        let warnings = spec_file::read_bundle(&folder.path().join("shop.toml")).unwrap().warnings();
+        assert_eq!(warnings.iter().any(|one| one.key == "files" && one.what.contains(name)), is_warned, "{name}");
+    }
+}

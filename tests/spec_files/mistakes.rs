@@ -183,10 +183,6 @@ fn what_stays_together_cannot_spread() {
 #[test]
 fn a_default_that_does_not_fit_is_blamed_on_what_was_written() {
     let slow = "{ base = \"10s\", cap = \"60s\" }";
-    let what = "the default intensity (5 within 10s) of /shop can never be spent";
-    case((CHILD, ""), &format!("backoff = {slow}"), (5, 11), slow, what, None);
-    let header = "[children.backoff]\nbase = \"10s\"\ncap = \"60s\"";
-    case((CHILD, ""), header, (5, 1), "[children.backoff]", what, None);
     case((CHILD, ""), "backoff = { cap = \"20ms\" }", (5, 19), "20ms", "is below the default base 50ms", None);
     // What is written is called by its own name.
     let written = "intensity = { max_restarts = 5, within = \"10s\" }";

@@ -96,6 +96,10 @@ fn values_that_are_probably_not_meant_literally_get_a_warning() {
         ("['x']\nport = 5432\nservice = { port = 80, address = '10.0.0.1' }", &["service.address"]),
         ("['x']\nport = 5432\nservice = { port = 80, address = '::', allow = 'fd00::/8' }", &[]),
         ("['x']\nport = 5432\nservice = { port = 80, address = '::', proxy_protocol = 'v2' }", &[]),
+        ("['x']\nport = 5432\nservice = { port = 80, address = '::', allow = '::/0' }", &["service.address"]),
+        ("['x']\nport = 1\nservice = { port = 80, address = '10.0.0.1', allow = ['0.0.0.0/0'] }", &["service.address"]),
+        ("['x']\nport = 32760\ncount = 8", &[]),
+        ("['x']\nport = 32760\ncount = 9", &["port"]),
         ("['/opt/My App/run']", &[]),
         ("['sh', '-c', '$HOME/x | y']", &[]),
     ] {
@@ -129,6 +133,7 @@ fn values_are_read_as_people_type_them() {
         ("shutdown = '1h30m'", "shutdown = '90m'"),
         ("alive = { notify = true, interval = '5min' }", "alive = { notify = true, every = '300s' }"),
         ("env = { PORT = 3_000, V = 1.10, ON = true }", "env = { PORT = '3000', V = '1.10', ON = 'true' }"),
+        ("count = 2\nbackoff.base = '30s'", "count = 2\nbackoff.base = '30s'\nintensity = 'unlimited'"),
         ("cpu = 5E-01", "cpu = '500m'"),
         ("mailbox.max_bytes = '1.5 M'", "mailbox.max_bytes = '1536KiB'"),
         (
@@ -141,7 +146,6 @@ fn values_are_read_as_people_type_them() {
     for (line, advice) in [
         ("umask = 022", "need quotes: \"022\""),
         ("env_file = '.env'", "set -a; . ./.env"),
-        ("backoff.base = '30s'", "give it intensity = \"unlimited\""),
         ("cpu = -1", "a number of cores"),
         ("port = 1\nservice = { port = 2, allow = [] }", "nobody could connect"),
         ("port = 1\nservice = { port = 2, allow = ['10.0.0.0/33'] }", "from 0 to 32"),
@@ -186,4 +190,12 @@ fn the_extension_is_checked_last_and_in_any_case() {
     for (name, why) in [(".", "a folder"), ("shop", "cannot be read"), ("/dev/null", "standard input")] {
         assert!(read(name).unwrap_err().contains(why), "{name}");
     }
+}
+
+#[test]
+fn a_default_budget_that_long_delays_can_never_spend_is_unlimited() {
+    use pando_protocol::spec::Intensity;
+
+    let budget = |base| toml(&format!("{CHILD}backoff = {{ base = '{base}' }}")).unwrap().root.intensity;
+    assert_eq!([budget("30s"), budget("100ms")], [Intensity::Unlimited, Intensity::default()]);
 }

@@ -68,13 +68,14 @@ pub(crate) const LOGS: &str = "info,openraft=error,chunked_wal=warn,raft_log=war
 
 /// Three nodes as they are outside of tests, which log more: that takes time of what is measured.
 async fn cluster() -> Cluster {
-    Cluster::with(Options { logs: LOGS, ..Options::default() }).await
+    Cluster::with(Options { logs: LOGS, ..Options::shipped_timers() }).await
 }
 
 /// Measures what the command line names, or works where a node started this program.
 ///
 /// 0: every run was right, whatever its numbers; 1: one was wrong (a message lost, an innocent one charged) or broke off; 2: usage.
 pub fn main() -> ExitCode {
+    crate::wait::be_precise();
     if std::env::var_os(SOCKET_VARIABLE).is_some() {
         return worker::main();
     }

@@ -13,6 +13,7 @@ mod http;
 mod node;
 mod ports;
 mod sleepers;
+mod timers;
 
 use std::collections::BTreeMap;
 use std::path::{Path as FilePath, PathBuf};
@@ -27,10 +28,10 @@ use pando_protocol::view::NodeRow;
 use tempfile::TempDir;
 
 pub use http::{Answer, get};
-pub(crate) use node::start_in_own_session;
 pub use node::{NodeProcess, marked_processes, send, started_at, state_of};
 pub use ports::{free_address, free_socket};
 pub use sleepers::{sleeper, sleepers};
+pub use timers::{PATIENT_LEASE, SHORT_LEASE, Timers};
 
 use crate::disk::SmallDisk;
 use crate::programs;
@@ -38,11 +39,6 @@ use crate::wait::wait_until;
 
 /// Bound for anything that takes milliseconds when all is well.
 pub const SOON: Duration = Duration::from_secs(60);
-/// The lease of the profile `lan`, which is that of a cluster here unless its flags say otherwise.
-pub const LEASE: Duration = Duration::from_secs(2);
-
-/// Flags for tests that assume that no lease ends and no election happens by itself, even on a busy machine.
-pub const PATIENT: [&str; 4] = ["--lease=10000", "--heartbeat=200", "--election-min=800", "--election-max=1600"];
 
 /// How a cluster is made.
 #[derive(Debug, Clone)]
@@ -51,6 +47,8 @@ pub struct Options {
     pub voters: usize,
     /// Further nodes.
     pub agents: usize,
+    /// The timers of every node, including those that are added later. They are patient by default.
+    pub timers: Timers,
     /// Flags for every node, beside those that the fixture sets.
     pub flags: Vec<String>,
     /// Further flags of a node, by its name.
@@ -79,6 +77,7 @@ impl Default for Options {
         Self {
             voters: 3,
             agents: 0,
+            timers: Timers::PATIENT,
             flags: Vec::new(),
             own_flags: |_| Vec::new(),
             addresses: Vec::new(),
@@ -94,9 +93,14 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Three voters with the flags [`PATIENT`].
-    pub fn patient() -> Self {
-        Self { flags: PATIENT.map(str::to_owned).to_vec(), ..Self::default() }
+    /// Three voters with [`Timers::SHORT`].
+    pub fn short_lease() -> Self {
+        Self { timers: Timers::SHORT, ..Self::default() }
+    }
+
+    /// Three voters with [`Timers::Shipped`].
+    pub fn shipped_timers() -> Self {
+        Self { timers: Timers::Shipped, ..Self::default() }
     }
 }
 
@@ -108,6 +112,7 @@ pub struct Cluster {
     folder: TempDir,
     nodes: BTreeMap<NodeName, NodeProcess>,
     client: Client,
+    timers: Timers,
 }
 
 impl Cluster {
@@ -147,7 +152,7 @@ impl Cluster {
         for (index, (name, address)) in names.iter().zip(&addresses).enumerate() {
             let home = folder.path().join(name.as_str());
             authority.issue(name, Role::Node, &home.join("identity")).expect("a certificate");
-            let flags = options.flags.iter().cloned().chain((options.own_flags)(name.as_str())).collect();
+            let flags = [options.timers.flags(), options.flags.clone(), (options.own_flags)(name.as_str())].concat();
             let mut node = NodeProcess::new(name.clone(), home, address.clone(), &voters, flags);
             if let Some(listens) = options.listens.get(index) {
                 node.set_listens(listens.clone());
@@ -170,7 +175,7 @@ impl Cluster {
         let authority = authority.with_validity(CERTIFICATE_VALIDITY);
         authority.issue(&name("admin"), Role::Admin, &admin).expect("a certificate");
         let client = client(&admin, addresses);
-        Self { disks, folder, nodes, client }
+        Self { disks, folder, nodes, client, timers: options.timers }
     }
 
     /// Waits until every running node has a session and a leader is confirmed.
@@ -288,7 +293,7 @@ impl Cluster {
         let agent = name(agent);
         let authority = Authority::create_or_load(&self.folder.path().join("ca"), "test").expect("an authority");
         let home = self.folder.path().join(agent.as_str());
-        let flags = flags.iter().map(ToString::to_string).collect();
+        let flags = flags.iter().map(ToString::to_string).chain(self.timers.flags()).collect();
         authority.issue(&agent, Role::Node, &home.join("identity")).expect("a certificate");
         let mut node = NodeProcess::new(agent.clone(), home, free_address("127.0.0.1"), voters, flags);
         node.start();
@@ -342,15 +347,17 @@ impl Drop for Cluster {
         self.nodes.values_mut().for_each(NodeProcess::kill);
         let left = || marks.iter().flat_map(|mark| marked_processes(mark)).collect::<Vec<u32>>();
         let end = Instant::now() + SOON;
-        while !left().is_empty() && Instant::now() < end {
+        let mut found = left();
+        while !found.is_empty() && Instant::now() < end {
             std::thread::sleep(Duration::from_millis(20));
+            found = left();
         }
         if std::thread::panicking() {
             // Nothing is asserted here: a second panic would end the whole program.
             self.nodes.values().for_each(|node| eprintln!("--- {} ---\n{}", node.name(), node.log_tail(60)));
             return;
         }
-        assert!(left().is_empty(), "processes are left: {:?}", left());
+        assert!(found.is_empty(), "processes are left: {found:?}");
     }
 }
 

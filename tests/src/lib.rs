@@ -22,6 +22,8 @@ pub mod namespace;
 #[cfg(feature = "fixtures")]
 pub mod needs;
 #[cfg(feature = "fixtures")]
+pub mod network;
+#[cfg(feature = "fixtures")]
 pub mod overload;
 #[cfg(feature = "fixtures")]
 pub mod programs;
@@ -29,8 +31,6 @@ pub mod programs;
 pub mod slow_disk;
 #[cfg(feature = "fixtures")]
 pub mod terminal;
-#[cfg(feature = "fixtures")]
-pub mod thin_link;
 #[cfg(feature = "fixtures")]
 pub mod wait;
 

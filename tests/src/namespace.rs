@@ -1,25 +1,25 @@
 //! Tests that run themselves again in Linux namespaces that they make, so that nothing of the machine is touched and everything
-//! is gone when they end. A test can also run itself again in a session of its own.
+//! is gone when they end.
 
+use std::fs;
 use std::process::Command;
 
-use crate::cluster::start_in_own_session;
 use crate::needs;
 
 /// Set where a test runs in its namespaces.
 const INSIDE: &str = "PANDO_TEST_INSIDE";
 
-/// Whether [`run_again`] or [`run_in_own_session`] has started this process.
+/// Whether [`run_again`] has started this process.
 pub fn is_inside() -> bool {
     std::env::var_os(INSIDE).is_some()
 }
 
-/// Runs the test of this name of this program again, in namespaces of these kinds (as `unshare` calls them), and of users where
+/// Runs the calling test again, in namespaces of these kinds (as `unshare` calls them), and of users where
 /// it is not root. The test is skipped if `unshare` is missing or not allowed, or if a network lacks `ip`.
 ///
 /// # Panics
-/// The test fails there.
-pub fn run_again(test: &str, kinds: &[&str]) {
+/// If the test fails there, or does not run.
+pub fn run_again(kinds: &[&str]) {
     if !needs::programs(if kinds.contains(&"--net") { &["unshare", "ip"] } else { &["unshare"] }) {
         return;
     }
@@ -38,23 +38,19 @@ pub fn run_again(test: &str, kinds: &[&str]) {
     // The programs are built outside, where cargo finds everything it needs.
     again.env("PANDO_PROGRAMS", crate::programs::folder());
     let own = std::env::current_exe().expect("the path of this test");
+    // The harness names each thread after its test.
+    let thread = std::thread::current();
+    let test = thread.name().expect("the name of the test");
     again.arg(own).args(["--exact", test, "--nocapture", "--include-ignored"]).env(INSIDE, "1");
-    let status = again.status().expect("unshare, from util-linux");
-    assert!(status.success(), "{status}");
-}
-
-/// Runs the test of this name again in a session of its own. Linux divides the processor between sessions, so a test that
-/// carries the packets of its nodes would otherwise wait behind all other tests and their clients.
-///
-/// # Panics
-/// The test fails there, or does not exist.
-pub fn run_in_own_session(test: &str) {
-    let mut again = Command::new(std::env::current_exe().expect("the path of this test"));
-    again.args(["--exact", test]).env(INSIDE, "1").env("PANDO_PROGRAMS", crate::programs::folder());
-    start_in_own_session(&mut again);
-    let output = again.output().expect("this program");
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success() && stdout.contains(" 1 passed;"), "{stdout}{stderr}");
+    // A process that the test leaves behind would keep a pipe open.
+    let log = tempfile::NamedTempFile::new().expect("a temporary file");
+    let output = || log.as_file().try_clone().expect("a descriptor");
+    let status = again.stdout(output()).stderr(output()).status().expect("unshare, from util-linux");
+    let text = String::from_utf8_lossy(&fs::read(log.path()).expect("the output of the test")).into_owned();
+    assert!(status.success() && text.contains(" 1 passed;"), "{status}: {text}");
+    // The harness would hide that the test has skipped itself.
+    text.lines().filter_map(|line| line.split_once(&format!("SKIPPED {test}: "))).for_each(|(_, why)| needs::skip(why));
+    print!("{text}");
 }
 
 /// A new network has a loopback that is down. It needs `ip`.

@@ -79,7 +79,7 @@ impl Overload {
     pub async fn run(self) -> Outcome {
         let flags = ["--slots", &self.slots.to_string(), "--log-size", "16"].map(String::from).to_vec();
         let cluster =
-            Cluster::with(Options { flags, http: true, logs: crate::bench::LOGS, ..Options::default() }).await;
+            Cluster::with(Options { flags, http: true, logs: crate::bench::LOGS, ..Options::shipped_timers() }).await;
         let worker =
             |id| format!("[[children]]\nid = '{id}'\ncommand = ['mail-worker']\nmailbox = {{ prefetch = 100 }}\n");
         cluster

@@ -1,10 +1,23 @@
 //! Waiting for something to be true, with a bound.
 
 use std::fmt::Debug;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Looks again this often.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// A look often asks a cluster or starts a program, which takes processor time from the nodes. So the pauses grow during a wait.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
+const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+
+static IS_PRECISE: AtomicBool = AtomicBool::new(false);
+
+/// Makes all waits of this process keep the shortest pause, because their ends are measured.
+pub fn be_precise() {
+    IS_PRECISE.store(true, Ordering::Relaxed);
+}
+
+fn pause_after(waited: Duration) -> Duration {
+    if IS_PRECISE.load(Ordering::Relaxed) { SHORTEST_PAUSE } else { (waited / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE) }
+}
 
 /// Looks at `look` until `is_there` says yes, and returns what was seen then.
 ///
@@ -16,14 +29,14 @@ pub async fn wait_until<T: Debug>(
     mut look: impl AsyncFnMut() -> T,
     is_there: impl Fn(&T) -> bool,
 ) -> T {
-    let end = Instant::now() + limit;
+    let began = Instant::now();
     loop {
         let seen = look().await;
         if is_there(&seen) {
             return seen;
         }
-        assert!(Instant::now() < end, "waited {limit:?} for {what}; last seen: {seen:#?}");
-        tokio::time::sleep(LOOK_EVERY).await;
+        assert!(began.elapsed() < limit, "waited {limit:?} for {what}; last seen: {seen:#?}");
+        tokio::time::sleep(pause_after(began.elapsed())).await;
     }
 }
 
@@ -42,13 +55,13 @@ pub fn wait_until_blocking<T: Debug>(
     mut look: impl FnMut() -> T,
     is_there: impl Fn(&T) -> bool,
 ) -> T {
-    let end = Instant::now() + limit;
+    let began = Instant::now();
     loop {
         let seen = look();
         if is_there(&seen) {
             return seen;
         }
-        assert!(Instant::now() < end, "waited {limit:?} for {what}; last seen: {seen:#?}");
-        std::thread::sleep(LOOK_EVERY);
+        assert!(began.elapsed() < limit, "waited {limit:?} for {what}; last seen: {seen:#?}");
+        std::thread::sleep(pause_after(began.elapsed()));
     }
 }

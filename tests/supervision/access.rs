@@ -4,10 +4,15 @@ use std::time::Duration;
 
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Change, Write};
+use pando_protocol::on_demand::OnDemand;
+use pando_protocol::spec::Restart;
 use pando_protocol::token::{MAX_TOKENS, TokenChange, TokenHash, TokenRefusal, TokenRole};
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::state::events::{AUTHORED_KEPT, EVENTS_KEPT};
-use pando_supervision::{Applied, Cluster, Command, EventKind, RULES, Stamp, apply};
+use pando_supervision::{Applied, Cluster, Command, EventKind, RULES, Stamp, apply, report};
+use pando_tests::rules::load::Load;
+use pando_tests::rules::specs::{path, permanent, process, tree};
+use pando_tests::rules::world::World;
 
 const DAY: u64 = 86_400_000;
 
@@ -113,4 +118,55 @@ fn events_with_an_author_outlive_the_others_from_version_7_on() {
         assert_eq!(authored.last().copied(), (kept > 0).then_some(&newest));
         assert_eq!(from_parts(parts(&cluster)).unwrap(), cluster);
     }
+}
+
+fn ask_as(world: &mut World, by: &str, change: Change) {
+    let write = world.sim.write(world.sim.sequences.len() as u128 + 1, change);
+    world.command(Command::Write(Write { by: Some(by.into()), ..write })).outcome.unwrap();
+    world.settle();
+}
+
+#[test]
+fn tasks_do_not_push_other_requests_out_of_the_events() {
+    let mut load = Load::new(&[0]);
+    let mut ask = |change| {
+        let Command::Write(write) = load.write(change) else { unreachable!() };
+        load.step(Command::Write(Write { by: Some("ada".into()), ..write }));
+    };
+    ask(Change::Token(create("ci", 1)));
+    ask(Change::Apply(tree("shop", |_| {}, vec![permanent("web")])));
+    ask(Change::Delete("shop".parse().unwrap()));
+    let task = process("task", |child, spec| {
+        child.restart = Restart::Temporary;
+        spec.on_demand = Some(OnDemand::Task { abandon_after: Duration::from_secs(60) }.into());
+    });
+    for _ in 0..EVENTS_KEPT {
+        ask(Change::Apply(tree("once", |_| {}, vec![task.clone()])));
+        ask(Change::Delete("once".parse().unwrap()));
+    }
+    let events = &load.cluster.events;
+    let kinds: Vec<_> = events.values().take(3).map(|event| event.kind).collect();
+    assert_eq!(kinds, [EventKind::TokenCreated, EventKind::TreeApplied, EventKind::TreeDeleted]);
+    assert_eq!(events.values().count(), EVENTS_KEPT + AUTHORED_KEPT + 3);
+    assert!(from_parts(parts(&load.cluster)).unwrap() == load.cluster);
+}
+
+#[test]
+fn explain_and_history_name_who_has_stopped_or_restarted_a_child() {
+    let mut world = World::default();
+    world.join("n1", 9, &[]);
+    world.apply(&tree("t", |_| {}, vec![permanent("a"), permanent("b")]));
+    let now = |world: &World, child| report::explain(&world.sim.cluster, &path(child)).unwrap().now;
+    ask_as(&mut world, "ada", Change::Restart(path("/t/a")));
+    assert_eq!(world.last("/t/a").payer, "nobody: ada restarted it");
+    ask_as(&mut world, "bob", Change::Stop(path("/t/a")));
+    ask_as(&mut world, "ada", Change::Stop(path("/t/a")));
+    assert_eq!([now(&world, "/t/a"), world.last("/t/a").payer], ["is stopped by bob", "nobody: bob stopped it"]);
+    ask_as(&mut world, "eve", Change::Stop(path("/t")));
+    assert_eq!(now(&world, "/t/b"), "is down because its supervisor /t is stopped by eve");
+    assert_eq!(world.last("/t/b").payer, "nobody: eve stopped /t");
+    world.start("/t");
+    world.start("/t/a");
+    world.stop("/t/a");
+    assert_eq!(now(&world, "/t/a"), "is stopped by an operator");
 }

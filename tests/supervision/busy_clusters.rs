@@ -95,7 +95,7 @@ fn a_pool_that_began_to_stop_under_the_older_rules_finishes_after_the_upgrade() 
 
 #[test]
 fn an_event_names_eight_members_and_counts_the_others() {
-    let says = |load: &Load, text: &str| load.cluster.events.values().any(|event| event.text.contains(text));
+    let says = |load: &Load, text: &str| load.cluster.events.values().any(|event| event.sentence().contains(text));
     for (rules, names) in [(RULES, "c6, c7 and 2 more:"), (2, "c6, c7, c8, c9:")] {
         let mut group = running(wide(10, |root| root.strategy = Strategy::OneForAll), 10);
         group.cluster.head.rules = rules;

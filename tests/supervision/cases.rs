@@ -1,4 +1,4 @@
-//! The cases that describe the main job: T1, T2, T5, T7, T11.
+//! The cases that describe the main job: backoff, restart budgets, node losses and escalation.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use pando_tests::rules::specs::{budget, ms, nested, path, permanent, process, tr
 use pando_tests::rules::world::World;
 
 #[test]
-fn t1_restarts_are_paced_and_equal_errors_fold_into_one_line() {
+fn restarts_are_paced_and_equal_errors_fold_into_one_line() {
     let mut world = World::new(&["n1", "n2", "n3"]);
     world.apply(&tree("t", |root| root.intensity = Intensity::Unlimited, vec![permanent("a")]));
     let mut starts = vec![world.sim.now];
@@ -32,7 +32,7 @@ fn t1_restarts_are_paced_and_equal_errors_fold_into_one_line() {
 }
 
 #[test]
-fn t2_a_budget_of_five_makes_six_starts_and_the_sixth_crash_escalates() {
+fn a_budget_of_five_makes_six_starts_and_the_sixth_crash_escalates() {
     let mut world = World::new(&["n1", "n2", "n3"]);
     world.apply(&tree(
         "t",
@@ -58,7 +58,7 @@ fn t2_a_budget_of_five_makes_six_starts_and_the_sixth_crash_escalates() {
 }
 
 #[test]
-fn t5_losing_a_node_is_free() {
+fn losing_a_node_is_free() {
     let mut world = World::new(&["n1", "n2"]);
     world.apply(&tree("t", |root| root.intensity = budget(2, 300), vec![permanent("a")]));
     for loss in 1..=5 {
@@ -80,7 +80,7 @@ fn t5_losing_a_node_is_free() {
 }
 
 #[test]
-fn t7_a_healthy_run_brings_the_delay_back_to_its_base_and_a_shorter_one_does_not() {
+fn a_healthy_run_brings_the_delay_back_to_its_base_and_a_shorter_one_does_not() {
     let mut world = World::new(&["n1"]);
     let slow = process("a", |child, _| {
         child.backoff.cap = Duration::from_secs(10);
@@ -100,7 +100,7 @@ fn t7_a_healthy_run_brings_the_delay_back_to_its_base_and_a_shorter_one_does_not
 }
 
 #[test]
-fn t11_a_ladder_of_three_levels_makes_nine_starts_and_the_root_tells_the_workers_own_exit() {
+fn a_ladder_of_three_levels_makes_nine_starts_and_the_root_tells_the_workers_own_exit() {
     let mut world = World::new(&["n1", "n2", "n3"]);
     let pool = nested("pool", |_, pool| pool.intensity = budget(2, 30), vec![permanent("worker")]);
     world.apply(&tree("ladder", |root| root.intensity = budget(2, 30), vec![pool]));

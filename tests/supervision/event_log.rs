@@ -10,8 +10,19 @@ use pando_supervision::state::events::{EVENTS_KEPT, EventLog};
 use pando_supervision::{Event, EventKind};
 
 fn event(number: u64) -> Arc<Event> {
-    let (at, kind, text) = (Duration::ZERO, EventKind::NodeUp, number.to_string());
-    Arc::new(Event { number, at, wall: 0, path: None, node: None, kind, text, by: None })
+    let (at, kind, stored_text) = (Duration::ZERO, EventKind::NodeUp, number.to_string());
+    Arc::new(Event {
+        number,
+        at,
+        wall: 0,
+        path: None,
+        node: None,
+        kind,
+        stored_text,
+        by: None,
+        is_routine: false,
+        facts: None,
+    })
 }
 
 #[test]

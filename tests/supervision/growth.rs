@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use pando_protocol::cause::CauseClass;
-use pando_protocol::mail::{DeathKind, Letters};
+use pando_protocol::mail::{DeathKind, Letters, Settlement, Word};
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
-use pando_protocol::spec::{OnDisconnect, Strategy};
+use pando_protocol::spec::{MailboxSpec, OnDisconnect, Strategy};
 use pando_supervision::mail::report::{self, Page};
 use pando_supervision::parts::{from_parts, parts};
 use pando_supervision::probes::looks;
@@ -14,7 +14,7 @@ use pando_supervision::{Command, EndProof, RULES};
 use pando_tests::invariants;
 use pando_tests::rules::load::{Load, pool};
 use pando_tests::rules::on_demand::{despawn, spawn};
-use pando_tests::rules::sizes::{CONSTANT, Case, LINEAR, dead_letters, running, wide, workers};
+use pando_tests::rules::sizes::{CONSTANT, Case, LINEAR, dead_letters, running, wide, workers, workers_with};
 use pando_tests::rules::specs::{path, permanent, process, tree, written};
 
 fn work_of(deed: impl FnOnce()) -> u64 {
@@ -308,4 +308,28 @@ fn ten_times_the_dead_letters_are_listed_redriven_and_purged_for_at_most_twelve_
             assert!(many <= few * 12, "{filter:?}: {few} and {many}");
         }
     }
+}
+
+#[test]
+fn a_message_costs_the_same_however_many_workers_are_sick() {
+    // Only the first worker handles its messages.
+    let results = |load: &Load| {
+        let run = load.run("/t/p/0");
+        let held = load.cluster.session(&run.node, run.session).expect("it runs").deliveries.iter();
+        let results = held.map(|(hand, delivery)| {
+            let is_well = delivery.worker == path("/t/p/0");
+            let word = if is_well { Word::Done { reply: None } } else { Word::Failed { error: "no database".into() } };
+            Settlement { hand: *hand, word }
+        });
+        load.report("/t/p/0", Observation::Settled(results.collect()))
+    };
+    same_work([100, 1_000], |size| {
+        let mailbox = MailboxSpec { suspect_after: 2, prefetch: 1, ..MailboxSpec::default() };
+        let mut load = running(workers_with(size, mailbox), size);
+        (0..size).for_each(|number| load.step(load.worker_ready(&format!("/t/p/{number}"))));
+        load.send("/t/p", 3 * size as usize);
+        (0..2).for_each(|_| load.step(results(&load)));
+        assert_eq!(load.cluster.mailbox(&path("/t/p")).expect("it exists").watched.len() as u32, size - 1);
+        (results(&load), load)
+    });
 }

@@ -387,3 +387,97 @@ fn older_rules_refuse_jobs() {
         assert!(matches!(refusal, Rejection::RulesTooOld { needed: 7, .. }), "{refusal}");
     }
 }
+
+#[test]
+fn a_retry_keeps_its_delay_under_a_new_spec_and_counts_as_a_restart() {
+    let keys = "retries = 1\nbackoff = { base = '1h', jitter = 0 }";
+    let mut world = with(&cron(keys));
+    next_time(&mut world);
+    world.crash(JOB, 1);
+    assert_eq!(world.apply(&cron(&format!("{keys}\nenv.A = 'b'")))[0].what, DifferenceKind::Changed);
+    world.advance(ms(3_599_000));
+    assert_eq!(world.run(JOB), None);
+    world.advance(ms(1_000));
+    assert!(runs(&world) && world.sim.cluster.process(&path(JOB)).unwrap().spec.env.contains_key("A"));
+    assert_eq!(world.row(JOB).restarts, 1);
+}
+
+#[test]
+fn a_new_timeout_applies_to_the_run_that_has_begun() {
+    for (keys, ends_after) in [("timeout = '3s'", Some(3_000)), ("timeout = '1500ms'", Some(1_500)), ("", None)] {
+        let mut world = with(&spec("job = true\ntimeout = '2s'", ""));
+        world.advance(ms(1_000));
+        world.apply(&spec(&format!("job = true\n{keys}"), ""));
+        world.advance(ms(ends_after.unwrap_or(60_000) - 1_001));
+        assert!(runs(&world), "{keys}");
+        world.advance(ms(1));
+        assert_eq!(runs(&world), ends_after.is_none(), "{keys}");
+    }
+}
+
+#[test]
+fn a_child_that_has_started_after_a_job_restarts_without_waiting_for_it_again() {
+    let server = "after = 'j'\nintensity = 'unlimited'";
+    let mut world = with(&spec("job = true", server));
+    world.crash(JOB, 0);
+    world.settle();
+    let troubles: [fn(&mut World); 3] =
+        [|world| _ = ask(world, JobAction::Run), |world| world.crash(JOB, 1), |world| world.stop(JOB)];
+    for trouble in troubles {
+        trouble(&mut world);
+        world.crash("/t/web", 1);
+        world.advance(ms(2_000));
+        assert!(world.is_ready("/t/web"));
+    }
+    world.apply(&spec("job = true", &format!("{server}\nenv.A = 'b'")));
+    world.advance(ms(2_000));
+    assert_eq!(world.row("/t/web").waiting.unwrap(), "the job /t/j is stopped; `pando start /t/j` lets it run again");
+    world.start(JOB);
+    world.crash(JOB, 0);
+    world.advance(ms(2_000));
+    assert!(world.is_ready("/t/web"));
+    world.restart("/t");
+    world.advance(ms(2_000));
+    assert!(runs(&world) && !world.is_ready("/t/web"));
+    assert_eq!(world.last("/t/web").decision, "starts again with its supervisor");
+}
+
+#[test]
+fn a_child_after_a_cron_job_says_how_to_run_that_job() {
+    let world = with(&spec("cron = '@daily'", "after = 'j'"));
+    let hint = "the job /t/j has not succeeded yet; `pando job run /t/j` runs it before its next time";
+    assert_eq!(world.row("/t/web").waiting.unwrap(), hint);
+}
+
+#[test]
+fn a_new_spec_does_not_claim_to_restart_a_stopped_child() {
+    let mut world = with(&spec("job = true", ""));
+    world.stop("/t");
+    let differences = world.apply(&spec("job = true\nenv.A = 'b'", "env.A = 'b'"));
+    assert_eq!(differences.iter().map(|one| one.what).collect::<Vec<_>>(), [DifferenceKind::Changed; 2]);
+}
+
+#[test]
+fn a_running_cron_job_that_becomes_a_plain_job_is_waited_for() {
+    let mut world = with(&cron(""));
+    next_time(&mut world);
+    world.apply(&spec("job = true", ""));
+    for _ in 0..2 {
+        assert!(runs(&world) && !is_whole(&world));
+        world.crash(JOB, 0);
+        world.settle();
+    }
+    assert!(is_whole(&world));
+}
+
+#[test]
+fn the_events_of_jobs_store_values_and_readers_get_sentences() {
+    let mut world = with(&cron(""));
+    next_time(&mut world);
+    world.crash(JOB, 1);
+    let saved = restore(&world.sim.cluster).unwrap();
+    let event = saved.events.values().find(|event| event.kind == EventKind::JobFailed).unwrap();
+    assert_eq!(event.stored_text, "");
+    let sentence = "/t/j: the run for 2023-11-14T22:13:20Z has failed: exit code 1 after 0 ms";
+    assert_eq!(report::event_row(event).text, sentence);
+}

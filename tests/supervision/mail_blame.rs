@@ -440,3 +440,19 @@ fn a_handler_sees_that_a_message_may_have_run_before_a_deploy() {
     story.until_ready(0);
     assert_eq!(seen(&story), (1, true));
 }
+
+#[test]
+fn the_mark_of_a_redelivery_takes_no_header_away_from_a_sender() {
+    let mut load = pando_tests::rules::sizes::running(pando_tests::rules::sizes::workers(1), 1);
+    load.step(load.worker_ready("/t/p/0"));
+    let mut send = |name: &str| {
+        let message = NewMessage { headers: [(name.into(), "mine".into())].into(), ..NewMessage::of("x") };
+        let (to, messages) = ("/t/p".parse().expect("a path"), vec![message]);
+        load.attempt(load.write(Change::Send { to, messages, asks: None }))
+    };
+    assert!(send(REDELIVERED).expect_err("it is reserved").to_string().contains("choose another name"));
+    send("pando-redelivered").expect("it is accepted");
+    let run = load.run("/t/p/0");
+    let hand = deliveries(&load.cluster, &run.node, run.session, 0, 1 << 20).remove(0);
+    assert_eq!(hand.headers, [("pando-redelivered".into(), "mine".into())].into());
+}

@@ -1,4 +1,4 @@
-//! The cases of mailboxes: T12, T15, T16, T18, T19, T20, by the rules alone.
+//! Poison messages, dead letters and redrives, by the rules alone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use pando_tests::rules::specs::ms;
 /// More dead letters than any story has.
 const PAGE: report::Page = report::Page { after: 0, limit: 100, whole: false };
 
-/// T12: 10,000 messages, ten of them kill whoever works on them, three workers.
+/// 10,000 messages, ten of them kill whoever works on them, three workers.
 fn wide_poison_run(max_attempts: u32) -> MailSim {
     const MESSAGES: usize = 10_000;
     let mut wanted = Wanted::default();
@@ -64,17 +64,17 @@ fn is_a_full_account(sim: &MailSim, max_attempts: u32) {
 }
 
 #[test]
-fn t12_ten_poisons_among_ten_thousand_are_charged_three_times_each_and_nothing_else_is() {
+fn ten_poisons_among_ten_thousand_are_charged_three_times_each_and_nothing_else_is() {
     is_a_full_account(&wide_poison_run(3), 3);
 }
 
 #[test]
-fn t12_with_one_attempt_each_poison_is_charged_once() {
+fn with_one_attempt_each_poison_is_charged_once() {
     is_a_full_account(&wide_poison_run(1), 1);
 }
 
 #[test]
-fn t12_without_a_limit_there_must_be_a_retry_delay() {
+fn without_a_limit_there_must_be_a_retry_delay() {
     let mut story = Story::new(&["n1"], 1, |_| {});
     story.sim.wanted.mailbox.max_attempts = Attempts::Unlimited;
     let spec = story.sim.spec();
@@ -84,7 +84,7 @@ fn t12_without_a_limit_there_must_be_a_retry_delay() {
 }
 
 #[test]
-fn t15_only_the_started_message_is_charged_and_its_neighbours_are_done() {
+fn only_the_started_message_is_charged_and_its_neighbours_are_done() {
     let mut story = Story::new(&["n1"], 1, |mailbox| {
         mailbox.max_attempts = Attempts::Limited(2);
         mailbox.prefetch = 10;
@@ -105,7 +105,7 @@ fn t15_only_the_started_message_is_charged_and_its_neighbours_are_done() {
 }
 
 #[test]
-fn t16_what_is_given_back_by_a_drain_is_never_charged() {
+fn what_is_given_back_by_a_drain_is_never_charged() {
     let mut story = Story::new(&["n1", "n2"], 1, |_| {});
     story.send(1);
     for _ in 0..20 {
@@ -125,7 +125,7 @@ fn t16_what_is_given_back_by_a_drain_is_never_charged() {
 }
 
 #[test]
-fn t18_a_lower_limit_sets_aside_at_once_and_a_higher_one_revives_nothing() {
+fn a_lower_limit_sets_aside_at_once_and_a_higher_one_revives_nothing() {
     let mut story = Story::new(&["n1"], 1, |mailbox| {
         mailbox.max_attempts = Attempts::Limited(10);
         mailbox.retry_delay = Duration::from_secs(60);
@@ -148,7 +148,7 @@ fn t18_a_lower_limit_sets_aside_at_once_and_a_higher_one_revives_nothing() {
 }
 
 #[test]
-fn t19_what_is_set_aside_is_kept_and_looking_changes_nothing() {
+fn what_is_set_aside_is_kept_and_looking_changes_nothing() {
     let mut story = Story::new(&["n1", "n2", "n3"], 3, |mailbox| mailbox.max_attempts = Attempts::Limited(2));
     let kind = |number: usize| if number.is_multiple_of(10) { Kind::Fails } else { Kind::Good };
     let kinds: Vec<_> = (1..=200).map(|number| (kind(number), Some(format!("m{number}")))).collect();
@@ -178,7 +178,7 @@ fn t19_what_is_set_aside_is_kept_and_looking_changes_nothing() {
 }
 
 #[test]
-fn t20_redriven_letters_begin_a_new_life_at_their_pace_and_the_others_stay() {
+fn redriven_letters_begin_a_new_life_at_their_pace_and_the_others_stay() {
     let mut story = Story::new(&["n1"], 1, |mailbox| {
         mailbox.max_attempts = Attempts::Limited(2);
         mailbox.prefetch = 1;

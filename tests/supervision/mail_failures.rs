@@ -25,8 +25,15 @@ fn work(story: &mut Story, seconds: u32, fails: impl Fn(&Story, u64) -> bool) {
     }
 }
 
-fn events(story: &Story, kind: EventKind) -> Vec<&str> {
-    story.sim.cluster.events.values().filter(|event| event.kind == kind).map(|event| event.text.as_str()).collect()
+fn events(story: &Story, kind: EventKind) -> Vec<String> {
+    story
+        .sim
+        .cluster
+        .events
+        .values()
+        .filter(|event| event.kind == kind)
+        .map(|event| event.sentence().into_owned())
+        .collect()
 }
 
 #[test]
@@ -158,7 +165,7 @@ fn many_dead_letters_make_few_events_that_count_them_all() {
         }
         story.advance(Duration::from_secs(60));
         let texts = events(&story, EventKind::MessageDead);
-        let count = |text: &&str| text.split(' ').next().and_then(|count| count.parse().ok()).unwrap_or(1);
+        let count = |text: &String| text.split(' ').next().and_then(|count| count.parse().ok()).unwrap_or(1);
         assert!(texts.len() < 25 && texts.iter().map(count).sum::<u32>() == 200, "{texts:#?}");
     }
 }

@@ -100,7 +100,7 @@ fn a_session_ends_once_by_obituary_or_lease() {
         assert_eq!(world.command(end.clone()).outcome, Ok(Done::Ended));
         assert_eq!(world.command(end).outcome, Ok(Done::Ended));
         let told: Vec<_> =
-            world.sim.events.iter().filter(|event| event.kind == EventKind::NodeLost).map(|e| &e.text).collect();
+            world.sim.events.iter().filter(|event| event.kind == EventKind::NodeLost).map(|e| &e.stored_text).collect();
         assert_eq!(told, [text]);
         assert_eq!(world.node_of("/t/a").as_deref(), Some("n2"));
     }

@@ -113,7 +113,12 @@ fn what_waits_is_told_once_however_often_nodes_come_and_go() {
     let many = (0..1_500).map(|nth| picky(&format!("w{nth}"))).collect();
     world.apply(&tree("many", |_| {}, many));
     assert_eq!([world.count(EventKind::ChildWaiting, "/t/x"), world.count(EventKind::ChildWaiting, "/t/y")], [1, 1]);
-    let mut told = world.sim.events.iter().filter(|event| event.text.contains("many")).map(|event| event.text.as_str());
+    let mut told = world
+        .sim
+        .events
+        .iter()
+        .filter(|event| event.sentence().contains("many"))
+        .map(|event| event.stored_text.as_str());
     assert_eq!(
         told.next_back(),
         Some(

@@ -108,7 +108,7 @@ fn an_explanation_tells_what_is_what_follows_and_when_it_gives_up() {
     );
     assert_eq!(told.window.len(), 2);
     world.stop("/t/pool");
-    assert_eq!(explain(&world, "/t/pool/y").now, "is down because its supervisor /t/pool is down");
+    assert_eq!(explain(&world, "/t/pool/y").now, "is down because its supervisor /t/pool is stopped by an operator");
     assert_eq!(explain(&world, "/t/pool").next, "nothing, until `pando start /t/pool`");
 }
 

@@ -84,6 +84,7 @@ fn pool() -> Member {
     };
     Member {
         fatal_runs: None,
+        operator: None,
         free_restarts: Default::default(),
         handover: None,
         exits: Default::default(),

@@ -212,7 +212,7 @@ fn events_tell_who_leads_and_who_votes_whenever_that_changed() {
     let three = [("n1", true), ("n2", true), ("n3", true)];
     let mut told = |leader, members: &[(&str, bool)]| {
         let events = world.command(standing(leader, members)).events;
-        events.into_iter().map(|event| event.text).collect::<Vec<_>>()
+        events.into_iter().map(|event| event.stored_text).collect::<Vec<_>>()
     };
     assert_eq!(told("n1", &three), ["n1 leads"]);
     assert_eq!(told("n1", &three), [""; 0]);

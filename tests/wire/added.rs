@@ -92,6 +92,9 @@ pub fn compare(golden: &mut Golden) {
         line(74, |of: Member| of.free_restarts, [(pando_protocol::cause::CauseClass::Crash, 300)].into()),
         line(85, |of: ProcessSpec| of.redirect_stderr, true),
         line(200, |of: pando_protocol::message::Write| of.by, Some(text().into())),
+        line(203, |of: pando_supervision::Event| of.is_routine, true),
+        line(204, |of: Member| of.operator, Some(text().into())),
+        line(205, |of: pando_supervision::Event| of.facts, event_facts().pop().map(Box::new)),
         line(201, |of: pando_supervision::Event| of.by, Some(text().into())),
         line(202, |of: pando_protocol::view::EventRow| of.by, Some(text())),
         line(180, |of: ProcessSpec| of.files, [file].into()),
@@ -150,6 +153,33 @@ fn of_outages(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     ]
 }
 
+fn event_facts() -> Vec<pando_supervision::state::event_facts::EventFacts> {
+    use pando_supervision::state::event_facts::{EventFacts, JobObstacle, Recovery};
+
+    let (text, mailbox) = (|| "text".to_owned(), || "/t/p".parse().unwrap());
+    let mut facts = vec![
+        EventFacts::EndedNormally { cause: text() },
+        EventFacts::NoLongerReady { failure: text() },
+        EventFacts::ReadyAgain,
+        EventFacts::UnreachableUntilReplaced { wait: Duration::from_millis(1_500) },
+        EventFacts::TakenBack { incarnation: pando_protocol::ids::Incarnation(300) },
+        EventFacts::RestartedLocally { count: 2, cause: text() },
+        EventFacts::WorkerSick { mailbox: mailbox(), messages: 3, error: text() },
+        EventFacts::JobRun,
+        EventFacts::JobPaused,
+        EventFacts::JobResumed,
+    ];
+    for recovery in [Recovery::Succeeded, Recovery::Replaced] {
+        facts.push(EventFacts::WorkerWell { mailbox: mailbox(), recovery, dead_letters: 4, since: 300 });
+    }
+    use JobObstacle::{Postponed, Running, Stopped, SupervisorDown, Waiting};
+    for obstacle in [Stopped, SupervisorDown, Running, Waiting, Postponed] {
+        facts.push(EventFacts::JobSkips { time: 300, obstacle });
+    }
+    facts.push(EventFacts::JobFailed { time: Some(300), cause: text() });
+    facts
+}
+
 fn of_jobs(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     use pando_protocol::job::JobSpec;
     use pando_supervision::cluster::{JobState, Occasion, Process, StopReason};
@@ -171,10 +201,12 @@ fn of_jobs(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         skipped: 7,
         is_skipping: false,
     };
+    golden.values("EventFacts", &event_facts());
     golden.values("JobTimeout", &[StopReason::Timeout]);
     vec![
         line(330, |of: ProcessSpec| of.job, Some(Box::new(spec))),
         line(331, |of: Process| of.job, Some(Box::new(state))),
+        line(333, |of: Process| of.passed_jobs, ["/t/j".parse().unwrap()].into()),
         line(332, |of: ScheduleId| of.is_of_job, true),
     ]
 }

@@ -2,29 +2,17 @@
 
 use pando_protocol::ids::{NodeName, Path};
 
-#[path = "samples/backups.rs"]
 mod backups;
-#[path = "samples/elements.rs"]
 mod elements;
-#[path = "samples/entries.rs"]
 mod entries;
-#[path = "samples/files.rs"]
 mod files;
-#[path = "samples/mail.rs"]
 mod mail;
-#[path = "samples/messages.rs"]
 mod messages;
-#[path = "samples/rows.rs"]
 mod rows;
-#[path = "samples/schedules.rs"]
 pub mod schedules;
-#[path = "samples/sessions.rs"]
 mod sessions;
-#[path = "samples/specs.rs"]
 mod specs;
-#[path = "samples/state.rs"]
 pub mod state;
-#[path = "samples/tokens.rs"]
 mod tokens;
 
 pub use elements::{Elements, variables};

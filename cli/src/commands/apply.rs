@@ -88,8 +88,8 @@ impl ApplyCommand {
 }
 
 /// Says what is allowed and may surprise.
-fn warn(spec: &TreeSpec) {
-    for warning in spec.warnings().iter().map(sentences::warning) {
+fn warn(bundle: &SpecBundle) {
+    for warning in bundle.warnings().iter().map(sentences::warning) {
         stderr::say(format_args!("pando: warning: {warning}"));
     }
 }
@@ -113,7 +113,7 @@ pub fn read_spec(file: &FilePath) -> Result<SpecBundle, Failure> {
     } else {
         spec_file::read_bundle(file)
     };
-    spec.inspect(|bundle| warn(&bundle.spec)).map_err(refuse)
+    spec.inspect(warn).map_err(refuse)
 }
 
 /// Says the mistakes as they are: each line begins with its place, which editors understand.

@@ -32,6 +32,7 @@ use crate::exit::Failure;
 ///
 /// A cluster of 1 or 2 nodes has one voter. A larger one has three, or five with --voters 5. All other nodes are
 /// agents, which only run children. Ports, certificates and data are kept in one folder and used again by the next run.
+/// A node gets a new port only if another `pando dev` has taken its old one.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct DevCommand {

@@ -1,5 +1,6 @@
 //! `pando job`: children that run to their end, once or on a schedule.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -10,7 +11,8 @@ use pando_protocol::job::{JobAction, JobRow};
 use pando_protocol::message::{Change, Freshness};
 use pando_protocol::safe_text::one_line;
 use pando_protocol::schedule::describe_due;
-use pando_protocol::spec::{MAX_TIME, TreeSpec};
+use pando_protocol::spec::{MAX_TIME, ProcessSpec, TreeSpec, Work};
+use pando_protocol::view::{NodeRow, NodeState};
 use tokio::time::Instant;
 
 use crate::connection::{Connection, Reading, unconfirmed, with};
@@ -18,7 +20,7 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, Cell, OutputFormat, Style, Table};
 use crate::waiting::WaitProgress;
-use crate::{human, values, waiting};
+use crate::{human, stderr, values, waiting};
 
 /// Lists, runs, pauses and resumes jobs
 ///
@@ -164,17 +166,21 @@ fn render(jobs: &[JobRow], now: u64, colour: bool) -> String {
     table.render(colour)
 }
 
-/// The next time of each cron job in a spec, by this machine's clock.
-pub struct NextTimes(Vec<(Path, u64)>);
+/// The cron jobs of a spec, about which `apply` says when and whether they will run.
+pub struct NextTimes(Vec<(Path, Arc<ProcessSpec>)>);
 
 impl NextTimes {
-    /// Computes the times for `spec`.
+    /// Finds the cron jobs of `spec`.
     pub fn of(spec: &TreeSpec) -> Self {
-        let next = |cron, zone| CronTimes::new(cron, zone).and_then(|times| times.after(human::now())).ok();
-        Self(spec.cron_jobs().filter_map(|(path, times)| Some((path, next(&times.cron, &times.zone)?))).collect())
+        let jobs = spec.children().into_iter().filter_map(|(path, child)| match &child.work {
+            Work::Process(process) if process.cron().is_some() => Some((path, process.clone())),
+            _ => None,
+        });
+        Self(jobs.collect())
     }
 
-    /// Prints a line for each job, and says which of them an operator has paused or stopped.
+    /// Prints the next time of each job by this machine's clock, unless an operator has paused or stopped the job. Warns
+    /// about a job that no node can take, because nothing else shows that before its first time.
     ///
     /// # Errors
     /// Standard output cannot be written.
@@ -183,11 +189,30 @@ impl NextTimes {
         // The tree may not exist yet, and the times are worth showing in any case.
         let known = connection.jobs(Some(Path::root(&first.tree())), Freshness::Linearizable).await;
         let known = known.map(|read| read.value).unwrap_or_default();
-        let line = |(path, next): &(Path, u64)| match known.iter().find(|job| job.path == *path) {
-            Some(job) if job.paused => format!("{path} stays paused until `pando job resume {path}`\n"),
-            Some(job) if job.stopped => format!("{path} is stopped, so it does not run at its times\n"),
-            _ => format!("{path} runs next at {}\n", describe_due(*next, human::now())),
+        if let Ok(nodes) = connection.nodes(Freshness::Linearizable).await {
+            for (path, _) in self.0.iter().filter(|(_, job)| !nodes.value.iter().any(|node| could_take(node, job))) {
+                stderr::say(format_args!(
+                    "pando: warning: {path} cannot run yet, because no node that is up has the slots and labels \
+                     that it needs: compare its spec with `pando node ls`"
+                ));
+            }
+        }
+        let now = human::now();
+        let line = |(path, spec): &(Path, Arc<ProcessSpec>)| match known.iter().find(|job| job.path == *path) {
+            Some(job) if job.paused => Some(format!("{path} stays paused until `pando job resume {path}`\n")),
+            Some(job) if job.stopped => Some(format!("{path} is stopped, so it does not run at its times\n")),
+            _ => {
+                let schedule = spec.cron()?;
+                let next = CronTimes::new(&schedule.cron, &schedule.zone).and_then(|times| times.after(now)).ok()?;
+                Some(format!("{path} runs next at {}\n", describe_due(next, now)))
+            }
         };
-        output::emit(&self.0.iter().map(line).collect::<String>())
+        output::emit(&self.0.iter().filter_map(line).collect::<String>())
     }
+}
+
+/// Whether a node could run the job if it were empty.
+fn could_take(node: &NodeRow, job: &ProcessSpec) -> bool {
+    let has_labels = job.place.require.iter().all(|label| node.labels.contains(&label.to_string()));
+    node.state == NodeState::Up && job.slots <= node.slots && has_labels
 }

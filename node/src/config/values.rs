@@ -8,6 +8,8 @@ use pando_protocol::ids::{BadName, NodeName};
 use pando_protocol::input;
 use pando_protocol::spec::Label;
 
+use crate::switch::switch;
+
 /// The items of one value, which commas separate. The alias keeps clap from treating them as separate values.
 pub type CommaList<T> = Vec<T>;
 
@@ -66,14 +68,6 @@ pub fn http(text: &str) -> Result<AddressOrOff, String> {
         return Ok(None);
     }
     listen(text).map(Some).map_err(|why| format!("neither an address like 127.0.0.1:7480 nor \"off\": {why}"))
-}
-
-pub fn switch(text: &str) -> Result<bool, String> {
-    match text.trim().to_ascii_lowercase().as_str() {
-        "true" | "t" | "yes" | "y" | "on" | "1" => Ok(true),
-        "false" | "f" | "no" | "n" | "off" | "0" => Ok(false),
-        _ => Err("expected true, yes, on or 1, or else false, no, off or 0".into()),
-    }
 }
 
 pub fn collector(text: &str) -> Result<String, String> {

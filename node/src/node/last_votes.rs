@@ -11,12 +11,12 @@ use tokio::time::Instant;
 
 use crate::control::Control;
 use crate::freshness::FreshnessTracker;
-use crate::runner::{LAST_WORD_LIMIT, LEAVE_LIMIT};
+use crate::runner::{CONFIRMATION_LIMIT, LEAVE_LIMIT};
 
 /// Others that were told in the same moment have this long to say so.
 const SAY_SO_LIMIT: Duration = Duration::from_secs(1);
 /// After this no other node still stops anything with our help.
-const STAY_LIMIT: Duration = LEAVE_LIMIT.saturating_add(LAST_WORD_LIMIT).saturating_add(SAY_SO_LIMIT);
+const STAY_LIMIT: Duration = LEAVE_LIMIT.saturating_add(CONFIRMATION_LIMIT).saturating_add(SAY_SO_LIMIT);
 /// What is waited for is looked at this often, besides whenever the state changes.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 

@@ -31,10 +31,13 @@ impl StartedNode {
     /// See [`super::run`].
     pub async fn run(self) -> Result<AfterShutdown> {
         let Self { resources, mut voter, freshness, runner, mut tasks } = self;
-        let super::Resources { config, directory, peers, traces, upgrade, stop, .. } = resources;
+        let super::Resources { config, host, directory, peers, traces, upgrade, stop, .. } = resources;
         let RunnerParts { runner, feeds, children, links, .. } = runner;
-        let mut requests =
-            StopRequests::listen(config.exit_with_stdin, upgrade.clone()).context("cannot listen for signals")?;
+        let mut requests = StopRequests::listen(
+            host.stop_signals().context("cannot listen for signals")?,
+            config.exit_with_stdin,
+            upgrade.clone(),
+        );
         // The first node of a new cluster has no majority, and systemd must not give up on it.
         systemd::ready();
         let mut ended = until_the_end(&mut requests, runner, feeds, voter.as_mut(), &mut tasks).await;
@@ -48,7 +51,7 @@ impl StartedNode {
                 }
             }
             // While its own voter still runs: it may be the leader.
-            Err(error) => report_loss(&config, &directory, peers.affiliation().id(), error).await,
+            Err(error) => report_loss(&*host, &config, &directory, peers.affiliation().id(), error).await,
         }
         stop.cancel();
         drop(links);

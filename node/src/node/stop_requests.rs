@@ -1,10 +1,9 @@
 //! The ways to ask a node to shut down: SIGTERM, SIGINT, an upgrade, and optionally the end of standard input.
 
-use std::io;
 use std::time::Duration;
 
+use futures_util::stream::{BoxStream, StreamExt};
 use tokio::io::{AsyncReadExt, Stdin};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -23,8 +22,7 @@ pub struct StopRequests {
 
 impl StopRequests {
     /// Listens in a task of its own, so that each request is timed when it arrives.
-    pub fn listen(with_stdin: bool, upgrade: Upgrade) -> io::Result<Self> {
-        let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    pub fn listen(mut signals: BoxStream<'static, &'static str>, with_stdin: bool, upgrade: Upgrade) -> Self {
         let mut stdin = with_stdin.then(tokio::io::stdin);
         // The second request ends the node, so a third one may be dropped.
         let (sender, requests) = mpsc::channel(2);
@@ -33,8 +31,7 @@ impl StopRequests {
             loop {
                 let why = tokio::select! {
                     biased;
-                    Some(()) = terminate.recv() => "SIGTERM",
-                    Some(()) = interrupt.recv() => "SIGINT",
+                    Some(signal) = signals.next() => signal,
                     () = closed(&mut stdin) => "standard input was closed",
                     () = upgrade.requested(), if last.is_none() => UPGRADE,
                 };
@@ -49,7 +46,7 @@ impl StopRequests {
                 }
             }
         });
-        Ok(Self { requests, _listener: AbortOnDropHandle::new(listener) })
+        Self { requests, _listener: AbortOnDropHandle::new(listener) }
     }
 
     /// Waits for the next request, and says where it came from.

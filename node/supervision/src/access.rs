@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use pando_protocol::ids::{Path, TokenName};
+use pando_protocol::ids::{Path, TokenName, TreeName};
+use pando_protocol::job::JobAction;
 use pando_protocol::message::{Change, Changed, Difference};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
@@ -10,17 +11,20 @@ use pando_protocol::role::Role;
 use pando_protocol::token::{MAX_TOKEN_DAYS, MAX_TOKENS, TokenChange, TokenHash, TokenRefusal, TokenRow};
 
 use crate::command::EventKind;
+use crate::state::cluster::Cluster;
 use crate::state::transition::Transition;
-use crate::versions::RULES_5;
+use crate::versions::{RULES_5, RULES_7};
 
 const DAY_MS: u64 = 86_400_000;
 
 impl Transition<'_> {
     /// Applies a change, and names its author in the events that it causes directly.
     pub(crate) fn request_by(&mut self, change: Change, by: Option<Arc<str>>) -> Result<Changed, Rejection> {
-        let Some(by) = by.filter(|_| self.cluster.follows(RULES_5)) else { return self.request(change) };
+        let by = by.filter(|_| self.cluster.follows(RULES_5));
+        let is_routine = is_routine(self.cluster, &change);
         // These changes may cause their own event only when they are complete. By then their author is forgotten.
         let slow = match change.operation() {
+            _ if by.is_none() => None,
             Operation::Delete(tree, _) => Some((Path::root(tree), format!("tree {tree} is being deleted"))),
             Operation::PurgeWaiting(at) => Some((at.clone(), format!("the waiting messages of {at} are being purged"))),
             Operation::CancelScheduled { from, ids: None } => {
@@ -30,18 +34,37 @@ impl Transition<'_> {
         };
         let first = self.events.len();
         let changed = self.request(change)?;
+        self.note_operator(first, by.as_ref());
+        let Some(by) = by else { return Ok(changed) };
         if let Some((path, text)) = slow
             && !self.events[first..].iter().any(|event| event.path.as_ref() == Some(&path))
         {
             self.event(EventKind::RemovalRequested, Some(&path), None, text);
         }
+        let has_classes = self.cluster.follows(RULES_7);
         for event in &mut self.events[first..] {
-            event.by = Some(by.clone());
+            // One request can start thousands of supervisors, or end thousands of spawned children.
+            let is_effect = matches!(event.kind, EventKind::SupervisorStarted | EventKind::ChildGone);
+            (event.by, event.is_routine) = (Some(by.clone()), has_classes && (is_routine || is_effect));
             if let Some(kept) = self.cluster.events.get_mut(event.number) {
-                kept.by = Some(by.clone());
+                (kept.by, kept.is_routine) = (Some(by.clone()), event.is_routine);
             }
         }
         Ok(Changed { event: self.cluster.last_event(), ..changed })
+    }
+
+    /// Remembers who has stopped or restarted a member, if the events from `first` on say that somebody has.
+    fn note_operator(&mut self, first: usize, by: Option<&Arc<str>>) {
+        use EventKind::{MemberQuarantined, MemberRestarted, MemberStopped};
+        let event = self.events[first..]
+            .iter()
+            .find(|event| matches!(event.kind, MemberStopped | MemberQuarantined | MemberRestarted));
+        if let Some(path) = event.and_then(|event| event.path.clone())
+            && self.cluster.follows(RULES_7)
+            && self.cluster.member(&path).is_some_and(|member| member.operator.as_ref() != by)
+        {
+            self.member(&path).operator = by.cloned();
+        }
     }
 
     /// Creates or revokes a token. Like a certificate, a token expires by the wall clock, even while the cluster is down.
@@ -86,5 +109,20 @@ impl Transition<'_> {
 
     fn token_named(&self, name: &TokenName) -> Option<TokenHash> {
         self.cluster.tokens.iter().find(|(_, token)| token.name == *name).map(|(hash, _)| *hash)
+    }
+}
+
+/// Whether programs make such a request in large numbers.
+fn is_routine(cluster: &Cluster, change: &Change) -> bool {
+    let is_task = |tree: &TreeName| cluster.trees.get(tree).is_some_and(|spec| spec.abandon_after().is_some());
+    match change.operation() {
+        Operation::Apply(spec, _) => spec.abandon_after().is_some(),
+        Operation::Delete(tree, _) => is_task(tree),
+        Operation::Stop(path) => is_task(&path.tree()),
+        Operation::OnDemand(_)
+        | Operation::Scale { .. }
+        | Operation::Job(_, JobAction::Run)
+        | Operation::CancelScheduled { ids: Some(_), .. } => true,
+        _ => false,
     }
 }

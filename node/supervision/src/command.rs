@@ -12,6 +12,7 @@ use pando_protocol::session::{Observation, SessionRequest};
 use pando_protocol::spec::Enforcement;
 use serde::{Deserialize, Serialize};
 
+use crate::state::event_facts::EventFacts;
 use crate::state::schedules::ScheduleStep;
 
 /// When a batch was proposed.
@@ -162,11 +163,18 @@ pub struct Event {
     pub node: Option<NodeName>,
     /// What kind.
     pub kind: EventKind,
-    /// The story in a sentence.
-    pub text: String,
+    /// The sentence of an event that rules version 6 already had. It is empty if there are `facts`. Readers call
+    /// [`Self::sentence`].
+    pub stored_text: String,
     /// Who made the request that caused it.
     #[serde(default, with = "added::EventAuthor")]
     pub by: Option<Arc<str>>,
+    /// Whether it has an author, but comes in large numbers. Such events never push other authored ones out.
+    #[serde(default, with = "added::EventIsRoutine")]
+    pub is_routine: bool,
+    /// The values from which readers make the sentence.
+    #[serde(default, with = "added::EventValues")]
+    pub facts: Option<Box<EventFacts>>,
 }
 
 impl std::fmt::Display for Batch {

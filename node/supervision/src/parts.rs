@@ -285,6 +285,7 @@ pub(crate) fn completed(mut cluster: Cluster) -> Result<Cluster, String> {
         mailbox.failing = failing.map(|(path, _)| path.clone()).collect();
         let watched = mailbox.workers.iter().filter(|(_, worker)| worker.is_watched());
         mailbox.watched = watched.map(|(path, _)| path.clone()).collect();
+        mailbox.worker_index = crate::state::mailbox::WorkerIndex::of(mailbox);
         mailbox.well = mailbox.workers.values().filter(|worker| worker.is_well()).count() as u64;
         mailbox.recount_free(); // Last: it goes by the streaks.
     }
@@ -352,7 +353,7 @@ fn session_parts(node: &NodeName, id: SessionId, session: &mut Session) -> impl 
 fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + use<> {
     let mut rest = mailbox.clone();
     (rest.queues, rest.free, rest.ids, rest.streaks, rest.well, rest.replied, rest.failing) = Default::default();
-    rest.watched.clear();
+    (rest.watched, rest.worker_index) = Default::default();
     let workers = std::mem::take(&mut rest.workers);
     let accusations = std::mem::take(&mut rest.accusations);
     let risky = std::mem::take(&mut rest.risky);

@@ -1,5 +1,6 @@
 //! What people see of the state. Nothing here changes it.
 
+mod events;
 pub(crate) mod explain;
 mod jobs;
 mod liveness;

@@ -5,6 +5,7 @@ pub mod clients;
 pub mod cluster;
 pub(crate) mod colocated;
 pub mod deferred;
+pub mod event_facts;
 pub mod events;
 mod files;
 pub mod gates;

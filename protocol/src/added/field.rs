@@ -15,15 +15,6 @@ pub struct Feature {
     pub name: &'static str,
 }
 
-impl Feature {
-    /// The refusal of a request that would have to pass through a node of protocol version 1.
-    pub fn refused_by(self, node: impl fmt::Display) -> crate::rejection::Rejection {
-        let Self { since, name } = self;
-        let why = format!("{name} needs version {since} of the rules, but node {node} is too old for that: upgrade it");
-        crate::rejection::Rejection::BadRequest(why)
-    }
-}
-
 /// What happens to a field if the reader is too old for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldKind {

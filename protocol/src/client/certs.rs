@@ -4,9 +4,8 @@
 //! that renewing is a yearly errand (`pando certs renew`). All begin a day in the past, so that a clock that is behind does no
 //! harm.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -19,6 +18,7 @@ use webpki::EndEntityCert;
 
 use super::identity::{self, CA_FILE, CERTIFICATE_FILE, Identity, IdentityError, KEY_FILE, PeerName, Role, any_node};
 use crate::ids::NodeName;
+use crate::replace::FileReplacement;
 
 /// The file of the CA's private key, beside its `ca.pem`. Whoever has it can become any node.
 pub const CA_KEY_FILE: &str = "ca.key";
@@ -358,26 +358,8 @@ fn create_folder(folder: &Path) -> Result<(), CertsError> {
 /// Written beside its place, synced and renamed, so that a reader or a crash never meets half a file. `mode` is for a new file;
 /// one that is there keeps its owner and permissions, so that whoever could read it before still can.
 fn write_aside(file: &Path, text: &str, mode: u32) -> Result<(), CertsError> {
-    let unwritable = |source| CertsError::Unwritable { file: file.to_owned(), source };
-    let aside = file.with_extension("new");
-    // Left behind by a crash, perhaps with another mode; it is nobody's file yet.
-    match fs::remove_file(&aside) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(unwritable(e)),
-        _ => {}
-    }
-    let former = fs::metadata(file).ok();
-    let mode = former.as_ref().map_or(mode, |former| former.mode() & 0o777);
-    let mut out = OpenOptions::new().write(true).create_new(true).mode(mode).open(&aside).map_err(unwritable)?;
-    if let Some(former) = former {
-        let made = out.metadata().map_err(unwritable)?;
-        if (made.uid(), made.gid()) != (former.uid(), former.gid()) {
-            fchown(&out, Some(former.uid()), Some(former.gid())).map_err(unwritable)?;
-        }
-    }
-    out.write_all(text.as_bytes()).and_then(|()| out.sync_all()).map_err(unwritable)?;
-    fs::rename(&aside, file).map_err(unwritable)?;
-    let folder = file.parent().unwrap_or(Path::new("."));
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(unwritable)
+    let replacement = FileReplacement::of(file).through(file.with_extension("new")).keeping_access(mode);
+    replacement.write(text.as_bytes()).map_err(|source| CertsError::Unwritable { file: file.to_owned(), source })
 }
 
 #[cfg(test)]

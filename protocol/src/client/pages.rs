@@ -13,7 +13,7 @@ use crate::rejection::Rejection;
 
 /// A node that sends no receipt in this time is taken for dead, and the next one is asked.
 const RECEIPT_LIMIT: Duration = Duration::from_millis(1_500);
-/// The time for making and sending a page.
+/// A page is given up if it makes no progress for this long. That includes the time for making it.
 const PAGE_LIMIT: Duration = Duration::from_secs(10);
 /// The time for an action, which may move a million dead letters.
 const ACTION_LIMIT: Duration = Duration::from_secs(300);
@@ -71,8 +71,8 @@ async fn read(connection: &quinn::Connection, request: &PageRequest) -> Result<(
     match timeout(RECEIPT_LIMIT, begin(connection, request)).await.map_err(late)? {
         Ok((PageReceipt::Refused(why), _)) => Err(why),
         Ok((receipt, mut reader)) => {
-            let response = timeout(PAGE_LIMIT, reader.expect_answer()).await.map_err(late)?;
-            Ok((receipt, response.map_err(|error| error.to_string())?))
+            reader.limit_silence(Some(PAGE_LIMIT));
+            Ok((receipt, reader.expect_answer().await.map_err(|error| error.to_string())?))
         }
         // An older node closes a stream of a channel that it does not know.
         Err(_) if connection.close_reason().is_none() => Err("it runs an older pando that has no web page".into()),

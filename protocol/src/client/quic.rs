@@ -23,7 +23,6 @@ use super::tls;
 mod purpose;
 mod queueing;
 mod socket;
-mod timer;
 
 pub use purpose::Purpose;
 

@@ -635,3 +635,29 @@ async fn a_patient_change_outlasts_its_limit_only_while_its_node_is_alive_and_ne
         assert!(matches!(failed, Err(ClientError::Refused(Rejection::Unknown))), "{failed:?}");
     }
 }
+
+#[tokio::test]
+async fn a_page_may_take_long_while_it_makes_progress() {
+    use crate::page::{PageReceipt, PageRequest, PageResponse};
+
+    let folder = TempDir::new().unwrap();
+    let (endpoint, page) = (bound(folder.path(), "n1"), PageResponse::text(200, &"x".repeat(100_000)));
+    let client = client(folder.path(), &[&endpoint.local_addr().unwrap().to_string()]);
+    let serving = async {
+        let connection = endpoint.accept().await.unwrap().await.unwrap();
+        let (send, _request) = connection.accept_bi().await.unwrap();
+        let mut writer = FrameWriter::new(send);
+        writer.send(&PageReceipt::Current).await.unwrap();
+        // These twelve pieces take longer than the client waits in silence.
+        for piece in codec::frame(&page).unwrap().chunks(8_500) {
+            sleep(Duration::from_secs(1)).await;
+            writer.send_unchanged(piece).await.unwrap();
+        }
+        std::future::pending::<()>().await;
+    };
+    let request = PageRequest::default();
+    tokio::select! {
+        () = serving => {}
+        response = client.page(&request) => assert_eq!(response.unwrap().status, 200),
+    }
+}

@@ -13,7 +13,7 @@ use bincode::{BorrowDecode, Encode};
 use serde::de::Error;
 
 use super::{CodecError, EXTENDED_VERSION, LENGTH_BYTES, VERSION, config};
-use crate::added::{self, Field, FieldKind};
+use crate::added::table::{self as added, Field, FieldKind};
 
 /// The appendix of a value that is being written.
 #[derive(Default)]

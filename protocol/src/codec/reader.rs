@@ -15,7 +15,7 @@ use serde::de::{
 };
 
 use super::appendix::Appendix;
-use crate::added::MARK;
+use crate::added::table::MARK;
 
 /// How many times its own size an element is charged: a vector that grows holds its former half as well, and a tree keeps
 /// its leaves half full.

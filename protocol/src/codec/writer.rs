@@ -7,7 +7,7 @@ use serde::ser::{self, Serialize, Serializer};
 
 use super::appendix::NewAppendix;
 use super::{EXTENDED_VERSION, VERSION, config};
-use crate::added::{self, Feature, Field, FieldKind, MARK};
+use crate::added::table::{self as added, Feature, Field, FieldKind, MARK};
 
 /// Appends the body of `value` to `bytes`, without the details that are newer than `rules`. Returns its newest demand.
 pub(super) fn write<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T, rules: u32) -> Written<Option<Feature>> {

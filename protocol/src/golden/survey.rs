@@ -213,7 +213,7 @@ impl<'de> Deserializer<'de> for &mut Surveyor<'_, 'de> {
         length: usize,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        if name == crate::added::MARK {
+        if name == crate::added::table::MARK {
             return visitor.visit_none();
         }
         name.clone_into(&mut self.place);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Changed, Difference, MembersChanged};
-use crate::added;
+use crate::added::table as added;
 use crate::backup::BackupRecord;
 use crate::files::FileReply;
 use crate::ids::{Incarnation, NodeName, Path};

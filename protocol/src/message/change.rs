@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::added;
+use crate::added::table as added;
 use crate::backup::RestoreStep;
 use crate::ids::{ClientId, NodeName, Path, TreeName};
 use crate::job::JobAction;

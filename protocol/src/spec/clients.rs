@@ -25,6 +25,11 @@ impl IpNetwork {
         };
         equal_bits >= self.prefix.into()
     }
+
+    /// Whether it contains all IPv4 addresses or all IPv6 addresses.
+    pub(super) fn is_everything(&self) -> bool {
+        self.prefix == 0
+    }
 }
 
 impl FromStr for IpNetwork {

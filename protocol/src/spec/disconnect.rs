@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Shutdown;
 use super::check::Written;
-use crate::added;
+use crate::added::table as added;
 
 /// The shortest `stop_after`. With less, a single late renewal would stop the child.
 pub const MIN_STOP_AFTER: Duration = Duration::from_secs(1);

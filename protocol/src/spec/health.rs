@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Command, NamedPort, ProcessSpec, Ready};
-use crate::added;
+use crate::added::table as added;
 
 /// How a ready process is checked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::check::Written;
 use super::{MAX_TIME, ScheduleSpec, SpecMistake, TreeSpec, Work, find_cycle};
-use crate::added;
+use crate::added::table as added;
 use crate::ids::Path;
 
 /// The most paths that one `after` may name. Every start of the child looks at all of them.

@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 
 use super::check::Written;
 use super::{
-    Attempts, Command, LivenessCheck, MailboxSpec, Pool, ProcessSpec, Ready, SpecMistake, SupervisorSpec, TreeSpec,
-    Work,
+    Attempts, Command, IpNetwork, LivenessCheck, MailboxSpec, Pool, ProcessSpec, Ready, SpecMistake, SupervisorSpec,
+    TreeSpec, Work,
 };
 use crate::cron_fields::long_step;
 use crate::ids::Path;
@@ -34,6 +34,21 @@ impl TreeSpec {
     }
 }
 
+#[cfg(feature = "spec-files")]
+impl crate::spec_file::SpecBundle {
+    /// The warnings of the spec, and those about the shell scripts among its files.
+    pub fn warnings(&self) -> Vec<SpecMistake> {
+        let mut warnings = self.spec.warnings();
+        for (at, process) in self.spec.children_with_files() {
+            warnings.extend(process.files.iter().find_map(|file| {
+                let what = daemons::script_warning(&file.to, self.contents.get(&file.checksum)?)?;
+                Some(SpecMistake { at: at.clone(), key: "files".into(), what })
+            }));
+        }
+        warnings
+    }
+}
+
 /// The default suits short messages, whereas scheduled work often takes long.
 fn default_timeout(at: Path, work: &Work) -> Option<SpecMistake> {
     let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else { return None };
@@ -53,22 +68,23 @@ fn default_timeout(at: Path, work: &Work) -> Option<SpecMistake> {
 fn below(at: &Path, spec: &SupervisorSpec) -> Vec<SpecMistake> {
     let each = spec.children.iter().flat_map(|child| match &child.work {
         Work::Supervisor(spec) => below(&at.child(&child.id), spec),
-        Work::Process(spec) => process(&at.child(&child.id), spec),
-        Work::Pool(pool) => process(&at.child(&child.id), &pool.process),
+        Work::Process(spec) => process(&at.child(&child.id), spec, 1),
+        Work::Pool(pool) => process(&at.child(&child.id), &pool.process, pool.count),
     });
     each.collect()
 }
 
-fn process(at: &Path, spec: &ProcessSpec) -> Vec<SpecMistake> {
+/// `count` is the number of workers. Each adds its index to the fixed ports.
+fn process(at: &Path, spec: &ProcessSpec, count: u32) -> Vec<SpecMistake> {
     let mut warnings = Vec::new();
     let mut warn = |key: &str, what: Option<String>| {
         warnings.extend(what.map(|what| SpecMistake { at: at.clone(), key: key.into(), what }));
     };
     warn("command", command(&spec.command));
     warn("command", daemons::warning(&spec.command));
-    warn("port", spec.port.and_then(lent_port));
-    warn("ports", spec.ports.iter().find_map(|port| lent_port(port.number?)));
-    warn("service.port", spec.service.as_ref().and_then(|service| lent_port(service.port)));
+    warn("port", spec.port.and_then(|first| lent_port(first, count)));
+    warn("ports", spec.ports.iter().find_map(|port| lent_port(port.number?, count)));
+    warn("service.port", spec.service.as_ref().and_then(|service| lent_port(service.port, 1)));
     warn("service.address", open_service(spec));
     warn("cron", spec.cron().and_then(|schedule| long_step(&schedule.cron)));
     warn("cpu", spec.resource_limits().millicores.and_then(cores));
@@ -112,18 +128,22 @@ fn command(Command { program, args }: &Command) -> Option<String> {
     }))
 }
 
-fn lent_port(port: u16) -> Option<String> {
-    LENT_PORTS.contains(&port).then(|| {
+fn lent_port(first: u16, count: u32) -> Option<String> {
+    let port = first.max(*LENT_PORTS.start());
+    (LENT_PORTS.contains(&port) && u32::from(port - first) < count).then(|| {
+        let whose = if port > first { format!(" of worker {}", port - first) } else { String::new() };
         format!(
-            "Linux lends port {port} to outgoing connections, so it may be in use when it is needed: choose a port below {}",
-            LENT_PORTS.start()
+            "Linux lends port {port}{whose} to outgoing connections, so it may be in use when it is needed: choose a \
+             port below {}",
+            (u32::from(*LENT_PORTS.start()) + 1).saturating_sub(count)
         )
     })
 }
 
 fn open_service(spec: &ProcessSpec) -> Option<String> {
     let address = spec.service.as_ref()?.address;
-    let is_open = !address.to_canonical().is_loopback() && spec.allowed_clients.is_empty();
+    let allows_all = spec.allowed_clients.is_empty() || spec.allowed_clients.iter().any(IpNetwork::is_everything);
+    let is_open = !address.to_canonical().is_loopback() && allows_all;
     (is_open && spec.proxy_protocol.is_none()).then(|| {
         format!(
             "other machines can connect to {address}, but the child sees every client as loopback. Servers such as \

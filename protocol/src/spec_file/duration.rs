@@ -2,11 +2,8 @@
 
 use std::time::Duration;
 
-use crate::human::millis_of_unit;
+use crate::human::parse_nanos;
 use crate::spec::MAX_TIME;
-
-/// Most digits after the point: more would be less than a nanosecond of the smallest unit.
-const MOST_DECIMALS: usize = 6;
 
 /// Why a text is no duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -22,32 +19,9 @@ pub(super) enum BadDuration {
 /// The duration that a text says. It has one or more parts, and each part is a number and a unit.
 pub(super) fn parse(text: &str) -> Result<Duration, BadDuration> {
     let shown = || super::document::shortened(text);
-    let (mut rest, mut nanos) = (text.trim(), 0_u128);
-    loop {
-        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len()));
-        let (unit, after) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
-        nanos = nanos.saturating_add(nanos_of(number, unit.trim()).ok_or_else(|| BadDuration::Form(shown()))?);
-        rest = after;
-        if rest.is_empty() {
-            let duration = u64::try_from(nanos).map(Duration::from_nanos).ok();
-            return duration.filter(|duration| *duration <= MAX_TIME).ok_or_else(|| BadDuration::TooLong(shown()));
-        }
-    }
-}
-
-/// `number` has only digits and points.
-fn nanos_of(number: &str, unit: &str) -> Option<u128> {
-    let nanos_per_unit = u128::from(millis_of_unit(unit)?) * 1_000_000;
-    let (whole, decimals) = match number.split_once('.') {
-        Some((_, decimals)) if !(1..=MOST_DECIMALS).contains(&decimals.len()) || decimals.contains('.') => return None,
-        parts => parts.unwrap_or((number, "")),
-    };
-    if whole.is_empty() {
-        return None;
-    }
-    // What does not fit here is far beyond a year in any unit.
-    let value = format!("{whole}{decimals}").parse().unwrap_or(u64::MAX);
-    Some(u128::from(value) * nanos_per_unit / 10_u128.pow(decimals.len() as u32))
+    let nanos = parse_nanos(text).ok_or_else(|| BadDuration::Form(shown()))?;
+    let duration = u64::try_from(nanos).map(Duration::from_nanos).ok();
+    duration.filter(|duration| *duration <= MAX_TIME).ok_or_else(|| BadDuration::TooLong(shown()))
 }
 
 #[cfg(test)]
@@ -66,22 +40,25 @@ mod tests {
             ("007s", 7_000),
             ("1h30m", 5_400_000),
             ("1m 30s", 90_000),
-            ("1d", 86_400_000),
+            ("7d", 604_800_000),
+            (".5s", 500),
+            ("1.0000000s", 1_000),
             ("5min", 300_000),
             (" 2 hours ", 7_200_000),
             ("8760h", 31_536_000_000),
         ] {
             assert_eq!(parse(text).map(|d| d.as_millis()), Ok(millis), "{text}");
+            assert!(crate::human::parse_duration(text).is_ok_and(|flag| flag.as_millis().abs_diff(millis) <= 1));
         }
         assert_eq!(parse("0.000001ms"), Ok(Duration::from_nanos(1)));
     }
 
     #[test]
     fn nothing_else_is_a_duration() {
-        for text in ["", "5", "s", "5M", "1 2s", "+5s", "-5s", ".5s", "5.s", "1.5.5s", "1e3s", "5us", "1m30", "1m.5s"] {
+        for text in ["", "5", "s", "5M", "1 2s", "+5s", "-5s", ".s", "1.5.5s", "1e3s", "5us", "1m30", "1m.5s"] {
             assert!(matches!(parse(text), Err(BadDuration::Form(_))), "{text:?}");
         }
-        for text in ["1.0000000s", "٣s", "5ſ", "infinity", "５s"] {
+        for text in ["٣s", "5ſ", "infinity", "５s"] {
             assert!(matches!(parse(text), Err(BadDuration::Form(_))), "{text:?}");
         }
     }

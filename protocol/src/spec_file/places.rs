@@ -65,22 +65,18 @@ impl Places {
             .unwrap_or(0..0)
     }
 
+    /// Whether the file has this key for the member at `at`.
+    pub fn is_written(&self, at: &Path, key: &str) -> bool {
+        self.written(at, key).is_some()
+    }
+
     fn written(&self, at: &Path, key: &str) -> Option<TextSpan> {
         self.keys.get(&(at.clone(), key.to_owned())).map(|place| place.value.clone())
     }
 
     /// The key that somebody wrote and with which a default does not agree: the mistake is there, not where nothing stands.
     fn conflict_with_default(&self, mistake: &SpecMistake) -> Option<TextSpan> {
-        match mistake.key.as_str() {
-            "intensity" => self
-                .keys
-                .iter()
-                .filter(|((path, key), _)| key == "backoff" && path.parent().as_ref() == Some(&mistake.at))
-                .map(|(_, place)| place.value.clone())
-                .min_by_key(|span| span.start),
-            "backoff.cap" => self.written(&mistake.at, "backoff.base"),
-            _ => None,
-        }
+        self.written(&mistake.at, "backoff.base").filter(|_| mistake.key == "backoff.cap")
     }
 
     /// What is wrong, with the values that nobody wrote named as defaults.
@@ -88,9 +84,6 @@ impl Places {
         let SpecMistake { at, key, what } = mistake;
         let unwritten = |key: &str| self.written(at, key).is_none();
         match key.as_str() {
-            "intensity" if unwritten(key) => {
-                format!("the default {what}. To restart a child without end, give it intensity = \"unlimited\"")
-            }
             "backoff.cap" if what.starts_with("cap ") && unwritten(key) => format!("the default {what}"),
             "backoff.cap" if unwritten("backoff.base") => what.replace("below base ", "below the default base "),
             _ => what.clone(),

@@ -11,7 +11,9 @@ use super::mistake::RawMistake;
 use super::tables::is_misspelled;
 use super::values::{SpecReader, TableEntries};
 use crate::ids::{ChildId, Path, TreeName};
-use crate::spec::{Backoff, ChildSpec, Intensity, MAX_BACKOFF, Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
+use crate::spec::{
+    Backoff, ChildSpec, Intensity, MAX_BACKOFF, Pool, ProcessSpec, SpecMistake, SupervisorSpec, TreeSpec, Work,
+};
 
 mod confinement;
 mod disconnect;
@@ -40,12 +42,33 @@ pub(super) fn tree(text: &str, document: &Element, folder: Option<PathBuf>) -> R
         reader.places.unread_children(&reader.at);
     }
     let root = supervisor(reader.member(fields, MemberKind::Root));
-    let spec = TreeSpec { name, root, policies: reader.policies };
+    let mut spec = TreeSpec { name, root, policies: reader.policies };
     let mut findings = reader.findings;
-    if let Err(mistakes) = spec.check() {
+    let mut mistakes = spec.check().err().unwrap_or_default();
+    // The delays may be too long for the default budget ever to be spent. Only a budget that somebody wrote is refused.
+    let is_of_default = |one: &mut SpecMistake| one.key == "intensity" && !reader.places.is_written(&one.at, &one.key);
+    for SpecMistake { at, .. } in mistakes.extract_if(.., is_of_default) {
+        lift_budget(&mut spec.root, &Path::root(&spec.name), &at);
+    }
+    if !mistakes.is_empty() {
         findings.extend(reader.places.locate(mistakes, &findings));
     }
     if findings.is_empty() { Ok(SpecBundle { spec, contents: reader.sources.contents }) } else { Err(findings) }
+}
+
+/// Makes the budget of the supervisor or pool at `target` unlimited.
+fn lift_budget(supervisor: &mut SupervisorSpec, at: &Path, target: &Path) {
+    if at == target {
+        supervisor.intensity = Intensity::Unlimited;
+    }
+    for child in &mut supervisor.children {
+        let path = at.child(&child.id);
+        match &mut child.work {
+            Work::Supervisor(below) if target.is_within(&path) => lift_budget(below, &path, target),
+            Work::Pool(pool) if path == *target => pool.intensity = Intensity::Unlimited,
+            Work::Supervisor(_) | Work::Pool(_) | Work::Process(_) => {}
+        }
+    }
 }
 
 impl SpecReader<'_> {

@@ -150,3 +150,17 @@ async fn beyond_loopback_the_api_needs_tls_and_takes_tokens_and_certificates() {
         |answer| answer.status == 200,
     );
 }
+
+#[tokio::test]
+async fn a_token_with_a_path_lists_only_the_jobs_below_it() {
+    let Some((mut cluster, admin)) = start(one_voter()).await else { return };
+    for name in ["mine", "other"] {
+        let spec = format!("name = '{name}'\n[[children]]\nid = 'j'\ncommand = ['true']\ncron = '@yearly'");
+        admin.send(&format!("PUT /v1/specs/{name}"), spec).ok();
+    }
+    let limited = Curl::with_token(&mut cluster, "n1", "one --role viewer --path /mine");
+    for jobs in ["GET /v1/jobs", "GET /v1/jobs/mine"].map(|line| limited.ok(line)) {
+        assert_eq!(jobs.as_array().unwrap().iter().map(|job| &job["path"]).collect::<Vec<_>>(), ["/mine/j"]);
+    }
+    limited.call("GET /v1/jobs/other").problem("forbidden");
+}

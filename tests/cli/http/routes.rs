@@ -53,7 +53,8 @@ fn reading(cluster: &Cluster, curl: &Curl) {
     assert_eq!(curl.ok("GET /v1/logs/t/a"), printed(cluster, "logs t/a"));
     curl.call("GET /v1/logs/nowhere?follow=true").problem("not-found");
     assert_eq!(curl.ok("GET /v1/events"), json!(pando(cluster, "events --output json").json_lines()));
-    assert!(curl.with(&["--max-time", "2"]).call("GET /v1/events/stream").text.contains("id: 1\ndata: {\"number\":1,"));
+    let events = || curl.with(&["--max-time", "1"]).call("GET /v1/events/stream").text;
+    wait_until_blocking("the first event", SOON, events, |text| text.contains("id: 1\ndata: {\"number\":1,"));
     assert_eq!(curl.ok("GET /v1/openapi.json")["info"]["title"], "Pando");
     assert_eq!(curl.ok("GET /v1/discovery/nodes")[0]["targets"], json!(["127.0.0.1:7480"]));
     assert_eq!(curl.ok("GET /v1/discovery/children?port_name=http"), json!([]));

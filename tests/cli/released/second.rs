@@ -45,9 +45,8 @@ async fn each_voter_holds_what_the_second_release_showed() {
 async fn the_folder_and_the_backup_of_the_second_release_give_working_clusters() {
     // The data names fixed ports.
     if !namespace::is_inside() {
-        let name = "released::second::the_folder_and_the_backup_of_the_second_release_give_working_clusters";
         if needs::programs(&["python3"]) {
-            namespace::run_again(name, &["--net"]);
+            namespace::run_again(&["--net"]);
         }
         return;
     }

@@ -65,7 +65,7 @@ pub async fn waits() -> Measured {
 
 async fn labelled_cluster() -> Cluster {
     let own_flags = |node: &str| vec![format!("--label=name={node}")];
-    let cluster = Cluster::with(Options { logs: super::LOGS, own_flags, ..Options::default() }).await;
+    let cluster = Cluster::with(Options { logs: super::LOGS, own_flags, ..Options::shipped_timers() }).await;
     // Until a node has reported its limits, placement takes it for an old one and passes it over.
     wait_until(
         "the builds",

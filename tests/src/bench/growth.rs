@@ -26,8 +26,12 @@ pub async fn run() -> Measured {
 }
 
 async fn cluster() -> Cluster {
-    Cluster::with(Options { flags: vec!["--slots".into(), "1000".into()], logs: super::LOGS, ..Options::default() })
-        .await
+    Cluster::with(Options {
+        flags: vec!["--slots".into(), "1000".into()],
+        logs: super::LOGS,
+        ..Options::shipped_timers()
+    })
+    .await
 }
 
 async fn times(factor: u32) -> Vec<(Row, Duration)> {

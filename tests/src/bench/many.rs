@@ -8,8 +8,9 @@ use std::fmt::Write as _;
 use std::path::Path as FilePath;
 use std::time::{Duration, Instant};
 
+use pando_node::config::{NetworkProfile, Times};
 use pando_node::directory::Directory;
-use pando_node::guard::words::FromGuard;
+use pando_node::guard::messages::FromGuard;
 use pando_node::guard::{BootTime, GuardLock};
 use pando_node::runner::record::SessionRecord;
 use pando_node::runner::record::scope::ProcessScope;
@@ -27,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use super::cost::pss_bytes;
 use super::measured::Measured;
 use super::rows::Row;
-use crate::cluster::{Cluster, LEASE, SOON};
+use crate::cluster::{Cluster, SOON};
 use crate::wait::wait_until;
 
 const CHILDREN: usize = 10_000;
@@ -140,7 +141,8 @@ async fn take_part(
     let labels = vec!["starts=nothing".parse().expect("a label")];
     let slots = u32::try_from(CHILDREN).expect("a number of slots");
     let facts = Facts { node, address, role: NodeRole::Agent, labels, slots, pid: std::process::id() };
-    let pace = LeaseTimes { beat: LEASE / 10, lease: LEASE };
+    let Times { beat, lease, .. } = Times::of(NetworkProfile::Lan);
+    let pace = LeaseTimes { beat, lease };
     let (runner, _handle) = Runner::new(facts, pace, voters, processes, record(&data), || rand::rng().next_u64());
     let feeds = Feeds { heard, children, stop_requested: stop.clone(), stop };
     runner.run(feeds).await.unwrap_or_else(|error| panic!("an agent: {error}"));

@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, Options};
 
 /// Sends the same lines in both ways while nothing is delivered. Curl makes one request at a time.
 pub async fn run() -> Measured {
-    let cluster = Cluster::with(Options { logs: super::LOGS, http: true, ..Options::default() }).await;
+    let cluster = Cluster::with(Options { logs: super::LOGS, http: true, ..Options::shipped_timers() }).await;
     let mut load = Load::on(cluster, "", &[]).await;
     load.pause().await;
     let (cluster, requests) = (&mut load.cluster, MESSAGES as usize / MAX_BATCH);

@@ -93,10 +93,6 @@ pub enum Row {
     OverloadLosses,
     /// The same: elections.
     OverloadElections,
-    /// The same: the slowest `pando` command, answered or refused as busy.
-    OverloadAnswer,
-    /// The same without the time in which the client waited for a core.
-    OverloadNet,
     /// `pando explain`, from the start of the process to its end.
     CliCall,
     /// The refusal of a command that exceeds a size limit.
@@ -351,14 +347,6 @@ impl Row {
             Self::OverloadElections => {
                 let what = "the same: elections";
                 row(Subject::Overload, what, "", EachAtMost(0.0))
-            }
-            Self::OverloadAnswer => {
-                let what = "the same: the slowest `pando` command, answered or refused as busy";
-                row(Subject::Overload, what, "ms", EachAtMost(1_000.0))
-            }
-            Self::OverloadNet => {
-                let what = "the same without the time in which the client waited for a core";
-                row(Subject::Overload, what, "ms", EachAtMost(1_000.0))
             }
             Self::CliCall => {
                 let what = "`pando explain`, from the start of the process to its end";

@@ -1,14 +1,12 @@
 //! Health and metrics of a node, as a probe asks for them: one plain request on a connection of its own.
 
 use std::io;
-use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Longer than any answer takes, which is a second.
-const LIMIT: Duration = Duration::from_secs(5);
+use super::SOON;
 
 /// What was answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +36,7 @@ pub async fn get(address: &str, path: &str) -> io::Result<Answer> {
         stream.read_to_string(&mut text).await?;
         Ok::<_, io::Error>(text)
     };
-    let text = timeout(LIMIT, asked).await.map_err(|_| io::ErrorKind::TimedOut)??;
+    let text = timeout(SOON, asked).await.map_err(|_| io::ErrorKind::TimedOut)??;
     let broken = || io::Error::other(format!("no HTTP: {text:?}"));
     let (head, body) = text.split_once("\r\n\r\n").ok_or_else(broken)?;
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or_else(broken)?;

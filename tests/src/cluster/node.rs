@@ -286,11 +286,28 @@ fn has_active_thread(pid: u32) -> bool {
 pub fn marked_processes(mark: &str) -> Vec<u32> {
     let wanted = format!("PANDO_MARK={mark}");
     let carries = |pid: &u32| {
-        let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        let is_marked = environment.split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes());
+        let is_marked = environment_of(*pid).split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes());
         is_marked && state_of(*pid).is_some_and(|state| state != 'Z')
     };
     processes().into_iter().filter(carries).collect()
+}
+
+/// Linux shows an empty environment while a process is in `exec`, so this function waits for the end of that call.
+fn environment_of(pid: u32) -> Vec<u8> {
+    let should_have_one = || {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        let fields = Vec::from_iter(stat.rsplit(')').next().unwrap_or_default().split_whitespace());
+        // `exec` sets the address of the code last, after the start and the end of the environment.
+        matches!([20, 23, 47, 48].map(|field| fields.get(field)), [Some(memory), Some(code), Some(start), Some(end)]
+            if *memory != "0" && (*code == "0" || start != end))
+    };
+    for _ in 0..1_000 {
+        match fs::read(format!("/proc/{pid}/environ")) {
+            Ok(bytes) if bytes.is_empty() && should_have_one() => std::thread::sleep(Duration::from_millis(1)),
+            read => return read.unwrap_or_default(),
+        }
+    }
+    Vec::new()
 }
 
 /// The children of a process.
@@ -319,7 +336,7 @@ pub fn started_at(pid: u32) -> Option<u64> {
 /// Service managers and `pando dev` do the same, and the node then has its own share of the processor. Ctrl-C does not reach
 /// such a node, so it ends with the thread that has started it.
 #[allow(unsafe_code)]
-pub(crate) fn start_in_own_session(command: &mut Command) {
+fn start_in_own_session(command: &mut Command) {
     let detach = || {
         rustix::process::setsid()?;
         Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?)
@@ -336,4 +353,19 @@ fn command_line(pid: u32) -> String {
 fn processes() -> Vec<u32> {
     let entries = fs::read_dir("/proc").expect("/proc");
     entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_is_found_while_it_replaces_its_program() {
+        let (mark, script) = (format!("exec-{}", std::process::id()), r#"exec sh -c "$0" "$0""#);
+        let mut child = Command::new("sh").args(["-c", script, script]).env("PANDO_MARK", &mark).spawn().unwrap();
+        let missed = (0..100).filter(|_| marked_processes(&mark).is_empty()).count();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(missed, 0);
+    }
 }

@@ -18,9 +18,7 @@ use pando_supervision::state::intensity::{Crash, Rate, Window};
 use pando_supervision::state::restore::RestoreProgress;
 use pando_supervision::{Event, EventKind, ReportedLeadership};
 
-#[path = "state/mail.rs"]
 mod mail;
-#[path = "state/policies.rs"]
 mod policies;
 
 use mail::held;
@@ -171,6 +169,7 @@ fn member(body: Body) -> Member {
     rate.count(Duration::from_secs(61));
     Member {
         fatal_runs: None,
+        operator: None,
         free_restarts: Default::default(),
         handover: None,
         exits: Default::default(),
@@ -226,6 +225,7 @@ fn process(phase: ProcessPhase) -> Process {
     let refusal =
         Refusal { count: 2, at: Duration::from_secs(3), why: "no such program".into(), failing_for: Duration::ZERO };
     Process {
+        passed_jobs: Default::default(),
         job: None,
         spec: Arc::new(super::specs::processes().remove(1)),
         window: Window::default(),
@@ -363,7 +363,9 @@ fn events() -> Vec<Event> {
         path: Some(path(10)),
         node: Some(super::node()),
         kind,
-        text: "it ended".into(),
+        stored_text: "it ended".into(),
+        is_routine: false,
+        facts: None,
     };
     EventKind::ALL.into_iter().zip(1..).map(event).collect()
 }

@@ -86,8 +86,13 @@ impl DevLayout {
         let voters = if is_new { voters_for(wanted)? } else { layout.fitting_voters(folder, wanted)? };
         let more = wanted.nodes.unwrap_or(if is_new { DEFAULT_NODES } else { there }) - there;
         let taken: Vec<u16> = layout.nodes.iter().flat_map(|node| [node.port, node.http]).collect();
-        // The ports of a known node cannot change. If another program listens on one, starting the node fails and names it.
-        taken.iter().for_each(|port| _ = claims.claim(*port));
+        // Another `pando dev` may have chosen a known port while this cluster was stopped. The node then moves.
+        // If any other program listens on the port, starting the node fails and names it.
+        for port in layout.nodes.iter_mut().flat_map(|node| [&mut node.port, &mut node.http]) {
+            if !claims.claim(*port) {
+                *port = claims.claim_free(1, &taken).context("no free port on 127.0.0.1").map_err(Failure::failed)?[0];
+            }
+        }
         let ports =
             claims.claim_free(more * 2, &taken).context("no free ports on 127.0.0.1").map_err(Failure::failed)?;
         for (offset, pair) in ports.chunks_exact(2).enumerate() {
@@ -213,6 +218,9 @@ mod tests {
 
     #[test]
     fn the_same_ports_are_used_again_and_more_nodes_join_as_agents() {
+        // The claims last for the whole test, or another test could take the ports between two calls.
+        let mut claims = PortClaims::default();
+        let mut open = |folder, wanted| DevLayout::open(folder, wanted, &mut claims);
         let folder = tempfile::tempdir().unwrap();
         let first = open(folder.path(), wanted(3, None)).unwrap();
         assert_eq!(open(folder.path(), RequestedSize::default()).unwrap(), first);

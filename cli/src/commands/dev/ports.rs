@@ -3,6 +3,7 @@
 //! A port is unused until its node has started, and again while that node is dead. The command therefore claims each port with an
 //! abstract Unix socket. The kernel releases the claims when the command ends.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
@@ -14,14 +15,17 @@ const PORTS: Range<u16> = 20_000..32_000;
 
 /// The ports that belong to one cluster for as long as this value lives.
 #[derive(Debug, Default)]
-pub struct PortClaims(Vec<UnixDatagram>);
+pub struct PortClaims(BTreeMap<u16, UnixDatagram>);
 
 impl PortClaims {
-    /// Claims a port. Returns false if it has been claimed before.
+    /// Claims a port. Returns false if another cluster has claimed it.
     pub fn claim(&mut self, port: u16) -> bool {
+        if self.0.contains_key(&port) {
+            return true;
+        }
         let name = SocketAddr::from_abstract_name(format!("pando-dev/port/{port}"));
         match name.and_then(|name| UnixDatagram::bind_addr(&name)) {
-            Ok(claim) => self.0.push(claim),
+            Ok(claim) => _ = self.0.insert(port, claim),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => return false,
             // A sandbox may forbid such sockets. The cluster also works without its claims.
             Err(_) => {}
@@ -50,10 +54,12 @@ impl PortClaims {
     }
 
     fn claim_if_free(&mut self, port: u16) -> bool {
-        let before = self.0.len();
+        if self.0.contains_key(&port) {
+            return false;
+        }
         let is_ours = self.claim(port) && is_free(port);
         if !is_ours {
-            self.0.truncate(before);
+            self.0.remove(&port);
         }
         is_ours
     }

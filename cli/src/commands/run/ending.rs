@@ -9,6 +9,8 @@ pub const CUT_SHORT: u8 = 125;
 const NOT_STARTED: u8 = 127;
 /// A shell adds the number of a signal to this.
 const BY_SIGNAL: u8 = 128;
+/// The rules put these words into a cause if processes outlived the main process. Released rules never change.
+const KILLED_OTHERS: &str = "; killed ";
 
 pub enum TaskEnding {
     /// The task is not repeated.
@@ -31,6 +33,9 @@ impl TaskEnding {
             (CauseClass::NodeLost | CauseClass::Stopped, ..) => Self::NodeGone(message.clone()),
             (CauseClass::StartFailed, ..) => {
                 Self::Final { code: NOT_STARTED, remark: Some(format!("the task {message}")) }
+            }
+            (_, Some(code), _) if message.contains(KILLED_OTHERS) => {
+                Self::Final { code: *code, remark: Some(format!("{remark}; its last output may be missing")) }
             }
             (_, Some(code), _) => Self::Final { code: *code, remark: None },
             (_, _, Some(signal)) => Self::Final { code: BY_SIGNAL | signal.0, remark: Some(remark) },

@@ -12,7 +12,10 @@ use crate::endings::causes::{RunEnd, action_for, cause_of, is_service_stop};
 use crate::endings::liveness::whole_pool_fails;
 use crate::placement::choice::{can_stay, could_start_elsewhere, fits_elsewhere_alone, has_place};
 use crate::placement::drained::{keeps_way_back, temporary_ways_back};
-use crate::state::cluster::{Cluster, DownReason, Process, ProcessPhase, Refusal, Run, Stage, StopReason};
+use crate::state::cluster::{
+    Cluster, DownReason, Process, ProcessPhase, Refusal, Run, Stage, StopReason, SupervisorPhase, Then,
+};
+use crate::state::event_facts::EventFacts;
 use crate::state::gates::GateStage;
 use crate::state::groups::{is_group, is_taken_down, is_taken_down_with};
 use crate::state::history::{chain, escalated};
@@ -58,11 +61,12 @@ impl Transition<'_> {
         }
         let mut cause = cause_of(self.cluster, path, &run, &over, &spec);
         job.iter().for_each(|job| job.add_duration(&mut cause));
-        let mut text = format!("{path} ended on {}: {}", run.node, cause.message);
         if cause.class == CauseClass::Normal && spec.parameters().is_some() && self.cluster.follows(RULES_7) {
-            text += pando_protocol::sentences::NORMAL_END;
+            self.report(path, Some(&run.node), EventFacts::EndedNormally { cause: cause.message.clone() });
+        } else {
+            let text = format!("{path} ended on {}: {}", run.node, cause.message);
+            self.event(EventKind::ChildExited, Some(path), Some(&run.node), text);
         }
-        self.event(EventKind::ChildExited, Some(path), Some(&run.node), text);
         let class = cause.class;
         // One ending, one payer: where a rule says what follows from it, no message pays.
         let rule = action_for(&cause, &spec);
@@ -87,7 +91,7 @@ impl Transition<'_> {
         }
         let charged = self.member(path).charged_restarts();
         if let Some(why) = self.unwanted(path, &run) {
-            let why = blame.messages.as_deref().filter(|_| self.cluster.follows(RULES_4)).unwrap_or(why);
+            let why = blame.messages.as_deref().filter(|_| self.cluster.follows(RULES_4)).unwrap_or(&why);
             self.stay_down(path, &run, &cause, why, brake);
             return self.count_free_restart(path, &run, class, charged);
         }
@@ -146,23 +150,24 @@ impl Transition<'_> {
     }
 
     /// Why a child must stay down however it ended; `None` if its restart type decides.
-    pub(super) fn unwanted(&mut self, path: &Path, run: &Run) -> Option<&'static str> {
+    pub(super) fn unwanted(&mut self, path: &Path, run: &Run) -> Option<String> {
         // A temporary child that ends by itself has come to its own end, whatever its group is about.
         let own_end = is_temporary(self.cluster, path) && run.stopping.is_none();
         let parent = self.cluster.above(path).next().map(|(_, parent)| parent.is_up());
+        let of_supervisor = (parent != Some(true)).then(|| stop_of_supervisor(self.cluster, path));
         let member = self.member(path);
         if member.handover.is_some() {
-            Some("nobody: a new spec replaces it")
+            Some("nobody: a new spec replaces it".into())
         } else if member.removed {
-            Some("nobody: it was removed")
-        } else if parent != Some(true) {
-            Some("nobody: its supervisor stops")
+            Some("nobody: it was removed".into())
+        } else if of_supervisor.is_some() {
+            of_supervisor
         } else if member.conviction().is_some() {
-            Some("nobody: it is quarantined, because it takes its nodes down")
+            Some("nobody: it is quarantined, because it takes its nodes down".into())
         } else if member.is_held() {
-            Some("nobody: an operator stopped it")
+            Some(format!("nobody: {} stopped it", member.operator_name()))
         } else if is_taken_down(self.cluster, path) && !own_end {
-            Some("nobody: its group restarts")
+            Some("nobody: its group restarts".into())
         } else {
             None
         }
@@ -175,7 +180,7 @@ impl Transition<'_> {
             _ if self.member(path).handover.is_some() => "starts again with the new spec",
             true if is_temporary && !unbegun => "not restarted",
             true => "starts again with its group",
-            false => "stays down",
+            false => after_stop(self.cluster, path),
         };
         self.note(path, cause, false, why.into(), decision.into());
         let is_lost = cause.outermost().is_some_and(|cause| cause.class == CauseClass::NodeLost);
@@ -263,6 +268,9 @@ impl Transition<'_> {
             }
             Some(StopReason::Update) if self.cluster.follows(RULES_4) && has_place(self.view(), path) => {
                 self.start_again(path, cause, "nobody: we asked for it", brake);
+            }
+            Some(StopReason::Restart) if let Some(by) = self.member(path).operator.clone() => {
+                self.start_again_in_place(path, run, cause, &format!("nobody: {by} restarted it"), brake);
             }
             _ => self.start_again_in_place(path, run, cause, "nobody: we asked for it", brake),
         }
@@ -499,6 +507,31 @@ pub(super) enum OwnCharge {
     Paid(String),
     /// To the supervisor's budget, with this cause. The text says so if the child's own budget is spent.
     Passed(Arc<CauseChain>, Option<String>),
+}
+
+/// Who pays for a run that ends while its supervisor stops.
+fn stop_of_supervisor(cluster: &Cluster, path: &Path) -> String {
+    match cluster.members_above(path).find(|(_, above)| above.is_held() && above.operator.is_some()) {
+        Some((above, held)) => format!("nobody: {} stopped {above}", held.operator_name()),
+        None => "nobody: its supervisor stops".into(),
+    }
+}
+
+/// What the history says about a child that does not start again by itself. The outermost stop decides.
+fn after_stop(cluster: &Cluster, path: &Path) -> &'static str {
+    let stops = cluster.above(path).filter_map(|(at, above)| match &above.phase {
+        SupervisorPhase::Stopping { then, .. } => Some((at.depth(), then)),
+        _ => None,
+    });
+    match stops.min_by_key(|(depth, _)| *depth) {
+        _ if !cluster.follows(RULES_7) || is_held_or_removed(cluster, path) => "stays down",
+        Some((_, Then::Restart)) if cluster.is_cron_job(path) => "waits for its next time",
+        Some((_, Then::Restart)) => "starts again with its supervisor",
+        Some((2.., Then::Fail(_) | Then::End(_) | Then::Down(DownReason::Supervisor))) => {
+            "stays down unless its supervisor starts again"
+        }
+        Some(_) | None => "stays down",
+    }
 }
 
 /// What is left of the delay of a run that had not started yet: going to another node does not shorten it.

@@ -7,11 +7,11 @@ use pando_protocol::cause::{Cause, CauseChain, CauseClass};
 use pando_protocol::ids::Path;
 use pando_protocol::timestamp;
 
-use crate::command::EventKind;
 use crate::endings::causes::RunEnd;
 use crate::endings::exits::REFUSALS_BEFORE_CHARGE;
 use crate::placement::choice::fits_elsewhere_alone;
 use crate::state::cluster::{DownReason, Occasion, Process, Run, Stage, StopReason};
+use crate::state::event_facts::EventFacts;
 use crate::state::gates::GateStage;
 use crate::state::groups::is_taken_down;
 use crate::state::intensity::{delay, dice};
@@ -61,7 +61,7 @@ impl Transition<'_> {
         let unwanted = self.unwanted(path, run);
         let (Some(occasion), Some(ran)) = (ending.occasion, ending.ran) else {
             return match unwanted {
-                Some(why) => self.stay_down(path, run, cause, why, brake),
+                Some(why) => self.stay_down(path, run, cause, &why, brake),
                 None if ending.occasion.is_some() && is_same_kind => self.run_again(path, cause, "starts", brake),
                 None => {
                     self.job(path).occasion = None;
@@ -85,12 +85,12 @@ impl Transition<'_> {
         let is_by_operator = is_held_or_removed(self.cluster, path) || run.stopping == Some(StopReason::Operator);
         let is_called_off = unwanted.is_some() || run.stopping.is_some_and(|reason| !is_failure(reason));
         if is_called_off && is_cron && !has_succeeded && !is_by_operator {
-            self.note_failure(path, &name, message);
+            self.note_failure(path, occasion.time, message);
         }
         if let Some(why) = unwanted {
             // A group restart may still be under way although the supervisor is no group any more. It would end the job for good.
             let must_return = is_taken_down(self.cluster, path) && !has_succeeded;
-            self.stay_down(path, run, cause, why, brake);
+            self.stay_down(path, run, cause, &why, brake);
             if must_return && self.cluster.process(path).is_some_and(Process::has_finished) {
                 self.set_down(path, DownReason::Supervisor);
             }
@@ -111,6 +111,9 @@ impl Transition<'_> {
         }
         if !has_succeeded && is_same_kind && occasion.failures < retries {
             let failures = occasion.failures + 1;
+            // A run that has timed out counts like a hung one, and not like a stop that somebody asked for.
+            let counted = if run.stopping == Some(StopReason::Timeout) { CauseClass::Unhealthy } else { *class };
+            *self.member(path).free_restarts.entry(counted).or_default() += 1;
             self.job(path).occasion = Some(Occasion { failures, ..occasion });
             let wait = delay(&self.member(path).backoff, occasion.failures, dice(path, run.incarnation.0));
             let decision = format!("{name} {result}; retry {failures} of {retries} starts");
@@ -121,7 +124,7 @@ impl Transition<'_> {
         if has_succeeded {
             self.significant_ended(path);
         } else {
-            self.note_failure(path, &name, message);
+            self.note_failure(path, occasion.time, message);
         }
     }
 
@@ -158,11 +161,11 @@ impl Transition<'_> {
         self.start_process(path, after);
     }
 
-    /// Makes a job a problem until a run succeeds. `name` says which run has failed.
-    pub(crate) fn note_failure(&mut self, path: &Path, name: &str, message: &str) {
+    /// Makes a job a problem until a run succeeds. `time` is the time of its schedule for which it ran.
+    pub(crate) fn note_failure(&mut self, path: &Path, time: Option<u64>, message: &str) {
         let job = self.job(path);
         (job.failure, job.failed) = (Some(message.to_owned()), job.failed + 1);
-        self.event(EventKind::JobFailed, Some(path), None, format!("{path}: {name} has failed: {message}"));
+        self.report(path, None, EventFacts::JobFailed { time, cause: message.into() });
     }
 }
 

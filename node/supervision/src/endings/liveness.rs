@@ -8,6 +8,7 @@ use pando_protocol::ids::{ChildId, Path};
 use crate::command::EventKind;
 use crate::endings::causes::MAX_WHY;
 use crate::state::cluster::{Cluster, DownReason, FailingCheck, PoolRecovery, ProcessPhase, Run, Stage};
+use crate::state::event_facts::EventFacts;
 use crate::state::queries::is_to_run;
 use crate::state::text::clipped;
 use crate::state::transition::Transition;
@@ -56,14 +57,8 @@ impl Transition<'_> {
         {
             return;
         }
-        let (kind, text) = match why {
-            Some(why) => (
-                EventKind::ChildUnhealthy,
-                format!("{path} is no longer ready on {}: the readiness check {why}", run.node),
-            ),
-            None => (EventKind::ChildRecovered, format!("{path} is ready again on {}", run.node)),
-        };
-        self.event(kind, Some(path), Some(&run.node), text);
+        let facts = why.map_or(EventFacts::ReadyAgain, |why| EventFacts::NoLongerReady { failure: why.into() });
+        self.report(path, Some(&run.node), facts);
         let since = self.now();
         if let ProcessPhase::Assigned(run) = &mut self.process(path).phase {
             run.unready = why.map(|why| Box::new(FailingCheck { why: why.into(), since, is_stopped: false }));

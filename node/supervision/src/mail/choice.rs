@@ -109,7 +109,7 @@ impl<'m> Chooser<'m> {
     fn for_sick_worker(&self) -> Option<Choice> {
         let (mailbox, Queues { fresh, suspects, culprits, again_by_attempts, .. }) =
             (self.mailbox, &self.mailbox.queues);
-        mailbox.watched.get_min()?;
+        mailbox.worker_index.sick_and_free.get_min()?;
         let retries =
             [again_by_attempts.get_min(), culprits.get_min()].into_iter().flatten().map(|(_, number)| *number);
         let fewest = || retries.chain(suspects.first()).min_by_key(|number| mailbox.messages[*number].charged());
@@ -119,12 +119,13 @@ impl<'m> Chooser<'m> {
             false => !self.is_too_early(worker, number),
         };
         let is_open = |run: &WorkerRun| !self.closed_nodes.contains(&run.node);
-        let is_able =
-            |worker: &Worker| mailbox.is_free(worker) && worker.run.as_ref().is_some_and(is_open) && may_get(worker);
-        let worker = mailbox.watched.iter().find(|path| is_able(&mailbox.workers[*path]))?;
+        let mut sick = mailbox.worker_index.sick_and_free.iter().inspect(|_| look());
+        let worker = sick.find(|path| mailbox.workers[*path].run.as_ref().is_some_and(is_open));
+        // If one of them must wait for this message, all of them must.
+        let worker = worker.filter(|path| may_get(&mailbox.workers[*path]))?;
         // A retry goes to another worker if one is idle.
-        let is_avoided =
-            had_it_last(mailbox, number, worker) && self.free().any(|(_, other)| other.is_well() && other.held() == 0);
+        let mut idle = self.free().take_while(|(_, other)| other.held() == 0);
+        let is_avoided = had_it_last(mailbox, number, worker) && idle.any(|(_, other)| other.is_well());
         (!is_avoided || !fresh.is_empty()).then(|| Choice::one(number, worker.clone(), Company::NoneAtWorker))
     }
 
@@ -162,8 +163,7 @@ impl<'m> Chooser<'m> {
         let (mailbox, &(_, number)) = (self.mailbox, self.mailbox.queues.culprits.get_min()?);
         let (first, worker) = self.for_retry(number).next()?;
         if worker.held() > 0 {
-            let is_taken = |worker: &Worker| !worker.is_sick() && worker.run.as_ref().is_some_and(|run| run.alone);
-            if self.reserved.is_none() && !mailbox.workers.values().any(|worker| is_taken(worker)) {
+            if self.reserved.is_none() && mailbox.worker_index.taken.is_empty() {
                 self.reserved = Some(first);
             }
             return None;

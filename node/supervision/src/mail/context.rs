@@ -8,6 +8,7 @@ use pando_protocol::ids::Path;
 use super::Mailbox;
 use crate::command::{Event, EventKind};
 use crate::state::cluster::Cluster;
+use crate::state::event_facts::EventFacts;
 use crate::state::subtree::ByText;
 use crate::state::transition::{MailEffects, Transition};
 use crate::versions::{RULES_4, RULES_7};
@@ -53,7 +54,12 @@ impl Mail<'_> {
     }
 
     pub(super) fn event(&mut self, kind: EventKind, path: &Path, text: String) {
-        self.events.push(self.cluster.add_event(kind, Some(path), None, text, self.wall));
+        self.events.push(self.cluster.add_event(kind, Some(path), None, text, None, self.wall));
+    }
+
+    /// Adds an event whose sentence the readers make.
+    pub(super) fn report(&mut self, path: &Path, facts: EventFacts) {
+        self.events.push(self.cluster.add_event(facts.kind(), Some(path), None, String::new(), Some(facts), self.wall));
     }
 
     pub(super) fn is_step_over(&self) -> bool {

@@ -232,7 +232,7 @@ impl Mail<'_> {
                 .run(path)
                 .is_none_or(|run| run.stopping.is_some() || run.is_gated() || self.cluster.is_unreachable(run))
         };
-        let quiet = mailbox.watched.iter().filter(|path| mailbox.workers[*path].quiet.is_some());
+        let quiet = mailbox.worker_index.quiet.iter();
         let absent: Vec<Path> = quiet.chain(&mailbox.searcher).filter(is_absent).cloned().collect();
         if !absent.is_empty() && mailbox.has_ready_worker() {
             for worker in absent {

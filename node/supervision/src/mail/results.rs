@@ -7,6 +7,7 @@ use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_PAYLOAD, Payload, Settleme
 
 use super::context::Mail;
 use super::{Delivery, Pace, Payer, Suspicion};
+use crate::state::event_facts::Recovery;
 use crate::state::text::clipped;
 use crate::versions::RULES_4;
 
@@ -115,7 +116,7 @@ impl Mail<'_> {
             worker.setbacks.is_some()
         });
         if has_setbacks {
-            self.end_setbacks(at, worker, "handled a message");
+            self.end_setbacks(at, worker, Recovery::Succeeded);
         } else if self.is_legacy() {
             self.legacy_succeeded(at, worker);
         }

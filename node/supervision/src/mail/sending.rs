@@ -3,7 +3,7 @@
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{
     Duplicates, Known, MAX_BATCH, MAX_BATCH_BYTES, MAX_HEADERS, MAX_MAIL_BYTES, MAX_MESSAGE_ID, MAX_PAYLOAD,
-    NewMessage, Sent,
+    NewMessage, REDELIVERED, Sent,
 };
 use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::SendTime;
@@ -24,6 +24,11 @@ impl Mail<'_> {
     ) -> Result<Sent, Rejection> {
         let mailbox = open_mailbox(self.cluster, to)?;
         check(&messages, asks.is_some())?;
+        let reserved = (0..).zip(&messages).find(|(_, message)| message.headers.contains_key(REDELIVERED));
+        if let Some((index, _)) = reserved.filter(|_| !self.is_legacy()) {
+            let why = format!("Pando itself uses the header {REDELIVERED:?}: choose another name");
+            return Err(Rejection::BadMessage { index, why });
+        }
         let (mut known, weight) = sort_out(mailbox, &messages);
         let accepted = (messages.len() - known.len()) as u64;
         let due = self.due_time(when)?.filter(|_| accepted > 0);

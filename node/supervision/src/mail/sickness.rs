@@ -2,19 +2,19 @@
 //!
 //! Its messages are charged as always. Pauses keep it from using up the attempts of all of them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{AttemptEnd, DeathKind};
-use pando_protocol::timestamp;
 
 use super::context::Mail;
 use super::results::{LONGEST_REST, rest_after};
 use super::{Mailbox, Setbacks};
-use crate::command::EventKind;
+use crate::state::event_facts::{EventFacts, Recovery};
 use crate::state::subtree::entries_within;
-use crate::state::text::{clipped, quantity};
+use crate::state::text::clipped;
 
 /// The sick workers of a mailbox together get one last attempt of a message in this time.
 const LAST_ATTEMPT_EVERY: Duration = Duration::from_secs(60);
@@ -38,18 +38,14 @@ impl Mail<'_> {
         let lasts = rest_after(setbacks.pauses) == LONGEST_REST;
         if setbacks.is_sick && !setbacks.is_announced && (mailbox.throttle.allows_sick(now) || lasts) {
             setbacks.is_announced = true;
-            let (count, error) = (setbacks.messages.len(), clipped(error, 200));
-            let text = format!(
-                "{worker} is sick: it failed or crashed on {count} different messages of {at} in a row. It gets one \
-                 message at a time until it succeeds. The last error: {error}"
-            );
-            self.event(EventKind::WorkerSick, worker, text);
+            let (messages, error) = (setbacks.messages.len() as u64, clipped(error, 200).into());
+            self.report(worker, EventFacts::WorkerSick { mailbox: at.clone(), messages, error });
         }
         self.mailbox(at).worker(worker, |worker| worker.setbacks = Some(Arc::new(setbacks)));
     }
 
-    /// A worker begins afresh. `reason` continues the sentence that begins with "it".
-    pub(super) fn end_setbacks(&mut self, at: &Path, worker: &Path, reason: &str) {
+    /// A worker begins afresh.
+    pub(super) fn end_setbacks(&mut self, at: &Path, worker: &Path, recovery: Recovery) {
         let (wall, mailbox) = (self.wall, self.mailbox(at));
         let Some(own) = mailbox.worker(worker, |worker| worker.setbacks.take()).filter(|own| own.is_sick) else {
             return;
@@ -75,15 +71,7 @@ impl Mail<'_> {
         if !is_news {
             return;
         }
-        let mut text = format!("{worker} is no longer sick: it {reason}");
-        if dead > 0 {
-            let letters =
-                quantity(self.cluster, dead, &format!("message[|s] of {at} became [a dead letter|dead letters]"));
-            let since = timestamp::full(since);
-            text +=
-                &format!(". {letters} meanwhile: `pando dead-letters redrive {at} --cause attempts --since {since}`");
-        }
-        self.event(EventKind::WorkerWell, worker, text);
+        self.report(worker, EventFacts::WorkerWell { mailbox: at.clone(), recovery, dead_letters: dead, since });
     }
 
     /// A message is about to go to a worker. If that is a sick worker's last attempt, the next one must wait.
@@ -108,7 +96,8 @@ impl Mail<'_> {
     pub(super) fn end_pauses(&mut self, at: &Path) {
         let now = self.now();
         let is_over = |until: Option<Duration>| until.is_some_and(|until| until <= now);
-        for path in self.mailbox(at).watched.clone() {
+        let ends = self.mailbox(at).worker_index.pause_ends.iter().take_while(|(end, _)| *end <= now);
+        for path in ends.map(|(_, path)| path.clone()).collect::<BTreeSet<_>>() {
             let worker = Arc::clone(&self.mailbox(at).workers[&path]);
             if worker.quiet.as_ref().is_some_and(|quiet| is_over(quiet.until)) {
                 self.pass_quiet(at, &path);
@@ -126,13 +115,9 @@ impl Mailbox {
         self.messages.get(number).is_some_and(|message| self.spec.max_attempts.are_spent(message.charged() + 1))
     }
 
-    /// The times at which pauses end.
+    /// When the first pause of a worker ends, and when the next last attempt is allowed.
     pub(super) fn pause_ends(&self, now: Duration) -> impl Iterator<Item = Duration> {
-        let own = self.watched.iter().flat_map(|path| {
-            let worker = &self.workers[path];
-            let quiet = worker.quiet.as_ref().and_then(|quiet| quiet.until);
-            quiet.into_iter().chain(worker.setbacks.as_ref().and_then(|setbacks| setbacks.paused_until))
-        });
+        let own = self.worker_index.pause_ends.get_min().map(|(end, _)| *end).into_iter();
         own.chain(Some(self.next_last_attempt).filter(|at| *at > now && !self.watched.is_empty()))
     }
 

@@ -8,7 +8,9 @@ use pando_protocol::mail::Readiness;
 use super::context::Mail;
 use super::crashes::QUIET_FOR;
 use super::{Mailbox, Pace, Worker, WorkerRun};
+use crate::probes::look;
 use crate::state::cluster::Run;
+use crate::state::event_facts::Recovery;
 
 impl Mail<'_> {
     /// A worker is ready for messages. Its node reports this again to lower or restore the prefetch.
@@ -57,7 +59,7 @@ impl Mail<'_> {
         }
         let Some(at) = self.mailbox_with(worker) else { return };
         self.call_off_quiet(&at, worker);
-        self.end_setbacks(&at, worker, "was stopped or replaced");
+        self.end_setbacks(&at, worker, Recovery::Replaced);
         self.mail_changed(&at);
     }
 
@@ -78,7 +80,9 @@ impl Mailbox {
             self.free.remove(&(worker.held(), path.clone()));
         }
         self.well -= u64::from(worker.is_well());
+        self.worker_index.set(path, &worker, false);
         let result = change(Arc::make_mut(&mut worker));
+        self.worker_index.set(path, &worker, true);
         self.well += u64::from(worker.is_well());
         if self.is_free(&worker) {
             self.free.insert((worker.held(), path.clone()));
@@ -109,6 +113,7 @@ impl Mailbox {
         if let Some(worker) = self.workers.remove(path) {
             self.free.remove(&(worker.held(), path.clone()));
             self.streaks.remove(path);
+            self.worker_index.set(path, &worker, false);
             self.well -= u64::from(worker.is_well());
         }
         self.recount_if_changed(was_trusting);
@@ -116,6 +121,7 @@ impl Mailbox {
 
     /// Whether a worker can take a message more.
     pub(super) fn is_free(&self, worker: &Worker) -> bool {
+        look();
         let Some(run) = &worker.run else { return false };
         !run.stopping && !run.alone && worker.held() < u64::from(self.credit(worker))
     }

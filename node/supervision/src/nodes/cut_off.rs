@@ -16,11 +16,11 @@ use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::session::{Ending, LocalRestart};
 use pando_protocol::spec::{ExitAction, ProcessSpec, Restart};
 
-use crate::command::EventKind;
 use crate::endings::causes::{MAX_WHY, RunEnd, cause_of, rule_for};
 use crate::nodes::sessions::run_of;
 use crate::placement::choice::can_return;
 use crate::state::cluster::{Cluster, CutOffCopy, FailingCheck, HistoryEntry, ProcessPhase, Run, RunOutage, Stage};
+use crate::state::event_facts::EventFacts;
 use crate::state::gates::GateStage;
 use crate::state::history::{chain, history_entry};
 use crate::state::queries::{free, is_drained};
@@ -115,8 +115,7 @@ impl Transition<'_> {
         if let Some(loss) = member.history.iter_mut().rfind(is_its_loss) {
             Arc::make_mut(loss).decision = "the same process went on when its node came back".into();
         }
-        let text = format!("{path} goes on on {name} as incarnation {incarnation}: no replacement had started");
-        self.event(EventKind::ChildReachable, Some(path), Some(name), text);
+        self.report(path, Some(name), EventFacts::TakenBack { incarnation: *incarnation });
     }
 
     /// Records restarts that a node made while it was cut off, also those of a copy that has been replaced since.
@@ -130,9 +129,7 @@ impl Transition<'_> {
         let cause =
             cause_of(self.cluster, &path, &ended, &RunEnd::Exited { exit: exit.clone(), started: Vec::new() }, &spec);
         let (count, class) = (u64::from(count.max(1)), cause.class);
-        let times = if count > 1 { format!(" {count} times") } else { String::new() };
-        let text = format!("{path} was restarted{times} by {name}, which was cut off: {}", cause.message);
-        self.event(EventKind::ChildExited, Some(&path), Some(name), text);
+        self.report(&path, Some(name), EventFacts::RestartedLocally { count, cause: cause.message.clone() });
         let member = self.member(&path);
         member.rate.count_many(since, count);
         *member.endings.entry(class).or_default() += count;

@@ -206,7 +206,7 @@ impl Transition<'_> {
             run.stage = Stage::Started { pid, at };
             run.outage.iter_mut().for_each(|outage| outage.replaces = None);
         }
-        self.begin_timeout(path);
+        self.set_timeout(path);
         // Its group needs no room for it any more to leave the node.
         self.room_changed |=
             self.cluster.follows(RULES_6) && is_drained(self.cluster, node) && is_temporary(self.cluster, path);

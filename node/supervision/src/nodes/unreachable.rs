@@ -21,17 +21,16 @@ use crate::command::EventKind;
 
 use crate::nodes::loss::is_ending;
 use crate::state::cluster::{ProcessPhase, Run};
-use crate::state::text::human;
+use crate::state::event_facts::EventFacts;
 use crate::state::transition::Transition;
 
 impl Transition<'_> {
     /// The lease of a run's node has ended, and the run still counts as running.
     pub(super) fn becomes_unreachable(&mut self, path: &Path, name: &NodeName) {
-        let then = match self.begin_countdown(path) {
-            Some(left) => format!("the child is replaced in {} unless {name} returns", human(left)),
-            None => "nothing is started in its place".into(),
-        };
-        let text = format!("{path} is unreachable: {name} is silent, and {then}");
+        if let Some(wait) = self.begin_countdown(path) {
+            return self.report(path, Some(name), EventFacts::UnreachableUntilReplaced { wait });
+        }
+        let text = format!("{path} is unreachable: {name} is silent, and nothing is started in its place");
         self.event(EventKind::ChildUnreachable, Some(path), Some(name), text);
     }
 

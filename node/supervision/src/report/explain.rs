@@ -199,11 +199,12 @@ fn run_sentence(run: &Run, now: Duration) -> String {
 }
 
 fn down_sentence(cluster: &Cluster, path: &Path, reason: DownReason) -> String {
+    let operator = cluster.member(path).map_or("an operator", Member::operator_name);
     match reason {
         DownReason::Held if cluster.member(path).is_some_and(|member| member.hold == Hold::Quarantined) => {
-            "is quarantined by an operator, as dangerous to start".into()
+            format!("is quarantined by {operator}, as dangerous to start")
         }
-        DownReason::Held => "is stopped by an operator".into(),
+        DownReason::Held => format!("is stopped by {operator}"),
         DownReason::Finished => "has ended and is not restarted".into(),
         DownReason::Failed => "has spent its restart budget and stays down, while its siblings keep running".into(),
         DownReason::Rule => "was stopped by one of its on_exit rules".into(),
@@ -216,6 +217,9 @@ fn down_sentence(cluster: &Cluster, path: &Path, reason: DownReason) -> String {
             }
             Some(_) if highest_down(cluster, path).is_some_and(|(_, member)| has_failed(member)) => {
                 format!("is down because the tree {} has failed", Path::root(&path.tree()))
+            }
+            Some(_) if let Some((above, held)) = highest_down(cluster, path).filter(|(_, above)| above.is_held()) => {
+                format!("is down because its supervisor {above} is stopped by {}", held.operator_name())
             }
             Some(parent) => {
                 let above =

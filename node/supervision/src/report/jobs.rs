@@ -58,7 +58,7 @@ pub(super) fn adjust_row(cluster: &Cluster, member: &Member, row: &mut TreeRow) 
         return;
     }
     // A run keeps its old spec, but the tree is whole only by the new one.
-    if process.spec.cron().is_none() || cluster.wanted_spec(&row.path).is_some_and(|spec| spec.cron().is_none()) {
+    if !cluster.stays_cron_job(&row.path) {
         if process.has_finished() && has_succeeded(member) {
             (row.alive, row.configured, row.verdict) = (1, 1, Verdict::Healthy);
         }

@@ -34,7 +34,7 @@ pub(super) fn update_progress(cluster: &Cluster, scope: &Path) -> Option<String>
     let (rollout, queues) = (cluster.rollouts.scopes.get(scope)?, cluster.rollouts.queues.get(scope)?);
     let what = if rollout.is_revert { "revert" } else { "update" };
     let done = format!("{} of {} done", queues.passed.len(), queues.total());
-    let missing = queues.outdated.get_min().and_then(|(.., next)| cluster.missing_dependency(next));
+    let missing = queues.outdated.get_min().and_then(|(.., next)| cluster.missing_for_update(next));
     Some(match (&rollout.halted, missing) {
         (Some(why), _) => format!("{what} halted, {done}: {why}"),
         (None, Some(missing)) => format!("{what} paused, {done}: the dependency {missing} is not ready"),

@@ -372,8 +372,8 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
         _ => None,
     };
     let is_missing = |row: &&TreeRow| match row.state {
-        // Nobody waits for the runs of a cron job.
-        _ if cluster.is_cron_job(&row.path) => false,
+        // Nobody waits for the runs of a cron job, unless a new spec makes it a plain job.
+        _ if cluster.stays_cron_job(&row.path) => false,
         State::Running => row.alive == 0 && cluster.is_job(&row.path),
         State::Finished => false,
         State::Stopped => cluster.member(&row.path).is_some_and(|member| is_missed(cluster, &row.path, member)),
@@ -455,7 +455,7 @@ pub fn nodes(cluster: &Cluster) -> Vec<NodeRow> {
 
 /// An event as people see it.
 pub fn event_row(event: &Event) -> EventRow {
-    let Event { number, at, wall, path, node, kind, text, by } = event;
+    let Event { number, at, wall, path, node, kind, by, .. } = event;
     EventRow {
         number: *number,
         by: by.as_deref().map(str::to_owned),
@@ -464,6 +464,6 @@ pub fn event_row(event: &Event) -> EventRow {
         kind: kind.as_str().to_owned(),
         path: path.clone(),
         node: node.clone(),
-        text: text.clone(),
+        text: event.sentence().into_owned(),
     }
 }

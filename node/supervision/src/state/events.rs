@@ -4,21 +4,22 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use crate::command::Event;
 
 /// Events that the state keeps.
 pub const EVENTS_KEPT: usize = 4_096;
-/// Older events that the state also keeps, because they say who made a request.
+/// Older events that the state also keeps, because they say who made a request. Routine events and the others each get
+/// this many places.
 pub const AUTHORED_KEPT: usize = 1_024;
 /// Events that are stored and dropped together.
 const BLOCK: usize = 16;
 
 type Block = Arc<Vec<Arc<Event>>>;
 
-/// The last [`EVENTS_KEPT`] events, and before them up to [`AUTHORED_KEPT`] with an author. They are stored and compared as one map.
+/// The last [`EVENTS_KEPT`] events, and before them some with an author. They are stored and compared as one map.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<u64, Arc<Event>>", into = "BTreeMap<u64, Arc<Event>>")]
 pub struct EventLog {
@@ -27,6 +28,8 @@ pub struct EventLog {
     newest: Block,
     /// The events with an author that are older than all others.
     authored: OrdMap<u64, Arc<Event>>,
+    /// Their numbers: first those that are not routine, then those that are.
+    authored_by_class: [OrdSet<u64>; 2],
 }
 
 impl EventLog {
@@ -62,9 +65,11 @@ impl EventLog {
     pub fn push(&mut self, event: Arc<Event>) {
         let leaving = self.first().filter(|first| self.count() == EVENTS_KEPT && first.by.is_some());
         if let Some(leaving) = leaving.cloned() {
+            let class = &mut self.authored_by_class[usize::from(leaving.is_routine)];
+            class.insert(leaving.number);
             self.authored.insert(leaving.number, leaving);
-            if self.authored.len() > AUTHORED_KEPT
-                && let Some(&(oldest, _)) = self.authored.get_min()
+            if class.len() > AUTHORED_KEPT
+                && let Some(oldest) = class.remove_min()
             {
                 self.authored.remove(&oldest);
             }

@@ -20,10 +20,12 @@ use crate::state::schedules::ScheduledMail;
 mod content;
 mod pace;
 mod suspicion;
+mod worker_index;
 
 pub use content::{Content, MessageLabel};
 pub use pace::{MOST_AHEAD, Pace};
 pub use suspicion::{Quiet, Setbacks, Suspicion};
+pub use worker_index::WorkerIndex;
 
 /// The version of the rules that brought mailboxes and pools.
 pub const MAIL_RULES: u32 = 2;
@@ -120,6 +122,9 @@ pub struct Mailbox {
     /// Workers that are sick or get no messages for a second.
     #[serde(skip)]
     pub watched: OrdSet<Path>,
+    /// Further lists of workers.
+    #[serde(skip)]
+    pub worker_index: WorkerIndex,
     /// Before version 7 of the rules: workers that are sick because of their failures.
     #[serde(skip)]
     pub failing: OrdSet<Path>,

@@ -16,8 +16,20 @@ impl Cluster {
         self.trees.get(&ByText(path.as_str()[1..].split('/').next()?)).map(|tree| &tree.policies)
     }
 
-    /// The members that must be ready before the process at `path` starts.
+    /// The members that must be ready before the process at `path` starts with its present spec.
     pub fn dependencies(&self, path: &Path) -> BTreeSet<Path> {
+        let mut needed = self.named_in_after(path);
+        let has_passed = |job: &Path| self.process(path).is_some_and(|process| process.passed_jobs.contains(job));
+        needed.retain(|job| !has_passed(job) || !self.is_job(job));
+        needed
+    }
+
+    /// The first dependency that keeps a new version of a process from starting.
+    pub(crate) fn missing_for_update(&self, path: &Path) -> Option<Path> {
+        self.named_in_after(path).into_iter().find(|needed| !self.is_available(needed))
+    }
+
+    fn named_in_after(&self, path: &Path) -> BTreeSet<Path> {
         let after = self.policies(path).map(|policies| &policies.after).filter(|after| !after.is_empty());
         after.into_iter().flat_map(|after| upwards(path).filter_map(|at| after.get(&at))).flatten().cloned().collect()
     }
@@ -33,8 +45,7 @@ impl Cluster {
         let Some(member) = self.member(path).filter(|member| !member.removed) else { return false };
         match &member.body {
             Body::Process(process) if process.spec.cron().is_some() => {
-                let stays_cron = self.wanted_spec(path).is_none_or(|spec| spec.cron().is_some());
-                stays_cron
+                self.stays_cron_job(path)
                     && process.job.as_ref().is_some_and(|job| job.last_success.is_some() && job.failure.is_none())
             }
             _ if is_finished(member) => has_succeeded(member),
@@ -48,7 +59,7 @@ impl Cluster {
                     children.any(|worker| self.is_available(&worker))
                 } else {
                     // The last child usually becomes ready last, which ends the search early.
-                    children.rev().all(|child| self.is_available(&child) || self.is_cron_job(&child))
+                    children.rev().all(|child| self.is_available(&child) || self.stays_cron_job(&child))
                 }
             }
         }

@@ -14,6 +14,7 @@ use crate::state::cluster::{
     Body, Cluster, Group, Member, Node, Process, ProcessPhase, RunOutage, Session, Supervisor, SupervisorPhase,
 };
 use crate::state::colocated::{CachedView, ColocationCache};
+use crate::state::event_facts::EventFacts;
 use crate::state::groups::Requirements;
 use crate::state::sharing::Compared;
 
@@ -149,8 +150,14 @@ impl<'a> Transition<'a> {
         }
     }
 
+    /// Adds an event with a stored sentence, as rules version 6 does. New events use [`Self::report`].
     pub fn event(&mut self, kind: EventKind, path: Option<&Path>, node: Option<&NodeName>, text: String) {
-        self.events.push(self.cluster.add_event(kind, path, node, text, self.wall));
+        self.events.push(self.cluster.add_event(kind, path, node, text, None, self.wall));
+    }
+
+    /// Adds an event whose sentence the readers make.
+    pub fn report(&mut self, path: &Path, node: Option<&NodeName>, facts: EventFacts) {
+        self.events.push(self.cluster.add_event(facts.kind(), Some(path), node, String::new(), Some(facts), self.wall));
     }
 }
 
@@ -164,13 +171,14 @@ impl Cluster {
         kind: EventKind,
         path: Option<&Path>,
         node: Option<&NodeName>,
-        text: String,
+        stored_text: String,
+        facts: Option<EventFacts>,
         wall: u64,
     ) -> Event {
         let number = self.head.next_event;
         self.head.next_event += 1;
-        let event =
-            Event { number, at: self.head.now, wall, path: path.cloned(), node: node.cloned(), kind, text, by: None };
+        let (at, path, node, facts) = (self.head.now, path.cloned(), node.cloned(), facts.map(Box::new));
+        let event = Event { number, at, wall, path, node, kind, stored_text, by: None, is_routine: false, facts };
         match self.follows(crate::versions::RULES_7) {
             true => self.events.push(Arc::new(event.clone())),
             false => self.events.push_and_forget(Arc::new(event.clone())),

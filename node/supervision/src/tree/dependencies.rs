@@ -141,6 +141,11 @@ impl Gatekeeper<'_, '_> {
 
     fn let_pass(&mut self, child: &Path) {
         self.change.cluster.gates.leave(child);
+        let cluster = &self.change.cluster;
+        // Each run of a job is new work, so it waits for other jobs again.
+        let mut jobs = cluster.dependencies(child);
+        jobs.retain(|needed| cluster.is_job(needed) && !cluster.is_job(child));
+        self.change.process(child).passed_jobs.extend(jobs);
         let ProcessPhase::Assigned(run) = &mut self.change.process(child).phase else { return };
         run.gate = GateStage::Passed;
         let (node, session) = (run.node.clone(), run.session);

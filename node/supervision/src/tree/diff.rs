@@ -10,13 +10,14 @@ use pando_protocol::spec::{ChildSpec, ProcessSpec, Ready, SupervisorSpec, TreeSp
 
 use crate::placement::fit::has_labels;
 use crate::state::cluster::{Body, Cluster, DownReason, Member, Node, Process, ProcessPhase, Stage, Supervisor};
+use crate::state::queries::is_held_or_removed;
 use crate::state::sharing::Compared;
 use crate::state::subtree::{upwards, within};
 use crate::tree::jobs::{keeps_spec, restarts_job};
 use crate::tree::rollout_plan::{RolloutPlan, ensure_old_versions_stay, plan_rollouts};
 use crate::tree::specs::SpecOrigin;
 use crate::tree::tasks::refuse_to_change_task;
-use crate::versions::{RULES_4, RULES_6};
+use crate::versions::{RULES_4, RULES_6, RULES_7};
 
 /// The key that turns a process into a pool.
 const CONVERSION: &str = "count";
@@ -49,6 +50,12 @@ pub(crate) fn compare(
         postpone_additions(cluster, &root, &mut found);
     }
     let plan = plan_rollouts(cluster, spec, origin, &mut found);
+    // A child that an operator has stopped only gets the new spec.
+    for one in found.iter_mut().filter(|one| one.what == DifferenceKind::Restarted && one.keys != [CONVERSION]) {
+        if cluster.follows(RULES_7) && is_held_or_removed(cluster, &one.path) {
+            one.what = DifferenceKind::Changed;
+        }
+    }
     if let Some(current) = cluster.trees.get(&spec.name).filter(|current| current.policies != spec.policies) {
         compare_policies(current, spec, &mut found);
     }
@@ -397,7 +404,7 @@ fn job_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>) {
 
 /// Whether a process must start afresh for a new spec. `keys` are the keys that differ.
 pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSpec, keys: &[String]) -> bool {
-    if let Some(restarts) = restarts_job(known, spec) {
+    if let Some(restarts) = restarts_job(known, spec, cluster.head.now) {
         return restarts;
     }
     keys.iter().any(|key| match (key.as_str(), &known.phase) {

@@ -18,13 +18,12 @@ use pando_protocol::job::JobAction;
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{ProcessSpec, TreeSpec};
-use pando_protocol::timestamp;
 
-use crate::command::EventKind;
-use crate::state::cluster::{Cluster, DownReason, JobState, Occasion, Process, ProcessPhase, StopReason};
+use crate::state::cluster::{Cluster, DownReason, JobState, Occasion, Process, ProcessPhase, Run, Stage, StopReason};
+use crate::state::event_facts::{EventFacts, JobObstacle};
 use crate::state::queries::{goes_on, is_held_or_removed};
 use crate::state::schedules::{NextTime, Schedule, ScheduleId, SchedulePosition};
-use crate::state::steps::CHILD;
+use crate::state::steps::{CHILD, NEXT_STEP};
 use crate::state::transition::Transition;
 use crate::tree::operators::known;
 
@@ -50,8 +49,8 @@ impl Transition<'_> {
     fn drop_occasion(&mut self, path: &Path) {
         match self.process(path).job.as_mut().and_then(|job| job.occasion.take()) {
             Some(Occasion { time: Some(_), failures: 0 }) => self.job(path).skipped += 1,
-            Some(Occasion { failures: 1.., .. }) => {
-                self.note_failure(path, "the run", "a stop has prevented its retry");
+            Some(Occasion { time, failures: 1.. }) => {
+                self.note_failure(path, time, "a stop has prevented its retry");
             }
             Some(_) | None => {}
         }
@@ -77,10 +76,7 @@ impl Transition<'_> {
         let was_skipping = std::mem::replace(&mut job.is_skipping, obstacle.is_some());
         match obstacle {
             None => self.begin_occasion(path, Some(time), Duration::ZERO),
-            Some(why) if !was_skipping => {
-                let text = format!("{path} skips its times from {} on, because {why}", timestamp::to_second(time));
-                self.event(EventKind::ScheduleDisturbed, Some(path), None, text);
-            }
+            Some(obstacle) if !was_skipping => self.report(path, None, EventFacts::JobSkips { time, obstacle }),
             Some(_) => {}
         }
     }
@@ -101,7 +97,7 @@ impl Transition<'_> {
                 ));
             }
             self.begin_occasion(path, None, Duration::ZERO);
-            self.event(EventKind::MemberStarted, Some(path), None, format!("{path} was run by an operator"));
+            self.report(path, None, EventFacts::JobRun);
             return Ok(vec![Difference::new(path.clone(), DifferenceKind::Started)]);
         }
         if self.cluster.timetable.of_job(path).is_none() {
@@ -112,16 +108,19 @@ impl Transition<'_> {
             return Ok(Vec::new());
         }
         self.job(path).paused = paused;
-        let (kind, verb) = if paused { (EventKind::JobPaused, "paused") } else { (EventKind::JobResumed, "resumed") };
-        self.event(kind, Some(path), None, format!("the schedule of {path} was {verb} by an operator"));
+        let (facts, verb) =
+            if paused { (EventFacts::JobPaused, "paused") } else { (EventFacts::JobResumed, "resumed") };
+        self.report(path, None, facts);
         Ok(vec![Difference { keys: vec![verb.into()], ..Difference::new(path.clone(), DifferenceKind::Changed) }])
     }
 
-    /// The run of a process has started. If it is a job with a timeout, that counts from now.
-    pub fn begin_timeout(&mut self, path: &Path) {
-        let process = self.cluster.process(path).filter(|process| process.runs_to_its_end());
-        let Some(timeout) = process.and_then(|process| process.spec.job.as_ref()?.timeout) else { return };
-        let deadline = self.now().saturating_add(timeout);
+    /// Gives the run of a job the timeout of the newest spec, counted from the start of that run.
+    pub fn set_timeout(&mut self, path: &Path) {
+        let run = self.cluster.run(path).filter(|_| self.cluster.process(path).is_some_and(Process::runs_to_its_end));
+        let Some(Run { stage: Stage::Started { at, .. } | Stage::Ready { at, .. }, .. }) = run else { return };
+        let deadline = self.cluster.job_timeout(path).map(|timeout| at.saturating_add(timeout));
+        self.cancel_timeout(path);
+        let Some(deadline) = deadline.map(|at| at.max(self.now() + NEXT_STEP)) else { return };
         self.job(path).deadline = Some(deadline);
         self.cluster.timers.insert((deadline, path.clone()));
     }
@@ -192,14 +191,14 @@ impl Transition<'_> {
 }
 
 /// Why a job cannot start a run now.
-fn obstacle(cluster: &Cluster, path: &Path) -> Option<&'static str> {
+fn obstacle(cluster: &Cluster, path: &Path) -> Option<JobObstacle> {
     match &cluster.process(path)?.phase {
-        _ if is_held_or_removed(cluster, path) => Some("an operator has stopped it"),
-        _ if !goes_on(cluster, path) => Some("its supervisor is not up"),
-        ProcessPhase::Assigned(run) if !run.is_gated() => Some("its last run has not ended"),
-        ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) => Some("its last run still waits to start"),
+        _ if is_held_or_removed(cluster, path) => Some(JobObstacle::Stopped),
+        _ if !goes_on(cluster, path) => Some(JobObstacle::SupervisorDown),
+        ProcessPhase::Assigned(run) if !run.is_gated() => Some(JobObstacle::Running),
+        ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) => Some(JobObstacle::Waiting),
         ProcessPhase::Down(DownReason::Finished | DownReason::Failed) => None,
-        ProcessPhase::Down(_) => Some("it waits for other children of its tree to end"),
+        ProcessPhase::Down(_) => Some(JobObstacle::Postponed),
     }
 }
 
@@ -216,10 +215,13 @@ pub(crate) fn has_new_work(old: &ProcessSpec, new: &ProcessSpec) -> bool {
 }
 
 /// Whether a new spec starts a process afresh. It is `None` unless one of the two specs is that of a job.
-pub(crate) fn restarts_job(known: &Process, new: &ProcessSpec) -> Option<bool> {
+pub(crate) fn restarts_job(known: &Process, new: &ProcessSpec, now: Duration) -> Option<bool> {
+    let awaits_retry = known.occasion().is_some_and(|occasion| occasion.failures > 0)
+        && matches!(&known.phase, ProcessPhase::Pending(pending) if pending.not_before > now);
     Some(match (known.spec.job.is_some(), new.job.is_some()) {
         (false, false) => return None,
         (true, true) if known.runs_to_its_end() => false,
+        (true, true) if awaits_retry && job_kind(&known.spec) == job_kind(new) => has_new_work(&known.spec, new),
         (true, true) if known.has_finished() => has_new_work(&known.spec, new),
         _ => true,
     })

@@ -116,7 +116,7 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
             _ if change.is_step_over() => return Some(now + NEXT_STEP),
             (Some((due, path)), _) if due <= now => review(change, &path),
             // The old version may still be of use, whereas the new one could not even start.
-            (trial, Some(next)) if change.cluster.missing_dependency(&next).is_some() => {
+            (trial, Some(next)) if change.cluster.missing_for_update(&next).is_some() => {
                 return trial.into_iter().map(|(due, _)| due).chain([now + RECHECK]).min();
             }
             (_, Some(next)) => replace(change, &next, policy),
@@ -139,7 +139,7 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
 /// The process itself, unless it waits for a dependency that this update has yet to replace.
 fn first_needed(cluster: &Cluster, scope: &Path, path: &Path) -> Path {
     let outdated_dependency = |path: &Path| {
-        let missing = cluster.missing_dependency(path)?;
+        let missing = cluster.missing_for_update(path)?;
         let (found, _) = entries_within(&cluster.rollouts.processes, &missing).find(|(_, one)| {
             one.scope == *scope && matches!(one.stage, ReplacementStage::Outdated { is_down: true, .. })
         })?;

@@ -304,7 +304,7 @@ impl Transition<'_> {
         keys.extend(self.compared.keys(&known.spec, spec));
         let restarts = !keys.is_empty() && needs_restart(self.cluster, known, spec, &keys);
         if keeps_spec(known, spec) {
-            return; // It gets the new spec when its run ends.
+            return self.set_timeout(path); // It gets the rest of the new spec when its run ends.
         }
         self.change_job_kind(path, spec);
         if !restarts && !keys.is_empty() {
@@ -339,6 +339,7 @@ impl Transition<'_> {
             self.reserve(path, node, session);
         }
         self.process(path).refusals.clear(); // The nodes refused what it was.
+        self.process(path).passed_jobs.clear();
         self.cluster.update_refused(path);
         let process = self.process(path);
         match process.phase {
@@ -402,6 +403,7 @@ impl Transition<'_> {
             endings: Default::default(),
             body,
             fatal_runs: None,
+            operator: None,
             free_restarts: Default::default(),
             handover: self.to_postpone.contains(path).then_some(Handover::Postponed),
             exits: Default::default(),
@@ -581,6 +583,7 @@ fn new_process(spec: &Arc<ProcessSpec>) -> Process {
         place: None,
         phase: ProcessPhase::Down(DownReason::Supervisor),
         job: None,
+        passed_jobs: BTreeSet::new(),
     }
 }
 

@@ -62,7 +62,11 @@ impl Transition<'_> {
         self.unsettled.insert(path.clone());
         self.room_changed = true; // What ended below it counts otherwise from here on for what has to move together.
         for id in children.iter() {
-            self.member(&path.child(id)).forget_failures();
+            let child = self.member(&path.child(id));
+            child.forget_failures();
+            if let Body::Process(process) = &mut child.body {
+                process.passed_jobs.clear();
+            }
         }
         if is_group(self.cluster, path) {
             return self.begin_group(path);

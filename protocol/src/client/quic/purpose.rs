@@ -24,6 +24,11 @@ pub enum Purpose {
 }
 
 impl Purpose {
+    /// Awaits `connecting`. All purposes use the same timers, so this method exists only for programs that already call it.
+    pub async fn timing<T>(self, connecting: impl Future<Output = T>) -> T {
+        connecting.await
+    }
+
     /// The purpose that the other side stated. It is `None` if that side is of the first release.
     pub fn of(incoming: &Incoming) -> Option<Self> {
         let id = incoming.orig_dst_cid();

@@ -7,7 +7,24 @@ const STARTING_WORDS: [&str; 4] = ["run", "start", "up", "exec"];
 
 /// The warning for such a command. It also looks into the text after `sh -c`, and behind wrappers such as `sudo`.
 pub(super) fn warning(command: &Command) -> Option<String> {
-    let line = command.to_string().replace("\\\n", " ");
+    of_shell_text(&command.to_string())
+}
+
+/// The same for a file, if its name or its first line says that it is a shell script. Comments do not count.
+#[cfg(feature = "spec-files")]
+pub(super) fn script_warning(name: &str, content: &[u8]) -> Option<String> {
+    let text = str::from_utf8(content).ok()?;
+    let interpreter = text.lines().next()?.strip_prefix("#!").unwrap_or_default();
+    if !name.ends_with(".sh") && !interpreter.split_whitespace().any(|word| word.ends_with("sh")) {
+        return None;
+    }
+    let code = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let code: Vec<&str> = code.map(|line| line.split_once(" #").map_or(line, |(code, _)| code)).collect();
+    of_shell_text(&code.join("\n")).map(|warning| format!("has the script {name:?}, in which {warning}"))
+}
+
+fn of_shell_text(text: &str) -> Option<String> {
+    let line = text.replace("\\\n", " ");
     let found = line.split([';', '&', '|', '\n']).find_map(|statement| {
         let mut words = statement.split(|c: char| c.is_whitespace() || "\"'`()".contains(c));
         let tool = words

@@ -16,9 +16,11 @@ pub(super) fn each_job_has_its_schedule_and_its_timeout(cluster: &Cluster) -> Re
     if !known.iter().copied().eq(&wanted) {
         return Err(format!("the cron jobs are {wanted:?}, and the schedules {known:?}"));
     }
-    for (path, _, process) in processes(cluster) {
+    for (path, member, process) in processes(cluster) {
         let deadline = process.job.as_ref().and_then(|job| job.deadline);
-        let has_limit = process.runs_to_its_end() && process.spec.job.as_ref().is_some_and(|job| job.timeout.is_some());
+        // The spec that gave a removed job its timeout is gone.
+        let has_timeout = if member.removed { deadline.is_some() } else { cluster.job_timeout(path).is_some() };
+        let has_limit = process.runs_to_its_end() && has_timeout;
         let run = cluster.run(path).filter(|run| has_limit && run.stage != Stage::Assigned);
         let has_timer = deadline.is_some_and(|at| cluster.timers.contains(&(at, path.clone())));
         if run.map_or(deadline.is_some(), |run| run.stopping.is_none() && !has_timer) {

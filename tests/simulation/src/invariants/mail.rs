@@ -171,6 +171,9 @@ pub(super) fn the_lists_of_workers_are_true(cluster: &Cluster) -> Result<(), Bro
         if !mailbox.workers.keys().filter(|path| mailbox.workers[*path].is_watched()).eq(&mailbox.watched) {
             return Err(format!("other workers than {:?} are sick or under test", mailbox.watched));
         }
+        if mailbox.worker_index != pando_supervision::mail::WorkerIndex::of(mailbox) {
+            return Err(format!("the workers do not match {:?}", mailbox.worker_index));
+        }
         let well = mailbox.workers.values().filter(|worker| worker.is_well()).count() as u64;
         if well != mailbox.well {
             return Err(format!("{well} workers are well, and {} are counted", mailbox.well));

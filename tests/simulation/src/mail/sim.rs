@@ -140,7 +140,7 @@ impl MailSim {
         self.log.push((stamp, command.clone()));
         let applied = apply(&mut self.cluster, stamp, command.clone());
         if let Some(panicked) = applied.events.iter().find(|event| event.kind == EventKind::RulePanicked) {
-            return Err(panicked.text.clone());
+            return Err(panicked.sentence().into_owned());
         }
         let told = |why: String| format!("{why}\n  after {command:?}");
         let held = |broken: Result<(), Vec<String>>| broken.map_err(|broken| told(broken.join("; ")));

@@ -72,7 +72,7 @@ pub fn run_upgraded(seed: u64, commands: usize, raised_after: usize) -> Result<S
 /// The newest commands and events, for whoever looks into a failure.
 pub(super) fn story(sim: &Sim) -> String {
     let commands = sim.log.iter().rev().take(3).map(|(stamp, command)| format!("{:?} {command:?}", stamp.at));
-    let events = sim.events.iter().rev().take(25).map(|event| format!("{:?} {}", event.at, event.text));
+    let events = sim.events.iter().rev().take(25).map(|event| format!("{:?} {}", event.at, event.sentence()));
     let lines = |lines: Vec<String>| lines.into_iter().rev().collect::<Vec<_>>().join("\n");
     format!("{}\n{}", lines(events.collect()), lines(commands.collect()))
 }

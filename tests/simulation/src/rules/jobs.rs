@@ -104,6 +104,10 @@ fn turn_processes_into_jobs(supervisor: &mut SupervisorSpec, shift: usize, is_gr
         let process = match &mut child.work {
             Work::Supervisor(below) => {
                 turn_processes_into_jobs(below, shift + 1, is_grouped);
+                // A permanent supervisor that ends with a job would start again for ever, so the cluster could not heal.
+                for job in below.children.iter_mut().filter(|_| child.restart == Restart::Permanent) {
+                    job.significant &= !matches!(&job.work, Work::Process(process) if process.job.is_some());
+                }
                 continue;
             }
             Work::Pool(pool) => {

@@ -103,7 +103,8 @@ impl Sim {
         let before = self.cluster.clone();
         let earlier_events = self.events.len();
         self.check(&before, stamp, command).map_err(|broken| {
-            let events: String = self.events[earlier_events..].iter().map(|event| event.text.clone() + "\n").collect();
+            let events: String =
+                self.events[earlier_events..].iter().map(|event| event.sentence().into_owned() + "\n").collect();
             format!("{broken}\n\n{}\n{}\nevents:\n{events}", picture(&before), picture(&self.cluster))
         })
     }
@@ -112,7 +113,7 @@ impl Sim {
         let applied = apply(&mut self.cluster, stamp, command.clone());
         self.events.extend(applied.events.iter().cloned());
         if let Some(panicked) = applied.events.iter().find(|event| event.kind == EventKind::RulePanicked) {
-            return Err(panicked.text.clone());
+            return Err(panicked.sentence().into_owned());
         }
         let held = |broken: Result<(), Vec<String>>| broken.map_err(|broken| broken.join("; "));
         held(invariants::check(&self.cluster))?;

@@ -64,6 +64,17 @@ impl Cluster {
         self.process(path).is_some_and(|process| process.spec.job.is_some())
     }
 
+    /// The timeout of a job. A new spec changes it at once, although a run keeps the rest of its old spec.
+    pub fn job_timeout(&self, path: &Path) -> Option<Duration> {
+        let own = self.process(path)?.spec.job.as_ref();
+        self.wanted_spec(path).and_then(|spec| spec.job.as_ref()).or(own)?.timeout
+    }
+
+    /// Whether it is a cron job, also by a spec that it gets only when its run ends.
+    pub(crate) fn stays_cron_job(&self, path: &Path) -> bool {
+        self.is_cron_job(path) && self.wanted_spec(path).is_none_or(|spec| spec.cron().is_some())
+    }
+
     /// Whether the member at `path` is a job with a schedule.
     pub fn is_cron_job(&self, path: &Path) -> bool {
         self.process(path).is_some_and(|process| process.spec.cron().is_some())

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pando_protocol::added;
 use pando_protocol::cause::{CauseChain, CauseClass, ExitKind};
-use pando_protocol::ids::{ChildId, Incarnation, NodeName, SessionId};
+use pando_protocol::ids::{ChildId, Incarnation, NodeName, Path, SessionId};
 use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, ProcessSpec, Restart, Shutdown, Signal, Strategy};
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +58,9 @@ pub struct Member {
     /// The restarts that no budget paid for, by the class of the ending that led to them.
     #[serde(default, with = "added::FreeRestarts")]
     pub free_restarts: BTreeMap<CauseClass, u64>,
+    /// The author of the last request that stopped, quarantined or restarted it.
+    #[serde(default, with = "added::MemberOperator")]
+    pub operator: Option<Arc<str>>,
 }
 
 /// The part of a member in the change from an old spec to a new one.
@@ -127,6 +130,9 @@ pub struct Process {
     /// Its runs and results, if it is a job.
     #[serde(default, with = "added::JobProgress")]
     pub job: Option<Box<JobState>>,
+    /// The jobs in its `after` that had succeeded when this version of it started. Its restarts do not wait for them.
+    #[serde(default, with = "added::PassedJobs")]
+    pub passed_jobs: BTreeSet<Path>,
 }
 
 /// Room on a node, kept for a child that has no run there yet.
@@ -483,6 +489,11 @@ impl Member {
     /// Whether an operator has stopped or quarantined it.
     pub fn is_held(&self) -> bool {
         matches!(self.hold, Hold::Stopped | Hold::Quarantined)
+    }
+
+    /// Who has last stopped, quarantined or restarted it, as the subject of a sentence.
+    pub fn operator_name(&self) -> &str {
+        self.operator.as_deref().unwrap_or("an operator")
     }
 
     /// Whether it stays down as failed without its supervisor failing too.

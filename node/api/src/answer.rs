@@ -1,0 +1,189 @@
+//! The one entry for all calls. It checks permissions and limits, and finds the node that can answer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::message::{Answer, Call, Found, Freshness, Query, Reply, ViewAge};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::role::Role;
+use pando_protocol::token::{TokenHash, TokenRefusal};
+use tokio::time::{Instant, sleep};
+
+use super::answered::{Answered, EncodedAnswer, LARGE, mismatch};
+use super::forward::no_leader;
+use super::items::{ItemSink, ItemStream, StreamStop};
+use super::long_reads::encoded;
+use super::permissions::stranger;
+use super::{Api, Caller, reports};
+use crate::memory::{Reserved, Share};
+use crate::read_queue::Busy;
+use crate::threads::Pool;
+
+/// A request that is arriving may stand still for this long.
+pub const REQUEST_LIMIT: Duration = Duration::from_secs(10);
+/// A request is held about so many times on its way into the log.
+const REQUEST_COPIES: u64 = 3;
+/// What a request takes in memory whatever its size.
+const REQUEST_OVERHEAD: u64 = 8 << 10;
+/// A stream ends at most this long after its token has expired or was revoked.
+const TOKEN_CHECK_EVERY: Duration = Duration::from_secs(5);
+
+impl Api {
+    /// Answers a call. Every transport translates to and from this function.
+    ///
+    /// # Errors
+    /// The call is refused. A stream may also end with a refusal later.
+    pub async fn answer(self: &Arc<Self>, caller: &Caller, mut call: Call) -> Result<Answered, Rejection> {
+        caller.may(&call).inspect_err(|_| tracing::info!(%caller, "refused: the caller may not do this"))?;
+        if caller.role == Role::Node {
+            self.accept_relayed(caller)?;
+        }
+        caller.sign(&mut call);
+        if !call.is_stream() {
+            return self.answer_once(call).await.map_err(|refusal| self.peers.affiliation().explain(refusal));
+        }
+        let (api, token) = (self.clone(), caller.token);
+        Ok(Answered::Items(ItemStream::spawn(pool_of(&call), caller.within.clone(), |sink| async move {
+            tokio::select! {
+                biased;
+                ended = api.stream(call, &sink) => ended,
+                () = api.until_invalid(token) => Err(Rejection::from(TokenRefusal::Invalid).into()),
+            }
+        })))
+    }
+
+    /// [`Self::answer`] for a call with a single reply.
+    ///
+    /// # Errors
+    /// The call is refused.
+    pub async fn reply(self: &Arc<Self>, caller: &Caller, call: Call) -> Answer {
+        Box::pin(self.answer(caller, call)).await?.into_reply().await
+    }
+
+    /// [`Self::answer`] for a query.
+    ///
+    /// # Errors
+    /// The call is refused.
+    pub async fn query(
+        self: &Arc<Self>,
+        caller: &Caller,
+        query: Query,
+        freshness: Freshness,
+    ) -> Result<(Found, ViewAge), Rejection> {
+        match self.reply(caller, Call::Read { query, freshness }).await? {
+            Reply::Found { found, view } => Ok((found, view)),
+            _ => Err(mismatch()),
+        }
+    }
+
+    /// [`Self::answer`] for a call that returns a stream.
+    ///
+    /// # Errors
+    /// The caller may not make this call. Other refusals arrive in the stream.
+    pub async fn items(self: &Arc<Self>, caller: &Caller, call: Call) -> Result<ItemStream, Rejection> {
+        match Box::pin(self.answer(caller, call)).await? {
+            Answered::Items(items) => Ok(items),
+            _ => Err(mismatch()),
+        }
+    }
+
+    /// Reserves the memory for a request of so many bytes. A transport does this before it reads the request.
+    ///
+    /// # Errors
+    /// The node is busy.
+    pub fn reserve_request(&self, length: usize) -> Result<Reserved, Rejection> {
+        let share = if length > LARGE { Share::LargeRequests } else { Share::SmallRequests };
+        let reserved = self.memory.reserve(share, length as u64 * REQUEST_COPIES + REQUEST_OVERHEAD);
+        reserved.ok_or_else(|| self.busy(Busy("its memory for requests is used up".into())))
+    }
+
+    /// Reserves the memory for an answer until its client has taken it.
+    ///
+    /// # Errors
+    /// The node is busy.
+    pub fn reserve_answer(&self, length: usize) -> Result<Reserved, Rejection> {
+        let reserved = self.memory.reserve(Share::Answers, length as u64);
+        reserved.ok_or_else(|| self.busy(Busy("its memory for answers is used up".into())))
+    }
+
+    /// A call that another node has relayed is not relayed again, so it never goes in a circle.
+    fn accept_relayed(&self, node: &Caller) -> Result<(), Rejection> {
+        if self.relays() {
+            let why = format!("{} holds no state of the cluster, or its state is no longer updated", self.own);
+            return Err(no_leader(Duration::ZERO, &why));
+        }
+        if !self.knows(&node.name) {
+            tracing::info!(%node, "refused: the calling node has no session and is not a member");
+            return Err(stranger(&node.name));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn answer_once(&self, call: Call) -> Result<Answered, Rejection> {
+        match call {
+            Call::Task(call) if call.node == self.own => self.task_call_here(call).await.map(Answered::Reply),
+            call if self.relays() => Box::pin(self.relay(call)).await,
+            Call::Read { query, freshness } => self.read_within_limits(query, freshness).await.map(Answered::Encoded),
+            call => self.answer_here(call).await.map(Answered::Reply),
+        }
+    }
+
+    async fn stream(&self, call: Call, sink: &ItemSink) -> Result<(), StreamStop> {
+        match call {
+            Call::StaleBackup if self.holds_state() => self.stream_backup(Freshness::Stale, sink).await,
+            call if self.relays() => self.relay_stream(call, sink).await,
+            Call::Backup => self.stream_backup(Freshness::Linearizable, sink).await,
+            Call::Events { after, last, follow } => self.stream_events(after, last, follow, sink).await,
+            Call::Logs { path, tail, follow, options } => self.stream_logs(path, tail, follow, options, sink).await,
+            _ => Err(Rejection::Internal("this request returns no stream".into()).into()),
+        }
+    }
+
+    async fn until_invalid(&self, token: Option<TokenHash>) {
+        let Some(hash) = token else { return std::future::pending().await };
+        loop {
+            sleep(TOKEN_CHECK_EVERY).await;
+            if let Ok(None) = self.valid_token(hash).await {
+                return;
+            }
+        }
+    }
+
+    async fn read_within_limits(&self, query: Query, freshness: Freshness) -> Result<EncodedAnswer, Rejection> {
+        // The nodes complete the answer about ports, so it cannot be encoded in the queue.
+        let control = self.control.as_ref().filter(|_| !matches!(query, Query::Where(_)));
+        let asked = Instant::now();
+        let body = match control.filter(|control| reports::is_long(&control.cluster(), &query)) {
+            Some(control) => self.read_long(control, query, freshness).await?,
+            None => encoded(&Ok(self.read(query, freshness).await?)),
+        };
+        if body.len() <= LARGE {
+            return Ok(EncodedAnswer { body, permits: None });
+        }
+        let reserved = self.reserve_answer(body.len())?;
+        Ok(EncodedAnswer { permits: Some((self.reads.turn(asked).await, reserved)), body })
+    }
+
+    /// Answers a call that has one answer, on a node that holds the state.
+    pub(super) async fn answer_here(&self, call: Call) -> Answer {
+        match call {
+            Call::Write(write) => self.write(write).await,
+            Call::Writes(writes) => self.write_each(writes).await,
+            Call::Read { query, freshness } => self.read(query, freshness).await,
+            Call::Kill { path, signal } => self.kill(path, Some(signal)).await,
+            Call::Reload(path) => self.kill(path, None).await,
+            Call::Files(call) => Box::pin(self.file_call(call)).await,
+            Call::Task(call) => Box::pin(self.task_call(call)).await,
+            Call::Transfer { .. } | Call::Members(_) => self.operate(call).await,
+            Call::Upgrade { node, restart, force } => self.upgrade(node, restart, force).await,
+            Call::Events { .. } | Call::Logs { .. } | Call::Backup | Call::StaleBackup => {
+                Err(Rejection::BadRequest("this request returns a stream, but a single answer was expected".into()))
+            }
+        }
+    }
+}
+
+/// The threads that make and encode the items of a stream. Events are few and should be prompt.
+pub(super) fn pool_of(call: &Call) -> Pool {
+    if matches!(call, Call::Events { .. }) { Pool::Work } else { Pool::Read }
+}

@@ -1,0 +1,134 @@
+//! Who makes a call, and how the holder of a token is recognized.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::added;
+use pando_protocol::client::identity::{PeerName, Role};
+use pando_protocol::human;
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::message::{Call, Change, Found, Freshness, Query, Reply};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::token::{TokenHash, TokenRow};
+
+use super::Api;
+use super::answered::mismatch;
+use super::forward::no_leader;
+
+/// Who makes a call. A transport has verified it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Caller {
+    /// The name of the certificate or token.
+    pub name: NodeName,
+    /// What the caller may do.
+    pub role: Role,
+    /// The path to which the caller is limited.
+    pub within: Option<Path>,
+    /// The token that the caller showed.
+    pub token: Option<TokenHash>,
+}
+
+impl Caller {
+    /// A caller without a token.
+    pub fn new(name: NodeName, role: Role) -> Self {
+        Self { name, role, within: None, token: None }
+    }
+
+    fn holding(token: &TokenRow, hash: TokenHash) -> Self {
+        let name = token.name.as_str().parse().expect("all names follow the same rule");
+        Self { name, role: token.role.into(), within: token.path.clone(), token: Some(hash) }
+    }
+
+    /// The name for which replies are kept. A token does not share them with a certificate or an earlier token of its name.
+    pub fn reply_name(&self) -> NodeName {
+        let Some(TokenHash(hash)) = self.token else { return self.name.clone() };
+        let digits = hash.map(|byte| format!("{byte:02x}"))[..12].concat();
+        format!("token-{digits}").parse().expect("hexadecimal digits are allowed in a name")
+    }
+
+    /// Names the caller as the author of the writes. A node passes on the author that it has verified itself.
+    pub(super) fn sign(&self, call: &mut Call) {
+        let writes = match call {
+            _ if self.role == Role::Node => return,
+            Call::Write(write) => std::slice::from_mut(write),
+            Call::Writes(writes) => writes,
+            Call::Kill { .. }
+            | Call::Reload(_)
+            | Call::Transfer { .. }
+            | Call::Members(_)
+            | Call::Backup
+            | Call::StaleBackup
+            | Call::Upgrade { .. } => {
+                return tracing::info!(by = %self, ?call, "an operator makes a request");
+            }
+            _ => return,
+        };
+        for write in writes {
+            // Sending causes no event, so the log is spared these bytes.
+            write.by = (!matches!(write.change, Change::Send { .. } | Change::SendLater { .. }))
+                .then(|| self.to_string().into());
+        }
+    }
+}
+
+impl From<&PeerName> for Caller {
+    fn from(peer: &PeerName) -> Self {
+        Self::new(peer.name.clone(), peer.role)
+    }
+}
+
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", if self.token.is_some() { "token " } else { "" }, self.name)
+    }
+}
+
+impl Api {
+    /// The holder of a token. It is `None` if the token is unknown, expired or revoked.
+    ///
+    /// # Errors
+    /// No voter can tell at the moment.
+    pub async fn authenticate(self: &Arc<Self>, secret: &str) -> Result<Option<Caller>, Rejection> {
+        let hash = TokenHash::of(secret.trim());
+        Ok(self.valid_token(hash).await?.map(|token| Caller::holding(&token, hash)))
+    }
+
+    /// Like [`Self::authenticate`], but spares the leader if the token is valid in the state of this voter. Use it only for
+    /// reading that same state.
+    ///
+    /// # Errors
+    /// No voter can tell at the moment.
+    pub async fn recognize(self: &Arc<Self>, secret: &str) -> Result<Option<Caller>, Rejection> {
+        let hash = TokenHash::of(secret.trim());
+        let known =
+            self.control.as_ref().and_then(|control| control.published.borrow().cluster.tokens.get(&hash).cloned());
+        match known.filter(|token| token.expires > human::now()) {
+            Some(token) => Ok(Some(Caller::holding(&token, hash))),
+            None => self.authenticate(secret).await,
+        }
+    }
+
+    /// Asks the leader, so that a new or revoked token counts at once. Without a leader, the last known state decides.
+    pub(super) async fn valid_token(&self, hash: TokenHash) -> Result<Option<TokenRow>, Rejection> {
+        let mut freshness = Freshness::Linearizable;
+        if let Some(control) = self.control.as_ref().filter(|_| !self.relays()) {
+            let cluster = control.cluster();
+            let has_no_leader = self.freshness.as_ref().is_some_and(|tracker| tracker.seen().leader.is_none());
+            if has_no_leader && cluster.tokens.contains_key(&hash) {
+                freshness = Freshness::Stale;
+            } else if !has_no_leader && cluster.head.rules < added::TOKENS.since {
+                return Ok(None); // The leader may be too old for the question.
+            }
+        }
+        let answered = self.answer_once(Call::Read { query: Query::Tokens(Some(hash)), freshness }).await?;
+        let Reply::Found { found: Found::Tokens(mut tokens), view } = answered.into_reply().await? else {
+            return Err(mismatch());
+        };
+        if tokens.is_empty() && !view.confirmed {
+            let why = format!("{} does not know this token, but its state may be old", view.answered_by);
+            return Err(no_leader(Duration::from_millis(view.age_ms), &why));
+        }
+        Ok(tokens.pop().filter(|token| token.expires > human::now()))
+    }
+}

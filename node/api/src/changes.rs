@@ -1,0 +1,92 @@
+//! Numbers and retries the changes of callers that do not number them themselves, such as those over HTTP.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
+use pando_protocol::ids::ClientId;
+use pando_protocol::message::{Call, Change, Changed, Reply, Write};
+use pando_protocol::rejection::Rejection;
+use tokio::time::{Instant, sleep};
+
+use super::answered::mismatch;
+use super::{Api, Caller};
+
+/// A change leaves room in its frame for the call around it.
+const CHANGE_BYTES: usize = FRAME_LIMIT - 1_024;
+/// No further try begins after this time. An election fits into it.
+const RETRY_LIMIT: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(50);
+/// The cluster forgets a client after ten minutes, so an id is not used again after half of that.
+const IDLE_LIMIT: Duration = Duration::from_secs(300);
+
+/// Client ids that are not in use. A new id for each change would push other clients out of the state.
+#[derive(Debug, Default)]
+pub struct IdleWriters(Mutex<Vec<NumberedWriter>>);
+
+/// A client id that makes one change at a time.
+#[derive(Debug)]
+struct NumberedWriter {
+    client: ClientId,
+    sequence: u64,
+    heard: Instant,
+}
+
+impl Api {
+    /// Applies a change once, even if the leader changes meanwhile.
+    ///
+    /// # Errors
+    /// The change is refused, or its outcome is [unknown](Rejection::Unknown).
+    pub async fn change(self: &Arc<Self>, caller: &Caller, change: Change) -> Result<Changed, Rejection> {
+        // Each try decodes its own copy. A change that other nodes could not decode thus never reaches the log.
+        let too_large = |error: CodecError| Rejection::BadRequest(format!("the change is too large: {error}"));
+        let encoded = codec::encode::<CHANGE_BYTES>(&change).map_err(too_large)?;
+        drop(change);
+        let begun = Instant::now();
+        let (mut writer, mut may_be_applied) = (self.writers.take(), false);
+        let answer = loop {
+            let NumberedWriter { client, sequence, .. } = writer;
+            let change = codec::decode::<Change, CHANGE_BYTES>(&encoded).map_err(too_large)?;
+            let write = Write { client, sequence, lowest_unanswered: sequence, change, by: None };
+            let answer = self.reply(caller, Call::Write(write)).await;
+            match answer {
+                Err(Rejection::Unknown) => may_be_applied = true,
+                Err(Rejection::NoLeader { .. }) => {}
+                Err(Rejection::Busy { .. }) if may_be_applied => {}
+                // The cluster does not know the idle id.
+                Err(Rejection::TooLateToTell) if !may_be_applied => writer = NumberedWriter::new(),
+                _ => break answer,
+            }
+            if begun.elapsed() >= RETRY_LIMIT {
+                return Err(match answer {
+                    Err(Rejection::NoLeader { why, .. }) if !may_be_applied => {
+                        Rejection::NoLeader { waited: begun.elapsed(), why }
+                    }
+                    _ => Rejection::Unknown,
+                });
+            }
+            sleep(PAUSE).await;
+        };
+        self.writers.lock().push(NumberedWriter { sequence: writer.sequence + 1, heard: Instant::now(), ..writer });
+        match answer? {
+            Reply::Changed(changed) => Ok(changed),
+            _ => Err(mismatch()),
+        }
+    }
+}
+
+impl IdleWriters {
+    fn take(&self) -> NumberedWriter {
+        self.lock().pop().filter(|writer| writer.heard.elapsed() < IDLE_LIMIT).unwrap_or_else(NumberedWriter::new)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<NumberedWriter>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl NumberedWriter {
+    fn new() -> Self {
+        Self { client: ClientId(rand::random()), sequence: 1, heard: Instant::now() }
+    }
+}

@@ -1,0 +1,88 @@
+//! Keeps the view of `freshness` current: has the leader prove itself, and remembers that for a moment.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
+use tokio::time::Instant;
+
+use super::Api;
+use super::forward::Forwarded;
+use crate::control::Control;
+use crate::freshness::Upkeep;
+
+/// What was found serves everyone who asks within this time, so that probes cost nothing however many they are.
+const REUSE: Duration = Duration::from_millis(300);
+/// A leader that does not prove itself in this time is none: probes usually wait for a second.
+const LIMIT: Duration = Duration::from_millis(900);
+/// Asked so often when nobody else asks, so that the age of a view is true also where nobody looked when it began.
+const UNASKED: Duration = Duration::from_secs(1);
+/// While the beats of this node are answered promptly, they show that a leader has a majority. Then the node asks only this often.
+const UNASKED_WHILE_LEASED: Duration = Duration::from_secs(10);
+/// The oldest that a lease gets while beats are answered promptly.
+const PROMPT: Duration = Duration::from_millis(300);
+
+impl Api {
+    /// Keeps the freshness of this voter's state current, and answers the questions about it.
+    pub async fn keep_fresh(self: Arc<Self>, control: Control, upkeep: Upkeep) {
+        let Upkeep { mut questions, seen } = upkeep;
+        let mut tried: Option<Instant> = None;
+        let mut unasked = Instant::now();
+        loop {
+            let question = tokio::select! {
+                biased;
+                question = questions.recv() => match question {
+                    Some(question) => Some(question),
+                    None => return,
+                },
+                () = tokio::time::sleep_until(unasked) => None,
+            };
+            let is_known =
+                seen.borrow().leader.is_some() && tried.is_some_and(|tried| tried.elapsed() < UNASKED_WHILE_LEASED);
+            if question.is_none() && is_known && self.children.presence().lease_age.is_some_and(|age| age < PROMPT) {
+                seen.send_modify(|view| view.confirmed_at = view.confirmed_at.max(Instant::now() - PROMPT));
+                unasked = Instant::now() + UNASKED;
+                continue;
+            }
+            if tried.is_none_or(|tried| tried.elapsed() >= REUSE) {
+                let began = Instant::now();
+                let leader = self.confirm(&control, began + LIMIT).await;
+                tried = Some(Instant::now());
+                unasked = Instant::now() + UNASKED;
+                seen.send_modify(|view| {
+                    if leader.is_some() {
+                        (view.confirmed_at, view.has_caught_up) = (began, true);
+                    }
+                    view.leader = leader;
+                });
+            }
+            let view = seen.borrow().clone();
+            // Those that came meanwhile, too. Whoever gave up is no concern.
+            let mut next = question;
+            while let Some(question) = next {
+                _ = question.send(view.clone());
+                next = questions.try_recv().ok();
+            }
+        }
+    }
+
+    /// The leader, once it proved that it leads and this node has applied all that was committed before.
+    async fn confirm(&self, control: &Control, end: Instant) -> Option<NodeName> {
+        let call = Call::Read { query: Query::Cluster, freshness: Freshness::Linearizable };
+        let limit = end.saturating_duration_since(Instant::now());
+        let answered = tokio::time::timeout_at(end, self.to_leader(control, &call, limit, limit)).await;
+        let Ok(Forwarded::Answered(Ok(Reply::Found { found: Found::Cluster(row), view: _ }))) = answered else {
+            return None;
+        };
+        let mut published = control.published.clone();
+        let is_there = |applied: u64| applied >= row.applied;
+        let caught_up = async move {
+            published.wait_for(|now| is_there(now.applied.map_or(0, |applied| applied.index))).await.is_ok()
+        };
+        match tokio::time::timeout_at(end, caught_up).await {
+            Ok(true) => row.leader,
+            Ok(false) | Err(_) => None,
+        }
+    }
+}

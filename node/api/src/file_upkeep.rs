@@ -1,0 +1,105 @@
+//! Makes the stored files of a voter or learner follow its state: copies missing files, and deletes surplus ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pando_protocol::files::Checksum;
+use tokio::time::{Instant, sleep};
+
+use crate::control::Control;
+use crate::freshness::FreshnessTracker;
+use crate::runner::files::NodeFiles;
+use crate::threads::DiskThreads;
+
+/// A file that no spec names stays for this long, because its spec may be on the way.
+const SURPLUS_STAYS: Duration = Duration::from_secs(60 * 60);
+/// The shortest time between two looks at the state, however busy the log is.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The longest pause between two tries to copy a missing file.
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+
+/// Follows the published state. This never returns.
+#[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+pub async fn run(files: NodeFiles, mut control: Control, freshness: FreshnessTracker) {
+    let (mut surplus, mut pause) = (SurplusFiles::default(), LOOK_EVERY);
+    loop {
+        // A state that is behind may not name a file yet that this voter has promised to keep.
+        let may_delete = !surplus.due(Instant::now()).is_empty() && freshness.view().await.leader.is_some();
+        let (cluster, stored) = (control.cluster(), files.stored.clone());
+        let trees = cluster.trees.clone();
+        let (named, here) =
+            DiskThreads::Read.run(move || (cluster.sent_files(), BTreeSet::from_iter(stored.list()))).await;
+        surplus.update(&here - &named, Instant::now());
+        for file in surplus.due(Instant::now()).into_iter().filter(|_| may_delete) {
+            let stored = files.stored.clone();
+            DiskThreads::Bulk.run(move || stored.remove_unused(file, SURPLUS_STAYS)).await;
+        }
+        if let Err(why) = copy(&files, &named - &here).await {
+            if pause == LONGEST_PAUSE {
+                tracing::warn!(why, "this voter lacks a file that a kept spec names");
+            }
+            pause = (pause * 2).min(LONGEST_PAUSE);
+        } else {
+            pause = LOOK_EVERY;
+        }
+        let new_specs = async {
+            while control.published.borrow_and_update().cluster.trees.ptr_eq(&trees) {
+                sleep(LOOK_EVERY).await;
+                _ = control.published.changed().await;
+            }
+        };
+        sleep(LOOK_EVERY).await;
+        tokio::select! {
+            () = new_specs => {}
+            () = files.changed.notified() => {}
+            () = sleep(pause), if pause > LOOK_EVERY => {}
+            () = sleep(SURPLUS_STAYS), if !here.is_empty() => {}
+        }
+    }
+}
+
+/// Copies as many of the files as it can, and returns the last failure.
+#[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+async fn copy(files: &NodeFiles, missing: BTreeSet<Checksum>) -> Result<(), String> {
+    let mut result = Ok(());
+    for file in missing {
+        let stored = files.stored.clone();
+        match files.read_elsewhere(file).await {
+            None => result = Err(format!("no other voter that answers has {file}")),
+            Some(content) => {
+                DiskThreads::Bulk.run(move || stored.put(&content)).await.map_err(|error| error.to_string())?;
+            }
+        }
+    }
+    result
+}
+
+/// The stored files that no spec names, and since when that is so.
+#[derive(Default)]
+struct SurplusFiles(BTreeMap<Checksum, Instant>);
+
+impl SurplusFiles {
+    fn update(&mut self, files: BTreeSet<Checksum>, now: Instant) {
+        self.0 = files.into_iter().map(|file| (file, self.0.get(&file).copied().unwrap_or(now))).collect();
+    }
+
+    fn due(&self, now: Instant) -> Vec<Checksum> {
+        self.0.iter().filter(|(_, since)| **since + SURPLUS_STAYS <= now).map(|(file, _)| *file).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_deleted_only_after_no_spec_has_named_it_for_a_whole_hour() {
+        let (mut surplus, start) = (SurplusFiles::default(), Instant::now());
+        let (never_named, named_briefly) = (Checksum::of(b"a"), Checksum::of(b"b"));
+        surplus.update([never_named, named_briefly].into(), start);
+        surplus.update([never_named].into(), start + SURPLUS_STAYS / 3);
+        surplus.update([never_named, named_briefly].into(), start + SURPLUS_STAYS / 2);
+        assert_eq!(surplus.due(start + SURPLUS_STAYS / 2), []);
+        assert_eq!(surplus.due(start + SURPLUS_STAYS), [never_named]);
+    }
+}

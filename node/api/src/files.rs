@@ -1,0 +1,228 @@
+//! Requests about files, and the checks that keep every file of a spec on a majority of the voters.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::try_join_all;
+use futures_util::stream::FuturesUnordered;
+use pando_protocol::added;
+use pando_protocol::files::{Checksum, ChildFile, FileCall, FileReply, MAX_SENT_FILE, MAX_TREE_FILES};
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::message::{Answer, Change, MemberChange, Reply};
+use pando_protocol::operation::Operation;
+use pando_protocol::rejection::Rejection;
+use pando_protocol::spec::{Label, TreeSpec};
+use pando_supervision::tree::revert::spec_to_restore;
+use tokio::time::Instant;
+
+use super::forward::no_leader;
+use super::{Api, versions};
+use crate::control::{Control, members_of};
+use crate::peer::{PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall};
+use crate::runner::files::{QUESTION_LIMIT, TRANSFER_LIMIT};
+use crate::threads::Pool;
+
+/// Nodes with their addresses.
+type Addresses = BTreeMap<NodeName, String>;
+
+impl Api {
+    /// Answers a client. Any voter can do that without the leader.
+    pub(super) async fn file_call(&self, call: FileCall) -> Answer {
+        let Some(control) = &self.control else { return Err(Rejection::BadRequest("an agent stores no files".into())) };
+        versions::await_rules(control, added::FILES).await?;
+        Ok(Reply::Files(match call {
+            FileCall::Missing(files) => {
+                let answers = self.ask_nodes(voters(control), has(&files)?, FileHolders::is_majority).await;
+                FileReply::Missing(answers.without_majority(&files))
+            }
+            FileCall::Store(content) => FileReply::Stored(self.store_file(control, content).await?),
+            FileCall::Fetch(file) => FileReply::Content(self.files.fetch(file).await.map_err(Rejection::BadRequest)?),
+            FileCall::Download { child, require, file } => {
+                FileReply::Downloading(self.download_ahead(control, child, &require, file).await?)
+            }
+        }))
+    }
+
+    /// Refuses a new or restored spec whose files are not available.
+    pub(super) async fn admit_files(&self, control: &Control, change: &Change) -> Result<(), Rejection> {
+        if let Operation::Apply(spec, _) = change.operation() {
+            return self.admit_sent_files(control, spec).await;
+        }
+        let Change::Revert { tree, to, .. } = change else { return Ok(()) };
+        // The rules refuse a revert to a spec that does not exist.
+        let Ok(kept) = spec_to_restore(&control.cluster(), tree, *to) else { return Ok(()) };
+        self.admit_sent_files(control, &kept.spec).await?;
+        // A revert is urgent. It does not wait for a download that is still going on after its first second.
+        let mut downloads = Vec::new();
+        for (child, process) in kept.spec.children_with_files() {
+            for file in process.files.iter().filter(|file| file.url.is_some()) {
+                downloads.push(self.download_ahead(control, child.clone(), &process.place.require, file.clone()));
+            }
+        }
+        try_join_all(downloads).await.map(drop)
+    }
+
+    /// Refuses a spec unless a majority of the voters has each of its files.
+    async fn admit_sent_files(&self, control: &Control, spec: &TreeSpec) -> Result<(), Rejection> {
+        let (files, begun) = (spec.sent_files(), Instant::now());
+        if files.is_empty() {
+            return Ok(());
+        }
+        let enough = |answers: &FileHolders| answers.without_majority(&files).is_empty();
+        let answers = self.ask_nodes(voters(control), has(&files)?, enough).await;
+        if !answers.is_majority() {
+            return Err(no_leader(begun.elapsed(), "too few voters answer to confirm that they have the files"));
+        }
+        let missing = answers.without_majority(&files);
+        for (path, process) in spec.children_with_files() {
+            if let Some(ChildFile { to, checksum, .. }) =
+                process.files.iter().find(|file| missing.contains(&file.checksum))
+            {
+                let why = format!(
+                    "needs the file {to:?} (sha256 {checksum}), which no majority of the voters has: send it first; \
+                     `pando apply` does that for the files that a spec names by their path"
+                );
+                return Err(Rejection::WrongState { path, why });
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses to remove a voter while the remaining voters still have to copy files from it.
+    pub(super) async fn admit_removal(&self, control: &Control, change: &MemberChange) -> Result<(), Rejection> {
+        let (mut remaining, cluster, begun) = (voters(control), control.cluster(), Instant::now());
+        let MemberChange::Remove(name) = change else { return Ok(()) };
+        let Some(leaving) = remaining.remove_entry(name).filter(|_| !cluster.trees.is_empty()) else { return Ok(()) };
+        let mut files = Pool::Read.blocking(move || cluster.sent_files()).await;
+        while !files.is_empty() {
+            if begun.elapsed() > QUESTION_LIMIT {
+                let why =
+                    "the other voters have not copied all its files yet: try again in a moment, or read their logs";
+                return Err(Rejection::MembersNotChanged {
+                    name: name.clone(),
+                    what: "removed".into(),
+                    why: why.into(),
+                });
+            }
+            let enough = |answers: &FileHolders| answers.without_majority(&files).is_empty();
+            let answers = self.ask_nodes(remaining.clone(), PeerFileCall::Has(files.clone()), enough).await;
+            // Without a majority the removal is refused anyway, and with a better reason.
+            if enough(&answers) || !answers.is_majority() {
+                break;
+            }
+            let at_risk = PeerFileCall::Has(answers.without_majority(&files));
+            let own = self.ask_nodes([leaving.clone()].into(), at_risk, |_| false).await;
+            files = own.has.into_values().flatten().collect();
+            tokio::time::sleep(QUESTION_LIMIT / 10).await;
+        }
+        Ok(())
+    }
+
+    async fn store_file(&self, control: &Control, content: Bytes) -> Result<Checksum, Rejection> {
+        if content.len() > MAX_SENT_FILE {
+            let what = format!("{} bytes in one file (a larger one can come from a URL)", content.len());
+            return Err(Rejection::TooMany { what, limit: MAX_SENT_FILE as u64 });
+        }
+        let (file, begun) = (Checksum::of(&content), Instant::now());
+        let answers = self.ask_nodes(voters(control), PeerFileCall::Put(content), FileHolders::is_majority).await;
+        match (answers.is_majority(), answers.failure) {
+            (true, _) => Ok(file),
+            (false, Some((node, why))) => Err(Rejection::WrongNodeState { node, why }),
+            (false, None) => {
+                let seen = format!("only {} of {} voters stored the file", answers.has.len(), answers.asked);
+                Err(no_leader(begun.elapsed(), &seen))
+            }
+        }
+    }
+
+    /// Returns the nodes that are still downloading. A node that does not answer downloads when the child starts.
+    async fn download_ahead(
+        &self,
+        control: &Control,
+        child: Path,
+        require: &BTreeSet<Label>,
+        file: ChildFile,
+    ) -> Result<Vec<NodeName>, Rejection> {
+        let cluster = control.cluster();
+        let homes: BTreeSet<_> =
+            cluster.walk(&child).iter().filter_map(|path| Some(&cluster.run(path)?.node)).collect();
+        let (mut nodes, mut others): (Addresses, Addresses) = (cluster.nodes.iter())
+            .filter(|(_, node)| node.current.is_some() && !node.drained && require.is_subset(&node.labels))
+            .map(|(name, node)| (name.clone(), node.address.clone()))
+            .partition(|(name, _)| homes.contains(name));
+        if nodes.is_empty() {
+            nodes.extend(others.pop_first());
+        }
+        let answers = self.ask_nodes(nodes, PeerFileCall::Download(file), |answers| answers.failure.is_some()).await;
+        if let Some((node, why)) = answers.failure {
+            let why = format!("would not start, so nothing was changed: {node} {why}");
+            return Err(Rejection::WrongState { path: child, why });
+        }
+        Ok(answers.has.into_iter().filter(|(_, has)| has.is_empty()).map(|(name, _)| name).collect())
+    }
+
+    /// Asks all nodes at once, and returns as soon as the answers are `enough`.
+    async fn ask_nodes(
+        &self,
+        nodes: Addresses,
+        call: PeerFileCall,
+        enough: impl Fn(&FileHolders) -> bool,
+    ) -> FileHolders {
+        let mut answers = FileHolders { asked: nodes.len(), has: BTreeMap::new(), failure: None };
+        let mut asking = FuturesUnordered::new();
+        for (name, address) in nodes {
+            let call = call.clone();
+            asking.push(async move { (self.ask_node(&name, &address, call).await, name) });
+        }
+        while !enough(&answers)
+            && let Some((answer, name)) = asking.next().await
+        {
+            match answer {
+                Some(PeerFileAnswer::Has(files)) => _ = answers.has.insert(name, files),
+                Some(PeerFileAnswer::Failed(why)) => answers.failure = Some((name, why)),
+                Some(PeerFileAnswer::Content(_)) | None => {}
+            }
+        }
+        answers
+    }
+
+    async fn ask_node(&self, name: &NodeName, address: &str, call: PeerFileCall) -> Option<PeerFileAnswer> {
+        let limit = if matches!(call, PeerFileCall::Put(_)) { TRANSFER_LIMIT } else { QUESTION_LIMIT };
+        if *name == self.own {
+            return tokio::time::timeout(limit, self.files.answer(call)).await.ok();
+        }
+        let answer = self.peers.ask(name, address, &PeerCall::Files(call), limit).await;
+        if let Ok(PeerAnswer::Files(answer)) = answer { Some(answer) } else { None }
+    }
+}
+
+/// What some nodes said about files.
+struct FileHolders {
+    asked: usize,
+    has: BTreeMap<NodeName, BTreeSet<Checksum>>,
+    failure: Option<(NodeName, String)>,
+}
+
+impl FileHolders {
+    fn is_majority(&self) -> bool {
+        self.has.len() > self.asked / 2
+    }
+
+    fn without_majority(&self, files: &BTreeSet<Checksum>) -> BTreeSet<Checksum> {
+        let copies = |file: &Checksum| self.has.values().filter(|has| has.contains(file)).count();
+        files.iter().copied().filter(|file| copies(file) <= self.asked / 2).collect()
+    }
+}
+
+fn has(files: &BTreeSet<Checksum>) -> Result<PeerFileCall, Rejection> {
+    if files.len() > MAX_TREE_FILES {
+        return Err(Rejection::TooMany { what: format!("{} files", files.len()), limit: MAX_TREE_FILES as u64 });
+    }
+    Ok(PeerFileCall::Has(files.clone()))
+}
+
+fn voters(control: &Control) -> Addresses {
+    let members = members_of(&control.published.borrow().membership).into_iter().flat_map(|all| all.members);
+    members.filter(|member| member.votes).map(|member| (member.name, member.address)).collect()
+}

@@ -1,0 +1,76 @@
+//! Lets the web page make its own reports from the state, with the permissions, freshness and queue of any long read.
+
+use pando_protocol::message::{Call, Freshness, Query, ViewAge};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::trouble::Trouble;
+use pando_supervision::Cluster;
+
+use super::read::as_of_now;
+use super::{Api, Caller, reports};
+use crate::control::Control;
+
+/// The permission to read the whole state of this voter.
+pub struct Inspection<'a> {
+    api: &'a Api,
+    control: &'a Control,
+    /// How current the state is.
+    pub view: ViewAge,
+}
+
+impl Api {
+    /// Opens the state for a caller who may read all trees.
+    ///
+    /// # Errors
+    /// The caller may not, this node is not a voter, or it cannot catch up with the leader.
+    pub async fn inspect(&self, caller: &Caller, freshness: Freshness) -> Result<Inspection<'_>, Rejection> {
+        caller.may(&Call::Read { query: Query::Tree(None), freshness })?;
+        let control = self.own_state()?;
+        let view = match freshness {
+            Freshness::Linearizable => self.catch_up(control, freshness).await?,
+            Freshness::Stale => self.view(control, false),
+        };
+        Ok(Inspection { api: self, control, view })
+    }
+
+    /// Whether a leader with a majority keeps the state of this node current.
+    ///
+    /// # Errors
+    /// This node is not a voter.
+    pub fn is_current(&self) -> Result<bool, Rejection> {
+        Ok(self.view(self.own_state()?, false).leader.is_some())
+    }
+
+    fn own_state(&self) -> Result<&Control, Rejection> {
+        self.control.as_ref().filter(|_| self.holds_state()).ok_or_else(|| Rejection::WrongNodeState {
+            node: self.own.clone(),
+            why: "holds no state of the cluster: open the page of a voter, or run `pando dashboard`".into(),
+        })
+    }
+}
+
+impl Inspection<'_> {
+    /// The index of the last log entry in the state.
+    pub fn applied(&self) -> u64 {
+        self.control.published.borrow().applied.map_or(0, |applied| applied.index)
+    }
+
+    /// The troubles that this voter knows of.
+    pub fn troubles(&self) -> Vec<Trouble> {
+        self.api.troubles.all()
+    }
+
+    /// The state.
+    pub fn cluster(&self) -> Cluster {
+        as_of_now(self.control)
+    }
+
+    /// Makes a report in the queue of long reads.
+    ///
+    /// # Errors
+    /// The node is busy.
+    pub async fn report<T: Send + 'static>(&self, make: impl FnOnce() -> T + Send + 'static) -> Result<T, Rejection> {
+        let (cluster, memory) = (self.control.cluster(), self.api.memory.clone());
+        let make = move || reports::ensure_memory(&cluster, 2, &memory).map(|()| make());
+        self.api.reads.queue.alone(make).await.flatten().map_err(|busy| self.api.busy(busy))
+    }
+}

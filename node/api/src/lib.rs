@@ -1,0 +1,153 @@
+//! Answers clients, on whichever node they ask.
+//!
+//! ```text
+//!   QUIC, HTTP ─► answer ─ permissions ─┬─ write ──► the leader: here, or over there     ──► proposer
+//!                                       ├─ read  ──► the leader's state after a proof, or ours, labelled
+//!                                       ├─ events, logs: streams
+//!                                       └─ kill, transfer, members
+//!   one that is no voter, or has not applied its log yet, holds no state, or an old one: it passes the call on to a voter
+//! ```
+//!
+//! Decides nothing about supervision; the rules do.
+
+#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
+
+mod answer;
+mod answered;
+mod backup;
+mod caller;
+mod changes;
+mod confirm;
+mod events;
+pub mod file_upkeep;
+mod files;
+mod forward;
+mod inspect;
+mod items;
+mod live;
+pub mod local;
+mod logs;
+mod long_reads;
+mod members;
+mod permissions;
+mod ports;
+mod read;
+pub mod read_queue;
+mod relay;
+pub mod reports;
+mod serve;
+mod signal;
+mod task_streams;
+mod transfer;
+mod upgrade;
+mod versions;
+mod write;
+
+#[cfg(test)]
+use pando_node_consensus::raft;
+use pando_node_consensus::{control, freshness, sessions, storage, survivor, troubles};
+use pando_node_host::{builds, directory, disk, memory, peer, threads, traces, transport};
+use pando_node_runner as runner;
+
+use std::collections::BTreeMap;
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::rejection::Rejection;
+use pando_protocol::service::UnservedAddress;
+use tokio::sync::watch;
+
+pub use self::answer::REQUEST_LIMIT;
+pub use self::answered::{Answered, LARGE, mismatch};
+pub use self::backup::encode_backup;
+pub use self::caller::Caller;
+pub use self::changes::IdleWriters;
+pub use self::inspect::Inspection;
+pub use self::items::ItemStream;
+pub use self::long_reads::LongReads;
+pub use self::permissions::may_open;
+use crate::control::Control;
+use crate::directory::Directory;
+use crate::freshness::FreshnessTracker;
+use crate::local::LocalChildren;
+use crate::memory::Memory;
+use crate::read_queue::Busy;
+use crate::runner::files::NodeFiles;
+use crate::sessions::LeaseTaskHandle;
+use crate::traces::Traces;
+use crate::transport::Peers;
+use crate::troubles::Troubles;
+
+/// The service addresses on which this node cannot listen, by port.
+pub type UnservedAddresses = watch::Sender<BTreeMap<u16, UnservedAddress>>;
+
+/// Answers the calls that reach a node.
+pub struct Api {
+    /// This node.
+    pub own: NodeName,
+    /// The cluster's name.
+    pub cluster: String,
+    /// The replicated state; `None` on an agent.
+    pub control: Option<Control>,
+    /// How fresh that is; `None` on an agent.
+    pub freshness: Option<FreshnessTracker>,
+    /// The Raft log, for backups without a leader; `None` on an agent.
+    pub log: Option<storage::log::LogStore>,
+    /// The ways to other nodes.
+    pub peers: Peers,
+    /// The voters.
+    pub directory: Directory,
+    /// What runs here.
+    pub children: LocalChildren,
+    /// The files of specs.
+    pub files: NodeFiles,
+    /// Where traces of messages go.
+    pub traces: Traces,
+    /// Who knows the leases while this node leads; `None` on an agent.
+    pub leases: Option<LeaseTaskHandle>,
+    /// The memory for requests and answers.
+    pub memory: Memory,
+    /// The reads that take long.
+    pub reads: LongReads,
+    /// The client ids for changes that this node numbers.
+    pub writers: IdleWriters,
+    /// The build of this node.
+    pub build: pando_protocol::session::Build,
+    /// Whether this node is about to stop.
+    pub upgrade: pando_node_host::upgrade::Upgrade,
+    /// Held while this node sends a backup.
+    pub backing_up: tokio::sync::Mutex<()>,
+    /// The service addresses on which this node cannot listen.
+    pub unserved: UnservedAddresses,
+    /// The troubles that this node knows of.
+    pub troubles: Troubles,
+}
+
+impl Api {
+    fn busy(&self, Busy(why): Busy) -> Rejection {
+        Rejection::Busy { node: self.own.clone(), why }
+    }
+
+    /// Whether this node answers from its own state: it is a voter, and has a membership applied. One that is no voter holds
+    /// no state, or one that may be old for good. One that knows no members yet, because its folder is new or its log is not
+    /// applied, has an empty state that says nothing of the cluster.
+    pub fn holds_state(&self) -> bool {
+        self.control.as_ref().is_some_and(|control| {
+            control.votes() && control.published.borrow().membership.membership().voter_ids().next().is_some()
+        })
+    }
+
+    /// Whether this node passes calls on to another voter. A voter does so while it cannot reach the leader directly.
+    fn relays(&self) -> bool {
+        !self.holds_state() || self.troubles.detours.is_leader_indirect()
+    }
+
+    /// Whether a node belongs to the cluster: a voter or learner, or one that has or had a session and was not removed. An agent
+    /// knows the members only.
+    pub fn knows(&self, node: &NodeName) -> bool {
+        let has_session = |control: &Control| control.published.borrow().cluster.nodes.contains_key(node);
+        self.directory.knows(node) || self.control.as_ref().is_some_and(has_session)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,57 @@
+//! The limits on long reads and large answers.
+
+use std::future::pending;
+use tokio::time::Instant;
+
+use super::*;
+use crate::raft::types::{LeaderId, LogId};
+
+#[tokio::test(start_paused = true)]
+async fn slow_clients_lose_their_turns_and_only_work_that_has_not_begun_is_refused() {
+    let (reads, began) = (LongReads::default(), Instant::now());
+    for _ in 0..TRANSFERS {
+        tokio::spawn(reads.turn(began).await.during(pending::<()>()));
+    }
+    let mut turns = Vec::new();
+    for _ in 0..TRANSFERS {
+        turns.push(reads.turn_for_log().await.unwrap());
+    }
+    assert_eq!(began.elapsed(), TRANSFER_TURN);
+    assert_eq!(reads.turn_for_log().await.err(), Some(Busy("it is sending too many large answers".into())));
+    assert_eq!(began.elapsed(), TRANSFER_TURN + PATIENCE);
+    assert_eq!(reads.turn(began).await.during(async { "sent" }).await, "sent");
+}
+
+#[test]
+fn an_answer_is_sent_at_the_limit_and_refused_above_it() {
+    let answer = |bytes| Answer::Err(Rejection::Internal("x".repeat(bytes)));
+    let overhead = encoded(&answer(1 << 20)).len() - (1 << 20);
+    assert_eq!(encoded(&answer(ANSWER_LIMIT - overhead)).len(), ANSWER_LIMIT);
+    let refusal = encoded(&answer(ANSWER_LIMIT - overhead + 1));
+    let refusal = codec::decode::<Answer, ANSWER_LIMIT>(&refusal).unwrap().unwrap_err();
+    assert!(matches!(refusal, Rejection::TooMany { .. }) && refusal.to_string().contains("ask for a single tree"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_that_is_behind_waits_a_moment_and_one_that_is_far_behind_refuses_at_once() {
+    let state_at = |index| Published {
+        cluster: Default::default(),
+        applied: Some(LogId::new(LeaderId { term: 1, node_id: 1 }, index)),
+        membership: Arc::default(),
+        at: Instant::now(),
+        panics: 0,
+    };
+    let ((publish, published), began) = (watch::channel(state_at(5)), Instant::now());
+    let refusal = Err(Busy("it is catching up with the leader".into()));
+    assert_eq!(until_applied(published.clone(), 5).await, Ok(()));
+    assert_eq!(until_applied(published.clone(), 6 + FAR_BEHIND).await, refusal);
+    assert_eq!(began.elapsed(), Duration::ZERO);
+    assert_eq!(until_applied(published.clone(), 5 + FAR_BEHIND).await, refusal);
+    assert_eq!(began.elapsed(), PATIENCE);
+
+    let applying = async {
+        tokio::time::sleep(PATIENCE / 2).await;
+        publish.send_replace(state_at(6));
+    };
+    assert_eq!(tokio::join!(until_applied(published, 6), applying).0, Ok(()));
+}

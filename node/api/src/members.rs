@@ -1,0 +1,35 @@
+//! Who takes part in Raft, changed by the leader, wherever that is.
+
+use pando_protocol::message::{MemberChange, MembersChanged, Reply};
+use pando_protocol::rejection::Rejection;
+
+use super::Api;
+use super::forward::Led;
+use crate::control::{Control, NotChanged};
+
+impl Api {
+    /// Changes the members as the leader.
+    pub(super) async fn change_members_here(&self, control: &Control, change: MemberChange) -> Led {
+        let (name, what) = (change.name().clone(), participle(&change).to_owned());
+        match control.change_members(change).await {
+            Ok(changed) => {
+                let members = control.members().await;
+                Led::Answered(Ok(Reply::MembersChanged(MembersChanged { changed, members })))
+            }
+            Err(NotChanged::NotLeader) => Led::NotLeader,
+            Err(NotChanged::Unknown(why)) => {
+                tracing::info!(%name, why, "the outcome of a change of members is not known");
+                Led::Lost
+            }
+            Err(NotChanged::Refused(why)) => Led::Answered(Err(Rejection::MembersNotChanged { name, what, why })),
+        }
+    }
+}
+
+fn participle(change: &MemberChange) -> &'static str {
+    match change {
+        MemberChange::Add { .. } => "added",
+        MemberChange::Promote(_) => "promoted",
+        MemberChange::Remove(_) => "removed",
+    }
+}

@@ -1,0 +1,344 @@
+//! Who may open which channel, and who may ask what: the one place that decides it, for every stream and every request.
+//!
+//! | role | may |
+//! | --- | --- |
+//! | `node` | once it has joined, everything; it alone may open what is between nodes |
+//! | `admin` | ask for everything |
+//! | `viewer` | read: trees, nodes, reasons, history, events, logs, mailboxes, dead letters |
+//! | `producer` | put messages into mailboxes, and wait for the replies to its own |
+//!
+//! The node that a client is connected to decides; whoever it passes the request on to is asked by a *node* and does not decide
+//! again. Nothing is gained by telling it the client's role: it would have that word from the same node, and a node may write
+//! into the log whatever it likes. A viewer cannot get round its node, because it may open no other channel than a client's.
+
+use pando_protocol::files::FileCall;
+use pando_protocol::ids::{ClientId, NodeName, Path};
+use pando_protocol::message::{Call, Change, Channel, Query, Write};
+use pando_protocol::operation::Operation;
+use pando_protocol::rejection::Rejection;
+use pando_protocol::role::Role;
+use pando_protocol::token::TokenRefusal;
+
+use super::Caller;
+
+/// What a request does.
+// The later, the more is at stake: several changes at once need what the last of theirs needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Deed {
+    /// It looks at something, and leaves it as it is.
+    Look,
+    /// It puts messages into a mailbox, or asks what became of one.
+    Produce,
+    /// It changes what runs, or where it runs, or who leads, or who votes, or what becomes of messages.
+    Operate,
+}
+
+/// Whether a peer with this role may open this channel.
+pub fn may_open(role: Role, channel: Channel) -> bool {
+    match channel {
+        Channel::Client | Channel::Page => true,
+        Channel::Session
+        | Channel::RaftAppend
+        | Channel::RaftCall
+        | Channel::Peer
+        | Channel::Lease
+        | Channel::Mail
+        | Channel::Forward => role == Role::Node,
+    }
+}
+
+impl Caller {
+    /// Checks that the caller may make this call.
+    ///
+    /// # Errors
+    /// The role or the path does not allow it, or the call asks for the reply of another client.
+    pub fn may(&self, call: &Call) -> Result<(), Rejection> {
+        self.check_role(deed(call))?;
+        if let Some(within) = self.within.as_ref().filter(|within| !stays_within(call, within)) {
+            let why = format!("{self} allows only requests about {within} and what lies below it");
+            return Err(TokenRefusal::Insufficient(why).into());
+        }
+        let another = asks_as(call).into_iter().find(|name| self.role != Role::Node && **name != self.reply_name());
+        another.map_or(Ok(()), |name| {
+            Err(Rejection::BadRequest(format!(
+                "only the client that asked may get a reply, but this request asks as {name} with the certificate of {self}"
+            )))
+        })
+    }
+
+    /// Checks that the caller may make this change.
+    ///
+    /// # Errors
+    /// As [`Self::may`].
+    pub fn check_change(&self, change: Change) -> Result<(), Rejection> {
+        self.may(&Call::Write(Write { client: ClientId(0), sequence: 1, lowest_unanswered: 1, change, by: None }))
+    }
+
+    fn check_role(&self, deed: Deed) -> Result<(), Rejection> {
+        let needed = match (self.role, deed) {
+            // A node passes on what a client asked it, after it decided here itself.
+            (Role::Node | Role::Admin, _) | (Role::Viewer, Deed::Look) | (Role::Producer, Deed::Produce) => {
+                return Ok(());
+            }
+            (_, Deed::Look) => "viewer or admin",
+            (_, Deed::Produce) => "producer or admin",
+            (_, Deed::Operate) => "admin",
+        };
+        let yours = self.role.as_str();
+        Err(match self.token {
+            Some(_) => {
+                TokenRefusal::Insufficient(format!("this needs the role {needed}, but {self} has the role {yours}"))
+                    .into()
+            }
+            None => Rejection::Forbidden { needed: needed.to_owned(), yours: yours.to_owned() },
+        })
+    }
+}
+
+/// Whether a call is only about what lies at and below a path. A call that is not listed here is about the whole cluster.
+fn stays_within(call: &Call, within: &Path) -> bool {
+    let is_within = |subject: Option<Path>| subject.is_some_and(|path| path.is_within(within));
+    match call {
+        Call::Write(_) | Call::Writes(_) => call.writes().iter().all(|write| is_within(changed_path(&write.change))),
+        Call::Read { query, .. } => is_within(read_path(query)),
+        // A stored file has no effect until a spec names it.
+        Call::Files(FileCall::Missing(_) | FileCall::Store(_)) => true,
+        Call::Files(FileCall::Download { child, .. }) => child.is_within(within),
+        Call::Kill { path, .. } | Call::Reload(path) | Call::Logs { path, .. } => path.is_within(within),
+        Call::Task(call) => call.path.is_within(within),
+        // The stream leaves out the events of other paths.
+        Call::Events { .. } => true,
+        _ => false,
+    }
+}
+
+fn read_path(query: &Query) -> Option<Path> {
+    match query {
+        Query::Tree(path) | Query::Usage(path) | Query::Where(path) | Query::Mailboxes(path) => path.clone(),
+        Query::Jobs(path) => path.clone(),
+        Query::Explain(path) | Query::History(path) | Query::Settled(path) => Some(path.clone()),
+        Query::Messages { of, .. }
+        | Query::Message { of, .. }
+        | Query::Scheduled { of, .. }
+        | Query::DeadLetters { of, .. }
+        | Query::DeadLetter { of, .. }
+        | Query::Asked { of, .. } => Some(of.clone()),
+        Query::Diff(spec) => Some(Path::root(&spec.name)),
+        Query::Specs(tree) => Some(Path::root(tree)),
+        _ => None,
+    }
+}
+
+fn changed_path(change: &Change) -> Option<Path> {
+    match change.operation() {
+        Operation::OnDemand(change) => Some(change.path()),
+        Operation::Apply(spec, ..) => Some(Path::root(&spec.name)),
+        Operation::Delete(tree, _) | Operation::Revert { tree, .. } => Some(Path::root(tree)),
+        Operation::Start(path)
+        | Operation::Stop(path)
+        | Operation::Restart(path)
+        | Operation::Quarantine(path)
+        | Operation::Job(path, _)
+        | Operation::Pause(path)
+        | Operation::Resume(path)
+        | Operation::PurgeWaiting(path)
+        | Operation::Scale { pool: path, .. }
+        | Operation::Send { to: path, .. }
+        | Operation::Redrive { from: path, .. }
+        | Operation::PurgeDead { from: path, .. }
+        | Operation::CancelScheduled { from: path, .. }
+        | Operation::PurgeMessages { from: path, .. } => Some(path.clone()),
+        _ => None,
+    }
+}
+
+/// In whose names replies are asked for.
+fn asks_as(call: &Call) -> Vec<&NodeName> {
+    match call {
+        Call::Write(_) | Call::Writes(_) => call.writes().iter().filter_map(asker).collect(),
+        Call::Read { query: Query::Asked { by, .. }, .. } => vec![by],
+        Call::Read { .. }
+        | Call::Events { .. }
+        | Call::Logs { .. }
+        | Call::Kill { .. }
+        | Call::Reload(_)
+        | Call::Backup
+        | Call::StaleBackup
+        | Call::Upgrade { .. }
+        | Call::Transfer { .. }
+        | Call::Files(_)
+        | Call::Task(_)
+        | Call::Members(_) => Vec::new(),
+    }
+}
+
+fn asker(write: &Write) -> Option<&NodeName> {
+    if let Change::Send { asks, .. } = &write.change { asks.as_ref() } else { None }
+}
+
+/// What a node is told whose certificate is good, and of which the cluster knows nothing: it never had a session, or was removed.
+pub(super) fn stranger(node: &NodeName) -> Rejection {
+    let needed = format!("admin, or node once that node has joined ({node} has not, as far as this node knows)");
+    Rejection::Forbidden { needed, yours: Role::Node.as_str().to_owned() }
+}
+
+// Exhaustive to the last level: whoever adds a request decides here who may ask it, before it builds again.
+fn deed(call: &Call) -> Deed {
+    match call {
+        Call::Read { query, freshness: _ } => match query {
+            Query::Tree(_)
+            | Query::Roots
+            | Query::Specs(_)
+            | Query::Usage(_)
+            | Query::Where(_)
+            | Query::Troubles
+            | Query::Jobs(_)
+            | Query::Explain(_)
+            | Query::History(_)
+            | Query::Nodes
+            | Query::Cluster
+            | Query::ClusterId
+            | Query::Members
+            | Query::Diff(_)
+            | Query::Settled(_)
+            | Query::Mailboxes(_)
+            | Query::Messages { .. }
+            | Query::Message { .. }
+            | Query::Scheduled { .. }
+            | Query::DeadLetters { .. }
+            | Query::DeadLetter { .. } => Deed::Look,
+            Query::Asked { .. } => Deed::Produce,
+            Query::Tokens(_) => Deed::Operate,
+        },
+        // Files may hold secrets, so a viewer cannot read them either.
+        Call::Files(_) => Deed::Operate,
+        // Whoever reads the output takes it away from the client of the task.
+        Call::Task(_) => Deed::Operate,
+        Call::Events { .. } | Call::Logs { .. } => Deed::Look,
+        // A backup contains the secrets in specs.
+        Call::Backup | Call::StaleBackup | Call::Upgrade { .. } => Deed::Operate,
+        Call::Write(_) | Call::Writes(_) => {
+            call.writes().iter().map(|write| deed_of(&write.change)).max().unwrap_or(Deed::Produce)
+        }
+        Call::Kill { .. } | Call::Reload(_) | Call::Transfer { .. } | Call::Members(_) => Deed::Operate,
+    }
+}
+
+fn deed_of(change: &Change) -> Deed {
+    match change.operation() {
+        Operation::Apply(..)
+        | Operation::Delete(..)
+        | Operation::Revert { .. }
+        | Operation::Start(_)
+        | Operation::Stop(_)
+        | Operation::Restart(_)
+        | Operation::Drain(_)
+        | Operation::Undrain(_)
+        | Operation::Restore(_)
+        | Operation::RemoveNode { .. }
+        | Operation::Quarantine(_)
+        | Operation::Job(..)
+        | Operation::Scale { .. }
+        | Operation::OnDemand(_)
+        | Operation::Token(_)
+        | Operation::Pause(_)
+        | Operation::Resume(_)
+        | Operation::Redrive { .. }
+        | Operation::PurgeDead { .. }
+        | Operation::CancelScheduled { .. }
+        | Operation::PurgeMessages { .. }
+        | Operation::PurgeWaiting(_) => Deed::Operate,
+        Operation::Send { .. } => Deed::Produce,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_protocol::mail::NewMessage;
+    use pando_protocol::message::{Freshness, MemberChange};
+    use pando_protocol::spec::Signal;
+
+    use super::*;
+
+    fn may(role: Role, call: &Call) -> Result<(), Rejection> {
+        Caller::new("till".parse().unwrap(), role).may(call)
+    }
+
+    fn look() -> Call {
+        Call::Read { query: Query::Members, freshness: Freshness::Stale }
+    }
+
+    /// One request of each kind that changes something.
+    fn operations() -> [Call; 4] {
+        let path: Path = "/shop/web".parse().unwrap();
+        let change = Change::Stop(path.clone());
+        let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None };
+        let signal = Signal::named("SIGTERM").unwrap();
+        let members = MemberChange::Remove("n1".parse().unwrap());
+        [Call::Write(write), Call::Kill { path, signal }, Call::Transfer { to: None }, Call::Members(members)]
+    }
+
+    #[test]
+    fn a_viewer_looks_and_never_operates() {
+        let streams = [
+            Call::Events { after: 0, last: None, follow: true },
+            Call::Logs { path: "/shop/web".parse().unwrap(), tail: 10, follow: true, options: None },
+        ];
+        for call in streams.iter().chain([&look()]) {
+            assert_eq!(may(Role::Viewer, call), Ok(()), "{call:?}");
+        }
+        for call in operations() {
+            let refused = Rejection::Forbidden { needed: "admin".into(), yours: "viewer".into() };
+            assert_eq!(may(Role::Viewer, &call), Err(refused), "{call:?}");
+        }
+    }
+
+    #[test]
+    fn a_producer_is_told_what_it_may_and_what_is_needed_instead() {
+        let text = may(Role::Producer, &look()).unwrap_err().to_string();
+        assert!(text.contains("role viewer or admin, but yours has the role producer"), "{text}");
+        assert!(text.contains("only put messages into mailboxes") && text.contains("--identity"), "{text}");
+        for call in operations() {
+            assert!(may(Role::Producer, &call).is_err(), "{call:?}");
+        }
+    }
+
+    #[test]
+    fn a_reply_is_asked_for_in_ones_own_name_and_a_node_passes_on_what_others_ask() {
+        let of: Path = "/shop/orders".parse().unwrap();
+        let calls = |by: &str| {
+            let (by, messages) = (by.parse::<NodeName>().unwrap(), vec![NewMessage::of("hello")]);
+            let change = Change::Send { to: of.clone(), messages, asks: Some(by.clone()) };
+            let query = Query::Asked { of: of.clone(), number: 1, by };
+            let write = Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None };
+            [
+                Call::Write(write.clone()),
+                Call::Writes(vec![write]),
+                Call::Read { query, freshness: Freshness::Linearizable },
+            ]
+        };
+        for call in calls("till") {
+            assert_eq!(may(Role::Producer, &call), Ok(()), "{call:?}");
+        }
+        for call in calls("eve") {
+            for role in [Role::Producer, Role::Admin] {
+                let refused = may(role, &call).unwrap_err().to_string();
+                assert!(refused.contains("as eve with the certificate of till"), "{refused}");
+            }
+            assert_eq!(may(Role::Node, &call), Ok(()), "{call:?}");
+        }
+    }
+
+    #[test]
+    fn admins_and_nodes_ask_everything_and_only_nodes_open_what_is_between_nodes() {
+        for call in operations().iter().chain([&look()]) {
+            assert_eq!((may(Role::Admin, call), may(Role::Node, call)), (Ok(()), Ok(())));
+        }
+        let between_nodes =
+            [Channel::Session, Channel::RaftAppend, Channel::RaftCall, Channel::Peer, Channel::Lease, Channel::Mail];
+        for channel in between_nodes {
+            let who: Vec<Role> = Role::ALL.into_iter().filter(|role| may_open(*role, channel)).collect();
+            assert_eq!(who, [Role::Node], "{channel:?}");
+        }
+    }
+}

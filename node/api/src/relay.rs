@@ -1,0 +1,202 @@
+//! The api of a node that holds no state, or none that is kept up: a voter answers.
+
+use std::time::Duration;
+
+use pando_protocol::added;
+use pando_protocol::codec::{self, FRAME_LIMIT};
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::{Answer, Call, Channel, Item, better};
+use pando_protocol::rejection::Rejection;
+use tokio::time::Instant;
+
+use super::answered::RelayedAnswer;
+use super::forward::no_leader;
+use super::items::{ItemSink, StreamStop};
+use super::{Answered, Api};
+use crate::transport::Lane;
+
+/// A voter has this long to take the call.
+const DIAL_LIMIT: Duration = Duration::from_secs(1);
+
+/// A voter has this long to begin to answer a read; it answers without a leader after 2 s.
+const READ_LIMIT: Duration = Duration::from_secs(4);
+
+/// A voter has this long to answer a change. It gives up much sooner by itself if the log stalls.
+const CHANGE_LIMIT: Duration = super::forward::LONGEST_CHANGE;
+
+/// After this no further voter is asked where one has answered that it finds no leader: the client waits.
+const SEARCH_LIMIT: Duration = Duration::from_secs(5);
+/// If a voter says within this time that it is busy, the next one is asked.
+const ELSEWHERE_IF_BUSY: Duration = Duration::from_millis(100);
+/// The memory that a relayed read is taken to need.
+const RELAY_BYTES: usize = 512 << 10;
+
+enum Passed {
+    /// This voter answers.
+    On(RelayedAnswer),
+    /// This voter found no leader: another may know better.
+    Unsure(Answer),
+    /// This voter is busy and did nothing.
+    Busy(Rejection),
+    /// This voter could not read the call.
+    TooOld(Rejection),
+    /// This voter does not know this node: another may be asked, which has applied more.
+    Stranger,
+    /// This voter did not get the call, so another may be asked.
+    Nothing,
+    /// This voter got the call and did not answer. It may have acted on it.
+    Lost,
+}
+
+/// What came of asking the voters.
+enum VoterSearch {
+    Found(RelayedAnswer),
+    /// No voter gave a good answer. This is the best one.
+    Poor(Answer),
+    /// No voter answered at all.
+    Nobody(Rejection),
+}
+
+impl Api {
+    /// Has a voter answer a call with a single reply.
+    pub(super) async fn relay(&self, call: Call) -> Result<Answered, Rejection> {
+        match self.ask_voters(&call).await? {
+            VoterSearch::Found(relayed) => Ok(Answered::Relayed(relayed)),
+            VoterSearch::Poor(answer) => answer.map(Answered::Reply),
+            VoterSearch::Nobody(refusal) => Err(refusal),
+        }
+    }
+
+    /// Has a voter answer a call that returns a stream.
+    pub(super) async fn relay_stream(&self, call: Call, sink: &ItemSink) -> Result<(), StreamStop> {
+        let mut relayed = match (self.ask_voters(&call).await?, call) {
+            (VoterSearch::Found(relayed), _) => relayed,
+            (VoterSearch::Nobody(_), Call::Logs { path, tail, follow, options }) => {
+                let note = "no voter answers this node: only the lines written on this node are shown";
+                sink.send(vec![Item::Note(note.into())]).await?;
+                return self.stream_logs(path, tail, follow, options, sink).await;
+            }
+            (VoterSearch::Nobody(refusal) | VoterSearch::Poor(Err(refusal)), _) => return Err(refusal.into()),
+            (VoterSearch::Poor(Ok(_)), _) => return Err(StreamStop::Broken),
+        };
+        while let Some(body) = relayed.next_body().await.map_err(|_| StreamStop::Broken)? {
+            match codec::decode::<Item, FRAME_LIMIT>(&body).map_err(|_| StreamStop::Broken)? {
+                Item::Failed(refusal) => return Err(refusal.into()),
+                item => sink.send(vec![item]).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes a call on to one voter after another, until one of them finds a leader.
+    async fn ask_voters(&self, call: &Call) -> Result<VoterSearch, Rejection> {
+        let begun = Instant::now();
+        let reserved = may_be_long(call).then(|| self.reserve_answer(RELAY_BYTES)).transpose()?;
+        let (mut refused, mut best, mut was_lost, mut is_stranger) = (None, None, false, false);
+        let mut voters = Vec::from_iter(self.directory.voters());
+        voters.sort_by_cached_key(|(name, _)| self.troubles.detours.via(name).is_some());
+        for (name, address) in voters.iter().filter(|(name, _)| *name != self.own) {
+            match self.pass_on(call, name, address).await {
+                Passed::On(relayed) => return Ok(VoterSearch::Found(RelayedAnswer { _reserved: reserved, ..relayed })),
+                Passed::Unsure(answer) => {
+                    best = best.into_iter().chain([answer]).reduce(better);
+                    if begun.elapsed() >= SEARCH_LIMIT {
+                        break;
+                    }
+                }
+                Passed::Stranger => is_stranger = true,
+                Passed::TooOld(refusal) => refused = Some(refusal),
+                Passed::Nothing => {}
+                Passed::Lost if may_be_repeated(call) => was_lost = true,
+                Passed::Lost => return Err(Rejection::Unknown),
+                Passed::Busy(refusal) => {
+                    refused = Some(refusal);
+                    if !may_be_long(call) || begun.elapsed() >= ELSEWHERE_IF_BUSY {
+                        break;
+                    }
+                }
+            }
+        }
+        let waited = begun.elapsed();
+        match (best, refused) {
+            // Each refusal below would say that nothing was changed.
+            _ if was_lost && call.has_effect() => Err(Rejection::Unknown),
+            (Some(Err(Rejection::NoLeader { why, .. })), _) => Err(Rejection::NoLeader { waited, why }),
+            (Some(answer), _) => Ok(VoterSearch::Poor(answer)),
+            (None, Some(refusal)) => Err(refusal),
+            (None, None) => Ok(VoterSearch::Nobody(self.nobody(is_stranger, waited))),
+        }
+    }
+
+    async fn pass_on(&self, call: &Call, name: &NodeName, address: &str) -> Passed {
+        let opened = self
+            .peers
+            .open(if may_be_long(call) { Lane::Bulk } else { Lane::Call }, Channel::Client, name, address, DIAL_LIMIT)
+            .await;
+        let Ok((mut writer, mut reader)) = opened else { return Passed::Nothing };
+        if let Some(feature) = writer.is_for_version_1().then(|| added::beyond_protocol_1(call)).flatten() {
+            return Passed::TooOld(feature.refused_by(name));
+        }
+        if writer.send(call).await.is_err() {
+            return Passed::Nothing;
+        }
+        writer.finish();
+        let limit = match call {
+            Call::Read { .. } => READ_LIMIT,
+            _ if call.is_stream() => Duration::MAX,
+            _ => CHANGE_LIMIT,
+        };
+        reader.limit_silence(Some(limit));
+        let first = match reader.next_body().await {
+            // A stream may have no items at all.
+            Ok(first) if first.is_some() || call.is_stream() => first,
+            _ => return Passed::Lost,
+        };
+        reader.limit_silence(None);
+        let poor = first.as_ref().and_then(|body| known_better(call, body));
+        poor.unwrap_or(Passed::On(RelayedAnswer { first, reader, _reserved: None }))
+    }
+
+    fn nobody(&self, is_stranger: bool, waited: Duration) -> Rejection {
+        let voters = self.directory.voters();
+        let others: Vec<_> = voters.keys().filter(|name| **name != self.own).map(ToString::to_string).collect();
+        let (own, tried) = (&self.own, others.join(", "));
+        let why = match is_stranger {
+            true => {
+                format!(
+                    "{own} has had no session yet, so the voters do not accept its requests: ask a voter directly \
+                     ({tried})"
+                )
+            }
+            false => format!("no voter answers {own} (tried {tried})"),
+        };
+        no_leader(waited, &why)
+    }
+}
+
+fn may_be_long(call: &Call) -> bool {
+    matches!(call, Call::Read { .. }) || call.is_stream()
+}
+
+/// A write carries its number, and a change of members is idempotent. A signal or a transfer would happen twice.
+fn may_be_repeated(call: &Call) -> bool {
+    !call.has_effect() || matches!(call, Call::Write(_) | Call::Writes(_) | Call::Members(_))
+}
+
+/// What to make of a first body after which another voter may be asked. What the client may ask was decided here: that a voter
+/// refuses it is about this node.
+fn known_better(call: &Call, body: &[u8]) -> Option<Passed> {
+    if call.is_stream() {
+        return match codec::decode::<Item, FRAME_LIMIT>(body).ok()? {
+            Item::Failed(busy @ Rejection::Busy { .. }) => Some(Passed::Busy(busy)),
+            Item::Failed(Rejection::Forbidden { .. }) => Some(Passed::Stranger),
+            Item::Failed(refusal @ Rejection::NoLeader { .. }) => Some(Passed::Unsure(Err(refusal))),
+            _ => None,
+        };
+    }
+    match codec::decode::<Answer, FRAME_LIMIT>(body).ok()? {
+        Err(busy @ Rejection::Busy { .. }) => Some(Passed::Busy(busy)),
+        Err(Rejection::Forbidden { .. }) => Some(Passed::Stranger),
+        answer => call.may_be_answered_better(&answer).then_some(Passed::Unsure(answer)),
+    }
+}

@@ -1,0 +1,245 @@
+//! Forwarding, on one node. The test serves its control plane, and answers for the other nodes on real connections.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::ids::ClientId;
+use pando_protocol::message::{Answer, Call, Change, MemberChange, Reply, Write};
+use pando_protocol::spec::{
+    AutoShutdown, Backoff, ChildSpec, Command as Program, Intensity, ProcessSpec, Restart, Strategy, SupervisorSpec,
+    TreeSpec, Work,
+};
+use pando_supervision::{Command, Stamp, apply};
+use tokio::time::{Instant, timeout};
+
+use super::forward::{LONGEST_CHANGE, OPERATION_LIMIT, OPERATION_SEARCH, WRITE_LIMIT};
+use super::write::SEARCH_LIMIT;
+use super::*;
+use crate::control::{ControlEnds, IsFollowed, Leader, Proposal, Published};
+use crate::peer::{PeerAnswer, PeerCall};
+use crate::runner::RunnerHandle;
+use crate::transport::IncomingStream;
+use crate::transport::fixture::{Cluster, LIMIT, Node};
+
+/// A limit is noticed within two pauses between tries.
+const SLACK: Duration = Duration::from_millis(20);
+
+/// The api of the voter `n1`, which knows no leader yet.
+fn start(cluster: &Cluster) -> (Api, ControlEnds) {
+    let own: NodeName = "n1".parse().unwrap();
+    let (membership, at) = (Arc::default(), Instant::now());
+    let mut state = pando_supervision::Cluster::default();
+    state.head.rules = pando_supervision::RULES;
+    let (_, published) = watch::channel(Published { cluster: state, applied: None, membership, at, panics: 0 });
+    let (control, ends) =
+        Control::new(own.clone(), published, Default::default(), Default::default(), IsFollowed::by(|| true));
+    let api = Api {
+        memory: Memory::new(None),
+        reads: Default::default(),
+        writers: Default::default(),
+        build: builds::own(pando_supervision::RULES),
+        upgrade: Default::default(),
+        backing_up: Default::default(),
+        unserved: Default::default(),
+        troubles: Default::default(),
+        own: own.clone(),
+        cluster: "grove".into(),
+        control: Some(control),
+        freshness: None,
+        log: None,
+        files: NodeFiles::new(&PathBuf::new()),
+        peers: cluster.node("n1").peers,
+        directory: Directory::new(BTreeMap::new()),
+        children: LocalChildren::new(
+            own,
+            disk::Disk::new(PathBuf::new()),
+            RunnerHandle::to_nobody(),
+            Default::default(),
+        ),
+        traces: Traces::off(),
+        leases: None,
+    };
+    (api, ends)
+}
+
+/// Begins a new term, in which this node knows this leader at this address.
+fn elect(ends: &ControlEnds, leader: Option<(&str, &str)>) {
+    ends.leadership.send_modify(|now| {
+        now.term += 1;
+        now.leads = matches!(leader, Some(("n1", _)));
+        now.leader = leader.map(|(name, address)| Leader { name: name.parse().unwrap(), address: address.into() });
+    });
+}
+
+/// Elects another node, and waits until it is asked. Returns the call, and the stream for the answer.
+async fn elect_until_asked(ends: &ControlEnds, name: &str, node: &mut Node) -> (Call, IncomingStream) {
+    elect(ends, Some((name, &node.address)));
+    let mut stream = timeout(LIMIT, node.streams.recv()).await.expect("the leader is asked").unwrap();
+    let PeerCall::Lead(call) = stream.reader.expect().await.unwrap() else { panic!("no call for a leader") };
+    (call, stream)
+}
+
+/// The answer to a call, and how long it took.
+async fn ask(api: &Api, call: Call) -> (Answer, Duration) {
+    let asked = Instant::now();
+    (api.answer_here(call).await, asked.elapsed())
+}
+
+fn removal() -> Call {
+    Call::Members(MemberChange::Remove("n3".parse().unwrap()))
+}
+
+fn write() -> Write {
+    let program = Program { program: "true".into(), args: vec![] };
+    let work = Work::Process(ProcessSpec::new(program).into());
+    let (id, restart, backoff) = ("web".parse().unwrap(), Restart::Permanent, Backoff::default());
+    let children = vec![ChildSpec { id, restart, backoff, significant: false, work }];
+    let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
+    let root = SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children };
+    let change = Change::Apply(TreeSpec::new("shop".parse().unwrap(), root));
+    Write { client: ClientId(7), sequence: 1, lowest_unanswered: 1, change, by: None }
+}
+
+#[tokio::test]
+async fn a_write_whose_reply_is_lost_with_its_leader_goes_unchanged_to_the_next_one() {
+    let cluster = Cluster::new("grove");
+    let ((api, ends), mut n2, mut n3) = (start(&cluster), cluster.node("n2"), cluster.node("n3"));
+    let reply = Ok(Reply::Written(Vec::new()));
+    let leaders = async {
+        let (first, _silent) = elect_until_asked(&ends, "n2", &mut n2).await;
+        let (second, mut stream) = elect_until_asked(&ends, "n3", &mut n3).await;
+        assert_eq!([first, second], [Call::Write(write()), Call::Write(write())]);
+        stream.writer.send(&PeerAnswer::Led(reply.clone())).await.unwrap();
+        stream
+    };
+    let (answer, _stream) = tokio::join!(api.answer_here(Call::Write(write())), leaders);
+    assert_eq!(answer, reply);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_reached_no_leader_is_refused_after_a_short_search() {
+    let (api, _ends) = start(&Cluster::new("grove"));
+    let transfer = Call::Transfer { to: None };
+    for (call, limit) in
+        [(Call::Write(write()), SEARCH_LIMIT), (removal(), OPERATION_SEARCH), (transfer, OPERATION_SEARCH)]
+    {
+        let (answer, took) = ask(&api, call).await;
+        assert!(matches!(answer, Err(Rejection::NoLeader { waited, .. }) if waited == took), "{answer:?}");
+        assert!((limit..limit + SLACK).contains(&took), "{took:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_call_has_no_known_result_if_its_leader_falls_silent_and_none_follows() {
+    let transfer = |to: Option<&str>| (Call::Transfer { to: to.map(|name| name.parse().unwrap()) }, OPERATION_LIMIT);
+    let changes = [(Call::Write(write()), WRITE_LIMIT), (removal(), OPERATION_LIMIT)];
+    for (call, limit) in changes.into_iter().chain([None, Some("n2"), Some("n3")].map(transfer)) {
+        let cluster = Cluster::new("grove");
+        let ((api, ends), mut n2) = (start(&cluster), cluster.node("n2"));
+        let leader_is_lost = async {
+            let _silent = elect_until_asked(&ends, "n2", &mut n2).await;
+            elect(&ends, None);
+            tokio::time::pause();
+        };
+        let ((answer, took), ()) = tokio::join!(ask(&api, call), leader_is_lost);
+        assert_eq!(answer, Err(Rejection::Unknown));
+        assert!((limit..limit * 2).contains(&took), "{took:?}");
+        tokio::time::resume();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_a_leader_works_on_is_given_up_only_after_the_longest_time() {
+    let (api, mut ends) = start(&Cluster::new("grove"));
+    elect(&ends, Some(("n1", "n1:1")));
+    let proves = async { ends.proofs.recv().await.unwrap().reply.send(true) };
+    let ((answer, took), _) = tokio::join!(ask(&api, removal()), proves);
+    assert_eq!((answer, ends.changes.len()), (Err(Rejection::Unknown), 1));
+    assert!((LONGEST_CHANGE..LONGEST_CHANGE + SLACK).contains(&took), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_that_are_given_up_before_a_stalled_log_take_bounded_memory() {
+    let (api, ControlEnds { proposals: mut waiting, .. }) = start(&Cluster::new("grove"));
+    let control = api.control.unwrap();
+    let mut large = write();
+    let Change::Apply(spec) = &mut large.change else { panic!("{large:?}") };
+    let program = Program { program: "x".repeat(1 << 20), args: vec![] };
+    spec.root.children[0].work = Work::Process(ProcessSpec::new(program).into());
+    for _ in 0..50 {
+        let outcome = timeout(SLACK, control.propose(Command::Write(large.clone()))).await;
+        assert!(outcome.is_err(), "{outcome:?}");
+    }
+    let queued: Vec<_> = std::iter::from_fn(|| waiting.try_recv().ok()).collect();
+    assert!(queued.len() == 7 && queued.iter().all(Proposal::is_abandoned), "{}", queued.len());
+    drop(queued);
+    drop(control.submit_write(large).await);
+    assert_eq!(waiting.len(), 1, "the room is free again");
+}
+
+#[tokio::test]
+async fn a_transfer_whose_answers_are_lost_is_judged_by_the_elections_and_tried_at_most_twice() {
+    let cases = [
+        (None, &["n2"][..], "n3", None),
+        (None, &["n2", "n2"], "n2", Some("node n2 could not pass on leadership: it won the election after 2 tries")),
+        (Some("n1"), &["n2"], "n1", None),
+        (Some("n1"), &["n2", "n3"], "n1", None),
+        (Some("n1"), &["n2", "n3"], "n2", Some("to n1: n2 won the election after 2 tries")),
+        (Some("n1"), &["n2", "n2"], "n2", Some("to n1: n2 won the election after 2 tries")),
+    ];
+    for (to, silent_leaders, winner, refusal) in cases {
+        let cluster = Cluster::new("grove");
+        let (api, ends) = start(&cluster);
+        let elections = async {
+            let mut silent = Vec::new();
+            for name in silent_leaders {
+                // Each leader has an address of its own, so that the api tells two terms of one node apart.
+                let mut node = cluster.node(name);
+                silent.push((elect_until_asked(&ends, name, &mut node).await, node));
+            }
+            // The winner has no address, so it cannot be asked.
+            elect(&ends, Some((winner, "")));
+            silent
+        };
+        let call = Call::Transfer { to: to.map(|name| name.parse().unwrap()) };
+        match (tokio::join!(api.answer_here(call), elections).0, refusal) {
+            (answer, None) => assert_eq!(answer, Ok(Reply::Transferred { leader: winner.parse().unwrap() })),
+            (answer, Some(why)) => assert!(answer.as_ref().unwrap_err().to_string().contains(why), "{answer:?}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_leader_that_did_not_answer_is_no_proof_of_a_transfer_to_itself() {
+    let (_, ends) = start(&Cluster::new("grove"));
+    elect(&ends, Some(("n2", "n2:1")));
+    let (n2, now) = ("n2".parse::<NodeName>().unwrap(), ends.leadership.borrow());
+    let asked = BTreeMap::from([(now.term, n2.clone())]);
+    assert_eq!(transfer::result_without_answer(&now, Some(&n2), &asked), None);
+}
+
+#[tokio::test]
+async fn several_writes_are_applied_each_by_itself() {
+    let stop = |sequence, path: &str| {
+        let change = Change::Stop(path.parse().unwrap());
+        Write { client: ClientId(7), sequence, lowest_unanswered: 1, change, by: None }
+    };
+    // A leader proposes plain changes at once. If one of them is a spec, it handles each write as a follower does.
+    let with_spec = vec![write(), stop(2, "/shop/bakery"), stop(3, "/shop/web")];
+    let plain = vec![stop(4, "/shop/web"), stop(5, "/shop/bakery"), stop(6, "/shop")];
+    let (api, mut ends) = start(&Cluster::new("grove"));
+    elect(&ends, Some(("n1", "n1:1")));
+    let mut state = pando_supervision::Cluster::default();
+    for writes in [with_spec, plain] {
+        let proposer = async {
+            for _ in 0..3 {
+                let Proposal { command, reply, .. } = timeout(LIMIT, ends.proposals.recv()).await.unwrap().unwrap();
+                _ = reply.send(Ok(apply(&mut state, Stamp { at: Duration::ZERO, wall: 0 }, command).outcome));
+            }
+        };
+        let (answer, ()) = tokio::join!(api.answer_here(Call::Writes(writes)), proposer);
+        let Ok(Reply::Written(written)) = &answer else { panic!("{answer:?}") };
+        assert!(matches!(written[..], [Ok(_), Err(Rejection::NoSuchPath { .. }), Ok(_)]), "{written:?}");
+    }
+}

@@ -1,0 +1,85 @@
+//! Passes a request for an upgrade on to its node, which restarts only if a majority of the voters stays.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::{Answer, Found, Freshness, Query, Reply};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::view::{MemberRole, MemberRow};
+use pando_protocol::{added, sentences};
+use tokio::time::Instant;
+
+use super::forward::no_leader;
+use super::{Api, mismatch};
+use crate::peer::{PeerAnswer, PeerCall};
+use pando_node_host::upgrade::{self, CHECK_LIMIT};
+
+/// The time for the way to the node and back.
+const TRAVEL: Duration = Duration::from_secs(2);
+
+impl Api {
+    pub(super) async fn upgrade(&self, node: NodeName, restart: bool, force: bool) -> Answer {
+        if node == self.own {
+            return self.upgrade_here(restart, force).await;
+        }
+        // The state of a voter that has just started may lack the node, or have an old address for it.
+        let asked = Instant::now();
+        let Reply::Found { found: Found::Nodes(nodes), view } =
+            self.read_state(Query::Nodes, Freshness::Linearizable).await?
+        else {
+            return Err(mismatch());
+        };
+        let known = match nodes.into_iter().find(|row| row.name == node) {
+            Some(known) => known,
+            None if view.confirmed => return Err(Rejection::NoSuchNode(node)),
+            None => return Err(no_leader(asked.elapsed(), &format!("the last known state has no node {node}"))),
+        };
+        match self.peers.ask(&node, &known.address, &PeerCall::Upgrade { restart, force }, CHECK_LIMIT + TRAVEL).await {
+            Ok(PeerAnswer::Led(answer)) => answer,
+            Err(error) if !restart || error.kind() == ErrorKind::ConnectionRefused => {
+                let why = format!("does not answer at {}: {error}; check that it is running", known.address);
+                Err(Rejection::WrongNodeState { node, why })
+            }
+            Ok(_) | Err(_) => Err(Rejection::Unknown),
+        }
+    }
+
+    pub(super) async fn upgrade_here(&self, restart: bool, force: bool) -> Answer {
+        let refusal = |why| Rejection::WrongNodeState { node: self.own.clone(), why };
+        let installed = upgrade::check(&self.build).await.map_err(refusal)?;
+        if restart {
+            // Each voter announces first and asks then. So if two are upgraded at once, at least one sees the other.
+            let departure = self.upgrade.announce();
+            if !force
+                && self.holds_state()
+                && let Some(why) = sentences::no_majority_without(&self.own, &self.staying_voters().await?)
+            {
+                return Err(refusal(why));
+            }
+            departure.upgrade();
+        }
+        Ok(Reply::Installed(installed))
+    }
+
+    /// The voters. One that is about to stop counts as silent.
+    async fn staying_voters(&self) -> Result<Vec<MemberRow>, Rejection> {
+        let Reply::Found { found: Found::Members(mut voters), .. } =
+            self.read(Query::Members, Freshness::Linearizable).await?
+        else {
+            return Err(mismatch());
+        };
+        voters.retain(|member| member.role == MemberRole::Voter);
+        Ok(join_all(voters.into_iter().map(|voter| self.ask_whether_it_stays(voter))).await)
+    }
+
+    async fn ask_whether_it_stays(&self, mut voter: MemberRow) -> MemberRow {
+        let build = self.control.as_ref().and_then(|control| control.builds.of(&voter.name));
+        if voter.name != self.own && build.is_none_or(|build| build.rules >= added::UPGRADE.since) {
+            let answer = self.peers.ask(&voter.name, &voter.address, &PeerCall::IsLeaving, TRAVEL).await;
+            voter.answers = Some(matches!(answer, Ok(PeerAnswer::IsLeaving(false))));
+        }
+        voter
+    }
+}

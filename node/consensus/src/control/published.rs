@@ -1,0 +1,53 @@
+//! What the state machine shows to the rest of the node: the state and its events.
+
+use std::sync::Arc;
+
+use pando_supervision::{Cluster, Event};
+use tokio::sync::broadcast;
+use tokio::time::Instant;
+
+use crate::storage::format::StoredMembership;
+use crate::types::LogId;
+
+/// A slow reader may fall this many batches of events behind. Beyond that it loses some, and is told so.
+pub const EVENT_BACKLOG: usize = 1024;
+
+/// The state after an entry. A clone costs a few pointers.
+#[derive(Debug, Clone)]
+pub struct Published {
+    /// The state.
+    pub cluster: Cluster,
+    /// The last applied entry. It is `None` before the first.
+    pub applied: Option<LogId>,
+    /// Who votes, as of that entry.
+    pub membership: Arc<StoredMembership>,
+    /// When this node applied the newest stamp, on its monotonic clock. A new leader continues cluster time from there.
+    /// An entry without a stamp, such as a leader's first one, does not move it.
+    pub at: Instant,
+    /// The number of commands and timed actions that have panicked in the rules since this process began. Each is a
+    /// bug, and raises an alert.
+    pub panics: u64,
+}
+
+/// A handle for subscribing to new events.
+#[derive(Debug, Clone)]
+pub struct EventFeed(broadcast::Sender<Arc<Vec<Event>>>);
+
+impl Default for EventFeed {
+    fn default() -> Self {
+        Self(broadcast::Sender::new(EVENT_BACKLOG))
+    }
+}
+
+impl EventFeed {
+    /// Receives every batch of events from now on. A reader that falls more than [`EVENT_BACKLOG`] batches behind is
+    /// told how many it has lost.
+    pub fn subscribe(&self) -> broadcast::Receiver<Arc<Vec<Event>>> {
+        self.0.subscribe()
+    }
+
+    /// Sends a batch to all subscribers.
+    pub fn tell(&self, events: Vec<Event>) {
+        _ = self.0.send(Arc::new(events));
+    }
+}

@@ -1,0 +1,25 @@
+//! Keeps the replicated state of a voter.
+//!
+//! ```text
+//!   sessions ──► control ◄── raft ──► storage
+//!                   ▲
+//!          the rest of the node
+//! ```
+//!
+//! [`control`] is the handle through which others propose commands and read the state, and [`raft`] serves it.
+//! [`sessions`] is the leader's half of the sessions of runners. [`troubles`] names what keeps the cluster from working.
+
+#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
+
+pub mod control;
+pub mod freshness;
+pub mod instruments;
+pub mod raft;
+pub mod schedules;
+pub mod sessions;
+pub mod storage;
+pub mod survivor;
+pub mod troubles;
+pub mod types;
+
+use pando_node_host::{builds, deadline, directory, disk, memory, peer, restart, threads, transport};

@@ -1,0 +1,150 @@
+//! Replaces a leader whose process has died within milliseconds, without waiting for an election timeout.
+//!
+//! Each follower holds a liveness connection to the leader. If that closes and cannot be opened again, the process is
+//! gone. The followers then take turns in the order of their names. At its turn, a follower that still has the same
+//! leader cancels that leader's lease in openraft and campaigns. If nobody wins, it campaigns again in the usual way.
+//!
+//! Such a takeover would depose a healthy leader too. So a leader that is merely silent is left to the election
+//! timeouts. The death of the process proves nothing about the node's children.
+
+use std::time::Duration;
+
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use openraft::raft::TransferLeaderRequest;
+use pando_protocol::ids::NodeName;
+use tracing::{info, warn};
+
+use super::Raft;
+use super::types::{RaftId, Types, Vote};
+use super::votes::Election;
+use crate::transport::{Credentials, liveness};
+
+/// Watches the current leader until Raft ends. `election` is the longest election timeout, and spaces the
+/// candidates further apart on a slow network.
+pub async fn watch_leader(raft: Raft, credentials: Credentials, election: Duration, under_way: Election) {
+    let own = *raft.node_id();
+    let mut metrics = raft.server_metrics();
+    loop {
+        let followed = Followed::from_metrics(&metrics.borrow_watched(), own);
+        let closed = tokio::select! {
+            biased;
+            is_running = changed(&mut metrics, own, followed.as_ref()) => if is_running { continue } else { return },
+            closed = closed(&credentials, followed.as_ref()) => closed,
+        };
+        info!(leader = %closed.name, "the leader's process is gone");
+        tokio::time::sleep(turn(closed.rank, election)).await;
+        let still = Followed::from_metrics(&metrics.borrow_watched(), own);
+        if still.is_some_and(|still| still.vote == closed.vote) {
+            take_over(&raft, closed, own).await;
+            insist(&raft, election, &under_way).await;
+        }
+    }
+}
+
+/// The leader that this voter follows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Followed {
+    vote: Vote,
+    name: NodeName,
+    address: String,
+    /// This voter's position among the voters other than the leader, sorted by name.
+    rank: u32,
+}
+
+impl Followed {
+    /// Returns `None` if there is no leader, if this node leads, or if it is not a voter.
+    fn from_metrics(metrics: &RaftServerMetrics<Types>, own: RaftId) -> Option<Self> {
+        let leader = metrics.current_leader.filter(|leader| *leader != own)?;
+        let membership = metrics.membership_config.membership();
+        let mut remaining: Vec<_> = membership
+            .voter_ids()
+            .filter(|id| *id != leader)
+            .map(|id| (membership.get_node(&id).and_then(|voter| voter.name.clone()), id))
+            .collect();
+        remaining.sort_unstable();
+        let rank = remaining.iter().position(|(_, id)| *id == own)?;
+        let voter = membership.get_node(&leader)?;
+        Some(Self {
+            vote: metrics.vote,
+            name: voter.name.clone()?,
+            address: voter.address.clone(),
+            rank: u32::try_from(rank).unwrap_or(u32::MAX),
+        })
+    }
+}
+
+/// Returns true when this voter follows another leader, and false when Raft has ended.
+async fn changed(
+    metrics: &mut WatchReceiverOf<Types, RaftServerMetrics<Types>>,
+    own: RaftId,
+    followed: Option<&Followed>,
+) -> bool {
+    loop {
+        if metrics.changed().await.is_err() {
+            return false;
+        }
+        if Followed::from_metrics(&metrics.borrow_watched(), own).as_ref() != followed {
+            return true;
+        }
+    }
+}
+
+/// Returns the leader once its process is gone.
+async fn closed<'f>(credentials: &Credentials, followed: Option<&'f Followed>) -> &'f Followed {
+    let Some(followed) = followed else { return std::future::pending().await };
+    liveness::hold(credentials, &followed.name, &followed.address).await;
+    followed
+}
+
+async fn take_over(raft: &Raft, closed: &Followed, own: RaftId) {
+    info!(leader = %closed.name, "taking over");
+    match raft.handle_transfer_leader(TransferLeaderRequest::new(closed.vote, own, None)).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => info!(%error, "another node took over"),
+        Err(error) => warn!(%error, "Raft has stopped"),
+    }
+}
+
+/// Campaigns up to two more times while there is no leader. The first candidate may lack the dead leader's last entry.
+/// It then loses, and has used up the vote that the next candidate needs in this term. These campaigns begin with a
+/// pre-vote, so they cannot depose a leader that was elected meanwhile.
+async fn insist(raft: &Raft, election: Duration, under_way: &Election) {
+    for _ in 0..2 {
+        // Wait half a spacing, to campaign between the turns of the other voters.
+        tokio::time::sleep(spacing(election) / 2).await;
+        under_way.settled().await;
+        if raft.server_metrics().borrow_watched().current_leader.is_some() || raft.trigger().elect(true).await.is_err()
+        {
+            return;
+        }
+    }
+}
+
+/// How long a voter waits before it campaigns. The first hardly waits, and each later one leaves its predecessor time
+/// to win.
+fn turn(rank: u32, election: Duration) -> Duration {
+    FIRST + spacing(election).saturating_mul(rank)
+}
+
+fn spacing(election: Duration) -> Duration {
+    SPACING.max(election / 12)
+}
+
+/// The first candidate's delay. It lets the kernel finish the dead process, whose sockets close one after the other.
+const FIRST: Duration = Duration::from_millis(1);
+/// The shortest time between two candidates. It is enough for an election in a LAN, with its fsyncs.
+const SPACING: Duration = Duration::from_millis(30);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn candidates_are_spaced_by_rank() {
+        let lan = [0, 1, 2].map(|rank| turn(rank, Duration::from_millis(300)).as_millis());
+        assert_eq!(lan, [1, 31, 61]);
+        assert_eq!(turn(1, Duration::from_secs(3)).as_millis(), 251);
+    }
+}

@@ -1,0 +1,72 @@
+//! The configuration of openraft. Each value that differs from its default has its reason beside it.
+
+use std::time::Duration;
+
+use openraft::{Config, SnapshotPolicy};
+
+/// The timeouts of Raft. `pando_node::config` has their values for each kind of network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RaftTimes {
+    /// The time between two heartbeats of a leader.
+    pub heartbeat: Duration,
+    /// The shortest silence after which a follower campaigns.
+    pub election_min: Duration,
+    /// The upper bound of that silence, exclusive. It is also the length of openraft's leader lease, so a silent leader
+    /// is replaced after at most twice this time.
+    pub election_max: Duration,
+}
+
+/// The configuration for the cluster of this name. [`Config::validate`] checks that the timeouts fit together.
+pub fn raft_config(cluster: &str, times: &RaftTimes) -> Config {
+    let election_max = milliseconds(times.election_max);
+    Config {
+        cluster_name: cluster.to_owned(),
+        heartbeat_interval: milliseconds(times.heartbeat),
+        election_timeout_min: milliseconds(times.election_min),
+        election_timeout_max: election_max,
+        // By default, a restarted leader continues in its old term. But a leader sends entries before they are on its
+        // own disk. After a crash it could use one log id for two entries, and the voters would then differ in
+        // acknowledged writes.
+        enable_leader_restore: Some(false),
+        // A node that was cut off must not depose a healthy leader when it returns.
+        enable_pre_vote: Some(true),
+        // A voter whose disk ignores fsync may lose entries that it has acknowledged. With this setting the leader
+        // sends them again. Without it, an assertion in openraft would stop the leader. Only the leader's record of
+        // that one follower moves back. The commit index never does, and a lost entry counts for no new quorum until it
+        // is stored again. Until then it has one copy less, and a lost vote can be granted twice. No setting prevents
+        // that.
+        allow_log_reversion: Some(true),
+        // `storage::retention` decides on snapshots and purges by bytes. Openraft only counts entries, and ignores
+        // their sizes and the needs of followers.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        // Reads for replication are bounded by bytes; this only bounds the number of tiny entries.
+        max_payload_entries: 1000,
+        // If this queue is full, Raft's core waits and answers no heartbeat. It only takes memory for what is in it.
+        state_machine_channel_size: Some(1 << 20),
+        // Lets a majority that forms again after a split find a leader soon.
+        quorum_loss_probe_interval: Some(election_max.saturating_mul(2)),
+        ..Config::default()
+    }
+}
+
+fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_profiles_are_accepted_and_keep_what_safety_needs() {
+        for (heartbeat, min, max) in [(50, 150, 300), (500, 1500, 3000)] {
+            let [heartbeat, election_min, election_max] = [heartbeat, min, max].map(Duration::from_millis);
+            let config = raft_config("shop", &RaftTimes { heartbeat, election_min, election_max });
+            let config = config.validate().unwrap();
+            assert_eq!(config.enable_leader_restore, Some(false));
+            assert_eq!(config.enable_pre_vote, Some(true));
+            assert_eq!(config.election_timeout_max, max);
+        }
+    }
+}

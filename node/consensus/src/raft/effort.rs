@@ -1,0 +1,93 @@
+//! Keeps the time for applying one entry bounded: commands that touch many members or messages go into entries of their
+//! own.
+
+use pando_protocol::ids::{NodeName, Path, TreeName};
+use pando_protocol::mail::Letters;
+use pando_protocol::operation::Operation;
+use pando_protocol::session::Observation;
+use pando_protocol::spec::MAX_MEMBERS;
+use pando_supervision::{Cluster, Command};
+
+use crate::memory::admission::members;
+
+/// The members that the commands of one entry may touch together: those of the largest tree.
+const MOST: u64 = MAX_MEMBERS as u64;
+/// Taking in so many messages costs about as much as changing one member.
+const MESSAGES_A_MEMBER: u64 = 8;
+
+/// How many of these commands fit into one entry. The first one always does.
+pub fn fitting<'c>(cluster: &Cluster, commands: impl Iterator<Item = &'c Command>) -> usize {
+    let mut sum = 0;
+    let fits = |(position, command): &(usize, &Command)| {
+        sum += effort(cluster, command);
+        *position == 0 || sum <= MOST
+    };
+    commands.enumerate().take_while(fits).count()
+}
+
+/// An estimate of the members that a command touches.
+fn effort(cluster: &Cluster, command: &Command) -> u64 {
+    let of_tree = |tree: &TreeName| cluster.trees.get(tree).map_or(1, |spec| members(&spec.root));
+    let at =
+        |path: &Path| cluster.supervisor(path).map_or(1, |own| of_tree(&path.tree()).max(own.children.len() as u64));
+    let on = |node: &NodeName| {
+        cluster
+            .nodes
+            .get(node)
+            .map_or(1, |node| node.sessions.values().map(|session| session.assigned.len() as u64).sum())
+    };
+    let of_letters = |letters: &Letters| if letters.ids.is_empty() { MOST } else { letters.ids.len() as u64 };
+    let change = match command {
+        Command::Write(write) => &write.change,
+        Command::EndSession { node, .. } => return on(node),
+        Command::SendDue { .. } => return MOST / 4,
+        Command::Observe { observation: Observation::Settled(all), .. } => return all.len() as u64 / MESSAGES_A_MEMBER,
+        Command::Tick
+        | Command::GrantSession(_)
+        | Command::GrantKnownSession { .. }
+        | Command::RestartCountdowns
+        | Command::Observe { .. }
+        | Command::RaiseRules(_)
+        | Command::Stand(_)
+        | Command::Identify(_)
+        | Command::NodeKnows { .. } => return 1,
+    };
+    match change.operation() {
+        Operation::Apply(spec, _) => members(&spec.root).max(of_tree(&spec.name)),
+        Operation::OnDemand(_) | Operation::Job(..) => 1,
+        Operation::Revert { .. } => MOST,
+        Operation::Delete(tree, _) => of_tree(tree),
+        Operation::Start(path) | Operation::Stop(path) | Operation::Restart(path) | Operation::Quarantine(path) => {
+            at(path)
+        }
+        Operation::Scale { pool, count } => at(pool).max(u64::from(count)),
+        Operation::Drain(node) | Operation::Undrain(node) | Operation::RemoveNode { node, .. } => on(node),
+        Operation::Send { messages, .. } => messages.len() as u64 / MESSAGES_A_MEMBER,
+        Operation::Redrive { letters, .. } | Operation::PurgeDead { letters, .. } => of_letters(letters),
+        Operation::PurgeMessages { ids, .. } => ids.len() as u64,
+        Operation::CancelScheduled { ids, .. } => ids.map_or(MOST, |ids| ids.len() as u64),
+        Operation::Token(_) => 1 + cluster.tokens.len() as u64 / 100,
+        Operation::PurgeWaiting(_) | Operation::Restore(_) => MOST,
+        Operation::Pause(_) | Operation::Resume(_) => 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_protocol::ids::ClientId;
+    use pando_protocol::message::{Change, Write};
+
+    use super::*;
+
+    #[test]
+    fn large_commands_do_not_share_an_entry() {
+        let fit = |counts: &[u32]| {
+            let scale = |count: &u32| {
+                let change = Change::Scale { pool: "/t/p".parse().unwrap(), count: *count };
+                Command::Write(Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None })
+            };
+            fitting(&Cluster::default(), counts.iter().map(scale).collect::<Vec<_>>().iter())
+        };
+        assert_eq!([fit(&[]), fit(&[5; 1_000]), fit(&[9_000, 5, 9_000, 5]), fit(&[u32::MAX, 1])], [0, 1_000, 2, 1]);
+    }
+}

@@ -1,0 +1,105 @@
+//! Voters for unit tests: the real log, state machine, network and service, on loopback and in a temporary folder.
+//! A test starts the task that it examines. Whole nodes run in the simulator.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ServerState;
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::Channel;
+use tempfile::TempDir;
+use tokio::sync::watch;
+
+use super::Raft;
+use super::config::{RaftTimes, raft_config};
+use super::network::{Deadlines, Network};
+use super::service::Service;
+use super::state_machine::{RULES, StateMachine};
+use super::types::{RaftId, Voter};
+use crate::control::Published;
+use crate::directory::Directory;
+use crate::storage::log::{LogOptions, LogStore};
+use crate::storage::snapshot::SnapshotStore;
+use crate::transport::Peers;
+use crate::transport::fixture::{Cluster, LIMIT, Node};
+
+const TIMES: RaftTimes = RaftTimes {
+    heartbeat: Duration::from_millis(100),
+    election_min: Duration::from_millis(500),
+    election_max: Duration::from_secs(1),
+};
+
+/// The voter `nID`. It claims to know the rules up to the version `ID`.
+pub(super) struct TestVoter {
+    pub name: NodeName,
+    pub address: String,
+    pub raft: Raft,
+    pub peers: Peers,
+    pub service: Service,
+    pub published: watch::Receiver<Published>,
+    _folder: TempDir,
+}
+
+impl TestVoter {
+    /// An empty voter, which takes requests from `n1`.
+    pub async fn start(cluster: &Cluster, id: RaftId) -> Self {
+        let (name, folder): (NodeName, _) = (format!("n{id}").parse().unwrap(), tempfile::tempdir().unwrap());
+        let Node { address, mut streams, peers, .. } = cluster.node(name.as_str());
+        let log = LogStore::open(&folder.path().join("log"), &LogOptions::default()).unwrap();
+        let snapshots = SnapshotStore::open(folder.path()).unwrap();
+        let (machine, published, _) = StateMachine::open(snapshots.clone(), RULES).unwrap();
+        let config = Arc::new(raft_config("grove", &TIMES).validate().unwrap());
+        let raft = Raft::new(id, config, network(&peers), log.clone(), machine).await.unwrap();
+        let service = Service {
+            raft: raft.clone(),
+            log,
+            snapshots,
+            own: name.clone(),
+            directory: Directory::new([("n1".parse().unwrap(), "n1:1".into())].into()),
+            evidence: Default::default(),
+            rules: id.try_into().unwrap(),
+            election: Default::default(),
+        };
+        let serving = service.clone();
+        tokio::spawn(async move {
+            while let Some(stream) = streams.recv().await {
+                let service = serving.clone();
+                tokio::spawn(async move {
+                    match stream.channel {
+                        Channel::RaftAppend => service.serve_append(stream).await,
+                        _ => service.serve_call(stream).await,
+                    }
+                });
+            }
+        });
+        Self { name, address, raft, peers, service, published, _folder: folder }
+    }
+
+    /// A cluster of `N` voters, which the first one leads.
+    pub async fn led_by_first<const N: usize>(cluster: &Cluster) -> [Self; N] {
+        let mut voters = Vec::new();
+        for id in 1..=N as RaftId {
+            voters.push(Self::start(cluster, id).await);
+        }
+        // Nobody else campaigns meanwhile, even if the machine is busy.
+        voters[1..].iter().for_each(|voter| voter.raft.runtime_config().elect(false));
+        voters[0].raft.initialize(BTreeMap::from_iter(voters.iter().map(Self::member))).await.unwrap();
+        voters[0].raft.wait(Some(LIMIT)).state(ServerState::Leader, "n1 leads").await.unwrap();
+        for voter in &voters {
+            voter.raft.wait(Some(LIMIT)).applied_index_at_least(Some(1), "the leader's first entry").await.unwrap();
+        }
+        voters.try_into().ok().unwrap()
+    }
+
+    /// This voter as a membership lists it.
+    pub fn member(&self) -> (RaftId, Voter) {
+        (*self.raft.node_id(), Voter { name: Some(self.name.clone()), address: self.address.clone() })
+    }
+}
+
+/// Raft's network on these connections.
+pub(super) fn network(peers: &Peers) -> Network {
+    let deadlines = Deadlines::of(TIMES.heartbeat, TIMES.election_max);
+    Network { peers: peers.clone(), deadlines, election: Default::default(), progress: Default::default() }
+}

@@ -1,0 +1,318 @@
+//! Derives the leader from Raft's metrics, and proves on request that this node still leads.
+
+use std::time::Duration;
+
+use openraft::LinearizerOption;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::Raft;
+use super::fatal::reason;
+use super::types::{CommittedLeaderId, Types, moment};
+use crate::control::{IsFollowed, Leader, Leadership, ProofRequest, Published, Urgency};
+use crate::deadline::until;
+use crate::directory::KnownMembers;
+
+const STATE_ENDED: &str = "the state machine has ended";
+const CORE_ENDED: &str = "raft's core has ended";
+/// The most requests that one proof answers.
+const QUESTIONS: usize = 4_096;
+/// A change of members is given up if the log stands still for this long, so that its caller gets an answer.
+const LONGEST_STALL: Duration = Duration::from_secs(30);
+
+/// Follows Raft's metrics and the applied state, and publishes who leads. If no majority has answered this leader for
+/// `silence`, it names no leader, because another voter may lead by then.
+///
+/// `known` is the newest list of members that the cluster has sent. A voter that was removed while it was away learns
+/// that from this list and not from its log, and stops campaigning. `founds` says whether this node counts as a voter
+/// before the first membership exists.
+///
+/// # Errors
+/// Raft's core or the state machine has stopped, for this reason. The process must then exit and be started again.
+pub async fn follow(
+    raft: Raft,
+    founds: bool,
+    mut known: watch::Receiver<KnownMembers>,
+    mut published: watch::Receiver<Published>,
+    leadership: watch::Sender<Leadership>,
+    silence: Duration,
+    state_ended: CancellationToken,
+) -> Result<(), String> {
+    // The server metrics change only with the leader or the members. The full metrics change with every entry and
+    // heartbeat.
+    let mut server_metrics = raft.server_metrics();
+    let mut metrics = raft.metrics();
+    let mut own_term = OwnTerm::default();
+    loop {
+        if let Err(fatal) = &metrics.borrow_watched().running_state {
+            return Err(reason(fatal));
+        }
+        // Each value is marked as seen when it is read, so a change in between causes another round.
+        let seen = server_metrics.borrow_and_update().clone();
+        let before = leadership.borrow().clone();
+        let votes = votes(&seen, founds, &known.borrow_and_update());
+        let now = read(&raft, &seen, &published.borrow_and_update(), &before, &mut own_term, silence);
+        let named_until = own_term.followed.filter(|_| now.leader.is_some()).map(|followed| followed + silence);
+        let now = Leadership { votes, ..now };
+        debug_assert!(now.term >= before.term, "the term went back");
+        if now != before {
+            report(&before, &now);
+            raft.runtime_config().elect(now.votes);
+            leadership.send_replace(now);
+        }
+        let (is_unnamed, is_beginning) = (leadership.borrow().leader.is_none(), own_term.ready != own_term.id);
+        let silence_begins = until(named_until);
+        tokio::select! {
+            biased;
+            () = state_ended.cancelled() => return Err(why_ended(&raft, STATE_ENDED)),
+            changed = server_metrics.changed() => if changed.is_err() { return Err(why_ended(&raft, CORE_ENDED)) },
+            // Without a leader, watch for a majority that answers again.
+            changed = metrics.changed(), if is_unnamed => if changed.is_err() { return Err(why_ended(&raft, CORE_ENDED)) },
+            // A new leader waits for its first entry to be applied.
+            changed = published.changed(), if is_beginning => if changed.is_err() { return Err(why_ended(&raft, STATE_ENDED)) },
+            changed = known.changed() => if changed.is_err() { return Err("the directory has ended".into()) },
+            () = silence_begins => {}
+        }
+    }
+}
+
+/// The fatal error of Raft's core, which also ends the state machine. Returns `otherwise` if there is none.
+fn why_ended(raft: &Raft, otherwise: &str) -> String {
+    let metrics = raft.metrics();
+    let state = &metrics.borrow_watched().running_state;
+    state.as_ref().err().map_or_else(|| otherwise.into(), reason)
+}
+
+/// What this node knows about the term in which it leads.
+#[derive(Default)]
+struct OwnTerm {
+    /// The term, or `None` if this node does not lead.
+    id: Option<CommittedLeaderId>,
+    /// The same term, once its first entry is applied.
+    ready: Option<CommittedLeaderId>,
+    /// When a majority last answered. It is `None` for a single voter, which cannot lose its majority.
+    followed: Option<Instant>,
+}
+
+fn votes(server_metrics: &RaftServerMetrics<Types>, founds: bool, known: &KnownMembers) -> bool {
+    let own = server_metrics.id;
+    let index = server_metrics.membership_config.log_id().as_ref().map(|id| id.index);
+    if known.denies(own, index) {
+        return false;
+    }
+    // The cluster may have announced that this node votes before the entry of that membership has arrived.
+    let is_told = known.members.members.iter().any(|member| member.raft_id == own && member.votes);
+    match index {
+        None => founds,
+        Some(_) => is_told || server_metrics.membership_config.membership().voter_ids().any(|id| id == own),
+    }
+}
+
+fn read(
+    raft: &Raft,
+    server_metrics: &RaftServerMetrics<Types>,
+    published: &Published,
+    before: &Leadership,
+    own_term: &mut OwnTerm,
+    silence: Duration,
+) -> Leadership {
+    let membership = server_metrics.membership_config.membership();
+    let mut leader = server_metrics.current_leader.and_then(|id| {
+        let voter = membership.get_node(&id)?;
+        Some(Leader { name: voter.name.clone()?, address: voter.address.clone() })
+    });
+    let mut round = before.round;
+    let leads = match own_leadership(server_metrics) {
+        None => {
+            *own_term = OwnTerm::default();
+            false
+        }
+        // Once an entry of this term is applied, so are all entries of earlier terms.
+        Some(id) => {
+            if own_term.id != Some(id) {
+                *own_term = OwnTerm { id: Some(id), ready: None, followed: None };
+            }
+            let applied_own = published.applied.is_some_and(|applied| applied.leader_id == id);
+            if applied_own && own_term.ready != Some(id) {
+                own_term.ready = Some(id);
+                round += 1;
+            }
+            // Until the first heartbeat is answered, the election counts as the majority's answer.
+            let followed = raft.metrics().borrow_watched().last_quorum_acked;
+            let followed = followed.map(|followed| moment(*followed));
+            let followed = followed.or(own_term.followed).unwrap_or_else(Instant::now);
+            let is_alone = membership.voter_ids().all(|voter| voter == server_metrics.id);
+            own_term.followed = Some(followed).filter(|_| !is_alone);
+            own_term.ready == Some(id)
+        }
+    };
+    let lost_since = own_term.followed.filter(|followed| followed.elapsed() >= silence);
+    leader = leader.filter(|_| lost_since.is_none());
+    let without_since = match (&leader, before.without_since.or(lost_since)) {
+        (Some(_), _) => None,
+        (None, Some(since)) => Some(since),
+        (None, None) => Some(Instant::now()),
+    };
+    Leadership { leader, term: server_metrics.vote.leader_id.term, leads, round, votes: before.votes, without_since }
+}
+
+/// The term in which this node leads. The metrics name a leader as soon as it has won, but Raft accepts its entries
+/// only once its vote is saved as committed (see [`openraft::Raft::as_leader`]).
+fn own_leadership(server_metrics: &RaftServerMetrics<Types>) -> Option<CommittedLeaderId> {
+    let has_won = server_metrics.state.is_leader() && server_metrics.current_leader == Some(server_metrics.id);
+    (has_won && server_metrics.vote.committed).then_some(server_metrics.vote.leader_id)
+}
+
+fn report(before: &Leadership, now: &Leadership) {
+    let name = |leadership: &Leadership| leadership.leader.as_ref().map(|leader| leader.name.to_string());
+    if name(before) != name(now) {
+        match name(now) {
+            Some(leader) => tracing::info!(leader, term = now.term, "leader"),
+            None => tracing::info!(term = now.term, "no leader is known"),
+        }
+    }
+    match (before.votes, now.votes) {
+        (true, false) => tracing::info!("this node is not a voter: it runs children and forwards requests"),
+        (false, true) => tracing::info!("this node is a voter"),
+        (true, true) | (false, false) => {}
+    }
+    if now.leads && !before.leads {
+        tracing::info!(term = now.term, "this node leads and has applied its own first entry");
+    }
+}
+
+/// Answers requests for a proof of leadership. One proof serves all requests that wait when it begins. It
+/// runs in a task of its own, because it may take a while.
+pub async fn prove(raft: Raft, mut questions: mpsc::Receiver<ProofRequest>, limit: Duration) {
+    let mut waiting = Vec::new();
+    while questions.recv_many(&mut waiting, QUESTIONS).await > 0 {
+        let (regular, now): (Vec<_>, Vec<_>) =
+            waiting.drain(..).partition(|question| question.urgency == Urgency::Regular);
+        for (urgency, questions) in [(Urgency::Regular, regular), (Urgency::Now, now)] {
+            if questions.is_empty() {
+                continue;
+            }
+            // A beat may have to wait for the current heartbeat and the next one. Giving up earlier would help nobody.
+            let (raft, limit) = (raft.clone(), if urgency == Urgency::Regular { limit * 3 } else { limit });
+            drop(tokio::spawn(async move {
+                // Openraft's wait for the entries to be applied has no time limit of its own.
+                let proven = tokio::time::timeout(limit * 2, is_proven(&raft, urgency, limit)).await.unwrap_or(false);
+                for question in questions {
+                    _ = question.reply.send(proven);
+                }
+            }));
+        }
+    }
+}
+
+/// Returns a check for any thread: this node leads, and a majority has answered it within `of_late`.
+pub fn is_followed(raft: &Raft, of_late: Duration) -> IsFollowed {
+    let metrics = raft.metrics();
+    IsFollowed::by(move || {
+        let metrics = metrics.borrow_watched();
+        let followed = metrics.last_quorum_acked.map(|followed| moment(*followed));
+        metrics.state.is_leader() && followed.is_some_and(|followed| followed.elapsed() < of_late)
+    })
+}
+
+/// Runs `writing` while a majority answers this leader and the log moves, because slow disks or links may hold it up.
+///
+/// # Errors
+/// The time waited, if no majority has answered for `silence` or nothing was committed for [`LONGEST_STALL`].
+pub(super) async fn while_followed<T>(
+    raft: &Raft,
+    silence: Duration,
+    writing: impl Future<Output = T>,
+) -> Result<T, Duration> {
+    let committed_if_followed = || {
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let is_followed = metrics.last_quorum_acked.is_some_and(|at| moment(*at).elapsed() < silence * 3 / 4);
+        is_followed.then(|| metrics.local_committed.map_or(0, |id| id.index))
+    };
+    while_moving(committed_if_followed, silence, writing).await
+}
+
+/// Runs `work` until `position` is `None` or has stood still for [`LONGEST_STALL`]. It looks once in each `period`.
+async fn while_moving<T>(
+    position: impl Fn() -> Option<u64>,
+    period: Duration,
+    work: impl Future<Output = T>,
+) -> Result<T, Duration> {
+    let (mut work, begun) = (std::pin::pin!(work), Instant::now());
+    let (mut last, mut moved) = (position(), begun);
+    loop {
+        if let Ok(done) = tokio::time::timeout(period, &mut work).await {
+            return Ok(done);
+        }
+        let now = position();
+        if now != last {
+            (last, moved) = (now, Instant::now());
+        }
+        if now.is_none() || moved.elapsed() >= LONGEST_STALL {
+            return Err(begun.elapsed());
+        }
+    }
+}
+
+/// Proves leadership with a round of heartbeats. Openraft's leader lease is not enough, because voters that see the
+/// leader's connection close elect a successor before that lease ends.
+async fn is_proven(raft: &Raft, urgency: Urgency, limit: Duration) -> bool {
+    let now = urgency == Urgency::Now;
+    let option = LinearizerOption::new(Some(Duration::ZERO), now).with_wait_timeout(limit);
+    match raft.get_read_linearizer(option).await {
+        // A beat need not wait for the newest entries to be applied. It is enough that those of earlier leaders are.
+        Ok(linearizer)
+            if !now
+                && linearizer
+                    .applied()
+                    .is_some_and(|applied| applied.leader_id == *linearizer.read_log_id().committed_leader_id()) =>
+        {
+            true
+        }
+        Ok(linearizer) => linearizer.await_ready(raft).await.is_ok(),
+        Err(error) => {
+            tracing::debug!(%error, "leadership is not proven");
+            false
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use openraft::ServerState;
+
+    use super::super::types::{LeaderId, Vote};
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_of_members_waits_for_a_slow_log_but_not_for_one_that_stands_still() {
+        let (period, begun) = (Duration::from_secs(1), Instant::now());
+        let work = || tokio::time::sleep(LONGEST_STALL * 4);
+        assert_eq!(while_moving(|| Some(begun.elapsed().as_secs() / 20), period, work()).await, Ok(()));
+        assert_eq!(while_moving(|| Some(7), period, work()).await, Err(LONGEST_STALL));
+        assert_eq!(while_moving(|| None, period, work()).await, Err(period));
+    }
+
+    #[test]
+    fn a_node_leads_once_its_vote_is_on_disk_as_committed_so_that_its_first_proposal_is_taken() {
+        let mut server_metrics = RaftServerMetrics::<Types> {
+            id: 1,
+            vote: Vote::new(3, 1),
+            state: ServerState::Leader,
+            current_leader: Some(1),
+            membership_config: Arc::default(),
+            committed_membership_config: Arc::default(),
+        };
+        assert_eq!(own_leadership(&server_metrics), None);
+        server_metrics.vote = Vote::new_committed(3, 1);
+        assert_eq!(own_leadership(&server_metrics), Some(LeaderId { term: 3, node_id: 1 }));
+        server_metrics.id = 2;
+        assert_eq!(own_leadership(&server_metrics), None);
+    }
+}

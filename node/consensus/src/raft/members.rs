@@ -1,0 +1,415 @@
+//! The leader's task that changes the members of the Raft group. It carries out the requests of operators, and replaces
+//! voters that have lost their data.
+//!
+//! ```text
+//!   add ──► contact the node ──► learner ──► catches up          promote ──► one change: voter
+//!   remove ──► transfer leadership if necessary ──► voter becomes a learner, and learns that ──► removed
+//!   every half second: finish a change that is half done, and ask each silent member who it is
+//!     same id, new address ──► one change: store the address that it advertises
+//!     new id, empty log ──► add it as a learner ──► one change: the new id votes, the old one is removed
+//! ```
+//!
+//! The task makes one change at a time. Each change takes effect only if the membership is still the one on which it
+//! was decided. Every step leaves a working membership, so the leader may die after any of them, and a request may be
+//! repeated.
+//!
+//! The decisions are pure functions in `judging`.
+
+mod judging;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use openraft::ChangeMembers;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::{ClientWriteError, RaftError};
+use openraft::raft::{ClientWriteResponse, Precondition};
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::MemberChange;
+use pando_protocol::view::MemberRow;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use self::judging::{MembershipView, Step, VoterReplacement, judge, replacement};
+use super::Raft;
+use super::bootstrap::Configured;
+use super::neighbours::{introduce, meet, probe, question};
+use super::questions;
+use super::types::{LogId, RaftId, Types, Voter};
+use super::wire::{Introduction, Request};
+use crate::control::{ChangeRequest, NotChanged, Published, members_of};
+use crate::storage::format::StoredMembership;
+use crate::transport::Peers;
+
+/// The task that changes the members. It runs on every voter, but acts only on the leader.
+pub struct MembershipTask {
+    /// Raft.
+    pub raft: Raft,
+    /// Sends requests to other nodes.
+    pub peers: Peers,
+    /// The configured voters. Those that are not members are told that the cluster exists.
+    pub configured: Configured,
+    /// The lease plus its margin. After this long without an answer, nothing runs under a session any more.
+    pub session_is_over: Duration,
+    /// The state, which has the sessions of the nodes and the version of the rules.
+    pub published: watch::Receiver<Published>,
+    /// The requests of operators.
+    pub changes: mpsc::Receiver<ChangeRequest>,
+}
+
+/// The time of the last failed attempt to reach each member at a new address.
+type TriedMoves = BTreeMap<(RaftId, String), Instant>;
+type Written = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
+
+impl MembershipTask {
+    /// Runs for as long as requests can arrive.
+    pub async fn run(mut self) {
+        let mut look_at = Instant::now();
+        let mut strangers = BTreeMap::new();
+        let mut moves = TriedMoves::new();
+        loop {
+            let request = tokio::select! {
+                biased;
+                request = self.changes.recv() => match request {
+                    Some(request) => request,
+                    None => return,
+                },
+                () = tokio::time::sleep_until(look_at) => {
+                    look_at = Instant::now() + LOOK;
+                    self.look_after(&mut strangers, &mut moves).await;
+                    continue;
+                }
+            };
+            let ChangeRequest { change, mut reply } = request;
+            let changed = tokio::select! {
+                biased;
+                // The caller has given up. The next periodic check finishes a change that is half done.
+                () = reply.closed() => continue,
+                changed = self.change(&change) => changed,
+            };
+            _ = reply.send(changed);
+        }
+    }
+
+    /// The current members, or `None` if this node does not lead.
+    fn membership_view(&self) -> Option<MembershipView> {
+        let members = questions::members(&self.raft);
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let entry = *metrics.membership_config.log_id();
+        let leads = metrics.state.is_leader() && metrics.current_leader == Some(metrics.id);
+        let (rules, known) = (self.published.borrow().cluster.head.rules, BTreeMap::new());
+        leads.then(|| MembershipView { members, leader: metrics.id, entry, rules, known })
+    }
+
+    async fn change(&self, change: &MemberChange) -> Result<bool, NotChanged> {
+        let patience = Instant::now() + PATIENCE;
+        let mut changed = false;
+        loop {
+            self.finish().await;
+            let mut now = self.membership_view().ok_or(NotChanged::NotLeader)?;
+            if !matches!(change, MemberChange::Add { .. }) {
+                self.ask_whether_there(&mut now).await;
+            }
+            let is_late = Instant::now() >= patience;
+            let step = judge(change, &now);
+            let written = match step.clone() {
+                Step::Done => return Ok(changed),
+                // The refusal may pass by itself: a node that has just started soon answers, and a learner catches up.
+                Step::Refuse(why) if is_late => return Err(NotChanged::Refused(why)),
+                Step::Refuse(_) => {
+                    tokio::time::sleep(PAUSE).await;
+                    continue;
+                }
+                Step::Drop { hears: true, .. } if !is_late => {
+                    tokio::time::sleep(PAUSE).await;
+                    continue;
+                }
+                Step::HandOver => {
+                    let moved = questions::transfer(&self.raft, now.leader, None, PATIENCE).await;
+                    // The election may take longer, or another voter may win it. The next leader then removes this
+                    // node.
+                    let still_leads = self.raft.metrics().borrow_watched().current_leader == Some(now.leader);
+                    return Err(match moved {
+                        Err(why) if still_leads => {
+                            NotChanged::Refused(format!("it leads, and leadership cannot be moved away from it: {why}"))
+                        }
+                        Ok(_) | Err(_) => NotChanged::NotLeader,
+                    });
+                }
+                Step::Reach => {
+                    let reached = self.reach(change, &now).await;
+                    match reached {
+                        Ok((id, voter)) => {
+                            self.write(ChangeMembers::AddNodes([(id, voter)].into()), true, now.entry).await
+                        }
+                        Err(error) => Err(error),
+                    }
+                }
+                Step::Vote { new, instead_of } => self.vote(new, instead_of, now.entry).await,
+                Step::Demote(id) => self.write(ChangeMembers::RemoveVoters([id].into()), true, now.entry).await,
+                Step::Drop { id, .. } => self.write(ChangeMembers::RemoveNodes([id].into()), true, now.entry).await,
+            };
+            match written {
+                Ok(()) => {
+                    info!(name = %change.name(), ?step, "the membership is changed");
+                    changed = true;
+                }
+                // Another change may have come in between, or the new node may still be starting.
+                Err(NotChanged::Refused(why)) if !is_late => {
+                    tracing::debug!(why, "a change of members is tried again");
+                    tokio::time::sleep(PAUSE).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Asks every member whether it is up, and which rules it knows. Heartbeats are not enough, because a member that
+    /// died a moment ago still counts as answering them.
+    async fn ask_whether_there(&self, now: &mut MembershipView) {
+        let mut asked = Vec::new();
+        for (place, member) in now.members.iter().enumerate().filter(|(_, member)| member.raft_id != now.leader) {
+            asked.push(async move {
+                let met = introduce(&self.peers, &member.name, &member.address).await;
+                (place, met.ok().filter(|met| met.raft_id == member.raft_id))
+            });
+        }
+        for (place, met) in join_all(asked).await {
+            now.members[place].answers = Some(met.is_some());
+            now.known.extend(met.map(|met| (met.raft_id, met.rules)));
+        }
+    }
+
+    /// Asks a node that is to be added who it is.
+    async fn reach(&self, change: &MemberChange, now: &MembershipView) -> Result<(RaftId, Voter), NotChanged> {
+        let MemberChange::Add { name, address } = change else {
+            return Err(NotChanged::Refused("only a node that is being added can be contacted".into()));
+        };
+        let met = async {
+            probe(&self.peers, name, address).await?;
+            meet(&self.peers, name, address).await
+        };
+        let met = met.await.map_err(|error| {
+            NotChanged::Refused(format!(
+                "it was not reached ({error}): start {name} with --join and --advertise {address}, and check that it \
+                 runs"
+            ))
+        })?;
+        let Introduction { raft_id, initialised, rules, .. } = met;
+        if initialised {
+            return Err(NotChanged::Refused(format!(
+                "its data folder holds a log already, of a former membership or another cluster: stop {name}, move its data \
+                 folder away, start it with --join, and add it again"
+            )));
+        }
+        now.ensure_known(rules).map_err(NotChanged::Refused)?;
+        Ok((raft_id, Voter { name: Some(name.clone()), address: address.clone() }))
+    }
+
+    async fn vote(&self, new: RaftId, instead_of: Option<RaftId>, entry: Option<LogId>) -> Result<(), NotChanged> {
+        let vote = ChangeMembers::AddVoterIds([new].into());
+        match instead_of {
+            None => self.write(vote, true, entry).await,
+            // The lost id is removed completely. No node has it any more, so it must not stay as a learner.
+            Some(old) => {
+                let both = vec![vote, ChangeMembers::RemoveVoters([old].into())];
+                self.write(ChangeMembers::Batch(both), false, entry).await
+            }
+        }
+    }
+
+    /// Writes a change, but only if the current membership is still that of `entry`.
+    async fn write(
+        &self,
+        change: ChangeMembers<RaftId, Voter>,
+        retain: bool,
+        entry: Option<LogId>,
+    ) -> Result<(), NotChanged> {
+        let same = Precondition::LastMembershipLogId { last_membership_log_id: entry };
+        let writing = self.raft.change_membership_if(change, retain, [same]);
+        let written: Written =
+            super::leadership::while_followed(&self.raft, WRITE, writing).await.map_err(|waited| {
+                NotChanged::Unknown(format!("a majority has not stored the change after {waited:.1?}"))
+            })?;
+        match written {
+            Ok(_) => Ok(()),
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(NotChanged::NotLeader),
+            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
+                Err(NotChanged::Refused(error.to_string()))
+            }
+            Err(RaftError::APIError(ClientWriteError::PreconditionFailed(error))) => {
+                Err(NotChanged::Refused(error.to_string()))
+            }
+            Err(error) => Err(NotChanged::Unknown(error.to_string())),
+        }
+    }
+
+    /// Completes a change that has stopped in the joint configuration, whichever leader began it.
+    async fn finish(&self) {
+        let half_done = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let (effective, committed) = (&metrics.membership_config, &metrics.committed_membership_config);
+            let is_joint = effective.membership().get_joint_config().len() > 1;
+            (is_joint && effective.log_id() == committed.log_id()).then_some(*effective.log_id())
+        };
+        let Some(entry) = half_done.filter(|_| self.membership_view().is_some()) else { return };
+        // A voter that was being removed stays as a learner. A repeated request removes it.
+        match self.write(ChangeMembers::AddVoterIds(BTreeSet::new()), true, entry).await {
+            Ok(()) => info!("finished a change of members that was left half done"),
+            Err(error) => tracing::debug!(%error, "a change of members is still half done"),
+        }
+    }
+
+    /// The periodic check, which repairs the membership without an operator. `strangers` records since when each name
+    /// has answered with a Raft id that is not a member's.
+    async fn look_after(&self, strangers: &mut BTreeMap<(NodeName, RaftId), Instant>, moves: &mut TriedMoves) {
+        self.finish().await;
+        let Some(mut now) = self.membership_view() else { return strangers.clear() };
+        self.follow_moves(&now, moves).await;
+        let met = self.ask_silent(&now).await;
+        now.known.extend(met.iter().map(|(_, actual)| (actual.raft_id, actual.rules)));
+        self.tell_outsiders(&now, &met);
+        let before = std::mem::take(strangers);
+        for (name, actual) in met {
+            let key = (name.clone(), actual.raft_id);
+            let since = before.get(&key).copied().unwrap_or_else(Instant::now);
+            if !before.contains_key(&key) {
+                report(&name, &actual, &now);
+            }
+            strangers.insert(key, since);
+            // A kept child may run on after its lease, but it knows nothing of Raft.
+            let leases = self.published.borrow().cluster.nodes.get(&name).map_or(0, |node| node.leases());
+            let is_over = since.elapsed() >= self.session_is_over && leases <= 1;
+            for step in replacement(&name, &actual, is_over, &now) {
+                // Each step builds on the membership that the last one has written.
+                let Some(entry) = self.membership_view().map(|now| now.entry) else { return };
+                match self.replace(&name, &step, entry).await {
+                    Ok(()) => info!(%name, ?step, "a member that lost its data is replaced"),
+                    Err(error) => {
+                        tracing::debug!(%name, ?step, %error, "not yet");
+                        break;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Stores the address that a member advertises, if it has moved there. `tried` holds the moves that failed a moment
+    /// ago.
+    async fn follow_moves(&self, now: &MembershipView, tried: &mut TriedMoves) {
+        tried.retain(|_, at| at.elapsed() < MOVE_AGAIN);
+        for member in &now.members {
+            let Some(address) = self.new_address(member) else { continue };
+            let key = (member.raft_id, address.clone());
+            if tried.contains_key(&key) {
+                continue;
+            }
+            let (name, old) = (&member.name, &member.address);
+            match self.move_member(member, &address).await {
+                Ok(()) => info!(%name, old, new = address, "the stored address of a member is corrected"),
+                Err(error) => {
+                    tracing::debug!(%name, old, new = address, %error, "the stored address of a member stays for now");
+                    tried.insert(key, Instant::now());
+                }
+            }
+        }
+    }
+
+    fn new_address(&self, member: &MemberRow) -> Option<String> {
+        self.peers.affiliation().advertised(&member.name).filter(|address| *address != member.address)
+    }
+
+    async fn move_member(&self, member: &MemberRow, address: &str) -> Result<(), NotChanged> {
+        let MemberRow { name, raft_id, .. } = member;
+        if !probe(&self.peers, name, address).await.is_ok_and(|met| met.raft_id == *raft_id) {
+            return Err(NotChanged::Refused(format!("it does not answer at {address}")));
+        }
+        // If the data folder was copied, the original answers at the stored address and advertises that again.
+        if probe(&self.peers, name, &member.address).await.is_ok() && self.new_address(member).is_none() {
+            return Err(NotChanged::Refused("another process with its name runs at the stored address".into()));
+        }
+        let is_member = |now: &MembershipView| now.members.iter().any(|member| member.raft_id == *raft_id);
+        let entry = self.membership_view().filter(is_member).ok_or(NotChanged::NotLeader)?.entry;
+        let voter = Voter { name: Some(name.clone()), address: address.to_owned() };
+        self.write(ChangeMembers::SetNodes([(*raft_id, voter)].into()), true, entry).await
+    }
+
+    async fn replace(&self, name: &NodeName, step: &VoterReplacement, entry: Option<LogId>) -> Result<(), NotChanged> {
+        match step.clone() {
+            VoterReplacement::Drop(id) => self.write(ChangeMembers::RemoveNodes([id].into()), true, entry).await,
+            VoterReplacement::Learn { id, address } => {
+                let voter = Voter { name: Some(name.clone()), address };
+                self.write(ChangeMembers::AddNodes([(id, voter)].into()), true, entry).await
+            }
+            VoterReplacement::Vote { new, instead_of } => self.vote(new, Some(instead_of), entry).await,
+        }
+    }
+
+    /// Asks who answers for each member that is silent, or whose name occurs twice in the membership.
+    async fn ask_silent(&self, now: &MembershipView) -> Vec<(NodeName, Introduction)> {
+        let is_twice = |name: &NodeName| now.members.iter().filter(|member| member.name == *name).count() > 1;
+        let silent = now.members.iter().filter(|m| m.answers != Some(true) || is_twice(&m.name));
+        let places: BTreeMap<_, _> = silent.map(|member| (member.name.clone(), member.address.clone())).collect();
+        let mut asked = Vec::new();
+        for (name, address) in places {
+            asked.push(async move {
+                let met = meet(&self.peers, &name, &address).await.ok()?;
+                Some((name, met))
+            });
+        }
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// Announces the cluster and its members to the configured voters that are not members, and to members that have
+    /// lost their data. Their configuration may be outdated.
+    fn tell_outsiders(&self, now: &MembershipView, met: &[(NodeName, Introduction)]) {
+        let Some(members) = members_of(&StoredMembership::clone(
+            self.raft.server_metrics().borrow_watched().committed_membership_config.as_ref(),
+        )) else {
+            return;
+        };
+        let address = |name: &NodeName| now.members.iter().find(|m| m.name == *name).map(|m| m.address.clone());
+        let outside = self.configured.iter().filter(|(name, _)| address(name).is_none());
+        let empty = met.iter().filter(|(_, actual)| !actual.initialised);
+        let outside = outside.map(|(name, address)| (name.clone(), address.clone()));
+        for (name, address) in outside.chain(empty.filter_map(|(name, _)| Some((name.clone(), address(name)?)))) {
+            let (peers, exists) = (self.peers.clone(), Request::ClusterExists(members.clone()));
+            drop(tokio::spawn(async move { _ = question(&peers, &name, &address, exists).await }));
+        }
+    }
+}
+
+fn report(name: &NodeName, actual: &Introduction, now: &MembershipView) {
+    if now.members.iter().any(|member| member.raft_id == actual.raft_id) {
+        return;
+    }
+    let Introduction { raft_id, initialised, rules, .. } = actual;
+    if let Err(why) = now.ensure_known(*rules) {
+        warn!(%name, raft_id, why, "a member answers under another Raft id, and is not replaced");
+    } else if *initialised {
+        warn!(%name, raft_id, "a member answers with data from another membership and is kept out; move its data folder away and start \
+             it again");
+    } else {
+        warn!(%name, raft_id, "a member has lost its data and comes back under another Raft id: it will be replaced");
+    }
+}
+
+/// The time between two periodic checks.
+const LOOK: Duration = Duration::from_millis(500);
+/// A refused change is retried for this long. Together with one request and one write, that stays below the 4 s for
+/// which the API tries a leader.
+const PATIENCE: Duration = Duration::from_millis(1_500);
+/// The pause before a member is tried again at a new address. Each failed attempt delays other changes by up to a
+/// second.
+const MOVE_AGAIN: Duration = Duration::from_secs(5);
+/// The pause between two attempts.
+const PAUSE: Duration = Duration::from_millis(50);
+/// A change that waits to be committed is given up if no majority has answered for this long.
+const WRITE: Duration = Duration::from_millis(1_200);
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,28 @@
+//! Runs Raft: elections, replication, membership and the proposer.
+
+pub mod bootstrap;
+pub mod campaign;
+pub mod config;
+mod effort;
+pub mod fatal;
+pub mod leader_record;
+pub mod leadership;
+pub mod members;
+mod neighbours;
+pub mod network;
+pub mod progress;
+pub mod proposer;
+pub mod questions;
+pub mod raising;
+pub mod service;
+pub mod state_machine;
+pub mod votes;
+pub mod wire;
+
+#[cfg(test)]
+mod fixture;
+
+pub use crate::types::{self, runtime, sealed};
+
+/// Raft with the state machine of the node.
+pub type Raft = openraft::Raft<types::Types, state_machine::StateMachine>;

@@ -1,0 +1,68 @@
+//! Requests between nodes that need no Raft id of the receiver: asking a node who it is, and announcing that a cluster
+//! exists.
+
+use std::io;
+use std::time::Duration;
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::Channel;
+
+use super::wire::{Answer, Envelope, Introduction, Request};
+use crate::transport::peers::{Lane, Peers};
+
+/// The time limit for one request.
+const LIMIT: Duration = Duration::from_secs(1);
+
+/// Sends a request to the node `name` at `address` (`host:port`), or at another of its addresses.
+///
+/// # Errors
+/// The node did not answer.
+pub(super) async fn question(peers: &Peers, name: &NodeName, address: &str, request: Request) -> io::Result<Answer> {
+    call(peers, Lane::Session, name, address, request).await
+}
+
+/// Asks a node who it is.
+///
+/// # Errors
+/// The node did not answer.
+pub(super) async fn introduce(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
+    introduction(question(peers, name, address, Request::WhoAreYou).await?)
+}
+
+/// Asks who answers as `name` at exactly this address.
+///
+/// # Errors
+/// The node did not answer.
+pub(super) async fn probe(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
+    introduction(call(peers, Lane::Probe, name, address, Request::WhoAreYou).await?)
+}
+
+/// Asks a node who it is before it is added. The node counts as empty if its log comes only from an earlier addition
+/// that was never committed.
+///
+/// # Errors
+/// The node did not answer.
+pub(super) async fn meet(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
+    let mut met = introduce(peers, name, address).await?;
+    if met.initialised {
+        let asked = question(peers, name, address, Request::HaveYouTakenPart).await;
+        // An older program does not know this request. Its log then counts as data.
+        met.initialised = !matches!(asked, Ok(Answer::TakenPart(false)));
+    }
+    Ok(met)
+}
+
+async fn call(peers: &Peers, lane: Lane, name: &NodeName, address: &str, request: Request) -> io::Result<Answer> {
+    let envelope = Envelope { to: None, request };
+    let answer: Result<Answer, String> = peers.call(lane, Channel::RaftCall, name, address, &envelope, LIMIT).await?;
+    answer.map_err(io::Error::other)
+}
+
+fn introduction(answer: Answer) -> io::Result<Introduction> {
+    match answer {
+        Answer::IAm(introduction) => Ok(introduction),
+        other => {
+            Err(io::Error::new(io::ErrorKind::InvalidData, format!("the answer does not match the request: {other:?}")))
+        }
+    }
+}

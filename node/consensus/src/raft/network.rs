@@ -1,0 +1,527 @@
+//! The client side of Raft: openraft's network on top of the pool of connections.
+//!
+//! ```text
+//!   append     one stream per follower, with pipelined requests; it is given up only after a long silence
+//!   heartbeat  one stream for all heartbeats, on a connection of its own, so that they never queue behind an append
+//!   vote, pre-vote, transfer   one stream each
+//!   snapshot   one stream, in chunks of at most 1 MiB; its deadline counts from the last progress
+//! ```
+//!
+//! The server side is [`super::service`].
+
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{
+    Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
+};
+use openraft::raft::{
+    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
+use openraft::{AnyError, OptionalSend};
+use pando_protocol::client::frames::{FrameReader, FrameWriter, Traffic};
+use pando_protocol::codec;
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::Channel;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::runtime::with_own_limit;
+use super::types::{CommittedLeaderId, LogId, RaftId, Types, Vote, Voter};
+use super::votes::Election;
+use super::wire::{self, Answer, AppendAnswer, Chunk, Envelope, Request, SnapshotHeader, SnapshotProgress};
+use crate::instruments::Progress;
+use crate::storage::snapshot::Snapshot;
+use crate::threads::DiskThreads;
+use crate::transport::peers::{Lane, Peers};
+
+/// The deadlines of Raft's network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Deadlines {
+    /// For opening a stream.
+    pub open: Duration,
+    /// For a heartbeat or a pre-vote, which touch no disk. Three round trips of the connection are added.
+    pub prompt: Duration,
+    /// For a voter that owes an answer while nothing moves. Its disk may be slow, and sending everything again would
+    /// not help. A dead voter is noticed much sooner, because its connection ends.
+    pub silence: Duration,
+    /// Whether heartbeats are frequent enough to carry the commit index, so that it needs no append of its own.
+    pub heartbeats_carry_commits: bool,
+}
+
+impl Deadlines {
+    /// Derives the deadlines from the heartbeat interval and the longest election timeout.
+    pub fn of(heartbeat: Duration, longest_election: Duration) -> Self {
+        Self {
+            open: longest_election * 4 / 3,
+            prompt: heartbeat * 2,
+            silence: (longest_election * 7).max(SHORTEST_SILENCE),
+            heartbeats_carry_commits: heartbeat <= COMMIT_TOLD_WITHIN,
+        }
+    }
+}
+
+/// Creates the clients through which openraft reaches other voters.
+#[derive(Debug)]
+pub struct Network {
+    /// The connections.
+    pub peers: Peers,
+    /// How long requests may take.
+    pub deadlines: Deadlines,
+    /// The election that a campaign waits for.
+    pub election: Election,
+    /// Notes that a slow transfer of the log moves.
+    pub progress: Progress,
+}
+
+/// The client for one voter on one lane.
+#[derive(Debug)]
+pub struct Link {
+    peers: Peers,
+    deadlines: Deadlines,
+    lane: Lane,
+    to: RaftId,
+    // This is `None` only for openraft's default value of a member.
+    name: Option<NodeName>,
+    address: String,
+    election: Election,
+    progress: Progress,
+    /// The stream on which the last heartbeat was answered. The next heartbeat uses it again.
+    heartbeats: Option<(FrameWriter, FrameReader)>,
+}
+
+impl Network {
+    fn link(&self, lane: Lane, to: RaftId, voter: &Voter) -> Link {
+        let Voter { name, address } = voter.clone();
+        let (peers, deadlines) = (self.peers.clone(), self.deadlines);
+        let (election, progress) = (self.election.clone(), self.progress.clone());
+        Link { peers, deadlines, lane, to, name, address, election, progress, heartbeats: None }
+    }
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Link;
+
+    async fn new_client(&mut self, to: RaftId, voter: &Voter) -> Link {
+        self.link(Lane::Raft, to, voter)
+    }
+
+    async fn new_heartbeat_client(&mut self, to: RaftId, voter: &Voter) -> Link {
+        self.link(Lane::Heartbeat, to, voter)
+    }
+}
+
+type RpcError = RPCError<Types>;
+type Appended = StreamAppendResult<Types>;
+
+impl Link {
+    fn name(&self) -> io::Result<&NodeName> {
+        self.name.as_ref().ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the member has no name"))
+    }
+
+    async fn open(&self, channel: Channel, limit: Duration) -> io::Result<(FrameWriter, FrameReader)> {
+        self.peers.open(self.lane, channel, self.name()?, &self.address, limit).await
+    }
+
+    /// The time for an answer that needs no disk. It grows with the round trip, and so with the queues on the way.
+    async fn prompt_limit(&self) -> io::Result<Duration> {
+        let connection = self.peers.connection(self.lane, self.name()?, &self.address, self.deadlines.prompt).await?;
+        Ok(self.deadlines.prompt + connection.rtt() * 3)
+    }
+
+    async fn call(&self, request: Request, limit: Duration) -> Result<Answer, RpcError> {
+        let call = async {
+            let name = self.name()?;
+            let envelope = Envelope { to: Some(self.to), request };
+            self.peers
+                .call::<_, Result<Answer, String>>(self.lane, Channel::RaftCall, name, &self.address, &envelope, limit)
+                .await?
+                .map_err(io::Error::other)
+        };
+        call.await.map_err(|error| unreachable(&error))
+    }
+
+    async fn vote_call(&self, request: Request, limit: Duration) -> Result<VoteResponse<Types>, RpcError> {
+        match self.call(request, limit).await? {
+            Answer::Vote(answer) => Ok(answer.into()),
+            other => Err(misunderstood(&other)),
+        }
+    }
+
+    /// Sends one heartbeat and reads its answer. Each follower gets twenty a second, so they share one stream. A new
+    /// stream for each would waste packets and tasks.
+    async fn send_heartbeat(&mut self, request: &AppendEntriesRequest<Types>) -> io::Result<Appended> {
+        timeout(self.prompt_limit().await?, self.heartbeat_without_limit(request)).await?
+    }
+
+    async fn heartbeat_without_limit(&mut self, request: &AppendEntriesRequest<Types>) -> io::Result<Appended> {
+        let frames = encode(self.to, request)?;
+        // The stream is taken out while it is in use. If this call is cancelled, the stream is dropped, so that the
+        // late answer cannot be mistaken for that of the next heartbeat.
+        if let Some(stream) = self.heartbeats.take()
+            && let Ok(result) = self.heartbeat_on(stream, &frames).await
+        {
+            return Ok(result);
+        }
+        let stream = self.open(Channel::RaftAppend, self.deadlines.open).await?;
+        self.heartbeat_on(stream, &frames).await
+    }
+
+    async fn heartbeat_on(&mut self, stream: (FrameWriter, FrameReader), frames: &[u8]) -> io::Result<Appended> {
+        let (mut writer, mut reader) = stream;
+        writer.send_unchanged(frames).await?;
+        let result = wire::append_result(reader.expect::<AppendAnswer>().await?).map_err(io::Error::other)?;
+        // After a conflict or a higher vote, the follower reads nothing more from this stream.
+        self.heartbeats = result.is_ok().then_some((writer, reader));
+        Ok(result)
+    }
+
+    async fn append<I>(&self, requests: I) -> io::Result<BoxStream<'static, Result<Appended, RpcError>>>
+    where
+        I: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+    {
+        let (writer, reader) = self.open(Channel::RaftAppend, self.deadlines.open).await?;
+        let (sent, watch) = (Arc::new(AppendCounts::default()), self.watch(&writer));
+        let sending =
+            AbortOnDropHandle::new(tokio::spawn(send_appends(self.to, requests, writer, sent.clone(), self.deadlines)));
+        let answers = AppendAnswers { reader, sent, received: 0, withheld: None, watch, _sending: sending };
+        Ok(Box::pin(stream::unfold(Some(answers), |answers| async { answers?.next().await })))
+    }
+
+    fn watch(&self, writer: &FrameWriter) -> TransferWatch {
+        TransferWatch { traffic: writer.traffic(), progress: self.progress.clone(), limit: self.deadlines.silence }
+    }
+}
+
+/// Waits for the answers to appends or to a snapshot, for as long as the transfer moves.
+struct TransferWatch {
+    traffic: Traffic,
+    progress: Progress,
+    limit: Duration,
+}
+
+impl TransferWatch {
+    async fn unless_silent<T>(&mut self, answer: impl Future<Output = T>) -> io::Result<T> {
+        let mut answer = std::pin::pin!(answer);
+        let mut moved = Instant::now();
+        while moved.elapsed() < self.limit {
+            if let Ok(answer) = timeout(LOOK.min(self.limit), &mut answer).await {
+                return Ok(answer);
+            }
+            if self.traffic.has_moved() {
+                self.progress.note();
+                moved = Instant::now();
+            }
+        }
+        Err(io::Error::new(io::ErrorKind::TimedOut, format!("no progress within {:?}", self.limit)))
+    }
+}
+
+/// Writes appends as openraft produces them. If one cannot be sent, the stream is reset, which also ends the answers.
+///
+/// An empty append that follows other appends carries only the commit index. The next append and each heartbeat carry
+/// that too, so the empty one waits to be replaced. Under load this saves each follower every second append, and in a
+/// quiet cluster it saves a wakeup.
+async fn send_appends(
+    to: RaftId,
+    requests: impl Stream<Item = AppendEntriesRequest<Types>> + Unpin,
+    mut writer: FrameWriter,
+    sent: Arc<AppendCounts>,
+    deadlines: Deadlines,
+) {
+    // The stream may end while an empty append waits, and it is polled again afterwards.
+    let mut requests = requests.fuse();
+    let mut next = requests.next().await;
+    let mut sent_last = Instant::now();
+    while let Some(request) = next.take() {
+        let before = sent.requests.load(Ordering::SeqCst);
+        let owes = sent.answered.load(Ordering::SeqCst) < before;
+        // This empty append asks for a fresh proof that the follower still follows. Earlier answers must not serve as
+        // that proof, unless uncommitted entries are waiting for them. Even then they must not if they are long
+        // overdue: this process may have been paused, and another leader may have been elected since they were sent.
+        let is_old = sent_last.elapsed() >= deadlines.open / 4;
+        if request.entries.is_empty() && (request.leader_commit >= request.prev_log_id || is_old) {
+            sent.outdated.store(before, Ordering::SeqCst);
+        }
+        if before > 0 && request.entries.is_empty() {
+            // If an answer is outstanding, the empty append is sent after all. Its answer names all that the follower
+            // has, and so replaces a withheld one.
+            let later = match deadlines.heartbeats_carry_commits && !owes {
+                true => Ok(requests.next().await),
+                false => timeout(COMMIT_WAITS, requests.next()).await,
+            };
+            if let Ok(Some(later)) = later {
+                next = Some(later);
+                continue;
+            }
+        }
+        sent_last = Instant::now();
+        // Count the request before it is written, so that no answer can arrive for an uncounted request.
+        sent.requests.fetch_add(1, Ordering::SeqCst);
+        sent.another.notify_one();
+        let written = match encode(to, &request) {
+            // This needs no limit: the append is counted, so the reader of the answers ends this task after a silence.
+            Ok(frames) => writer.send_unchanged(&frames).await.map_err(io::Error::from),
+            Err(error) => {
+                // An entry that exceeds a frame can never be replicated, so the proposer must never write one.
+                tracing::error!(%error, "an append cannot be sent");
+                Err(error)
+            }
+        };
+        if written.is_err() {
+            return writer.abandon();
+        }
+        next = requests.next().await;
+    }
+    writer.finish();
+}
+
+/// Encodes an append as a header and one frame per entry, so that only a single entry must fit into a frame.
+fn encode(to: RaftId, request: &AppendEntriesRequest<Types>) -> io::Result<Vec<u8>> {
+    let header = wire::append_header(to, request).map_err(io::Error::other)?;
+    let mut frames = codec::frame(&header).map_err(io::Error::other)?;
+    for entry in &request.entries {
+        frames.extend_from_slice(&wire::entry_frame(entry).map_err(io::Error::other)?);
+    }
+    Ok(frames)
+}
+
+/// What was sent on a stream of appends.
+#[derive(Default)]
+struct AppendCounts {
+    requests: AtomicU64,
+    /// Signals each request.
+    another: Notify,
+    /// The number of answers up to the last one that openraft was given.
+    answered: AtomicU64,
+    /// The answers up to this number are withheld from openraft. It has since sent a request whose answer names the
+    /// same entry, and it matches answers only by that entry. It would take an old answer as proof that the follower
+    /// still follows now.
+    outdated: AtomicU64,
+}
+
+/// The answers to a stream of appends.
+struct AppendAnswers {
+    reader: FrameReader,
+    sent: Arc<AppendCounts>,
+    received: u64,
+    /// The entry that the last withheld answer named. If a later answer names another entry, the follower still
+    /// followed after openraft asked for this one, so the withheld answer can be passed on.
+    withheld: Option<Option<LogId>>,
+    watch: TransferWatch,
+    _sending: AbortOnDropHandle<()>,
+}
+
+impl AppendAnswers {
+    async fn next(mut self) -> Option<(Result<Appended, RpcError>, Option<Self>)> {
+        loop {
+            let due = self.sent.requests.load(Ordering::SeqCst) > self.received;
+            let answer = self.reader.next::<AppendAnswer>();
+            // A timer would wake an idle leader for nothing.
+            let answer = match due {
+                true => self.watch.unless_silent(answer).await,
+                false => tokio::select! {
+                    biased;
+                    answer = answer => Ok(answer),
+                    () = self.sent.another.notified() => continue,
+                },
+            };
+            match answer {
+                Ok(Ok(Some(answer))) => {
+                    self.received += 1;
+                    let result = match wire::append_result(answer) {
+                        Ok(result) => result,
+                        Err(why) => return Some((Err(unreachable(&io::Error::other(why))), None)),
+                    };
+                    let is_outdated = self.received <= self.sent.outdated.load(Ordering::SeqCst);
+                    let (result, through) = match result {
+                        Ok(named) if is_outdated => match self.withheld.replace(named) {
+                            Some(earlier) if earlier != named => (Ok(earlier), self.received - 1),
+                            _ => continue,
+                        },
+                        other => {
+                            self.withheld = None; // This one names as much or more.
+                            (other, self.received)
+                        }
+                    };
+                    // A withheld answer still counts as outstanding.
+                    self.sent.answered.store(through, Ordering::SeqCst);
+                    // After a conflict or a higher vote, the follower reads nothing more from this stream.
+                    let rest = result.is_ok().then_some(self);
+                    return Some((Ok(result), rest));
+                }
+                Ok(Ok(None)) => return None,
+                Ok(Err(error)) => return Some((Err(unreachable(&error.into())), None)),
+                Err(error) => return Some((Err(unreachable(&error)), None)),
+            }
+        }
+    }
+}
+
+impl NetStreamAppend<Types> for Link {
+    fn stream_append<'s, I>(
+        &'s mut self,
+        input: I,
+        _: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<Appended, RpcError>>, RpcError>>
+    where
+        I: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+    {
+        Box::pin(async move {
+            let answers: BoxStream<'s, _> = match self.lane {
+                Lane::Heartbeat => Box::pin(stream::unfold((self, input), |(link, mut input)| async {
+                    let request = input.next().await?;
+                    let answer =
+                        with_own_limit(link.send_heartbeat(&request)).await.map_err(|error| unreachable(&error));
+                    Some((answer, (link, input)))
+                })),
+                _ => self.append(input).await.map_err(|error| unreachable(&error))?,
+            };
+            Ok(answers)
+        })
+    }
+}
+
+impl NetVote<Types> for Link {
+    async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
+        with_own_limit(async {
+            let answer = self.vote_call(Request::Vote(request.into()), self.deadlines.silence).await;
+            // A winner would wait for its own vote anyway, and openraft would count that time as lost contact with its
+            // majority.
+            self.election.written().await;
+            answer
+        })
+        .await
+    }
+
+    async fn pre_vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
+        if !self.election.may_campaign() {
+            return Err(unreachable(&io::Error::other("the last election has not had its time yet")));
+        }
+        with_own_limit(async {
+            let limit = self.prompt_limit().await.map_err(|error| unreachable(&error))?;
+            self.vote_call(Request::PreVote(request.into()), limit).await
+        })
+        .await
+    }
+}
+
+impl NetTransferLeader<Types> for Link {
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RpcError> {
+        match with_own_limit(self.call(Request::Transfer((&request).into()), self.deadlines.open)).await? {
+            Answer::Transfer(answer) => Ok(wire::transfer_response(answer)),
+            other => Err(misunderstood(&other)),
+        }
+    }
+}
+
+impl NetBackoff<Types> for Link {
+    fn backoff(&self) -> Option<Backoff> {
+        // The pool of peers has pauses of its own after failed dials.
+        Some(Backoff::new(std::iter::repeat(BACKOFF)))
+    }
+}
+
+impl NetSnapshot<Types> for Link {
+    type SnapshotData = Snapshot;
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: openraft::Snapshot<CommittedLeaderId, RaftId, Voter, Snapshot>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let openraft::Snapshot { meta, snapshot } = snapshot;
+        let header = SnapshotHeader::new(vote, &meta);
+        tokio::select! {
+            biased;
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            done = self.send_snapshot(header, snapshot) => match done {
+                Ok(vote) => Ok(SnapshotResponse::new(vote)),
+                Err(error) => Err(StreamingError::Unreachable(Unreachable::new(&error))),
+            },
+        }
+    }
+}
+
+impl Link {
+    async fn send_snapshot(&self, header: SnapshotHeader, snapshot: Snapshot) -> io::Result<Vote> {
+        let (writer, reader) = self.open(Channel::RaftCall, self.deadlines.silence).await?;
+        let receiving = receive_progress(reader, self.watch(&writer));
+        let reading = async {
+            let envelope = Envelope { to: Some(self.to), request: Request::Snapshot(header) };
+            send_chunks(envelope, snapshot, writer).await?;
+            std::future::pending::<io::Result<Vote>>().await
+        };
+        tokio::select! {
+            biased;
+            vote = receiving => vote,
+            unreadable = reading => unreadable,
+        }
+    }
+}
+
+/// Sends a whole snapshot. This fails only if the snapshot cannot be read. If the receiver stops reading, its last
+/// report or its silence gives the reason.
+#[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+async fn send_chunks(envelope: Envelope, snapshot: Snapshot, mut writer: FrameWriter) -> io::Result<()> {
+    let mut taken = writer.send(&envelope).await.is_ok();
+    let mut pieces = snapshot.chunks();
+    while taken {
+        let next;
+        (next, pieces) = DiskThreads::Read.run(move || (pieces.next(), pieces)).await;
+        let Some(piece) = next.transpose()? else { break };
+        taken = writer.send(&Chunk { bytes: piece.into(), last: false }).await.is_ok();
+    }
+    if taken && writer.send(&Chunk { bytes: Bytes::new(), last: true }).await.is_ok() {
+        writer.finish();
+    }
+    Ok(())
+}
+
+async fn receive_progress(mut reader: FrameReader, mut watch: TransferWatch) -> io::Result<Vote> {
+    loop {
+        match watch.unless_silent(reader.expect::<SnapshotProgress>()).await?? {
+            SnapshotProgress::Taken | SnapshotProgress::Installing => {}
+            SnapshotProgress::Installed(vote) => return Ok(vote.into()),
+            SnapshotProgress::Failed(why) => return Err(io::Error::other(why)),
+        }
+    }
+}
+
+fn unreachable(error: &io::Error) -> RpcError {
+    RPCError::Unreachable(Unreachable::new(error))
+}
+
+fn misunderstood(answer: &Answer) -> RpcError {
+    RPCError::Network(NetworkError::new(&AnyError::error(format!("the answer does not match the request: {answer:?}"))))
+}
+
+/// The shortest limit on silence. It is far longer than an fsync of any disk that still works.
+const SHORTEST_SILENCE: Duration = Duration::from_secs(60);
+/// While an answer is overdue, the leader checks this often whether the transfer makes progress.
+const LOOK: Duration = Duration::from_secs(1);
+/// A follower learns the commit index within this time, which bounds the age of the state that it serves. Heartbeats at
+/// this interval or a shorter one are enough for that.
+const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(50);
+/// If heartbeats are rarer, an empty append waits this long for another append to replace it.
+const COMMIT_WAITS: Duration = Duration::from_millis(5);
+/// The pause between two attempts to reach a voter that does not answer.
+const BACKOFF: Duration = Duration::from_millis(100);
+
+#[cfg(test)]
+mod tests;

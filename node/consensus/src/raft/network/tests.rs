@@ -1,0 +1,285 @@
+use openraft::EntryPayload;
+use openraft::vote::RaftLeaderId;
+use pando_protocol::ids::ClientId;
+use pando_protocol::message::{Change, Write};
+use pando_protocol::spec_file::{self, Format};
+use pando_supervision::{Command, Stamp, apply};
+
+use super::super::fixture::{TestVoter, network};
+use super::super::types::{Entry, LeaderId, LogId};
+use super::*;
+use crate::storage::snapshot::{CHUNK_BYTES, Header, SnapshotStore};
+use crate::transport::fixture::{Cluster, LIMIT, Node};
+
+/// A link from n1 to a node n2 that leaves its streams to the test.
+fn link_to_silence(cluster: &Cluster, lane: Lane) -> (Node, Node, Link) {
+    let (near, far) = (cluster.node("n1"), cluster.node("n2"));
+    let limit = Duration::from_millis(300);
+    let deadlines = Deadlines { open: limit, prompt: LIMIT, silence: limit, heartbeats_carry_commits: false };
+    let voter = Voter { name: "n2".parse().ok(), address: far.address.clone() };
+    let link = Network { deadlines, ..network(&near.peers) }.link(lane, 2, &voter);
+    (near, far, link)
+}
+
+fn at(index: u64) -> LogId {
+    LogId { leader_id: LeaderId { term: 1, node_id: 1 }.to_committed(), index }
+}
+
+/// An append of this entry alone.
+fn with(index: u64) -> AppendEntriesRequest<Types> {
+    AppendEntriesRequest { entries: vec![Entry { log_id: at(index), payload: EntryPayload::Blank }], ..heartbeat() }
+}
+
+fn heartbeat() -> AppendEntriesRequest<Types> {
+    let leader_id = LeaderId { term: 1, node_id: 1 };
+    let vote = Vote { leader_id, committed: true };
+    AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }
+}
+
+#[tokio::test]
+async fn an_append_stream_may_idle_but_not_owe_an_answer() {
+    let cluster = Cluster::new("grove");
+    let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
+    let (requests, queue) = tokio::sync::mpsc::channel(4);
+    let input = stream::unfold(queue, |mut queue| async move { Some((queue.recv().await?, queue)) }).boxed();
+    let mut answers = link.stream_append(input, RPCOption::new(LIMIT)).await.unwrap();
+    let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
+    assert!(timeout(Duration::from_millis(800), answers.next()).await.is_err(), "an idle stream was given up");
+
+    requests.send(heartbeat()).await.unwrap();
+    assert_eq!(follower.reader.expect::<wire::AppendHeader>().await.unwrap().to, 2);
+    follower.writer.send(&AppendAnswer::Matches(None)).await.unwrap();
+    assert!(matches!(timeout(LIMIT, answers.next()).await.unwrap(), Some(Ok(Ok(None)))));
+
+    requests.send(heartbeat()).await.unwrap();
+    let stalled = timeout(LIMIT, answers.next()).await.expect("a stalled stream was not given up");
+    assert!(matches!(stalled, Some(Err(RPCError::Unreachable(_)))));
+    assert!(answers.next().await.is_none());
+}
+
+#[tokio::test]
+async fn what_is_committed_goes_with_the_next_entries_or_soon_alone() {
+    let cluster = Cluster::new("grove");
+    let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
+    let of = |entries: u64| {
+        let entries = (0..entries).map(|index| Entry { log_id: at(index), payload: EntryPayload::Blank }).collect();
+        AppendEntriesRequest { entries, ..heartbeat() }
+    };
+    let input = stream::iter([of(0), of(1), of(0), of(2), of(0)]).chain(stream::pending());
+    let _answers = link.stream_append(input.boxed(), RPCOption::new(LIMIT)).await.unwrap();
+    let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
+    for expected in [0, 1, 2, 0] {
+        let header = timeout(LIMIT, follower.reader.expect::<wire::AppendHeader>()).await.unwrap().unwrap();
+        assert_eq!(header.entries, expected);
+        for _ in 0..expected {
+            follower.reader.next_body().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_answer_to_an_earlier_question_proves_nothing_for_a_later_one() {
+    let cluster = Cluster::new("grove");
+    let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
+    let input = stream::iter([heartbeat(), heartbeat()]).chain(stream::pending());
+    let mut answers = link.stream_append(input.boxed(), RPCOption::new(LIMIT)).await.unwrap();
+    let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
+    for _ in 0..2 {
+        follower.reader.expect::<wire::AppendHeader>().await.unwrap();
+    }
+    follower.writer.send(&AppendAnswer::Matches(None)).await.unwrap();
+    let first = timeout(Duration::from_millis(100), answers.next()).await;
+    assert!(first.is_err(), "it was given before the second question: {first:?}");
+    follower.writer.send(&AppendAnswer::Matches(None)).await.unwrap();
+    assert!(matches!(timeout(LIMIT, answers.next()).await, Ok(Some(Ok(Ok(None))))));
+}
+
+#[tokio::test]
+async fn an_outdated_answer_is_passed_on_once_the_follower_has_answered_for_a_later_entry() {
+    let cluster = Cluster::new("grove");
+    let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
+    let input = stream::iter([with(1), heartbeat(), with(2), heartbeat(), with(3)]).chain(stream::pending());
+    let mut answers = link.stream_append(input.boxed(), RPCOption::new(LIMIT)).await.unwrap();
+    let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
+    for _ in 1..=3 {
+        follower.reader.expect::<wire::AppendHeader>().await.unwrap();
+        follower.reader.next_body().await.unwrap();
+    }
+    for index in 1..=3 {
+        follower.writer.send(&AppendAnswer::Matches(Some(at(index).into()))).await.unwrap();
+    }
+    for index in [1, 3] {
+        let answer = timeout(LIMIT, answers.next()).await.unwrap();
+        assert!(matches!(answer, Some(Ok(Ok(Some(matching)))) if matching == at(index)), "{answer:?}");
+    }
+}
+
+#[tokio::test]
+async fn no_answer_names_less_than_one_before_it() {
+    let cluster = Cluster::new("grove");
+    let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
+    let (requests, queue) = tokio::sync::mpsc::channel(4);
+    let input = stream::unfold(queue, |mut queue| async move { Some((queue.recv().await?, queue)) }).boxed();
+    let mut answers = link.stream_append(input, RPCOption::new(LIMIT)).await.unwrap();
+    let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
+    for first in [1, 3] {
+        // The answer for the first one is outdated once the second one is sent.
+        for request in [with(first), heartbeat(), with(first + 1)] {
+            requests.send(request).await.unwrap();
+        }
+        for index in [first, first + 1] {
+            follower.reader.expect::<wire::AppendHeader>().await.unwrap();
+            follower.reader.next_body().await.unwrap();
+            if index > first {
+                for index in [first, first + 1] {
+                    follower.writer.send(&AppendAnswer::Matches(Some(at(index).into()))).await.unwrap();
+                }
+            }
+        }
+        let answer = timeout(LIMIT, answers.next()).await.unwrap();
+        assert!(matches!(answer, Some(Ok(Ok(Some(matching)))) if matching == at(first + 1)), "{answer:?}");
+    }
+}
+
+#[tokio::test]
+async fn where_heartbeats_tell_what_is_committed_only_a_follower_that_owes_an_answer_is_told_beside_them() {
+    let cluster = Cluster::new("grove");
+    let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
+    link.deadlines.heartbeats_carry_commits = true;
+    let (requests, queue) = tokio::sync::mpsc::channel(4);
+    let input = stream::unfold(queue, |mut queue| async move { Some((queue.recv().await?, queue)) }).boxed();
+    let mut answers = link.stream_append(input, RPCOption::new(LIMIT)).await.unwrap();
+    let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
+    for _ in 0..2 {
+        requests.send(heartbeat()).await.unwrap();
+        timeout(LIMIT, follower.reader.expect::<wire::AppendHeader>()).await.expect("it owes an answer").unwrap();
+    }
+    for _ in 0..2 {
+        follower.writer.send(&AppendAnswer::Matches(None)).await.unwrap();
+    }
+    assert!(matches!(timeout(LIMIT, answers.next()).await, Ok(Some(Ok(Ok(None))))));
+    requests.send(heartbeat()).await.unwrap();
+    let told = timeout(COMMIT_WAITS * 20, follower.reader.expect::<wire::AppendHeader>()).await;
+    assert!(told.is_err(), "the next heartbeat tells it");
+}
+
+#[tokio::test]
+async fn requests_may_end_while_the_last_one_is_held() {
+    let cluster = Cluster::new("grove");
+    let (_near, mut far, link) = link_to_silence(&cluster, Lane::Raft);
+    let (writer, _reader) = link.open(Channel::RaftAppend, LIMIT).await.unwrap();
+    // As those of openraft it panics where it is asked again after its end.
+    let requests = stream::unfold(0..2, |mut left| async move { left.next().map(|_| (heartbeat(), left)) });
+    send_appends(2, requests.boxed(), writer, Arc::default(), Deadlines::of(LIMIT, LIMIT)).await;
+    let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
+    for _ in 0..2 {
+        follower.reader.expect::<wire::AppendHeader>().await.unwrap();
+    }
+    assert!(follower.reader.next::<wire::AppendHeader>().await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn heartbeats_share_a_stream_until_one_is_given_up() {
+    let cluster = Cluster::new("grove");
+    let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Heartbeat);
+    let mut send_heartbeat = async || {
+        let mut answers = link.stream_append(stream::iter([heartbeat()]), RPCOption::new(LIMIT)).await.unwrap();
+        answers.next().await
+    };
+    let mut first = None;
+    for _ in 0..2 {
+        let answer = async {
+            if first.is_none() {
+                first = far.streams.recv().await;
+            }
+            let follower = first.as_mut().unwrap();
+            follower.reader.expect::<wire::AppendHeader>().await.unwrap();
+            follower.writer.send(&AppendAnswer::Matches(None)).await.unwrap();
+        };
+        let (answered, ()) =
+            timeout(LIMIT, async { tokio::join!(send_heartbeat(), answer) }).await.expect("another stream");
+        assert!(matches!(answered, Some(Ok(Ok(None)))));
+    }
+    let mut first = first.unwrap();
+    let unanswered = async { first.reader.expect::<wire::AppendHeader>().await.unwrap() };
+    tokio::select! {
+        answer = send_heartbeat() => panic!("nobody answered: {answer:?}"),
+        _ = unanswered => {} // Given up here.
+    }
+    tokio::select! {
+        answer = send_heartbeat() => panic!("the late answer of another: {answer:?}"),
+        second = timeout(LIMIT, far.streams.recv()) => assert!(second.unwrap().is_some()),
+    }
+}
+
+/// A snapshot of several chunks.
+fn large_snapshot() -> openraft::Snapshot<CommittedLeaderId, RaftId, Voter, Snapshot> {
+    let mut state = pando_supervision::Cluster::default();
+    for sequence in 1..=40 {
+        let argument = format!("{sequence}{}", "x".repeat(60_000));
+        let text = format!("name = 't{sequence}'\n[[children]]\nid = 'a'\ncommand = ['true', '{argument}']");
+        let change = Change::Apply(spec_file::parse("t.toml", Format::Toml, &text).unwrap());
+        let write = Write { client: ClientId(1), sequence, lowest_unanswered: sequence, change, by: None };
+        apply(&mut state, Stamp { at: Duration::ZERO, wall: 0 }, Command::Write(write)).outcome.unwrap();
+    }
+    let (folder, header) = (tempfile::tempdir().unwrap(), Header { applied: Some(at(9)), ..Header::default() });
+    let snapshot = SnapshotStore::open(folder.path()).unwrap().write(&header, &state).unwrap();
+    assert!(snapshot.size() > 2 * CHUNK_BYTES as u64);
+    openraft::Snapshot { meta: header.meta(), snapshot }
+}
+
+#[tokio::test]
+async fn a_snapshot_of_several_chunks_arrives_and_is_installed() {
+    let cluster = Cluster::new("grove");
+    let (leader, follower, sent) = (cluster.node("n1"), TestVoter::start(&cluster, 2).await, large_snapshot());
+    let mut link = network(&leader.peers).link(Lane::Raft, 2, &follower.member().1);
+    let (_, state) = sent.snapshot.read().unwrap();
+    link.full_snapshot(heartbeat().vote, sent, std::future::pending(), RPCOption::new(LIMIT)).await.unwrap();
+    let installed = follower.published.borrow();
+    assert!(installed.applied == Some(at(9)) && installed.cluster == state);
+}
+
+#[tokio::test]
+async fn a_snapshot_ends_without_progress_and_when_it_is_cancelled() {
+    let cluster = Cluster::new("grove");
+    let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
+    let vote = heartbeat().vote;
+    let snapshot = large_snapshot();
+    let never = std::future::pending();
+    let sent = link.full_snapshot(vote, snapshot.clone(), never, RPCOption::new(LIMIT));
+    let stalled = timeout(LIMIT, sent).await.expect("a stalled snapshot was not given up");
+    assert!(matches!(stalled, Err(StreamingError::Unreachable(_))));
+
+    let cancelled = std::future::ready(ReplicationClosed::new("told to"));
+    let sent = link.full_snapshot(vote, snapshot, cancelled, RPCOption::new(LIMIT)).await;
+    assert!(matches!(sent, Err(StreamingError::Closed(_))));
+    let mut first = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
+    assert!(matches!(first.reader.expect::<Envelope>().await.unwrap().request, Request::Snapshot(_)));
+    let cut = async { while first.reader.expect::<Chunk>().await.is_ok_and(|chunk| !chunk.last) {} };
+    timeout(LIMIT, cut).await.expect("a cut snapshot goes on");
+}
+
+#[test]
+fn deadlines_follow_the_longest_election_and_heartbeats_that_come_often_tell_what_is_committed() {
+    let [lan, wan] = [(50, 300), (500, 3_000)]
+        .map(|(heartbeat, election)| Deadlines::of(Duration::from_millis(heartbeat), Duration::from_millis(election)));
+    assert_eq!((lan.open, lan.silence), (Duration::from_millis(400), SHORTEST_SILENCE));
+    assert_eq!((lan.heartbeats_carry_commits, wan.heartbeats_carry_commits), (true, false));
+}
+
+#[tokio::test]
+async fn an_append_for_another_id_or_from_another_leader_is_refused_with_the_reason() {
+    let cluster = Cluster::new("grove");
+    let [_leader, follower, claimant] = TestVoter::led_by_first(&cluster).await;
+    // A wiped voter gets appends for the id that it has lost. It must not count in place of its former self.
+    for (to, node, because) in [(7, 3, "is for Raft id 7"), (2, 1, "belongs to n1")] {
+        let mut link = network(&claimant.peers).link(Lane::Raft, to, &follower.member().1);
+        let vote = Vote { leader_id: LeaderId { term: 99, node_id: node }, committed: true };
+        let request = AppendEntriesRequest { vote, ..heartbeat() };
+        let input = stream::iter([request]);
+        let mut answers = link.stream_append(input, RPCOption::new(LIMIT)).await.unwrap();
+        let refused = timeout(LIMIT, answers.next()).await.unwrap();
+        let Some(Err(RPCError::Unreachable(why))) = refused else { panic!("{refused:?}") };
+        assert!(why.to_string().contains(because), "{why}");
+    }
+}

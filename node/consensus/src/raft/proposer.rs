@@ -1,0 +1,468 @@
+//! The only writer of commands to the log. It packs the waiting commands into one entry, and stamps that with cluster
+//! time.
+//!
+//! ```text
+//!   commands ──► [waiting] ──► stamp ──► one entry, valid only in this leadership ──► outcomes
+//!                    ▲
+//!         a tick, if a timer is due or nothing was written for 10 s
+//! ```
+//!
+//! Only one entry is under way at a time, and the commands that arrive meanwhile form the next one. Load therefore
+//! makes entries larger instead of more frequent. On a follower, every command is refused at once with *not leader*.
+
+use std::time::Duration;
+
+use openraft::impls::OneshotResponder;
+use pando_protocol::codec::FRAME_LIMIT;
+use pando_protocol::rejection::Rejection;
+use pando_supervision::{Batch, Command, Outcome, Stamp, next_deadline};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::sealed::Sealed;
+use super::types::{CommittedLeaderId, Outcomes, Types};
+use super::{Raft, effort};
+use crate::control::{Leadership, NotProposed, Proposal, Published};
+use crate::instruments::Durations;
+use crate::memory::admission::{Admission, is_memory_short};
+use crate::memory::capacity::Capacities;
+use crate::schedules::{self, JobHold};
+use crate::troubles::WallClock;
+
+/// The most commands in one entry.
+const MOST_COMMANDS: usize = 1_024;
+/// The bytes of the commands in one entry: well below what the log and a frame take.
+const MOST_BYTES: usize = 3 << 20;
+/// The most that one command may take, below what a frame does, with room for what stands around it.
+const LARGEST_COMMAND: usize = FRAME_LIMIT - (64 << 10);
+/// Two ticks are at least this far apart.
+const TICK_GAP: Duration = Duration::from_millis(10);
+/// An idle leader ticks this often, so that cluster time is never far from the log.
+const IDLE_TICK: Duration = Duration::from_secs(10);
+
+/// The task that writes commands to the log.
+pub struct Proposer {
+    /// The Raft instance that takes the entries.
+    pub raft: Raft,
+    /// The state.
+    pub published: watch::Receiver<Published>,
+    /// Who leads.
+    pub leadership: watch::Receiver<Leadership>,
+    /// The waiting commands.
+    pub proposals: mpsc::Receiver<Proposal>,
+    /// The waiting messages for mailboxes. They enter the log after all other waiting commands.
+    pub mail: mpsc::Receiver<Proposal>,
+    /// The wall clock.
+    pub wall: WallClock,
+    /// For how long a new leader may take a dead node for alive.
+    pub doubts_nodes_for: Duration,
+    /// Records how long each entry takes until it is applied.
+    pub took: Durations,
+    /// The memory that each voter has for the state.
+    pub capacities: Capacities,
+    /// Ends the task.
+    pub stop: CancellationToken,
+}
+
+/// The leader's cluster time: the last stamp, plus the time that has passed on this node since that was applied.
+struct Clock {
+    stamp: Duration,
+    at: Instant,
+}
+
+impl Clock {
+    fn now(&self) -> Duration {
+        self.stamp + self.at.elapsed()
+    }
+
+    /// A restore can move the time of the state ahead of this clock.
+    fn keep_up_with(&mut self, stamp: Duration) {
+        if stamp > self.now() {
+            *self = Self { stamp, at: Instant::now() };
+        }
+    }
+
+    fn instant(&self, stamp: Duration) -> Instant {
+        self.at + stamp.saturating_sub(self.stamp)
+    }
+}
+
+impl Proposer {
+    /// Runs until `stop`. It proposes while this node leads, and refuses all commands otherwise.
+    pub async fn run(mut self) {
+        loop {
+            let led = self.leadership.borrow_and_update().clone();
+            // If Raft is already in a later term, that term's first entry must be applied first. `leadership` will
+            // report it.
+            if led.leads
+                && let Ok(leader) = self.raft.as_leader()
+                && leader.to_committed_leader_id().term == led.term
+            {
+                let id = leader.to_committed_leader_id();
+                drop(leader);
+                self.lead(id, led.round).await;
+                if self.leadership.borrow().round != led.round {
+                    continue;
+                }
+            }
+            tokio::select! {
+                biased;
+                () = self.stop.cancelled() => return,
+                changed = self.leadership.changed() => if changed.is_err() { return },
+                proposal = self.proposals.recv() => match proposal {
+                    Some(proposal) => answer(proposal.reply, Err(NotProposed::NotLeader)),
+                    None => return,
+                },
+                Some(proposal) = self.mail.recv() => answer(proposal.reply, Err(NotProposed::NotLeader)),
+            }
+        }
+    }
+
+    /// Proposes until this leadership ends.
+    async fn lead(&mut self, id: CommittedLeaderId, round: u64) {
+        let mut clock = {
+            let published = self.published.borrow();
+            Clock { stamp: published.cluster.head.now, at: published.at }
+        };
+        let mut waiting: Vec<Proposal> = Vec::new();
+        let mut last_tick = clock.now();
+        let knows_nodes = Instant::now() + self.doubts_nodes_for;
+        let mut is_turn_of_others = false;
+        let mut has_old_countdowns = self.published.borrow().cluster.has_countdowns();
+        loop {
+            let is_over = {
+                let led = self.leadership.borrow();
+                !led.leads || led.round != round
+            };
+            if is_over || self.stop.is_cancelled() {
+                waiting.into_iter().for_each(|proposal| answer(proposal.reply, Err(NotProposed::NotLeader)));
+                return;
+            }
+            if has_old_countdowns {
+                has_old_countdowns = !self.restart_countdowns(&clock, &id).await;
+                continue;
+            }
+            let mut is_tick = false;
+            if waiting.is_empty() {
+                let tick = clock.instant(self.tick_due(last_tick, &clock, self.job_hold(knows_nodes)));
+                tokio::select! {
+                    biased;
+                    () = self.stop.cancelled() => return,
+                    changed = self.leadership.changed() => if changed.is_err() { return } else { continue },
+                    count = self.proposals.recv_many(&mut waiting, MOST_COMMANDS) => if count == 0 { return },
+                    Some(proposal) = self.mail.recv() => waiting.push(proposal),
+                    () = tokio::time::sleep_until(tick) => (last_tick, is_tick) = (clock.now(), true),
+                }
+            }
+            // Commands that did not fit into the last entry continue at once, together with new arrivals.
+            take_up(&mut self.proposals, &mut self.mail, &mut waiting);
+            refuse_too_large(&mut waiting);
+            waiting.retain(|proposal| !proposal.is_abandoned());
+            refuse_others(round, &mut waiting);
+            refuse_unreadable(self.published.borrow().cluster.head.rules, &mut waiting);
+            self.refuse_without_memory(&mut waiting);
+            // If all commands were refused, no entry is needed.
+            if waiting.is_empty() && !is_tick {
+                continue;
+            }
+            // Due schedules go first, so that a new spec cannot remove a time that has already come. If they have kept
+            // all other commands out of an entry, those get the next one.
+            let others = waiting.len();
+            if !is_turn_of_others && let Some(command) = self.scheduled(round, self.job_hold(knows_nodes)) {
+                waiting.insert(0, Proposal::new(command, None).0);
+            }
+            self.write(&clock, &id, &mut waiting).await;
+            is_turn_of_others = others > 0 && waiting.len() == others;
+            clock.keep_up_with(self.published.borrow().cluster.head.now);
+        }
+    }
+
+    /// Makes the waits of `stop_after` count on this leader's clock. Returns whether that is in the log.
+    async fn restart_countdowns(&self, clock: &Clock, id: &CommittedLeaderId) -> bool {
+        let (proposal, outcome) = Proposal::new(Command::RestartCountdowns, None);
+        self.write(clock, id, &mut vec![proposal]).await;
+        let is_written = matches!(outcome.await, Ok(Ok(_)));
+        if !is_written {
+            tokio::time::sleep(TICK_GAP).await;
+        }
+        is_written
+    }
+
+    /// Answers the writes for which a voter has no memory.
+    fn refuse_without_memory(&self, waiting: &mut Vec<Proposal>) {
+        let cluster = self.published.borrow().cluster.clone();
+        let mut admission = Admission::new(&cluster, &self.capacities);
+        let mut reasons = Vec::new();
+        let is_refused = |proposal: &mut Proposal| match &proposal.command {
+            Command::Write(write) => admission.admit(write).map_err(|why| reasons.push(why)).is_err(),
+            _ => false,
+        };
+        let refused: Vec<Proposal> = waiting.extract_if(.., is_refused).collect();
+        for (proposal, why) in refused.into_iter().zip(reasons) {
+            answer(proposal.reply, Ok(Err(why)));
+        }
+    }
+
+    fn job_hold(&self, until: Instant) -> JobHold {
+        let left = until.checked_duration_since(Instant::now());
+        left.map_or_else(JobHold::default, |left| JobHold(self.wall.now() + left.as_millis() as u64))
+    }
+
+    /// The command for the scheduled messages and cron times that are due.
+    fn scheduled(&self, round: u64, hold: JobHold) -> Option<Command> {
+        self.published.borrow().cluster.timetable.first_due().filter(|_| self.wall.is_checked(round))?;
+        let cluster = self.published.borrow().cluster.clone();
+        schedules::due_command(&cluster, self.wall.now(), hold, || is_memory_short(&cluster, &self.capacities))
+    }
+
+    /// When the next tick is due, in cluster time.
+    fn tick_due(&self, last_tick: Duration, clock: &Clock, hold: JobHold) -> Duration {
+        let published = self.published.borrow();
+        let idle = published.cluster.head.now + IDLE_TICK;
+        let due = next_deadline(&published.cluster).map_or(idle, |deadline| deadline.min(idle));
+        let in_cluster_time = |at: u64| clock.now() + Duration::from_millis(at.saturating_sub(self.wall.now()));
+        let scheduled = schedules::first_due(&published.cluster, hold).map(in_cluster_time);
+        scheduled.map_or(due, |at| at.min(due)).max(last_tick + TICK_GAP)
+    }
+
+    /// Writes one entry with the waiting commands that fit, and answers their callers.
+    async fn write(&self, clock: &Clock, id: &CommittedLeaderId, waiting: &mut Vec<Proposal>) {
+        waiting.sort_by_key(Proposal::is_message);
+        let fitting =
+            effort::fitting(&self.published.borrow().cluster, waiting.iter().map(|proposal| &proposal.command));
+        let later = waiting.split_off(fitting);
+        let (commands, replies) = take(waiting);
+        waiting.extend(later);
+        let stamp = Stamp { at: clock.now(), wall: self.wall.now() };
+        let handed_over = Instant::now();
+        let (responder, outcome) = OneshotResponder::<Types, _>::new_pair();
+        let rules = self.published.borrow().cluster.head.rules;
+        let sealed = match Sealed::under(rules, &Batch { stamp, commands }) {
+            Ok(sealed) => sealed,
+            Err(error) => {
+                tracing::error!(%error, "a batch cannot be written");
+                return answer_all(replies, None);
+            }
+        };
+        let write = self.raft.write(sealed).with_leader(*id).responder(responder).await;
+        let outcomes = match write {
+            Err(fatal) => {
+                tracing::error!(%fatal, "the entry was not written");
+                None
+            }
+            // Once Raft has the entry, it may be in the logs of other voters. Any later error therefore means an
+            // unknown outcome, and not a failure.
+            Ok(()) => match outcome.await {
+                Ok(Ok(response)) => {
+                    self.took.note(handed_over.elapsed());
+                    Some(response.data)
+                }
+                Ok(Err(error)) => {
+                    tracing::info!(%error, "the entry may not have been committed");
+                    None
+                }
+                Err(_) => None,
+            },
+        };
+        answer_all(replies, outcomes);
+    }
+}
+
+/// Appends the newly arrived commands to `waiting`.
+fn take_up(proposals: &mut mpsc::Receiver<Proposal>, mail: &mut mpsc::Receiver<Proposal>, waiting: &mut Vec<Proposal>) {
+    let mut others = waiting.iter().filter(|proposal| !proposal.is_message()).count();
+    while others < MOST_COMMANDS
+        && let Ok(proposal) = proposals.try_recv()
+    {
+        waiting.push(proposal);
+        others += 1;
+    }
+    while waiting.len() < MOST_COMMANDS
+        && let Ok(proposal) = mail.try_recv()
+    {
+        waiting.push(proposal);
+    }
+}
+
+type Replies = Vec<(oneshot::Sender<Result<Outcome, NotProposed>>, Option<OwnedSemaphorePermit>)>;
+
+/// Refuses the commands that are bound to another leadership of this node.
+fn refuse_others(round: u64, waiting: &mut Vec<Proposal>) {
+    for proposal in waiting.extract_if(.., |proposal| proposal.round.is_some_and(|only| only != round)) {
+        answer(proposal.reply, Err(NotProposed::NotLeader));
+    }
+}
+
+/// Takes as many waiting commands as fit into one entry, in order but with messages last. If none waits, it returns a
+/// tick.
+fn take(waiting: &mut Vec<Proposal>) -> (Vec<Command>, Replies) {
+    waiting.sort_by_key(Proposal::is_message);
+    let mut bytes = 0;
+    let mut count = 0;
+    for proposal in waiting.iter().take(MOST_COMMANDS) {
+        bytes += proposal.bytes;
+        if count > 0 && bytes > MOST_BYTES {
+            break;
+        }
+        count += 1;
+    }
+    let (mut commands, mut replies) = (Vec::with_capacity(count.max(1)), Vec::with_capacity(count));
+    for Proposal { command, reply, room, .. } in waiting.drain(..count) {
+        commands.push(command);
+        replies.push((reply, room));
+    }
+    if commands.is_empty() {
+        commands.push(Command::Tick);
+    }
+    (commands, replies)
+}
+
+/// Refuses the commands that no entry can take. An entry that is larger than a frame would stop replication for good.
+fn refuse_too_large(waiting: &mut Vec<Proposal>) {
+    for proposal in waiting.extract_if(.., |proposal| proposal.bytes > LARGEST_COMMAND) {
+        let what = format!("{} bytes in one request", proposal.bytes);
+        answer(proposal.reply, Ok(Err(Rejection::TooMany { what, limit: LARGEST_COMMAND as u64 })));
+    }
+}
+
+/// Refuses the commands that a voter of an older build may not be able to read. That voter would stop at their entry.
+fn refuse_unreadable(rules: u32, waiting: &mut Vec<Proposal>) {
+    for proposal in waiting.extract_if(.., |proposal| proposal.command.readable_under(rules).is_err()) {
+        if let Err(refused) = proposal.command.readable_under(rules) {
+            answer(proposal.reply, Ok(Err(refused)));
+        }
+    }
+}
+
+fn answer_all(replies: Replies, outcomes: Option<Outcomes>) {
+    let mut outcomes = outcomes.map(|outcomes| outcomes.0).unwrap_or_default().into_iter();
+    for (reply, _room) in replies {
+        answer(reply, outcomes.next().ok_or(NotProposed::Unknown));
+    }
+}
+
+fn answer(reply: oneshot::Sender<Result<Outcome, NotProposed>>, outcome: Result<Outcome, NotProposed>) {
+    // The caller may have given up.
+    _ = reply.send(outcome);
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_protocol::ids::ClientId;
+    use pando_protocol::mail::{Letters, NewMessage, Settlement, Word};
+    use pando_protocol::message::{Change, Write};
+    use pando_protocol::session::Observation;
+
+    use super::*;
+    use crate::control::MailLane;
+
+    fn proposal(round: Option<u64>) -> (Proposal, oneshot::Receiver<Result<Outcome, NotProposed>>) {
+        Proposal::new(Command::Tick, round)
+    }
+
+    fn said_of_messages(words: Vec<Word>) -> Command {
+        let settlements = words.into_iter().map(|word| Settlement { hand: u64::MAX, word }).collect();
+        let (node, session) = ("n1".parse().unwrap(), pando_protocol::ids::SessionId(u64::MAX));
+        Command::Observe { node, session, number: u64::MAX, observation: Observation::Settled(settlements) }
+    }
+
+    #[test]
+    fn what_was_found_in_an_earlier_leadership_is_not_written_in_this_one() {
+        let ((any, _any), (old, mut refused), (ours, _ours)) = (proposal(None), proposal(Some(1)), proposal(Some(2)));
+        let mut waiting = vec![any, old, ours];
+        refuse_others(2, &mut waiting);
+        assert_eq!(waiting.iter().map(|proposal| proposal.round).collect::<Vec<_>>(), [None, Some(2)]);
+        assert_eq!(refused.try_recv(), Ok(Err(NotProposed::NotLeader)));
+    }
+
+    #[test]
+    fn what_an_older_voter_could_not_read_is_refused_until_the_rules_are_raised() {
+        let (mut settled, mut refused) = proposal(None);
+        settled.command = said_of_messages(vec![Word::Returned]);
+        let mut waiting = vec![settled, proposal(None).0];
+        refuse_unreadable(2, &mut waiting);
+        assert_eq!(waiting.len(), 2);
+        refuse_unreadable(1, &mut waiting);
+        assert_eq!(waiting.len(), 1);
+        let refused = refused.try_recv();
+        assert!(matches!(refused, Ok(Ok(Err(Rejection::RulesTooOld { needed: 2, current: 1, .. })))), "{refused:?}");
+    }
+
+    #[test]
+    fn an_entry_takes_what_fits_and_is_a_tick_where_nothing_waits() {
+        let (commands, replies) = take(&mut Vec::new());
+        assert_eq!((commands, replies.len()), (vec![Command::Tick], 0));
+        let mut waiting: Vec<_> = (0..=MOST_COMMANDS).map(|_| proposal(None).0).collect();
+        let (commands, _) = take(&mut waiting);
+        assert_eq!((commands.len(), waiting.len()), (MOST_COMMANDS, 1));
+    }
+
+    #[tokio::test]
+    async fn messages_go_after_all_else_and_no_more_than_their_room_are_on_their_way() {
+        let (lane, mut mail) = MailLane::new();
+        let (others, mut proposals) = mpsc::channel(8);
+        let send = |sequence| {
+            let (to, payload) = ("/t/a".parse().unwrap(), vec![0; 1 << 20]);
+            let change = Change::Send { to, messages: vec![NewMessage::of(payload)], asks: None };
+            let write = Write { client: ClientId(1), sequence, lowest_unanswered: 1, change, by: None };
+            Proposal::new(Command::Write(write), None)
+        };
+        let mut outcomes = Vec::new();
+        let mut on_their_way = 0;
+        for sequence in 1.. {
+            let (proposal, outcome) = send(sequence);
+            outcomes.push(outcome);
+            let sent = tokio::time::timeout(Duration::from_millis(50), lane.send(proposal, 1 << 20)).await;
+            if sent.is_err() {
+                break;
+            }
+            on_their_way += 1;
+        }
+        assert_eq!(on_their_way, 5, "5 MiB");
+        // What is said of messages has room whatever is sent, and its place among all else.
+        let (mut settled, _settled) = proposal(None);
+        settled.command = said_of_messages(vec![Word::Returned]);
+        settled.room = lane.settled_room(3 << 20).await;
+        let said = settled.command.clone();
+        let more = tokio::time::timeout(Duration::from_millis(50), lane.settled_room(1)).await;
+        assert!(more.is_err(), "3 MiB");
+        others.send(settled).await.unwrap();
+        let (tick, _tick) = proposal(None);
+        others.send(tick).await.unwrap();
+        let mut waiting = Vec::new();
+        take_up(&mut proposals, &mut mail, &mut waiting);
+        assert_eq!(waiting.len(), 7);
+        let (commands, replies) = take(&mut waiting);
+        assert_eq!(commands[..2], [said, Command::Tick], "they came last");
+        answer_all(replies, None);
+        let (another, _another) = send(9);
+        tokio::time::timeout(Duration::from_secs(5), lane.send(another, 1 << 20)).await.expect("room is free again");
+        tokio::time::timeout(Duration::from_secs(5), lane.settled_room(3 << 20)).await.expect("here, too");
+    }
+
+    fn purge(ids: usize) -> Command {
+        let letters = Letters { ids: vec!["x".repeat(100); ids], ..Letters::default() };
+        let change = Change::PurgeDead { from: "/t/a".parse().unwrap(), letters };
+        Command::Write(Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change, by: None })
+    }
+
+    #[test]
+    fn a_command_that_no_frame_can_take_is_refused() {
+        let (large, mut refused) = Proposal::new(purge(50_000), None);
+        let mut waiting = vec![Proposal::new(purge(40_000), None).0, large];
+        refuse_too_large(&mut waiting);
+        assert_eq!(waiting.len(), 1);
+        let answered = refused.try_recv().unwrap();
+        assert!(matches!(answered, Ok(Err(Rejection::TooMany { .. }))), "{answered:?}");
+    }
+
+    #[test]
+    fn large_commands_fill_an_entry_up_to_its_limit() {
+        let mut waiting: Vec<_> = (0..4).map(|_| Proposal::new(purge(10_000), None).0).collect();
+        let (commands, _) = take(&mut waiting);
+        assert_eq!((commands.len(), waiting.len()), (3, 1));
+        let stamp = Stamp { at: Duration::ZERO, wall: 0 };
+        assert!(Sealed::new(&Batch { stamp, commands }).unwrap().bytes().len() <= MOST_BYTES);
+    }
+}

@@ -1,0 +1,139 @@
+//! Raises the version of the rules once every voter knows it. All voters thus apply the same rules while a cluster is
+//! upgraded node by node.
+//!
+//! If the state follows older rules than this build knows, the leader asks every member for its version. It proposes
+//! the lowest answer if all voters have answered and that version is higher than the state's.
+//!
+//! A learner counts if it answers, because it may soon be promoted, and that would be refused if it did not know the
+//! rules. A voter that is silent, or that answers with another Raft id, prevents the raise, because its version is
+//! unknown. A voter that later returns with an older program notices the newer state, and stops with an error.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver;
+use pando_supervision::Command;
+
+use super::Raft;
+use super::bootstrap::Said;
+use super::neighbours::introduce;
+use super::types::{RaftId, Voter};
+use super::wire::Introduction;
+use crate::control::Control;
+use crate::transport::Peers;
+
+/// The pause between two rounds of requests while a voter has older rules or is silent. An upgrade takes minutes.
+const ASK_EVERY: Duration = Duration::from_millis(200);
+
+/// Raises the rules whenever possible. This never returns. `known` is the newest version that this node knows.
+pub async fn raise(raft: Raft, control: Control, peers: Peers, known: u32) {
+    let mut told = String::new();
+    loop {
+        let version = control.leads_by_rules_below(known).await;
+        match known_to_all(&raft, &peers, known).await {
+            Ok(all) if all > version => {
+                tracing::info!(version = all, "every voter knows newer rules: switching the cluster to them");
+                // If this node leads no more, the next leader asks again.
+                _ = control.propose(Command::RaiseRules(all)).await;
+            }
+            Ok(_) => {}
+            Err(why) if why != told => {
+                tracing::info!(version, known, why, "the rules stay as they are until every voter knows newer ones");
+                told = why;
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
+/// The newest version that all voters know, and all learners that answer. `own` is the version of this node.
+///
+/// # Errors
+/// A voter did not name its version. The text says which, and why.
+async fn known_to_all(raft: &Raft, peers: &Peers, own: u32) -> Result<u32, String> {
+    let membership = raft.server_metrics().borrow_watched().membership_config.membership().clone();
+    // During a change of members, this includes the voters of both configurations.
+    let voters: BTreeSet<RaftId> = membership.voter_ids().collect();
+    let others: BTreeMap<RaftId, Voter> =
+        membership.nodes().filter(|(id, _)| *id != raft.node_id()).map(|(id, voter)| (*id, voter.clone())).collect();
+    let mut asked = Vec::new();
+    for (id, Voter { name, address }) in others.clone() {
+        let Some(name) = name else { return Err(format!("the member with the Raft id {id} has no name")) };
+        asked.push(async move {
+            let said = introduce(peers, &name, &address).await.map_err(|error| error.to_string());
+            (id, said)
+        });
+    }
+    let said = join_all(asked).await.into_iter().collect();
+    let (voters, learners) = others.into_iter().partition(|(id, _)| voters.contains(id));
+    least(own, &voters, &learners, &said)
+}
+
+/// The lowest version that any member knows. `voters` and `learners` are the other members, and `said` has their
+/// answers.
+fn least(
+    own: u32,
+    voters: &BTreeMap<RaftId, Voter>,
+    learners: &BTreeMap<RaftId, Voter>,
+    said: &BTreeMap<RaftId, Said>,
+) -> Result<u32, String> {
+    let mut least = own;
+    for (id, voter) in voters {
+        let known_as = voter.name.as_ref().map_or("without a name", |name| name.as_str());
+        match said.get(id) {
+            Some(Ok(Introduction { raft_id, rules, .. })) if raft_id == id => least = least.min(*rules),
+            Some(Ok(Introduction { raft_id, .. })) => {
+                return Err(format!("voter {known_as} has the Raft id {raft_id}, the membership says {id}"));
+            }
+            Some(Err(why)) => return Err(format!("voter {known_as} does not answer: {why}")),
+            None => return Err(format!("voter {known_as} was not asked")),
+        }
+    }
+    for id in learners.keys() {
+        // A learner that is silent or has lost its data does not count, because it cannot be promoted.
+        if let Some(Ok(Introduction { raft_id, rules, .. })) = said.get(id)
+            && raft_id == id
+        {
+            least = least.min(*rules);
+        }
+    }
+    Ok(least)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture::TestVoter;
+    use super::*;
+    use crate::transport::fixture::Cluster;
+
+    #[test]
+    fn the_least_of_what_every_voter_knows_counts_and_one_that_is_not_itself_holds_it_back() {
+        let voter = |name: &str| Voter { name: name.parse().ok(), address: String::new() };
+        let voters = BTreeMap::from([(2, voter("n2")), (3, voter("n3"))]);
+        let says =
+            |id, rules| (id, Ok(Introduction { name: "n".parse().unwrap(), raft_id: id, initialised: true, rules }));
+        let learners = BTreeMap::from([(8, voter("n4"))]);
+        let least = |said: Vec<(RaftId, Said)>| least(4, &voters, &learners, &said.into_iter().collect());
+        assert_eq!(least(vec![says(2, 5), says(3, 9)]), Ok(4));
+        assert_eq!(least(vec![says(2, 5), says(3, 2)]), Ok(2));
+        // A learner counts where it is there, and is itself.
+        assert_eq!(least(vec![says(2, 5), says(3, 9), says(8, 3)]), Ok(3));
+        assert_eq!(least(vec![says(2, 5), says(3, 9), (8, says(7, 1).1)]), Ok(4));
+        assert_eq!(least(vec![says(2, 5), says(3, 9), (8, Err("gone".into()))]), Ok(4));
+        assert!(least(vec![says(2, 5)]).unwrap_err().contains("n3 was not asked"));
+        assert!(least(vec![says(2, 5), (3, Err("gone".into()))]).unwrap_err().contains("n3 does not answer: gone"));
+        assert!(least(vec![says(2, 5), (3, says(7, 5).1)]).unwrap_err().contains("has the Raft id 7"));
+    }
+
+    #[tokio::test]
+    async fn the_leader_asks_every_voter_for_its_version_and_knows_none_while_one_is_silent() {
+        let cluster = Cluster::new("grove");
+        let [leader, _second, third] = TestVoter::led_by_first(&cluster).await;
+        assert_eq!(known_to_all(&leader.raft, &leader.peers, 9).await, Ok(2));
+        third.raft.shutdown().await.unwrap();
+        let known = known_to_all(&leader.raft, &leader.peers, 9).await;
+        assert!(known.as_ref().is_err_and(|why| why.contains("n3 does not answer")), "{known:?}");
+    }
+}

@@ -1,0 +1,422 @@
+//! The server side of Raft. It checks the sender of each request, and passes the request to openraft.
+//!
+//! A voter's certificate proves its name, and its messages claim a Raft id. If the membership has that id, it must
+//! belong to that name. An unknown id is accepted only from a name that the membership or the directory lists. Two
+//! cases need that. A wiped voter returns with a new id, and a follower that is behind may learn that id only from this
+//! voter's own appends. A node that waits to be added knows only the names in the directory.
+//!
+//! A request for another Raft id than this voter's is refused. It was meant for the voter that ran here before the data
+//! was lost. It also shows that a cluster exists, so an empty node must not create a second one.
+
+use std::future::Future;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse};
+use openraft::{RaftState, Snapshot};
+use pando_protocol::client::frames::{FrameReader, FrameWriter};
+use pando_protocol::client::identity::PeerName;
+use pando_protocol::client::quic::Purpose;
+use pando_protocol::ids::NodeName;
+use pando_protocol::session::Members;
+use tokio::time::{interval, timeout};
+
+use super::Raft;
+use super::types::{LogId, Membership, RaftId, Types, Vote};
+use super::votes::Election;
+use super::wire::{
+    self, Answer, AppendAnswer, AppendHeader, Chunk, Envelope, Introduction, Request, SnapshotHeader, SnapshotProgress,
+};
+use crate::directory::Directory;
+use crate::storage::log::LogStore;
+use crate::storage::snapshot::SnapshotStore;
+use crate::threads::{DiskThreads, Pool};
+use crate::transport::server::IncomingStream;
+
+/// Serves the streams of other voters. Cheap to clone.
+#[derive(Clone)]
+pub struct Service {
+    /// Raft.
+    pub raft: Raft,
+    /// The log. A leader that contradicts its committed entries is refused.
+    pub log: LogStore,
+    /// Receives the leader's snapshots.
+    pub snapshots: SnapshotStore,
+    /// This node.
+    pub own: NodeName,
+    /// The nodes that may send requests besides the members.
+    pub directory: Directory,
+    /// Records the signs of a cluster.
+    pub evidence: Evidence,
+    /// The newest version of the rules that this node knows.
+    pub rules: u32,
+    /// Pre-votes are refused while this election is under way.
+    pub election: Election,
+}
+
+/// Whether this process has seen a sign that a cluster exists. Clones share the flag, and it is never reset.
+#[derive(Debug, Clone, Default)]
+pub struct Evidence(Arc<AtomicBool>);
+
+impl Evidence {
+    /// Notes that a cluster exists.
+    pub fn note(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a cluster is known to exist.
+    pub fn is_there(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl Service {
+    /// Serves one stream of [`pando_protocol::message::Channel::RaftAppend`] until its leader closes it or is deposed.
+    ///
+    /// # Errors
+    /// The stream ended early. The caller need not react.
+    pub async fn serve_append(&self, stream: IncomingStream) -> io::Result<()> {
+        if stream.purpose == Some(Purpose::Heartbeats) {
+            return self.serve_heartbeats(stream).await;
+        }
+        let IncomingStream { peer, reader, mut writer, connection: _connection, .. } = stream;
+        let refusal = Arc::new(OnceLock::new());
+        let state = (reader, self.clone(), peer, refusal.clone());
+        let requests = stream::unfold(state, |(mut reader, service, peer, refusal)| async move {
+            match service.next_append(&mut reader, &peer).await {
+                Ok(request) => request.map(|request| (request, (reader, service, peer, refusal))),
+                Err(error) => {
+                    tracing::debug!(%peer, %error, "an append was refused");
+                    // This is the only refusal, because it ends the stream.
+                    let _ = refusal.set(error.to_string());
+                    None
+                }
+            }
+        });
+        let mut results = std::pin::pin!(self.raft.stream_append(requests));
+        while let Some(result) = results.next().await {
+            let result = result.map_err(io::Error::other)?;
+            in_time(writer.send(&wire::append_answer(result))).await??;
+        }
+        if let Some(why) = refusal.get() {
+            in_time(writer.send(&AppendAnswer::Refused(why.clone()))).await??;
+        }
+        finish(&mut writer).await;
+        Ok(())
+    }
+
+    async fn serve_heartbeats(&self, stream: IncomingStream) -> io::Result<()> {
+        let IncomingStream { peer, mut reader, mut writer, connection: _connection, .. } = stream;
+        loop {
+            let answer = match self.next_append(&mut reader, &peer).await {
+                Ok(Some(heartbeat)) => self.answer_heartbeat(heartbeat).await?,
+                Ok(None) => break,
+                Err(error) => AppendAnswer::Refused(error.to_string()),
+            };
+            in_time(writer.send(&answer)).await??;
+            if !matches!(answer, AppendAnswer::Matches(_)) {
+                break;
+            }
+        }
+        finish(&mut writer).await;
+        Ok(())
+    }
+
+    /// Openraft answers a heartbeat only when all earlier entries are on disk, so a slow disk would end every lease.
+    /// But the leader takes the answer only as proof that this voter still follows it, never as proof of what is
+    /// stored. So this function answers as soon as the vote matches.
+    async fn answer_heartbeat(&self, heartbeat: AppendEntriesRequest<Types>) -> io::Result<AppendAnswer> {
+        let (vote, previous, is_empty) = (heartbeat.vote, heartbeat.prev_log_id, heartbeat.entries.is_empty());
+        let mut answered = std::pin::pin!(self.raft.append_entries(heartbeat));
+        // The order matters: Raft must handle the heartbeat before it is asked for its vote.
+        let response = tokio::select! {
+            biased;
+            response = &mut answered => response,
+            Ok(true) = self.raft.with_raft_state(move |state| follows(state, vote, previous)), if is_empty => {
+                return Ok(AppendAnswer::Matches(previous.map(Into::into)));
+            }
+        };
+        Ok(wire::append_answer(response.map_err(io::Error::other)?.into_stream_result(previous, previous)))
+    }
+
+    /// Serves one stream of [`pando_protocol::message::Channel::RaftCall`].
+    ///
+    /// # Errors
+    /// The answer could not be sent. The caller need not react.
+    pub async fn serve_call(&self, stream: IncomingStream) -> io::Result<()> {
+        let IncomingStream { peer, mut reader, mut writer, connection: _connection, .. } = stream;
+        let Envelope { to, request } = in_time(reader.expect::<Envelope>()).await??;
+        if let Request::Snapshot(header) = request {
+            let service = self.clone();
+            return Pool::Work
+                .run(async move { service.receive_snapshot(to, header, &peer, &mut reader, &mut writer).await })
+                .await;
+        }
+        let answer: Result<Answer, String> = self.answer(to, request, &peer).await.map_err(|error| error.to_string());
+        in_time(writer.send(&answer)).await??;
+        finish(&mut writer).await;
+        Ok(())
+    }
+
+    async fn next_append(
+        &self,
+        reader: &mut FrameReader,
+        peer: &PeerName,
+    ) -> io::Result<Option<AppendEntriesRequest<Types>>> {
+        let Some(header) = reader.next::<AppendHeader>().await? else { return Ok(None) };
+        self.check(peer, header.vote.leader.node, Some(header.to))?;
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for _ in 0..header.entries {
+            reader.limit_silence(Some(STEP));
+            let body = reader.next_body().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+            reader.limit_silence(None);
+            bytes += body.len();
+            if bytes > APPEND {
+                return Err(senseless(format!("an append of more than {APPEND} bytes")));
+            }
+            let entry = match body.len() > READ_IN_PLACE {
+                true => Pool::Work.run(async move { wire::entry_in(&body) }).await,
+                false => wire::entry_in(&body),
+            };
+            entries.push(entry.map_err(|error| senseless(error.to_string()))?);
+        }
+        let request = wire::append_request(header, entries);
+        let ids = request.entries.iter().map(|entry| entry.log_id);
+        self.log.ensure_agrees(&request.vote, request.prev_log_id.into_iter().chain(ids))?;
+        Ok(Some(request))
+    }
+
+    async fn answer(&self, to: Option<RaftId>, request: Request, peer: &PeerName) -> io::Result<Answer> {
+        match request {
+            Request::Vote(ballot) => {
+                self.check(peer, ballot.vote.leader.node, to)?;
+                let response = self.raft.vote(ballot.into()).await.map_err(io::Error::other)?;
+                Ok(Answer::Vote(response.into()))
+            }
+            Request::PreVote(ballot) => {
+                self.check(peer, ballot.vote.leader.node, to)?;
+                if self.election.is_under_way() {
+                    return Err(refused("an election is under way".to_owned()));
+                }
+                let response = self.raft.pre_vote(ballot.into()).await.map_err(io::Error::other)?;
+                Ok(Answer::Vote(response.into()))
+            }
+            Request::Transfer(transfer) => {
+                self.check(peer, transfer.from.leader.node, to)?;
+                let response = self.take_transfer(transfer.into()).await?;
+                Ok(Answer::Transfer(wire::transfer_answer(response)))
+            }
+            Request::WhoAreYou | Request::ClusterExists(_) | Request::HaveYouTakenPart if peer.node().is_none() => {
+                Err(refused(format!("{peer} is not a node")))
+            }
+            Request::WhoAreYou => self.introduce().await.map(Answer::IAm),
+            Request::ClusterExists(members) => self.take_note(members).await,
+            Request::HaveYouTakenPart => Ok(Answer::TakenPart(self.has_taken_part())),
+            Request::Snapshot(_) => Err(senseless("expected a request, got a snapshot".to_owned())),
+        }
+    }
+
+    /// Openraft drops a transfer unless the leader's last entry is on disk here within an election timeout. It is
+    /// enough to have that entry in memory, because the vote of this candidate is synced behind it.
+    async fn take_transfer(&self, request: TransferLeaderRequest<Types>) -> io::Result<TransferLeaderResponse<Types>> {
+        let last = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await.map_err(io::Error::other)?;
+        let missing = request.last_log_id().copied().filter(|needed| Some(*needed) > last);
+        let request = TransferLeaderRequest::new(*request.from_leader(), *request.to_node_id(), missing);
+        self.raft.handle_transfer_leader(request).await.map_err(io::Error::other)
+    }
+
+    async fn introduce(&self) -> io::Result<Introduction> {
+        let initialised = self.raft.is_initialized().await.map_err(io::Error::other)?;
+        Ok(Introduction { name: self.own.clone(), raft_id: *self.raft.node_id(), initialised, rules: self.rules })
+    }
+
+    fn has_taken_part(&self) -> bool {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let committed = metrics.committed_membership_config.membership();
+        committed.get_node(self.raft.node_id()).is_some()
+    }
+
+    /// Notes a leader's announcement of its cluster. Only an empty node takes the list of members from it. Any other
+    /// node gets that list from a leader that it can verify.
+    async fn take_note(&self, members: Members) -> io::Result<Answer> {
+        self.evidence.note();
+        if !self.raft.is_initialized().await.map_err(io::Error::other)? {
+            self.directory.learn(members);
+        }
+        Ok(Answer::Noted)
+    }
+
+    async fn receive_snapshot(
+        &self,
+        to: Option<RaftId>,
+        header: SnapshotHeader,
+        peer: &PeerName,
+        reader: &mut FrameReader,
+        writer: &mut FrameWriter,
+    ) -> io::Result<()> {
+        let word = match self.take_snapshot(to, header, peer, reader, writer).await {
+            Ok(vote) => SnapshotProgress::Installed(vote.into()),
+            Err(error) => {
+                // The receiver logs this too. Its own disk may be full, and then its operator must act.
+                let why = format!("{:#}", anyhow::Error::new(error));
+                tracing::warn!(%peer, why, "the leader's snapshot cannot be installed; the leader will send it again");
+                SnapshotProgress::Failed(why)
+            }
+        };
+        in_time(writer.send(&word)).await??;
+        finish(writer).await;
+        Ok(())
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+    async fn take_snapshot(
+        &self,
+        to: Option<RaftId>,
+        header: SnapshotHeader,
+        peer: &PeerName,
+        reader: &mut FrameReader,
+        writer: &mut FrameWriter,
+    ) -> io::Result<Vote> {
+        self.check(peer, header.vote.leader.node, to)?;
+        let (vote, meta) = header.into_parts().map_err(|error| senseless(error.to_string()))?;
+        self.log.ensure_agrees(&vote, meta.last_log_id)?;
+        let snapshots = self.snapshots.clone();
+        let mut receiver = DiskThreads::Bulk.run(move || snapshots.receive()).await.map_err(io::Error::other)?;
+        loop {
+            reader.limit_silence(Some(STEP));
+            let Chunk { bytes, last } = reader.expect::<Chunk>().await?;
+            if last {
+                break;
+            }
+            let pushed = DiskThreads::Bulk.run(move || receiver.push(&bytes).map(|()| receiver)).await;
+            receiver = pushed.map_err(io::Error::other)?;
+            in_time(writer.send(&SnapshotProgress::Taken)).await??;
+        }
+        let install = async {
+            let snapshot = DiskThreads::Bulk.run(|| receiver.finish()).await.map_err(io::Error::other)?;
+            self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(io::Error::other)
+        };
+        let mut install = std::pin::pin!(install);
+        // Checking and installing a large snapshot take long. Regular reports keep the sender from giving up.
+        let mut signs = interval(SIGN_OF_LIFE);
+        loop {
+            tokio::select! {
+                biased;
+                installed = &mut install => return Ok(installed?.vote),
+                _ = signs.tick() => in_time(writer.send(&SnapshotProgress::Installing)).await??,
+            }
+        }
+    }
+
+    /// Checks that `peer` may act as the voter `claimed`, and that the request is for this voter.
+    fn check(&self, peer: &PeerName, claimed: RaftId, to: Option<RaftId>) -> io::Result<()> {
+        let own = *self.raft.node_id();
+        if to != Some(own) {
+            if to.is_some() && peer.node().is_some() {
+                self.evidence.note();
+            }
+            let other = to.map_or("nobody".to_owned(), |to| format!("Raft id {to}"));
+            return Err(refused(format!("this is Raft id {own}, and the message is for {other}")));
+        }
+        let metrics = self.raft.server_metrics();
+        let membership = metrics.borrow_watched().membership_config.clone();
+        check_sender(peer, claimed, membership.membership(), &self.directory).map_err(refused)
+    }
+}
+
+/// Whether this voter follows the leader with this vote, and has the entries that the leader believes it has.
+fn follows(state: &RaftState<Types>, vote: Vote, previous: Option<LogId>) -> bool {
+    *state.vote_ref() == vote && state.log_ids.last() >= previous.as_ref()
+}
+
+/// Whether the holder of a certificate may speak as the voter `claimed`.
+fn check_sender(
+    peer: &PeerName,
+    claimed: RaftId,
+    membership: &Membership,
+    directory: &Directory,
+) -> Result<(), String> {
+    let Some(name) = peer.node() else { return Err(format!("{peer} is not a node")) };
+    match membership.get_node(&claimed) {
+        Some(member) if member.name.as_ref() == Some(name) => Ok(()),
+        Some(member) => {
+            let known = member.name.as_ref().map_or("nobody", NodeName::as_str);
+            Err(format!("{peer} claims the Raft id {claimed}, which belongs to {known}"))
+        }
+        None if directory.knows(name) || membership.nodes().any(|(_, node)| node.name.as_ref() == Some(name)) => Ok(()),
+        None => Err(format!("{peer} is not a voter of this cluster")),
+    }
+}
+
+/// Ends a stream, and keeps it until its last answer has arrived or the time is up.
+async fn finish(writer: &mut FrameWriter) {
+    writer.finish();
+    _ = in_time(writer.stopped()).await;
+}
+
+async fn in_time<T>(work: impl Future<Output = T>) -> io::Result<T> {
+    timeout(STEP, work).await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("no step within {STEP:?}")))
+}
+
+fn refused(why: String) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, why)
+}
+
+fn senseless(why: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
+}
+
+/// The longest silence within a request that the other side has begun.
+const STEP: Duration = Duration::from_secs(10);
+/// The time between two reports while a snapshot is installed.
+const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+/// A larger entry is decoded on another thread, because heartbeats would wait for it.
+const READ_IN_PLACE: usize = 32 << 10;
+/// The most bytes of entries in one append. A follower holds them in memory at once.
+const APPEND: usize = 64 << 20;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use super::super::types::Voter;
+    use super::*;
+    use pando_protocol::client::identity::Role;
+
+    fn peer(name: &str, role: Role) -> PeerName {
+        PeerName { name: name.parse().unwrap(), role, cluster: "grove".to_owned() }
+    }
+
+    fn directory(names: &[&str]) -> Directory {
+        Directory::new(names.iter().map(|name| (name.parse().unwrap(), format!("{name}:7070"))).collect())
+    }
+
+    #[test]
+    fn a_sender_must_be_who_its_id_belongs_to() {
+        let voter = |name: &str| Voter { name: name.parse().ok(), address: format!("{name}:7070") };
+        let nodes: BTreeMap<RaftId, Voter> = [(1, voter("n1")), (2, voter("n2"))].into();
+        let membership = Membership::new(vec![BTreeSet::from([1, 2])], nodes).unwrap();
+        let configured = directory(&["n1", "n2", "n3"]);
+        let may = |name, role, id| check_sender(&peer(name, role), id, &membership, &configured).is_ok();
+        assert!(may("n1", Role::Node, 1));
+        assert!(!may("n2", Role::Node, 1), "another's id");
+        assert!(!may("n1", Role::Admin, 1), "not a node");
+        assert!(may("n2", Role::Node, 77), "a voter with a new id");
+        assert!(may("n3", Role::Node, 78), "a configured voter before it is a member");
+        assert!(!may("a1", Role::Node, 79), "an agent");
+    }
+
+    #[test]
+    fn before_initialisation_only_configured_voters_are_heard() {
+        let configured = directory(&["n1"]);
+        let none = Membership::default();
+        assert!(check_sender(&peer("n1", Role::Node), 5, &none, &configured).is_ok());
+        assert!(check_sender(&peer("n2", Role::Node), 5, &none, &configured).is_err());
+    }
+}

@@ -1,0 +1,239 @@
+//! Writes votes so that an election waits for few fsyncs, and keeps new campaigns from interrupting a slow one.
+//!
+//! Left alone, openraft waits for five fsyncs in a row before a new leader can answer a beat. Two remain:
+//!
+//! ```text
+//!   candidate   ├ its vote ─────┤ ├ first entry ──┤
+//!   voter        ├ its vote ─────┤ ├ first entry ──┤
+//! ```
+//!
+//! - A candidate asks for votes while its own vote is being written, and leads only once that is on disk. If it crashes
+//!   earlier, it has done nothing in that term but ask.
+//! - Openraft saves a vote again when its candidate has won, with the flag `committed`. That write is left out. The
+//!   flag promises nothing to anybody, and a restarted voter learns it again from the next heartbeat.
+
+use std::io;
+use std::time::Duration;
+
+use openraft::OptionalSend;
+use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use rand::RngExt;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::types::{Entry, LogId, RaftId, Types, Vote};
+use crate::storage::log::LogStore;
+
+/// A voter backs off after this many failed terms in a row. One candidate that lacks an entry already costs two.
+const FREE_TERMS: u32 = 3;
+/// The pause after further failed terms doubles at most this often.
+const MOST_DOUBLINGS: u32 = 4;
+
+/// Tells whether this voter should let the election under way run its course. Clones share the state.
+#[derive(Debug, Clone, Default)]
+pub struct Election(watch::Sender<ElectionState>);
+
+#[derive(Debug, Clone, Copy, Default)]
+struct ElectionState {
+    is_writing: bool,
+    /// The disks of the other voters get as much time again as the last write took here.
+    under_way_until: Option<Instant>,
+    /// The end of the pause after failed terms.
+    paused_until: Option<Instant>,
+}
+
+impl Election {
+    /// Whether a vote is being written, or has just been. This voter then supports no new campaign.
+    pub(super) fn is_under_way(&self) -> bool {
+        let state = *self.0.borrow();
+        state.is_writing || state.under_way_until.is_some_and(|end| Instant::now() < end)
+    }
+
+    /// Whether this voter may begin a campaign.
+    pub(super) fn may_campaign(&self) -> bool {
+        !self.is_under_way() && self.0.borrow().paused_until.is_none_or(|end| end <= Instant::now())
+    }
+
+    /// Waits until no vote is being written.
+    pub(super) async fn written(&self) {
+        _ = self.0.subscribe().wait_for(|state| !state.is_writing).await;
+    }
+
+    /// Waits until the current vote is written, and until the other voters have had as long again for theirs.
+    pub(super) async fn settled(&self) {
+        self.written().await;
+        let end = self.0.borrow().under_way_until;
+        if let Some(end) = end.filter(|end| Instant::now() < *end) {
+            tokio::time::sleep_until(end).await;
+        }
+    }
+}
+
+/// A log that writes votes as the module documentation describes.
+#[derive(Debug)]
+pub struct VotingLog {
+    log: LogStore,
+    own: RaftId,
+    election: Election,
+    /// The longest election timeout, which is also the first pause.
+    timeout: Duration,
+    /// The vote that openraft has saved last.
+    last: Option<Vote>,
+    /// The terms that this voter has seen since it last knew a leader.
+    terms: u32,
+    own_vote: Option<JoinHandle<io::Result<()>>>,
+}
+
+impl VotingLog {
+    /// Wraps the log of the voter `own`. `timeout` is the longest election timeout.
+    pub fn new(log: LogStore, own: RaftId, election: Election, timeout: Duration) -> Self {
+        Self { log, own, election, timeout, last: None, terms: 0, own_vote: None }
+    }
+
+    fn pause(&self) -> Duration {
+        let Some(failed) = self.terms.checked_sub(FREE_TERMS + 1) else { return Duration::ZERO };
+        (self.timeout * (1 << failed.min(MOST_DOUBLINGS))).mul_f64(rand::rng().random_range(1.0..2.0))
+    }
+}
+
+impl RaftLogStorage<Types> for VotingLog {
+    type LogReader = LogStore;
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        if let Some(own_vote) = self.own_vote.take() {
+            own_vote.await.map_err(io::Error::other)??;
+        }
+        let vote = *vote;
+        let last = self.last.replace(vote).map(|last| last.leader_id);
+        debug_assert!(last <= Some(vote.leader_id), "a vote must never go back");
+        if vote.committed {
+            self.terms = 0;
+            self.election.0.send_replace(ElectionState::default());
+            return if last == Some(vote.leader_id) { Ok(()) } else { self.log.save_vote(&vote).await };
+        }
+        self.terms += u32::from(last.is_none_or(|last| last.term < vote.leader_id.term));
+        let (mut log, election, pause) = (self.log.clone(), self.election.clone(), self.pause());
+        election.0.send_modify(|state| state.is_writing = true);
+        let writing = async move {
+            let begun = Instant::now();
+            let written = log.save_vote(&vote).await;
+            let end = Instant::now() + begun.elapsed();
+            let (under_way_until, paused_until) = (Some(end), Some(end + pause));
+            election.0.send_replace(ElectionState { is_writing: false, under_way_until, paused_until });
+            written
+        };
+        if vote.leader_id.node_id != self.own {
+            return writing.await;
+        }
+        self.own_vote = Some(tokio::spawn(writing));
+        Ok(())
+    }
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        // Openraft asks this at its start. A restarted voter then follows its former leader without a write.
+        if self.last.is_none() {
+            self.last = self.log.read_vote().await?;
+        }
+        self.log.get_log_state().await
+    }
+
+    async fn get_log_reader(&mut self) -> Self::LogReader {
+        self.log.get_log_reader().await
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        self.log.save_committed(committed).await
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        self.log.read_committed().await
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        self.log.append(entries, callback).await
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.log.truncate_after(last).await
+    }
+
+    async fn purge(&mut self, through: LogId) -> io::Result<()> {
+        self.log.purge(through).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::storage::log::LogOptions;
+
+    const FSYNC: Duration = Duration::from_secs(2);
+    const TIMEOUT: Duration = Duration::from_millis(300);
+
+    /// The log of voter 1.
+    fn open() -> (TempDir, VotingLog) {
+        let folder = tempfile::tempdir().unwrap();
+        let log = LogStore::open(folder.path(), &LogOptions::default()).unwrap();
+        (folder, VotingLog::new(log, 1, Election::default(), TIMEOUT))
+    }
+
+    /// Saves a vote while the disk needs [`FSYNC`] for its next write. Returns how long openraft waits for that.
+    async fn save_slowly(log: &mut VotingLog, vote: Vote) -> Duration {
+        let (thaw, begun) = (log.log.freeze(), Instant::now());
+        tokio::spawn(async move {
+            tokio::time::sleep(FSYNC).await;
+            drop(thaw);
+        });
+        log.save_vote(&vote).await.unwrap();
+        begun.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_candidate_asks_at_once_and_leads_only_with_its_vote_on_disk() {
+        let ((_folder, mut log), begun) = (open(), Instant::now());
+        save_slowly(&mut log, Vote::new(5, 1)).await;
+        assert!(begun.elapsed().is_zero() && log.election.is_under_way());
+        log.save_vote(&Vote::new_committed(5, 1)).await.unwrap();
+        assert_eq!((begun.elapsed(), log.log.read_vote().await.unwrap()), (FSYNC, Some(Vote::new(5, 1))));
+        assert!(log.election.may_campaign());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_vote_for_another_voter_and_an_unknown_leader_are_on_disk_before_anything_follows() {
+        let (_folder, mut log) = open();
+        log.save_vote(&Vote::new(5, 1)).await.unwrap();
+        for vote in [Vote::new(5, 2), Vote::new_committed(5, 3), Vote::new_committed(6, 3)] {
+            assert_eq!(save_slowly(&mut log, vote).await, FSYNC);
+            assert_eq!(log.log.read_vote().await.unwrap(), Some(vote));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_voter_waits_longer_after_each_failed_term_until_a_leader_is_known() {
+        let (_folder, mut log) = open();
+        let mut pause_in = async |vote: Vote| {
+            save_slowly(&mut log, vote).await;
+            let written = Instant::now();
+            while !log.election.may_campaign() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            written.elapsed()
+        };
+        for term in 1..=3 {
+            assert_eq!(pause_in(Vote::new(term, 2)).await, FSYNC);
+        }
+        for (term, factor) in (4..).zip([1, 2, 4, 8, 16, 16]) {
+            let pause = pause_in(Vote::new(term, 2)).await - FSYNC;
+            assert!((TIMEOUT * factor..=TIMEOUT * factor * 2).contains(&pause), "{pause:?} in term {term}");
+        }
+        assert_eq!(pause_in(Vote::new_committed(9, 2)).await, Duration::ZERO);
+        assert_eq!(pause_in(Vote::new(10, 2)).await, FSYNC);
+    }
+}

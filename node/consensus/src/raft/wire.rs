@@ -1,0 +1,279 @@
+//! Raft's messages on the wire, and their conversions to and from openraft's types.
+//!
+//! Openraft's own structs are never sent. They change between versions, and a positional format cannot skip unknown
+//! fields. The types here change only by new variants and new messages, under a new ALPN.
+//!
+//! ```text
+//!   RaftAppend:  AppendHeader, Entry × entries  ──►     ◄── AppendAnswer, one for each header, in order
+//!   RaftCall:    Envelope                       ──►     ◄── Result<Answer, String>
+//!                Envelope of a Snapshot, Chunk … ─►     ◄── Progress …, the last one Installed or Failed
+//! ```
+//!
+//! Every request that counts toward a majority names the Raft id of its receiver. A voter that lost its data folder
+//! answers at the same address and under the same name, but with a new id. It must not acknowledge entries or vote in
+//! place of its former self.
+
+mod conversions;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use pando_protocol::ids::NodeName;
+use pando_protocol::session::Members;
+use pando_supervision::Batch;
+use serde::{Deserialize, Serialize};
+
+pub use self::conversions::{
+    append_answer, append_header, append_request, append_result, entry_frame, entry_in, transfer_answer,
+    transfer_response,
+};
+use super::types::{self, RaftId, Voter};
+
+/// The last entry and the membership of a snapshot.
+pub type SnapshotMeta = openraft::storage::SnapshotMeta<types::CommittedLeaderId, RaftId, Voter>;
+
+/// A message that could be decoded, but whose content is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("a Raft message makes no sense: {0}")]
+pub struct Senseless(String);
+
+/// A term and its leader or candidate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TermLeader {
+    /// The term.
+    pub term: u64,
+    /// The voter.
+    pub node: RaftId,
+}
+
+/// A position in the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LogId {
+    /// The leader that wrote it.
+    pub leader: TermLeader,
+    /// The index, counted from 0.
+    pub index: u64,
+}
+
+/// A vote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vote {
+    /// The term and the candidate.
+    pub leader: TermLeader,
+    /// Whether a majority has granted it.
+    pub committed: bool,
+}
+
+/// A log entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// Its position.
+    pub log_id: LogId,
+    /// What it carries.
+    pub payload: Payload,
+}
+
+/// What an entry carries.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Payload {
+    /// No content. This is the first entry of each leader.
+    Blank,
+    /// Commands.
+    Batch(Batch),
+    /// The membership from this entry on.
+    Membership(Membership),
+}
+
+/// The voters and learners.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Membership {
+    /// The sets of voters. A decision needs a majority of each. There are two while a change is under way.
+    pub configs: Vec<BTreeSet<RaftId>>,
+    /// All members, including learners.
+    pub nodes: BTreeMap<RaftId, RaftMember>,
+}
+
+/// A voter or learner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RaftMember {
+    /// Its name.
+    pub name: Option<NodeName>,
+    /// `host:port`.
+    pub address: String,
+}
+
+/// The frame that precedes the entries of an append.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppendHeader {
+    /// The Raft id of the receiver.
+    pub to: RaftId,
+    /// The vote of the leader.
+    pub vote: Vote,
+    /// The position before the first entry.
+    pub previous: Option<LogId>,
+    /// How far the leader's log is committed.
+    pub committed: Option<LogId>,
+    /// How many [`Entry`] frames follow.
+    pub entries: u32,
+}
+
+/// The answer to an append.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AppendAnswer {
+    /// The log matches the leader's up to this position. For an append with entries, it is also on disk.
+    Matches(Option<LogId>),
+    /// The log has no entry with this id.
+    Conflict(LogId),
+    /// The receiver has seen a higher vote, so the sender no longer leads.
+    HigherVote(Vote),
+    /// The receiver did not process the append, for this reason. It reads nothing more from this stream.
+    Refused(String),
+}
+
+/// A request and its receiver.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Envelope {
+    /// The Raft id of the receiver. It is `None` if the sender does not know it yet, which only the requests of
+    /// `neighbours` allow.
+    pub to: Option<RaftId>,
+    /// The request.
+    pub request: Request,
+}
+
+/// One request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Asks for a vote.
+    Vote(Ballot),
+    /// Asks whether a vote would be given.
+    PreVote(Ballot),
+    /// Announces a transfer of leadership. The named voter campaigns, and the others may vote for it at once.
+    Transfer(Transfer),
+    /// [`Chunk`]s follow.
+    Snapshot(SnapshotHeader),
+    /// Asks for an [`Introduction`].
+    WhoAreYou,
+    /// A leader announces its cluster and its members. A node that came back empty with an old configuration must find
+    /// this cluster, and must not create a second one.
+    ClusterExists(Members),
+    /// Asks a node with a log whether it was ever in a committed membership.
+    HaveYouTakenPart,
+}
+
+/// A request for a vote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ballot {
+    /// The vote asked for.
+    pub vote: Vote,
+    /// How far the candidate's log reaches.
+    pub last: Option<LogId>,
+    /// Whether voters should grant the vote even if they still hear from a leader.
+    pub transfer: bool,
+}
+
+/// A transfer of leadership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transfer {
+    /// The leader's vote.
+    pub from: Vote,
+    /// The voter that should lead next.
+    pub to: RaftId,
+    /// The last entry that this voter must have first.
+    pub last: Option<LogId>,
+}
+
+/// The frame that precedes the chunks of a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotHeader {
+    /// The vote of the leader.
+    pub vote: Vote,
+    /// The last entry in it.
+    pub last: Option<LogId>,
+    /// The entry that set the membership in it.
+    pub membership_at: Option<LogId>,
+    /// That membership.
+    pub membership: Membership,
+}
+
+/// A piece of a snapshot. The pieces need not match those in which it was written.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Chunk {
+    /// At most 1 MiB.
+    pub bytes: Bytes,
+    /// Whether this is the last chunk. A stream that ends without it was cut off.
+    pub last: bool,
+}
+
+/// The reports of a snapshot's receiver.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotProgress {
+    /// A chunk was taken.
+    Taken,
+    /// All chunks have arrived, and the snapshot is being checked and installed.
+    Installing,
+    /// The snapshot is installed. This carries the receiver's vote.
+    Installed(Vote),
+    /// The transfer has failed, for this reason.
+    Failed(String),
+}
+
+/// The answer to a [`Request`] other than a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    /// Answers [`Request::Vote`] and [`Request::PreVote`].
+    Vote(VoteAnswer),
+    /// Answers [`Request::Transfer`].
+    Transfer(TransferAnswer),
+    /// Answers [`Request::WhoAreYou`].
+    IAm(Introduction),
+    /// Answers [`Request::ClusterExists`].
+    Noted,
+    /// Whether the receiver knows a committed membership that includes its id. If it has entries but no such
+    /// membership, its addition was never committed, and its log does not matter.
+    TakenPart(bool),
+}
+
+/// A voter's answer to a candidate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VoteAnswer {
+    /// The voter's own vote now.
+    pub vote: Vote,
+    /// Whether it is granted.
+    pub granted: bool,
+    /// How far the voter's log reaches.
+    pub last: Option<LogId>,
+}
+
+/// The answer to a transfer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TransferAnswer {
+    /// The receiver campaigns, or lets the named voter do so.
+    Accepted,
+    /// Another node leads, or has led in the meantime.
+    VoteChanged {
+        /// The vote in the request.
+        expected: Vote,
+        /// The vote now.
+        actual: Vote,
+    },
+    /// The receiver's log is behind.
+    NotFlushed {
+        /// The entry that it needs.
+        expected: Option<LogId>,
+        /// The last entry that it has.
+        actual: Option<LogId>,
+    },
+}
+
+/// What a node says about itself before a cluster is created, a member is added or the rules are raised.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Introduction {
+    /// Its name.
+    pub name: NodeName,
+    /// Its Raft id, which belongs to its data folder.
+    pub raft_id: RaftId,
+    /// Whether it has ever stored an entry or a vote.
+    pub initialised: bool,
+    /// The newest version of the rules that it knows.
+    pub rules: u32,
+}

@@ -1,0 +1,36 @@
+//! Passes the beats of one runner to the lease task, which answers them after a proof of leadership.
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::session::{LeaderWord, RunnerWord};
+use tokio::sync::mpsc;
+
+use super::lease_task::LeaseTaskHandle;
+use crate::control::Control;
+
+/// Serves the beats of `node` until its stream ends. This waits for nothing but the next beat.
+pub async fn serve(
+    node: NodeName,
+    mut messages: mpsc::Receiver<RunnerWord>,
+    say: mpsc::Sender<LeaderWord>,
+    control: Control,
+    lease_task: LeaseTaskHandle,
+) {
+    while let Some(message) = messages.recv().await {
+        take_beat(&node, message, say.clone(), &control, &lease_task);
+    }
+}
+
+/// Passes one beat of `node` to the lease task, if this node leads. The answer goes to `say`.
+pub fn take_beat(
+    node: &NodeName,
+    message: RunnerWord,
+    say: mpsc::Sender<LeaderWord>,
+    control: &Control,
+    lease_task: &LeaseTaskHandle,
+) {
+    if let RunnerWord::Beat { session, number, answered: _, answered_age } = message
+        && control.leads()
+    {
+        lease_task.beat((node.clone(), session), number, answered_age, say);
+    }
+}

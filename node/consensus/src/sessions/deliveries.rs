@@ -1,0 +1,118 @@
+//! Sends the deliveries for the workers of one runner, in order and as fast as the runner takes them.
+//!
+//! The runner reports the last delivery that it has. A new stream continues there, whichever node leads.
+//! If the unsettled messages fill the window of the runner, further ones wait here.
+
+use std::time::Duration;
+
+use pando_protocol::ids::{NodeName, SessionId};
+use pando_protocol::session::{LeaderWord, RunnerWord};
+use pando_supervision::cluster::{Cluster, Session};
+use pando_supervision::mail::deliveries;
+use tokio::sync::mpsc;
+
+use crate::control::Control;
+
+/// The most payload bytes in one message, unless a single delivery is larger. Waiting deliveries share a message. The
+/// limit lets the sender see progress even if the runner is slow.
+const BYTES_AT_ONCE: u64 = 256 << 10;
+/// The shortest time between two counts of a full window.
+const RECOUNT: Duration = Duration::from_millis(10);
+
+/// Sends deliveries to `node` until one of the channels closes or the control plane ends.
+pub async fn serve(
+    node: NodeName,
+    mut messages: mpsc::Receiver<RunnerWord>,
+    say: mpsc::Sender<LeaderWord>,
+    control: Control,
+) {
+    let (mut published, mut leadership) = (control.published.clone(), control.leadership.clone());
+    let mut feed = DeliveryFeed { node, control, sent: None, window: u64::MAX, unsettled: u64::MAX };
+    loop {
+        // Wait for room first, so that the deliveries that arrive meanwhile go into the same message.
+        let Ok(room) = say.reserve().await else { return };
+        if let Some(hands) = feed.next() {
+            room.send(hands);
+            // Read the runner's reports between two messages, to learn how far it has come.
+            while let Ok(message) = messages.try_recv() {
+                feed.hear(&message);
+            }
+            continue;
+        }
+        drop(room);
+        if (feed.window..u64::MAX).contains(&feed.unsettled) {
+            tokio::time::sleep(RECOUNT).await;
+        }
+        let leads = feed.control.leads();
+        tokio::select! {
+            biased;
+            message = messages.recv() => match message {
+                Some(message) => feed.hear(&message),
+                None => return,
+            },
+            changed = leadership.changed() => if changed.is_err() { return },
+            // Only a leader sends. A node that begins to lead is woken by `leadership`.
+            changed = published.changed(), if leads => if changed.is_err() { return },
+        }
+    }
+}
+
+struct DeliveryFeed {
+    node: NodeName,
+    control: Control,
+    /// The runner's session, once it is known, and the last delivery that the runner has or was sent.
+    sent: Option<(SessionId, u64)>,
+    /// The bytes that the runner can hold.
+    window: u64,
+    /// An upper bound of the bytes that the runner holds. They are counted exactly only if this reaches the window.
+    unsettled: u64,
+}
+
+impl DeliveryFeed {
+    fn hear(&mut self, message: &RunnerWord) {
+        let &RunnerWord::Holds { session, hand, window } = message else { return };
+        self.window = window.unwrap_or(u64::MAX);
+        if self.sent.is_none_or(|(of, newest)| of != session || newest < hand) {
+            (self.sent, self.unsettled) = (Some((session, hand)), u64::MAX);
+        }
+    }
+
+    /// The next deliveries for the runner. Returns `None` if there are none, if its window is full, or if this node
+    /// does not lead.
+    fn next(&mut self) -> Option<LeaderWord> {
+        let (session, newest) = self.sent.as_mut()?;
+        self.control.led_round()?;
+        let cluster = {
+            let published = self.control.published.borrow();
+            if published.cluster.session(&self.node, *session)?.last_delivery <= *newest {
+                return None;
+            }
+            published.cluster.clone()
+        };
+        self.unsettled = self.unsettled.min(cluster.head.mail_bytes);
+        if self.unsettled >= self.window {
+            self.unsettled = held_bytes(&cluster, cluster.session(&self.node, *session)?, *newest);
+            if self.unsettled >= self.window {
+                return None;
+            }
+        }
+        let hands = deliveries(&cluster, &self.node, *session, *newest, BYTES_AT_ONCE);
+        // Only a single delivery can exceed `BYTES_AT_ONCE`.
+        self.unsettled += BYTES_AT_ONCE + hands.first().map_or(0, |hand| hand.payload.len() as u64);
+        *newest = match hands.last() {
+            Some(hand) => hand.number,
+            None => cluster.session(&self.node, *session)?.last_delivery, // All of them are settled by now.
+        };
+        (!hands.is_empty()).then_some(LeaderWord::Hands { session: *session, hands })
+    }
+}
+
+/// The bytes of the messages that a session holds, up to the delivery `newest`.
+fn held_bytes(cluster: &Cluster, session: &Session, newest: u64) -> u64 {
+    let held = session.deliveries.range(..=newest);
+    let messages = held.filter_map(|(_, held)| cluster.mailbox(&held.mailbox)?.messages.get(held.message));
+    messages.map(|message| message.content.weight()).sum()
+}
+
+#[cfg(test)]
+mod tests;

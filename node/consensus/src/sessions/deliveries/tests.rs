@@ -1,0 +1,113 @@
+use pando_protocol::ids::ClientId;
+use pando_protocol::mail::{NewMessage, Readiness, Settlement, Word};
+use pando_protocol::message::{Change, Write};
+use pando_protocol::session::Observation;
+use pando_protocol::spec::{
+    AutoShutdown, Backoff, ChildSpec, Intensity, MailboxSpec, ProcessSpec, Restart, Strategy, SupervisorSpec, TreeSpec,
+    Work,
+};
+use pando_supervision::{Command, RULES};
+
+use super::super::fixture::{Plane, node, simulated};
+use super::*;
+
+async fn write(plane: &Plane, sequence: u64, change: Change) {
+    let write = Write { client: ClientId(1), sequence, lowest_unanswered: sequence, change, by: None };
+    plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
+}
+
+async fn send(plane: &Plane, sequence: u64) {
+    let messages = vec![NewMessage::of("x")];
+    write(plane, sequence, Change::Send { to: "/t/a".parse().unwrap(), messages, asks: None }).await;
+}
+
+/// A session under which a worker takes messages.
+async fn with_worker(plane: &Plane) -> SessionId {
+    plane.control.propose(Command::RaiseRules(RULES)).await.unwrap().unwrap();
+    let session = plane.grant(1).await;
+    let mut spec = ProcessSpec::new(pando_protocol::spec::Command { program: "true".into(), args: vec![] });
+    spec.mailbox = Some(MailboxSpec::default());
+    let (id, restart, backoff) = ("a".parse().unwrap(), Restart::Permanent, Backoff::default());
+    let children = vec![ChildSpec { id, restart, backoff, significant: false, work: Work::Process(spec.into()) }];
+    let (strategy, intensity) = (Strategy::OneForOne, Intensity::default());
+    let root = SupervisorSpec { strategy, intensity, auto_shutdown: AutoShutdown::Never, colocate: false, children };
+    write(plane, 1, Change::Apply(TreeSpec::new("t".parse().unwrap(), root))).await;
+    let path: pando_protocol::ids::Path = "/t/a".parse().unwrap();
+    let incarnation = plane.control.cluster().run(&path).unwrap().incarnation;
+    let readiness = Readiness { starts: true, prefetch: 16 };
+    let messages = [
+        Observation::Started { path: path.clone(), incarnation, pid: 1, is_ready: false },
+        Observation::WorkerReady { path, incarnation, readiness },
+    ];
+    for (number, observation) in (1..).zip(messages) {
+        let observed = Command::Observe { node: node(), session, number, observation };
+        plane.control.propose(observed).await.unwrap().unwrap();
+    }
+    session
+}
+
+#[test]
+fn a_runner_is_told_of_what_it_has_not_in_words_of_all_that_came_meanwhile_and_of_nothing_twice() {
+    simulated(async {
+        let plane = Plane::start();
+        let session = with_worker(&plane).await;
+        for sequence in 2..=4 {
+            send(&plane, sequence).await;
+        }
+        let (say, messages) = mpsc::channel(8);
+        let (answer, mut hear) = mpsc::channel(1);
+        drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
+        let mut next = async || {
+            let message = tokio::time::timeout(Duration::from_secs(60), hear.recv()).await.expect("silent");
+            match message {
+                Some(LeaderWord::Hands { session: of, hands }) if of == session => {
+                    hands.into_iter().map(|hand| hand.number).collect::<Vec<_>>()
+                }
+                other => panic!("{other:?} instead of messages"),
+            }
+        };
+        say.send(RunnerWord::Holds { session, hand: 1, window: None }).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        send(&plane, 5).await;
+        send(&plane, 6).await;
+        assert_eq!(next().await, [2, 3], "the first it has");
+        assert_eq!(next().await, [4, 5], "what came while that was not taken goes together");
+        plane.lead_again();
+        say.send(RunnerWord::Holds { session, hand: 1, window: None }).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        send(&plane, 7).await;
+        assert_eq!(next().await, [6], "whoever leads, what was told is told");
+    });
+}
+
+#[test]
+fn a_full_window_holds_messages_back_until_one_is_settled() {
+    simulated(async {
+        let plane = Plane::start();
+        let session = with_worker(&plane).await;
+        let messages = vec![NewMessage::of(vec![0; 300_000]); 5];
+        write(&plane, 2, Change::Send { to: "/t/a".parse().unwrap(), messages, asks: None }).await;
+        let (say, messages) = mpsc::channel(8);
+        let (answer, mut hear) = mpsc::channel(1);
+        drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
+        let mut sent = async || {
+            let mut numbers = Vec::new();
+            while let Ok(Some(LeaderWord::Hands { hands, .. })) =
+                tokio::time::timeout(Duration::from_secs(1), hear.recv()).await
+            {
+                numbers.extend(hands.iter().map(|hand| hand.number));
+            }
+            numbers
+        };
+        say.send(RunnerWord::Holds { session, hand: 1, window: Some(800_000) }).await.unwrap();
+        assert_eq!(sent().await, [2, 3], "the message from an earlier stream counts too");
+        let observation = Observation::Settled(vec![Settlement { hand: 2, word: Word::Done { reply: None } }]);
+        plane
+            .control
+            .propose(Command::Observe { node: node(), session, number: 3, observation })
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(sent().await, [4]);
+    });
+}

@@ -1,0 +1,245 @@
+//! The leader's lease task. It answers beats after a proof of leadership, and ends sessions whose lease has run out.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::session::{LeaderWord, Obituary, ObituaryReply};
+use pando_supervision::cluster::Node;
+use pando_supervision::command::EndProof;
+use pando_supervision::{Command, Done};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::leases::{Key, Leases};
+use crate::control::{Control, Urgency};
+
+/// The capacity of the task's queues. A beat that finds its queue full is dropped, and the runner soon sends another.
+const MESSAGES_WAITING: usize = 4_096;
+
+/// A handle to the lease task.
+#[derive(Debug, Clone)]
+pub struct LeaseTaskHandle {
+    messages: mpsc::Sender<LeaseRequest>,
+    /// The length of a lease.
+    pub lease: Duration,
+}
+
+enum LeaseRequest {
+    Beat(ReceivedBeat),
+    Granted(Key),
+    Ages(oneshot::Sender<BTreeMap<Key, Duration>>),
+    LastBeat(Key, oneshot::Sender<Option<Instant>>),
+}
+
+struct ReceivedBeat {
+    key: Key,
+    number: u64,
+    answered_age: Duration,
+    arrived: Instant,
+    answer: mpsc::Sender<LeaderWord>,
+}
+
+impl LeaseTaskHandle {
+    /// Queues a beat that has just arrived. If the task answers it, the answer goes to `answer`.
+    pub fn beat(&self, key: Key, number: u64, answered_age: Duration, answer: mpsc::Sender<LeaderWord>) {
+        let arrived = Instant::now();
+        _ = self.messages.try_send(LeaseRequest::Beat(ReceivedBeat { key, number, answered_age, arrived, answer }));
+    }
+
+    /// Starts the lease of a session that was just granted.
+    pub async fn granted(&self, key: Key) {
+        _ = self.messages.send(LeaseRequest::Granted(key)).await;
+    }
+
+    /// The time since each lease was renewed. The result is empty if this node does not lead.
+    pub async fn ages(&self) -> BTreeMap<Key, Duration> {
+        let (reply, answer) = oneshot::channel();
+        _ = self.messages.send(LeaseRequest::Ages(reply)).await;
+        answer.await.unwrap_or_default()
+    }
+
+    /// When the newest beat of a session arrived that this leader has answered in its current term.
+    pub async fn last_beat(&self, key: Key) -> Option<Instant> {
+        let (reply, answer) = oneshot::channel();
+        _ = self.messages.send(LeaseRequest::LastBeat(key, reply)).await;
+        answer.await.unwrap_or_default()
+    }
+}
+
+/// The lease task. Each voter runs one.
+pub struct LeaseTask {
+    control: Control,
+    lease: Duration,
+    messages: mpsc::Receiver<LeaseRequest>,
+    obituaries: mpsc::Receiver<(Obituary, oneshot::Sender<ObituaryReply>)>,
+    stop: CancellationToken,
+}
+
+impl LeaseTask {
+    /// Creates the task and its handle. The caller must have checked the certificate behind each of the `obituaries`.
+    pub fn new(
+        control: Control,
+        lease: Duration,
+        obituaries: mpsc::Receiver<(Obituary, oneshot::Sender<ObituaryReply>)>,
+        stop: CancellationToken,
+    ) -> (Self, LeaseTaskHandle) {
+        let (handle, messages) = mpsc::channel(MESSAGES_WAITING);
+        (Self { control, lease, messages, obituaries, stop }, LeaseTaskHandle { messages: handle, lease })
+    }
+
+    /// Runs until `stop`. While this node leads, it tracks the leases. Otherwise it drops all requests.
+    pub async fn run(mut self) {
+        let mut leadership = self.control.leadership.clone();
+        loop {
+            let led = leadership.borrow_and_update().clone();
+            if led.leads {
+                self.lead(led.round).await;
+            }
+            tokio::select! {
+                biased;
+                () = self.stop.cancelled() => return,
+                changed = leadership.changed() => if changed.is_err() { return },
+                message = self.messages.recv() => if message.is_none() { return },
+                obituary = self.obituaries.recv() => match obituary {
+                    Some((_, reply)) => _ = reply.send(ObituaryReply::NotLeader),
+                    None => return,
+                },
+            }
+        }
+    }
+
+    async fn lead(&mut self, round: u64) {
+        let mut leases = Leases::take_over(Instant::now(), self.lease, self.sessions());
+        let mut agree_at = Instant::now() + leases.longest_gap();
+        let mut leadership = self.control.leadership.clone();
+        let (proofs, mut proven) = mpsc::channel::<(Vec<ReceivedBeat>, bool)>(1);
+        let (ends, mut ended) = mpsc::channel::<(Key, bool)>(MESSAGES_WAITING);
+        let mut waiting: Vec<ReceivedBeat> = Vec::new();
+        let mut is_proving = false;
+        loop {
+            let now = Instant::now();
+            leases.look(now);
+            // This leader has lost its majority, so the runners may not be to blame for their silence. An end that it
+            // proposed now would be committed just when they come back.
+            if leadership.borrow().without_since.is_some() {
+                leases.count_afresh(now);
+            }
+            if agree_at <= now {
+                agree_at = now + leases.longest_gap();
+                leases.agree(now, self.sessions());
+            }
+            for key in leases.overdue(now) {
+                // A beat that was answered now would let the node run on while the cluster replaces its children.
+                assert!(!leases.may_answer(&key, Duration::ZERO), "a session that is being ended still has a lease");
+                self.end_session(round, key, ends.clone());
+            }
+            if !is_proving && !waiting.is_empty() {
+                is_proving = true;
+                self.prove(std::mem::take(&mut waiting), proofs.clone());
+            }
+            let look_at = now + leases.longest_gap();
+            let wake = leases.next_end().map_or(look_at, |end| end.min(look_at));
+            tokio::select! {
+                biased;
+                () = self.stop.cancelled() => return,
+                changed = leadership.changed() => {
+                    let led = leadership.borrow_and_update();
+                    if changed.is_err() || !led.leads || led.round != round { return }
+                }
+                Some((beats, is_proven)) = proven.recv() => {
+                    is_proving = false;
+                    leases.look(Instant::now());
+                    if is_proven { self.judge(&mut leases, beats); }
+                }
+                Some((key, is_over)) = ended.recv() => {
+                    if is_over { leases.over(&key) } else { leases.not_ended(Instant::now(), &key) }
+                }
+                Some((obituary, reply)) = self.obituaries.recv() => self.record(obituary, reply, ends.clone()),
+                message = self.messages.recv() => match message {
+                    Some(LeaseRequest::Beat(beat)) => if waiting.len() < MESSAGES_WAITING { waiting.push(beat) },
+                    Some(LeaseRequest::Granted(key)) => leases.granted(Instant::now(), key),
+                    Some(LeaseRequest::Ages(reply)) => _ = reply.send(leases.ages(Instant::now())),
+                    Some(LeaseRequest::LastBeat(key, reply)) => _ = reply.send(leases.last_beat(&key)),
+                    None => return,
+                },
+                () = tokio::time::sleep_until(wake) => {}
+            }
+        }
+    }
+
+    /// The sessions in the state that have a lease. A session that is marked silent has lost its lease, and is never
+    /// answered again.
+    fn sessions(&self) -> Vec<Key> {
+        let nodes = self.control.published.borrow().cluster.nodes.clone();
+        let of = |(name, node): (&NodeName, &Arc<Node>)| {
+            let leased = node.sessions.iter().filter(|(_, session)| !session.silent);
+            leased.map(|(id, _)| (name.clone(), *id)).collect::<Vec<Key>>()
+        };
+        nodes.iter().flat_map(of).collect()
+    }
+
+    fn prove(&self, beats: Vec<ReceivedBeat>, done: mpsc::Sender<(Vec<ReceivedBeat>, bool)>) {
+        let (control, limit) = (self.control.clone(), self.lease);
+        drop(tokio::spawn(async move {
+            let is_proven = tokio::time::timeout(limit, control.prove(Urgency::Regular)).await.unwrap_or(false);
+            _ = done.send((beats, is_proven)).await;
+        }));
+    }
+
+    /// Answers the beats that arrived before a successful proof of leadership began. Only that proof shows that a
+    /// session which the state lacks is over. A deposed leader would not know the sessions that its successor has
+    /// granted.
+    fn judge(&self, leases: &mut Leases, beats: Vec<ReceivedBeat>) {
+        // Clone only the nodes. If this thread held the last reference to a whole state, it would have to free it.
+        let nodes = self.control.published.borrow().cluster.nodes.clone();
+        for ReceivedBeat { key, number, answered_age, arrived, answer } in beats {
+            let (node, session) = &key;
+            // If the runner's queue is full, the answer is dropped. The next beat gets another one.
+            if !nodes.get(node).is_some_and(|node| node.sessions.contains_key(session)) {
+                _ = answer.try_send(LeaderWord::Over { session: *session });
+            } else if leases.may_answer(&key, answered_age) {
+                leases.answered(&key, arrived);
+                _ = answer.try_send(LeaderWord::Answer { session: *session, number });
+            }
+        }
+    }
+
+    /// Proposes the end of a session, but only within the leadership `round`. A leader in between may have renewed the
+    /// lease.
+    fn end_session(&self, round: u64, key: Key, done: mpsc::Sender<(Key, bool)>) {
+        let (control, lease) = (self.control.clone(), self.lease);
+        drop(tokio::spawn(async move {
+            let (node, session) = key.clone();
+            if control.cluster().session(&node, session).is_none_or(|session| session.silent) {
+                _ = done.send((key, true)).await;
+                return;
+            }
+            tracing::warn!(%node, %session, "silent beyond its lease: its session ends");
+            let proof = EndProof::of_lease(lease, control.cluster().head.rules);
+            let command = Command::EndSession { node, session, proof };
+            let outcome = control.propose_in(round, command).await;
+            _ = done.send((key, matches!(outcome, Ok(Ok(Done::Ended))))).await;
+        }));
+    }
+
+    fn record(&self, obituary: Obituary, reply: oneshot::Sender<ObituaryReply>, done: mpsc::Sender<(Key, bool)>) {
+        let control = self.control.clone();
+        drop(tokio::spawn(async move {
+            let Obituary { node, session, how } = obituary;
+            tracing::info!(%node, %session, how, "obituary");
+            let (key, proof) = ((node.clone(), session), EndProof::Obituary(how));
+            let outcome = control.propose(Command::EndSession { node, session, proof }).await;
+            let is_over = matches!(outcome, Ok(Ok(Done::Ended)));
+            _ = reply.send(if is_over { ObituaryReply::Recorded } else { ObituaryReply::NotLeader });
+            if is_over {
+                _ = done.send((key, true)).await;
+            }
+        }));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,124 @@
+use std::sync::atomic::Ordering;
+
+use pando_protocol::ids::SessionId;
+
+use super::super::fixture::{LEASE, Plane, node, simulated};
+use super::super::leases::MARGIN;
+use super::*;
+
+const BEAT: Duration = Duration::from_millis(200);
+
+/// Beats for this long, and returns what was answered.
+async fn beat(plane: &Plane, session: SessionId, time: Duration) -> Vec<LeaderWord> {
+    let (answer, mut answers) = mpsc::channel(1_000);
+    for number in 0..u64::try_from(time.as_millis() / BEAT.as_millis()).unwrap() {
+        plane.lease_task.beat((node(), session), number, Duration::ZERO, answer.clone());
+        tokio::time::sleep(BEAT).await;
+    }
+    let mut heard = Vec::new();
+    while let Ok(message) = answers.try_recv() {
+        heard.push(message);
+    }
+    heard
+}
+
+#[test]
+fn a_session_that_beats_stands_and_one_that_is_silent_ends_after_lease_and_margin() {
+    simulated(async {
+        let plane = Plane::start();
+        let session = plane.grant(1).await;
+        plane.lease_task.granted((node(), session)).await;
+        let answers = beat(&plane, session, LEASE * 3).await;
+        assert_eq!(answers.len(), 30);
+        tokio::time::sleep(LEASE - BEAT).await;
+        assert!(plane.stands(session));
+        tokio::time::sleep(MARGIN + BEAT).await;
+        assert!(!plane.stands(session));
+        assert_eq!(plane.ends_proposed(), 1);
+    });
+}
+
+#[test]
+fn a_session_whose_grant_nobody_heard_of_ends_like_any_other() {
+    simulated(async {
+        let plane = Plane::start();
+        tokio::time::sleep(BEAT).await;
+        let session = plane.grant(1).await;
+        tokio::time::sleep(LEASE).await;
+        assert!(plane.stands(session));
+        tokio::time::sleep(MARGIN + BEAT * 2).await;
+        assert!(!plane.stands(session));
+    });
+}
+
+#[test]
+fn only_a_proof_of_leadership_tells_a_runner_that_its_session_is_over() {
+    simulated(async {
+        let plane = Plane::start();
+        plane.proves.store(false, Ordering::Relaxed);
+        assert_eq!(beat(&plane, SessionId(77), BEAT * 3).await, [], "it may have been granted by a later leader");
+        plane.proves.store(true, Ordering::Relaxed);
+        let over = LeaderWord::Over { session: SessionId(77) };
+        assert_eq!(beat(&plane, SessionId(77), BEAT).await, [over]);
+    });
+}
+
+#[test]
+fn the_age_of_a_lease_is_told_while_it_stands_and_this_node_leads() {
+    simulated(async {
+        let plane = Plane::start();
+        let session = plane.grant(1).await;
+        plane.lease_task.granted((node(), session)).await;
+        _ = beat(&plane, session, LEASE).await;
+        tokio::time::sleep(BEAT * 2).await;
+        let age = plane.lease_task.ages().await[&(node(), session)];
+        assert!((BEAT * 3..BEAT * 4).contains(&age), "{age:?}");
+        tokio::time::sleep(LEASE + MARGIN).await;
+        assert_eq!(plane.lease_task.ages().await, BTreeMap::new());
+    });
+}
+
+#[test]
+fn a_session_whose_end_may_be_in_the_log_is_not_answered_and_its_end_is_tried_again_at_a_measured_pace() {
+    simulated(async {
+        let plane = Plane::start();
+        let session = plane.grant(1).await;
+        plane.commits.store(false, Ordering::Relaxed);
+        tokio::time::sleep(LEASE + MARGIN + BEAT * 2).await;
+        assert!(plane.ends_proposed() > 0);
+        assert_eq!(beat(&plane, session, LEASE).await, []);
+        assert!((10..40).contains(&plane.ends_proposed()), "{}", plane.ends_proposed());
+        plane.commits.store(true, Ordering::Relaxed);
+        tokio::time::sleep(BEAT).await;
+        assert!(!plane.stands(session));
+    });
+}
+
+#[test]
+fn a_new_leadership_gives_every_session_a_full_lease() {
+    simulated(async {
+        let plane = Plane::start();
+        let session = plane.grant(1).await;
+        tokio::time::sleep(LEASE).await;
+        plane.lead_again();
+        tokio::time::sleep(LEASE).await;
+        assert!(plane.stands(session));
+        tokio::time::sleep(MARGIN + BEAT).await;
+        assert!(!plane.stands(session));
+    });
+}
+
+#[test]
+fn a_leader_without_a_majority_ends_no_session_and_counts_afresh_when_it_is_back() {
+    simulated(async {
+        let plane = Plane::start();
+        let session = plane.grant(1).await;
+        plane.set_followed(false);
+        tokio::time::sleep(LEASE * 10).await;
+        plane.set_followed(true);
+        tokio::time::sleep(LEASE - BEAT).await;
+        assert_eq!(plane.ends_proposed(), 0);
+        tokio::time::sleep(MARGIN + BEAT * 2).await;
+        assert!(!plane.stands(session));
+    });
+}

@@ -1,0 +1,251 @@
+//! Computes when a session is over for the leader. This is pure arithmetic on instants.
+//!
+//! A session lasts for one lease plus [`MARGIN`] from the *arrival* of its newest answered beat. The runner counts the
+//! lease from when it *sent* that beat, so the lease always ends there first. A new leader gives every session a full
+//! lease, and so does a leader that was paused.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pando_protocol::ids::{NodeName, SessionId};
+use tokio::time::Instant;
+
+/// The leader waits this much longer than the runner's lease. The margin covers clock rates that differ by 0.1 % over a
+/// lease of 20 s, and the guard's wakeup. The guard also kills 150 ms before the runner's lease ends.
+pub const MARGIN: Duration = Duration::from_millis(150);
+
+/// The pause before a failed proposal to end a session is repeated.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// Identifies a session.
+pub type Key = (NodeName, SessionId);
+
+/// The leases of all sessions during one leadership.
+#[derive(Debug)]
+pub struct Leases {
+    lease: Duration,
+    states: BTreeMap<Key, LeaseState>,
+    /// When the newest answered beat of each session arrived.
+    last_beats: BTreeMap<Key, Instant>,
+    last_look: Instant,
+}
+
+#[derive(Debug)]
+enum LeaseState {
+    /// The session is over at this time, unless a beat is answered before.
+    Until(Instant),
+    /// The lease has run out, and no beat is ever answered again. The end is being proposed, or is proposed again at
+    /// `again`.
+    Ending { again: Option<Instant> },
+}
+
+impl Leases {
+    /// Begins a leadership at `now`. Every session gets a full lease, because the last leader may have just renewed it.
+    pub fn take_over(now: Instant, lease: Duration, sessions: impl IntoIterator<Item = Key>) -> Self {
+        let until = now + lease + MARGIN;
+        let states = sessions.into_iter().map(|key| (key, LeaseState::Until(until))).collect();
+        Self { lease, states, last_beats: BTreeMap::new(), last_look: now }
+    }
+
+    /// Notes the time. If the leader was paused for a fifth of a lease, it may have missed beats. All sessions that are
+    /// not ending then get a full lease.
+    pub fn look(&mut self, now: Instant) {
+        let paused = now.saturating_duration_since(self.last_look) > self.lease / 5;
+        self.last_look = now;
+        if paused {
+            self.count_afresh(now);
+        }
+    }
+
+    /// Gives a full lease to every session that is not ending.
+    pub fn count_afresh(&mut self, now: Instant) {
+        let full = now + self.lease + MARGIN;
+        for state in self.states.values_mut() {
+            if let LeaseState::Until(until) = state {
+                debug_assert!(*until <= full, "a leader must never shorten a lease");
+                *until = full;
+            }
+        }
+    }
+
+    /// How often the caller must call [`Self::look`], so that no gap counts as a pause.
+    pub fn longest_gap(&self) -> Duration {
+        self.lease / 10
+    }
+
+    /// Starts the lease of a new session. A known session keeps its lease.
+    pub fn granted(&mut self, now: Instant, key: Key) {
+        let until = now + self.lease + MARGIN;
+        self.states.entry(key).or_insert(LeaseState::Until(until));
+    }
+
+    /// Matches the leases to the sessions in the state. An unknown session gets a full lease, because the result of its
+    /// grant may have been lost. A session that the state no longer has is forgotten.
+    pub fn agree(&mut self, now: Instant, sessions: impl IntoIterator<Item = Key>) {
+        let sessions: BTreeSet<Key> = sessions.into_iter().collect();
+        self.states.retain(|key, _| sessions.contains(key));
+        self.last_beats.retain(|key, _| sessions.contains(key));
+        for key in sessions {
+            self.granted(now, key);
+        }
+    }
+
+    /// Forgets a session whose end is in the state.
+    pub fn over(&mut self, key: &Key) {
+        self.states.remove(key);
+    }
+
+    /// Whether a beat may be answered. It may not if the session is unknown or ending. Nor may it if the runner has
+    /// received no answer for a whole lease: a link that works in only one direction must end the session too.
+    pub fn may_answer(&self, key: &Key, answered_age: Duration) -> bool {
+        matches!(self.states.get(key), Some(LeaseState::Until(_))) && answered_age <= self.lease
+    }
+
+    /// Renews a lease for a beat that arrived at `arrived`. The caller must have a proof of leadership that began after
+    /// that.
+    pub fn answered(&mut self, key: &Key, arrived: Instant) {
+        let renewed = arrived + self.lease + MARGIN;
+        if let Some(LeaseState::Until(until)) = self.states.get_mut(key) {
+            *until = renewed.max(*until);
+            self.last_beats.insert(key.clone(), arrived);
+        }
+    }
+
+    /// When the newest answered beat of a session arrived. Unlike a lease, this moves only if the runner is alive.
+    pub fn last_beat(&self, key: &Key) -> Option<Instant> {
+        self.last_beats.get(key).copied()
+    }
+
+    /// The time since each lease was renewed, by a beat or by the leader itself. Sessions that are ending are left out.
+    pub fn ages(&self, now: Instant) -> BTreeMap<Key, Duration> {
+        let full = self.lease + MARGIN;
+        let age = |(key, state): (&Key, &LeaseState)| match state {
+            LeaseState::Until(until) => Some((key.clone(), full.saturating_sub(until.saturating_duration_since(now)))),
+            LeaseState::Ending { .. } => None,
+        };
+        self.states.iter().filter_map(age).collect()
+    }
+
+    /// The sessions whose end the caller must propose now. Their lease has run out, or an earlier proposal has failed.
+    /// None of them is ever answered again.
+    pub fn overdue(&mut self, now: Instant) -> Vec<Key> {
+        let mut overdue = Vec::new();
+        for (key, state) in &mut self.states {
+            let (LeaseState::Until(at) | LeaseState::Ending { again: Some(at) }) = state else { continue };
+            if *at <= now {
+                *state = LeaseState::Ending { again: None };
+                overdue.push(key.clone());
+            }
+        }
+        overdue
+    }
+
+    /// Notes that the proposal to end a session has failed or has an unknown outcome. It is repeated soon.
+    pub fn not_ended(&mut self, now: Instant, key: &Key) {
+        if let Some(state) = self.states.get_mut(key) {
+            *state = LeaseState::Ending { again: Some(now + RETRY) };
+        }
+    }
+
+    /// When the next lease runs out, or the next proposal must be repeated.
+    pub fn next_end(&self) -> Option<Instant> {
+        let moments = self.states.values().filter_map(|state| match state {
+            LeaseState::Until(at) | LeaseState::Ending { again: Some(at) } => Some(*at),
+            LeaseState::Ending { again: None } => None,
+        });
+        moments.min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEASE: Duration = Duration::from_secs(2);
+
+    fn key() -> Key {
+        ("n1".parse().unwrap(), SessionId(1))
+    }
+
+    /// Looks every 100 ms from `from` for `time`.
+    fn pass(leases: &mut Leases, from: Instant, time: Duration) -> Instant {
+        let mut now = from;
+        while now < from + time {
+            now += Duration::from_millis(100);
+            leases.look(now);
+        }
+        now
+    }
+
+    #[test]
+    fn a_silent_session_is_over_after_lease_and_margin_and_is_told_once() {
+        let start = Instant::now();
+        let mut leases = Leases::take_over(start, LEASE, [key()]);
+        let now = pass(&mut leases, start, LEASE);
+        assert_eq!(leases.overdue(now), vec![]);
+        assert!(leases.may_answer(&key(), Duration::ZERO));
+        let now = pass(&mut leases, now, MARGIN);
+        assert_eq!(leases.overdue(now), vec![key()]);
+        assert!(!leases.may_answer(&key(), Duration::ZERO));
+        assert_eq!(leases.overdue(now), vec![]);
+    }
+
+    #[test]
+    fn an_answer_counts_from_the_arrival_of_its_beat() {
+        let start = Instant::now();
+        let mut leases = Leases::take_over(start, LEASE, [key()]);
+        let now = pass(&mut leases, start, Duration::from_secs(1));
+        leases.answered(&key(), start + Duration::from_millis(500));
+        let now = pass(&mut leases, now, Duration::from_millis(1_600));
+        assert_eq!(leases.overdue(now), vec![], "2.6 s after the start, 2.1 s after the beat");
+        let now = pass(&mut leases, now, Duration::from_millis(100));
+        assert_eq!(leases.overdue(now), vec![key()]);
+    }
+
+    #[test]
+    fn a_leader_that_did_not_run_gives_every_session_a_full_lease() {
+        let start = Instant::now();
+        let mut leases = Leases::take_over(start, LEASE, [key()]);
+        let late = start + LEASE + LEASE;
+        leases.look(late);
+        assert_eq!(leases.overdue(late), vec![]);
+        assert_eq!(leases.last_beat(&key()), None, "a lease that the leader gives is no sign of life");
+        let now = pass(&mut leases, late, LEASE + MARGIN);
+        assert_eq!(leases.overdue(now), vec![key()]);
+    }
+
+    #[test]
+    fn a_session_whose_end_may_be_in_the_log_is_never_answered_again_also_after_a_pause() {
+        let start = Instant::now();
+        let mut leases = Leases::take_over(start, LEASE, [key()]);
+        let now = pass(&mut leases, start, LEASE + MARGIN);
+        assert_eq!(leases.overdue(now), vec![key()]);
+        leases.not_ended(now, &key());
+        assert_eq!(leases.overdue(now), vec![], "not in a tight loop");
+        let late = now + LEASE;
+        leases.look(late);
+        assert!(!leases.may_answer(&key(), Duration::ZERO));
+        leases.answered(&key(), late);
+        leases.granted(late, key());
+        assert!(!leases.may_answer(&key(), Duration::ZERO));
+        assert_eq!(leases.overdue(late), vec![key()]);
+    }
+
+    #[test]
+    fn a_session_that_nobody_told_of_gets_a_lease_and_one_that_is_gone_is_forgotten() {
+        let start = Instant::now();
+        let mut leases = Leases::take_over(start, LEASE, []);
+        leases.agree(start, [key()]);
+        assert!(leases.may_answer(&key(), Duration::ZERO));
+        assert_eq!(leases.next_end(), Some(start + LEASE + MARGIN));
+        leases.agree(start, []);
+        assert_eq!((leases.may_answer(&key(), Duration::ZERO), leases.next_end()), (false, None));
+    }
+
+    #[test]
+    fn a_runner_that_hears_no_answers_is_not_answered_so_that_a_one_way_cut_ends() {
+        let leases = Leases::take_over(Instant::now(), LEASE, [key()]);
+        assert!(leases.may_answer(&key(), LEASE));
+        assert!(!leases.may_answer(&key(), LEASE + Duration::from_millis(1)));
+    }
+}

@@ -1,0 +1,30 @@
+//! The leader's side of sessions. It grants sessions, answers beats, ends sessions whose lease has run out, and sends
+//! each runner its desired state.
+//!
+//! ```text
+//!   runner ◄─ streams ─► [serve] ──► proposer         grants, observations
+//!                          │ ▲
+//!                    beats ▼ │ answers, after a proof of leadership
+//!                      [lease task] ──► proposer      the end of silent sessions
+//!   guard of a dead node ── obituary ──┘
+//! ```
+//!
+//! Every voter accepts the streams of runners, so a runner need not search for the leader. Only a leader answers. This
+//! module does not decide what runs, because that follows from the replicated state.
+
+mod beats;
+mod deliveries;
+#[cfg(any(test, feature = "fixtures"))]
+#[allow(missing_docs, clippy::disallowed_methods, reason = "only for tests")]
+pub mod fixture;
+mod lease_task;
+mod leases;
+mod rivals;
+mod sent;
+pub mod stream;
+
+pub use beats::take_beat;
+pub use lease_task::{LeaseTask, LeaseTaskHandle};
+pub use leases::{Leases, MARGIN};
+pub use sent::SentAssignments;
+pub use stream::{serve, serve_session};

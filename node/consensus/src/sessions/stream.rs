@@ -1,0 +1,580 @@
+//! Serves the streams of one runner. Its messages go to the proposer or the lease task, and the leader's messages go
+//! back.
+//!
+//! ```text
+//!   stream ══ [read] ───► [serve_session] ──► proposer        or [beats] ──► lease task
+//!          ══ [write] ◄────────┘ ◄── desired state            or [deliveries] ◄── mail in the state
+//! ```
+//!
+//! Each stream is served on its own. Reading, handling and writing wait for each other only if a queue is full.
+//! [`serve`] does all three on a stream of the transport. Tests connect [`serve_session`] to a runner by channels.
+
+use std::collections::VecDeque;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::added::{KNOWN_SESSIONS, LIMITS_KNOWN, NODE_KNOWS, SERVICES};
+use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
+use pando_protocol::client::quic::Purpose;
+use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
+use pando_protocol::ids::{Incarnation, NodeName, SessionId};
+use pando_protocol::mail::Settlement;
+use pando_protocol::message::Channel;
+use pando_protocol::rejection::Rejection;
+use pando_protocol::session::{LeaderWord, Observation, RunnerWord, SessionRequest};
+use pando_protocol::spec::Enforcement;
+use pando_supervision::{Command, Done, Outcome};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::lease_task::LeaseTaskHandle;
+use super::rivals::{self, Rival};
+use super::sent::SentAssignments;
+use super::{beats, deliveries};
+use crate::control::{Control, NotProposed, Urgency, members_of};
+use crate::transport::IncomingStream;
+
+/// The most observations of one runner that may be on their way into the log.
+const UNDER_WAY: usize = 1_024;
+/// The capacity of the queue in each direction between a stream and its handler.
+const MESSAGES_WAITING: usize = 64;
+/// The stream is closed if the runner reads nothing for this long. It then connects again, and is sent all that it
+/// needs.
+const WRITE_LIMIT: Duration = Duration::from_secs(5);
+
+type ProposalReply = oneshot::Receiver<Result<Outcome, NotProposed>>;
+
+/// Serves one stream of a runner until it ends or `stop`.
+pub async fn serve(stream: IncomingStream, control: Control, lease_task: LeaseTaskHandle, stop: CancellationToken) {
+    let Some(node) = stream.peer.node().cloned() else {
+        tracing::warn!(peer = %stream.peer, "only nodes have sessions");
+        return;
+    };
+    let IncomingStream { reader, writer, channel, purpose, .. } = stream;
+    writer.rank(channel);
+    if writer.is_for_version_1() {
+        control.builds.note(&node, crate::builds::of_protocol_1(purpose.is_some()));
+    }
+    let (hear, messages) = mpsc::channel(MESSAGES_WAITING);
+    let (say, said) = mpsc::channel(if channel == Channel::Mail { 1 } else { MESSAGES_WAITING });
+    let serving = async {
+        let node = node.clone();
+        match channel {
+            Channel::Lease => beats::serve(node, messages, say, control, lease_task).await,
+            Channel::Mail => deliveries::serve(node, messages, say, control).await,
+            _ => serve_session(node, purpose == Some(Purpose::Cluster), messages, say, control, lease_task).await,
+        }
+    };
+    tokio::select! {
+        biased;
+        () = stop.cancelled() => {}
+        () = serving => {}
+        error = read(reader, hear) => tracing::debug!(%node, error, "a runner's stream ended"),
+        error = write(writer, said) => tracing::warn!(%node, error, "cannot send an update to a runner"),
+    }
+}
+
+async fn read(mut reader: FrameReader, hear: mpsc::Sender<RunnerWord>) -> String {
+    loop {
+        match reader.next::<RunnerWord>().await {
+            Ok(Some(message)) => _ = hear.send(message).await,
+            Ok(None) => return "it was closed".into(),
+            Err(error) => return error.to_string(),
+        }
+    }
+}
+
+/// Writes messages in order, and sends waiting ones together. A desired state that exceeds a frame is split into parts.
+pub async fn write(mut writer: FrameWriter, mut said: mpsc::Receiver<LeaderWord>) -> String {
+    let (mut waiting, mut frames) = (VecDeque::new(), Vec::new());
+    loop {
+        let has_room = frames.len() < SENT_TOGETHER;
+        let next = if has_room { waiting.pop_front().or_else(|| said.try_recv().ok()) } else { None };
+        let message = match next {
+            Some(message) => message,
+            None if frames.is_empty() => match said.recv().await {
+                Some(message) => message,
+                None => return "the sending task has ended".into(),
+            },
+            None => match writer
+                .traffic()
+                .unless_stalled(WRITE_LIMIT, writer.send_frames(&std::mem::take(&mut frames)))
+                .await
+            {
+                Ok(Ok(())) => continue,
+                Ok(Err(error)) => return io::Error::from(error).to_string(),
+                Err(_) => return format!("the runner read nothing for {WRITE_LIMIT:?}"),
+            },
+        };
+        // Counting first spares the memory for thousands of large specs.
+        let is_desired = matches!(message, LeaderWord::Desired(_) | LeaderWord::Part(_) | LeaderWord::Changes(_));
+        let is_too_large = is_desired && codec::encoded_length(&message).is_ok_and(|length| length > FRAME_LIMIT);
+        match if is_too_large { Err(CodecError::TooLarge { limit: FRAME_LIMIT }) } else { codec::frame(&message) } {
+            Ok(frame) => frames.extend(frame),
+            Err(error) => match message.halves() {
+                Some([first, second]) if matches!(error, CodecError::TooLarge { .. }) => {
+                    waiting.push_front(second);
+                    waiting.push_front(first);
+                }
+                _ => return error.to_string(),
+            },
+        }
+    }
+}
+
+/// Handles the session messages of `node` until one of the channels closes or the control plane ends. `takes_changes`
+/// is false for a runner of the first release, which needs the whole desired state each time.
+pub async fn serve_session(
+    node: NodeName,
+    takes_changes: bool,
+    messages: mpsc::Receiver<RunnerWord>,
+    say: mpsc::Sender<LeaderWord>,
+    control: Control,
+    lease_task: LeaseTaskHandle,
+) {
+    let handler = SessionStream {
+        node,
+        control,
+        lease_task,
+        say,
+        session: None,
+        takes_changes,
+        sent: None,
+        sent_members: None,
+        sent_routes: 0,
+        rules: None,
+        enforces: None,
+        recorded: None,
+        asking: None,
+        first_asked: None,
+        under_way: VecDeque::new(),
+        held: None,
+        submitted: None,
+        series: 0,
+    };
+    handler.run(messages).await;
+}
+
+struct SessionStream {
+    node: NodeName,
+    control: Control,
+    lease_task: LeaseTaskHandle,
+    say: mpsc::Sender<LeaderWord>,
+    /// The session that this stream is for, once it is known.
+    session: Option<SessionId>,
+    takes_changes: bool,
+    /// The desired state that the runner was last sent.
+    sent: Option<SentAssignments>,
+    /// The leadership in which the list of members was last sent, and the log index of that list.
+    sent_members: Option<(u64, u64)>,
+    /// The log index of the routes that were last sent.
+    sent_routes: u64,
+    /// The version of the rules that the runner knows, once it has said so.
+    rules: Option<u32>,
+    /// The limits that the runner can enforce.
+    enforces: Option<Arc<Enforcement>>,
+    /// The session and the leadership for which that version is in the log, or on its way there.
+    recorded: Option<(SessionId, u64, u32)>,
+    /// A request for a session that waits for the proof that this node leads.
+    asking: Option<PendingGrant>,
+    /// The leadership and the nonce of the newest request for a session, and when that nonce first arrived.
+    first_asked: Option<((u64, u64), Instant)>,
+    /// The pending proposals, in the order of the runner's messages. Their outcomes are read in that order.
+    under_way: VecDeque<(ProposedMessage, ProposalReply)>,
+    /// A batch of settlements that waits for room in the proposer. No further message is read meanwhile, which keeps
+    /// the order.
+    held: Option<WaitingForRoom>,
+    /// The observations that need not be proposed again, unless one of them fails.
+    submitted: Option<SubmittedObservations>,
+    /// Numbers the series of observations, so that a failure resets only its own series and not a later one.
+    series: u64,
+}
+
+/// A series of observations with consecutive numbers that were all proposed. A runner repeats unconfirmed observations.
+/// Proposing each copy would add load to a leader that is already slow.
+#[derive(Debug, Clone, Copy)]
+struct SubmittedObservations {
+    session: SessionId,
+    /// The leadership in which they were proposed.
+    round: u64,
+    first: u64,
+    last: u64,
+}
+
+/// The runner's newest request for a session. It replaces all earlier ones.
+struct PendingGrant {
+    request: SessionRequest,
+    /// The leadership in which it arrived. It may be granted only in that one.
+    round: u64,
+    proof: oneshot::Receiver<bool>,
+}
+
+struct WaitingForRoom {
+    room: Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>,
+    asked: ProposedMessage,
+    command: Command,
+}
+
+enum ProposedMessage {
+    Session {
+        nonce: u64,
+    },
+    Observation {
+        session: SessionId,
+        number: u64,
+        /// The series to which it belongs.
+        series: u64,
+        /// The harmless observation that takes its number if the rules refuse it.
+        instead: Option<Box<Observation>>,
+    },
+}
+
+impl SessionStream {
+    async fn run(mut self, mut messages: mpsc::Receiver<RunnerWord>) {
+        let mut published = self.control.published.clone();
+        let mut leadership = self.control.leadership.clone();
+        let mut routes = self.control.routes.subscribe();
+        loop {
+            let leads = self.control.leads();
+            let answers: [Option<LeaderWord>; 2] = tokio::select! {
+                biased;
+                outcome = next_outcome(&mut self.under_way) => self.outcome(outcome).await,
+                room = next_room(&mut self.held) => {
+                    self.submit_held(room).await;
+                    [None, None]
+                }
+                is_proven = next_proof(&mut self.asking) => [self.grant(is_proven).await, None],
+                changed = leadership.changed() => if changed.is_ok() { [self.tell(), None] } else { return },
+                // Messages come before changes of the state, which may never pause. So each message also sends the
+                // desired state.
+                message = messages.recv(), if self.under_way.len() < UNDER_WAY && self.held.is_none() => match message {
+                    Some(message) => [self.message(message).await, self.tell()],
+                    None => return,
+                },
+                // Only a leader sends. A node that begins to lead is woken by `leadership`.
+                changed = published.changed(), if leads => if changed.is_ok() { [self.tell(), None] } else { return },
+                _ = routes.changed() => [None, None],
+            };
+            self.record_version().await;
+            let members = self.tell_members();
+            for answer in members.into_iter().chain(answers.into_iter().flatten()).chain(self.tell_routes()) {
+                if self.say.send(answer).await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Handles a message of the runner. A follower proposes nothing, and the runner repeats its message to the leader.
+    async fn message(&mut self, message: RunnerWord) -> Option<LeaderWord> {
+        let led = self.control.led_round();
+        match message {
+            RunnerWord::Ask(request) if request.node != self.node => {
+                let why = format!("the certificate is for {}, the request for {}", self.node, request.node);
+                return Some(LeaderWord::Refused { nonce: request.nonce, why });
+            }
+            RunnerWord::Ask(request) if led.is_some() => self.asked(request).await,
+            RunnerWord::Ask(_) => return self.name_other_voters(),
+            // A follower notes the session too, so that it can send the desired state as soon as it leads.
+            RunnerWord::Holds { session, .. } => self.session = Some(session),
+            RunnerWord::Observe { session, number, observation } => {
+                let round = led?;
+                self.session = Some(session);
+                if self.is_new(session, round, number) {
+                    self.take(session, number, observation).await;
+                }
+            }
+            RunnerWord::Build(build) => {
+                self.rules = Some(build.rules);
+                self.enforces.clone_from(&build.enforces);
+                self.control.builds.note(&self.node, build);
+            }
+            // Beats go over a stream of their own.
+            RunnerWord::Beat { .. } => {}
+        }
+        None
+    }
+
+    /// Puts the runner's version into the log, if its session was granted under rules that could not record it.
+    async fn record_version(&mut self) {
+        let (Some(rules), Some(session), Some(round)) = (self.rules, self.session, self.control.led_round()) else {
+            return;
+        };
+        let in_force = self.control.published.borrow().cluster.head.rules;
+        if self.recorded == Some((session, round, in_force)) {
+            return;
+        }
+        let cluster = self.control.cluster();
+        if cluster.head.rules < NODE_KNOWS.since {
+            return;
+        }
+        // The limits may enter the log only under newer rules, so they are recorded again when the rules are raised.
+        let enforces = self.enforces.clone().filter(|_| in_force >= LIMITS_KNOWN.since);
+        self.recorded = Some((session, round, in_force));
+        if cluster
+            .nodes
+            .get(&self.node)
+            .is_some_and(|node| node.current == Some(session) && (node.rules, &node.enforces) != (rules, &enforces))
+        {
+            // If this leadership ends first, the next one tries again.
+            drop(
+                self.control
+                    .submit_in(round, Command::NodeKnows { node: self.node.clone(), session, rules, enforces })
+                    .await,
+            );
+        }
+    }
+
+    /// Takes a request for a session. A leader that has lost its majority may not know it, and its proposals are
+    /// committed when the majority returns. It would grant a series of sessions that the runner gave up long ago, and
+    /// assign children to each. So a request waits for a proof of leadership, a newer request replaces it, and only one
+    /// grant is under way at a time.
+    async fn asked(&mut self, request: SessionRequest) {
+        if self.under_way.iter().any(|(asked, _)| matches!(asked, ProposedMessage::Session { .. })) {
+            return; // The runner asks again with each beat.
+        }
+        let round = self.control.leadership.borrow().round;
+        // Between two nonces, the runner itself may have sent beats for a late grant. They must not count as a rival's.
+        if self.first_asked.is_none_or(|(asked, _)| asked != (round, request.nonce)) {
+            self.first_asked = Some(((round, request.nonce), Instant::now()));
+        }
+        match &mut self.asking {
+            Some(asking) if asking.round == round => asking.request = request,
+            _ => {
+                let proof = self.control.ask_proof(Urgency::Regular).await;
+                self.asking = Some(PendingGrant { request, round, proof });
+            }
+        }
+    }
+
+    /// Proposes the grant, unless another process may hold a session under this name. The runner asks again with each
+    /// beat.
+    async fn grant(&mut self, is_proven: bool) -> Option<LeaderWord> {
+        let PendingGrant { request, round, proof: _ } = self.asking.take().filter(|_| is_proven)?;
+        let nonce = request.nonce;
+        let since = self.first_asked.map_or_else(Instant::now, |(_, since)| since);
+        match rivals::of(&self.control, &self.lease_task, &request, since).await {
+            Rival::None => {}
+            Rival::Perhaps => return None,
+            Rival::Lives(why) => return Some(LeaderWord::Refused { nonce, why }),
+        }
+        let in_force = self.control.published.borrow().cluster.head.rules;
+        let command = match self.rules.filter(|_| in_force >= KNOWN_SESSIONS.since) {
+            Some(rules) => Command::GrantKnownSession { request, rules, enforces: self.enforces.clone() },
+            None => Command::GrantSession(request),
+        };
+        let reply = self.control.submit_in(round, command).await;
+        self.under_way.push_back((ProposedMessage::Session { nonce }, reply));
+        None
+    }
+
+    /// Whether an observation must be proposed. It need not be if it was proposed before and its series has not failed.
+    fn is_new(&mut self, session: SessionId, round: u64, number: u64) -> bool {
+        let known = self.submitted.as_mut().filter(|known| (known.session, known.round) == (session, round));
+        match known {
+            Some(known) if (known.first..=known.last).contains(&number) => return false,
+            Some(known) if number == known.last + 1 => known.last = number,
+            _ => {
+                self.series += 1;
+                self.submitted = Some(SubmittedObservations { session, round, first: number, last: number });
+            }
+        }
+        true
+    }
+
+    /// Notes that a proposal of this series has failed, so all later ones fail too. They are proposed again when the
+    /// runner repeats them.
+    fn failed(&mut self, series: u64) {
+        if series == self.series {
+            self.submitted = None;
+        }
+    }
+
+    async fn take(&mut self, session: SessionId, number: u64, observation: Observation) {
+        let instead = Some(Box::new(in_place_of(&observation)));
+        let weight = |settlements: &Vec<Settlement>| settlements.iter().map(Settlement::weight).sum::<usize>();
+        let bytes = if let Observation::Settled(settlements) = &observation { Some(weight(settlements)) } else { None };
+        let asked = ProposedMessage::Observation { session, number, series: self.series, instead };
+        let command = Command::Observe { node: self.node.clone(), session, number, observation };
+        match bytes {
+            Some(bytes) => {
+                let room = Box::pin(self.control.mail.settled_room(bytes as u64));
+                self.held = Some(WaitingForRoom { room, asked, command });
+            }
+            None => self.submit(asked, command, None).await,
+        }
+    }
+
+    async fn submit_held(&mut self, room: Option<OwnedSemaphorePermit>) {
+        if let Some(WaitingForRoom { room: _, asked, command }) = self.held.take() {
+            self.submit(asked, command, room).await;
+        }
+    }
+
+    async fn submit(&mut self, asked: ProposedMessage, command: Command, room: Option<OwnedSemaphorePermit>) {
+        let reply = self.control.submit(command, room).await;
+        self.under_way.push_back((asked, reply));
+    }
+
+    /// The messages that report the outcome of a proposal to the runner, in order. There are none if the outcome is
+    /// unknown.
+    async fn outcome(
+        &mut self,
+        (asked, outcome): (ProposedMessage, Result<Outcome, NotProposed>),
+    ) -> [Option<LeaderWord>; 2] {
+        let outcome = match (&asked, outcome) {
+            (_, Ok(outcome)) => outcome,
+            (ProposedMessage::Observation { series, .. }, Err(_)) => {
+                self.failed(*series);
+                return [None, None];
+            }
+            (ProposedMessage::Session { .. }, Err(_)) => return [None, None],
+        };
+        match (asked, outcome) {
+            (ProposedMessage::Session { nonce }, Ok(Done::Granted(session))) => {
+                self.lease_task.granted((self.node.clone(), session)).await;
+                (self.session, self.sent, self.first_asked) = (Some(session), None, None);
+                [Some(LeaderWord::Granted { nonce, session }), self.tell()]
+            }
+            (ProposedMessage::Session { nonce }, Err(why)) => {
+                [Some(LeaderWord::Refused { nonce, why: why.to_string() }), None]
+            }
+            // The new desired state goes first. A runner that gets the confirmation then already knows its
+            // consequences.
+            (ProposedMessage::Observation { session, .. }, Ok(Done::Observed(through))) => {
+                [self.tell(), Some(LeaderWord::Applied { session, through })]
+            }
+            (ProposedMessage::Observation { session, .. }, Err(Rejection::SessionOver(_))) => {
+                [Some(LeaderWord::Over { session }), None]
+            }
+            // The runner repeats its observations in order.
+            (ProposedMessage::Observation { series, .. }, Err(Rejection::OutOfOrder { .. })) => {
+                self.failed(series);
+                [None, None]
+            }
+            // An observation that the rules refuse would block all later ones, so a harmless one takes its number.
+            (ProposedMessage::Observation { session, number, series: _, instead: Some(instead) }, Err(why)) => {
+                tracing::error!(node = %self.node, %session, number, %why, ?instead, "an observation is left out");
+                let command = Command::Observe { node: self.node.clone(), session, number, observation: *instead };
+                let asked = ProposedMessage::Observation { session, number, series: self.series, instead: None };
+                self.submit(asked, command, None).await;
+                [None, None]
+            }
+            (ProposedMessage::Observation { session, number, series, instead: None }, Err(why)) => {
+                tracing::error!(node = %self.node, %session, number, %why, "an observation was refused");
+                self.failed(series);
+                [None, None]
+            }
+            (ProposedMessage::Session { .. } | ProposedMessage::Observation { .. }, Ok(_)) => [None, None],
+        }
+    }
+
+    /// The runner's desired state, if it has changed since it was last sent in this leadership.
+    fn tell(&mut self) -> Option<LeaderWord> {
+        let session = self.session?;
+        // Never borrow the leadership and the state at once. With a writer waiting for each lock, that can deadlock.
+        let Some(round) = self.control.led_round() else {
+            self.sent = None;
+            return None;
+        };
+        let (cluster, index) = {
+            let published = self.control.published.borrow();
+            (published.cluster.clone(), published.applied.map_or(0, |applied| applied.index))
+        };
+        self.sent.take_if(|sent| sent.under != (session, round));
+        self.sent
+            .get_or_insert_with(|| SentAssignments::nothing((session, round), self.takes_changes))
+            .next(&self.node, &cluster, index)
+    }
+
+    /// The routes of the services, if they are new and the runner can read them.
+    fn tell_routes(&mut self) -> Option<LeaderWord> {
+        let routes = self.control.routes.borrow().clone();
+        if routes.index <= self.sent_routes || self.rules? < SERVICES.since || !self.control.leads() {
+            return None;
+        }
+        self.sent_routes = routes.index;
+        Some(match self.rules? >= pando_protocol::added::SERVICE_TERMS.since {
+            true => LeaderWord::Routing(routes),
+            false => LeaderWord::Routes(routes.without_terms().into()),
+        })
+    }
+
+    /// The members of the Raft group, if they have changed since they were last sent in this leadership. A runner gets
+    /// them even before it has a session, because its configured voters may be outdated.
+    fn tell_members(&mut self) -> Option<LeaderWord> {
+        let round = self.control.led_round()?;
+        let stored = self.control.published.borrow().membership.clone();
+        let now = Some((round, stored.log_id().as_ref()?.index));
+        if std::mem::replace(&mut self.sent_members, now) == now {
+            return None;
+        }
+        members_of(&stored).map(LeaderWord::Members)
+    }
+
+    /// Lets a runner that knows only this follower find the leader. The list is committed, and any newer one replaces
+    /// it.
+    fn name_other_voters(&self) -> Option<LeaderWord> {
+        let has_leader = self.control.leadership.borrow().leader.is_some();
+        let all = members_of(&self.control.published.borrow().membership)?;
+        // A list without this node would end the runner's only stream.
+        let is_listed = all.members.iter().any(|member| member.name == self.control.own);
+        (has_leader && is_listed && self.control.votes()).then_some(LeaderWord::Members(all))
+    }
+}
+
+/// A harmless substitute for an observation that the rules refuse. An exit becomes `NeverStarted`, which the rules
+/// accept if the run was asked to stop. Other reports about a run become reports about a run that does not exist.
+fn in_place_of(observation: &Observation) -> Observation {
+    match observation {
+        Observation::Exited { path, incarnation, .. } | Observation::NeverStarted { path, incarnation } => {
+            Observation::NeverStarted { path: path.clone(), incarnation: *incarnation }
+        }
+        Observation::Settled(_) | Observation::Restarted(_) => Observation::Settled(Vec::new()),
+        Observation::Started { path, .. }
+        | Observation::Ready { path, .. }
+        | Observation::WorkerReady { path, .. }
+        | Observation::Checked { path, .. }
+        | Observation::Rechecked { path, .. }
+        | Observation::Stopping { path, .. } => {
+            Observation::NeverStarted { path: path.clone(), incarnation: Incarnation(0) }
+        }
+        Observation::Leaving => Observation::Leaving,
+        Observation::Left => Observation::Left,
+        Observation::Kept { .. } => Observation::Kept { sessions: Vec::new(), runs: Vec::new() },
+    }
+}
+
+/// Waits for the outcome of the oldest proposal. It never returns if there is none.
+async fn next_outcome(
+    under_way: &mut VecDeque<(ProposedMessage, ProposalReply)>,
+) -> (ProposedMessage, Result<Outcome, NotProposed>) {
+    let Some((_, reply)) = under_way.front_mut() else { return std::future::pending().await };
+    let outcome = reply.await.unwrap_or(Err(NotProposed::Unknown));
+    match under_way.pop_front() {
+        Some((asked, _)) => (asked, outcome),
+        None => std::future::pending().await,
+    }
+}
+
+/// Waits for room for the held settlements. It never returns if there are none.
+async fn next_room(held: &mut Option<WaitingForRoom>) -> Option<OwnedSemaphorePermit> {
+    match held {
+        Some(held) => (&mut held.room).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Waits for the proof of leadership that the pending request needs. It never returns if there is no request.
+async fn next_proof(asking: &mut Option<PendingGrant>) -> bool {
+    match asking {
+        Some(asking) => (&mut asking.proof).await.unwrap_or(false),
+        None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests;

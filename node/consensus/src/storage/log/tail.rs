@@ -1,0 +1,66 @@
+//! The newest entries of the log, in memory.
+
+use std::collections::VecDeque;
+
+use openraft::EntryPayload;
+
+use crate::types::Entry;
+
+/// What an entry takes in memory beside the bytes of its batch.
+const OVERHEAD: usize = 128;
+
+/// Consecutive entries that end with the last entry of the log.
+#[derive(Debug, Default)]
+pub(super) struct Tail {
+    entries: VecDeque<Entry>,
+    bytes: usize,
+}
+
+impl Tail {
+    /// Adds entries, and forgets the oldest ones beyond `most` bytes.
+    pub(super) fn extend(&mut self, entries: Vec<Entry>, most: usize) {
+        for entry in entries {
+            if self.entries.back().is_some_and(|last| last.log_id.index + 1 != entry.log_id.index) {
+                *self = Self::default();
+            }
+            self.bytes += weight(&entry);
+            self.entries.push_back(entry);
+        }
+        while self.bytes > most
+            && let Some(oldest) = self.entries.pop_front()
+        {
+            self.bytes -= weight(&oldest);
+        }
+    }
+
+    /// Forgets the entries from this index on.
+    pub(super) fn truncate(&mut self, first_gone: u64) {
+        while let Some(gone) = self.entries.pop_back_if(|entry| entry.log_id.index >= first_gone) {
+            self.bytes -= weight(&gone);
+        }
+    }
+
+    /// Forgets the entries up to and including this index.
+    pub(super) fn purge(&mut self, through: u64) {
+        while let Some(gone) = self.entries.pop_front_if(|entry| entry.log_id.index <= through) {
+            self.bytes -= weight(&gone);
+        }
+    }
+
+    /// The entries from `from` up to but not including `to`, until `limit` bytes are reached. It is `None` if `from` is older.
+    pub(super) fn read(&self, from: u64, to: u64, limit: usize) -> Option<Vec<Entry>> {
+        let skipped = usize::try_from(from.checked_sub(self.entries.front()?.log_id.index)?).ok()?;
+        let mut bytes = 0;
+        let fits = |entry: &&Entry| {
+            let has_room = bytes < limit;
+            bytes += weight(entry);
+            has_room && entry.log_id.index < to
+        };
+        Some(self.entries.iter().skip(skipped).take_while(fits).cloned().collect())
+    }
+}
+
+/// About how many bytes an entry takes.
+pub(super) fn weight(entry: &Entry) -> usize {
+    OVERHEAD + if let EntryPayload::Normal(sealed) = &entry.payload { sealed.bytes().len() } else { 0 }
+}

@@ -1,0 +1,78 @@
+//! The newest state that one voter can build without a leader. See `docs/backups.md#continue-from-one-voter`.
+
+use anyhow::{Context, Result, ensure};
+use openraft::{EntryPayload, RaftLogReader};
+use pando_protocol::{human, timestamp};
+use pando_supervision::{Cluster, backup};
+
+use crate::raft::state_machine::{RULES, replay};
+use crate::raft::types::LogId;
+use crate::storage::log::LogStore;
+
+/// A state with every entry of one voter's log.
+pub struct SurvivingState {
+    /// The state. Its counters skip the numbers that the other voters may have used since the last entry.
+    pub cluster: Cluster,
+    /// Says where the log ends, and what may be missing.
+    pub warning: String,
+}
+
+impl SurvivingState {
+    /// Applies all entries after `applied` to the state of the voter `node`.
+    ///
+    /// That includes entries which this voter does not know to be committed. The leader may have confirmed them to a client before
+    /// it told this voter.
+    ///
+    /// # Errors
+    /// The log is empty or cannot be read, or a leader changes it meanwhile.
+    pub async fn of(node: &str, mut cluster: Cluster, applied: Option<LogId>, mut log: LogStore) -> Result<Self> {
+        let end = log.extent().await?.last.map_or(0, |last| last + 1);
+        let mut last = applied;
+        let mut written = cluster.events.values().last().map_or(0, |event| event.wall);
+        // The applied entry is read only for its time. It may be gone from the log.
+        let mut next =
+            applied.map_or(0, |applied| applied.index).max(log.extent().await?.purged.map_or(0, |index| index + 1));
+        while next < end {
+            let entries = log.limited_get_log_entries(next, end).await.context("cannot read the log")?;
+            ensure!(!entries.is_empty(), CHANGED);
+            for entry in entries {
+                let is_new = last.is_none_or(|last| entry.log_id.index > last.index);
+                next = entry.log_id.index + 1;
+                if is_new {
+                    ensure!(entry.log_id.index == last.map_or(0, |last| last.index + 1), CHANGED);
+                    last = Some(entry.log_id);
+                }
+                let EntryPayload::Normal(sealed) = entry.payload else { continue };
+                let unreadable = || format!("cannot understand entry {} of the log: use a newer pando-node", next - 1);
+                written = sealed.decode().with_context(unreadable)?.stamp.wall;
+                if is_new {
+                    replay(RULES, &mut cluster, &sealed).with_context(unreadable)?;
+                }
+            }
+        }
+        let (found, known) = (cluster.head.rules, RULES.known);
+        ensure!(
+            found <= known,
+            "the log needs version {found} of the rules, but this build knows {known}: use a newer pando-node"
+        );
+        let last = last.with_context(|| format!("{node} has no log: use a voter that has kept its data"))?;
+        let now = human::now();
+        backup::skip_unseen_numbers(&mut cluster, now.saturating_sub(written) / 1000);
+        let warning = format!(
+            "no leader has confirmed this backup. It holds the whole log of {node}, up to entry {} of term {}, written {} ({}). \
+             Changes and messages that {node} had not received are missing",
+            last.index,
+            last.leader_id.term,
+            timestamp::full(written),
+            human::ago(written, now),
+        );
+        Ok(Self { cluster, warning })
+    }
+}
+
+const CHANGED: &str = "the log changed while it was read: try again";
+
+/// The warning about a file that the surviving voter does not have.
+pub fn missing_file(why: &str) -> String {
+    format!("the backup lacks a file, so a child that needs it will not start: {why}")
+}

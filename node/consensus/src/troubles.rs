@@ -1,0 +1,177 @@
+//! Names the causes of trouble: slow disks, a log that does not move, wrong clocks and blocked networks.
+//!
+//! ```text
+//!   checks of this node ──► Troubles ──► the log, status, the dashboard, metrics
+//!                              │  ▲
+//!                              ▼  │  reports to the voters, only while something is wrong
+//! ```
+//!
+//! Troubles stay out of the replicated log, because they matter most when that log does not move.
+
+pub mod clocks;
+pub mod local;
+pub mod ports;
+pub mod reporting;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::trouble::Trouble;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+pub use self::clocks::WallClock;
+pub use self::ports::FailingNodes;
+use crate::transport::detour::Detours;
+
+/// The report of another node counts for this long. That node repeats it twice in this time.
+const REPORT_LIFETIME: Duration = Duration::from_secs(6);
+
+/// A kind of trouble.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TroubleKind {
+    /// The disk of a node is slow or hangs.
+    SlowDisk,
+    /// The leader has entries that it cannot commit.
+    LogStalled,
+    /// A voter runs, but stores no new entries.
+    VoterBehind,
+    /// The clock of a node differs from that of the majority.
+    WrongClock,
+    /// A node answers over UDP, but not over TCP.
+    TcpBlocked,
+    /// A node reaches a voter only through another voter.
+    BrokenLink,
+    /// A node has reached its limit of connections to services.
+    ServiceFull,
+}
+
+impl TroubleKind {
+    /// Every kind.
+    pub const ALL: [Self; 7] = [
+        Self::SlowDisk,
+        Self::LogStalled,
+        Self::VoterBehind,
+        Self::WrongClock,
+        Self::TcpBlocked,
+        Self::BrokenLink,
+        Self::ServiceFull,
+    ];
+
+    /// The kind of a trouble. It is `None` if a newer node has reported a kind that this one does not know.
+    pub fn of(trouble: &Trouble) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.as_str() == trouble.kind)
+    }
+
+    /// Its name in JSON, in metrics and in the log.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::SlowDisk => "slow_disk",
+            Self::LogStalled => "log_stalled",
+            Self::VoterBehind => "voter_behind",
+            Self::WrongClock => "wrong_clock",
+            Self::TcpBlocked => "tcp_blocked",
+            Self::BrokenLink => "broken_link",
+            Self::ServiceFull => "service_full",
+        }
+    }
+
+    fn advice(self) -> &'static str {
+        match self {
+            Self::SlowDisk => "check whether that disk is throttled, frozen, failing or busy with other work",
+            Self::LogStalled => "changes and restarts wait; check the disks of the voters and the links between them",
+            Self::VoterBehind => "do not stop another voter; check the address, the network and the disk of this one",
+            Self::WrongClock => "correct that clock, and keep it in time with NTP",
+            Self::TcpBlocked => "services and quick failover need that port; open it in the firewall",
+            Self::BrokenLink => "repair the network between them; nodes need UDP in both directions",
+            Self::ServiceFull => "give that node more memory or more open files, or spread the clients over more nodes",
+        }
+    }
+}
+
+/// What this node has found, and what other nodes have reported to it. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct Troubles {
+    /// The wall clock, compared with the clocks of the voters.
+    pub clock: WallClock,
+    /// The voters that this node reaches only through another voter.
+    pub detours: Detours,
+    /// The nodes to which a TCP connection has failed.
+    pub failing: FailingNodes,
+    found: watch::Sender<Findings>,
+    reported: Arc<Mutex<Reports>>,
+}
+
+/// The message of each trouble, by its kind and its node.
+type Findings = BTreeMap<(TroubleKind, NodeName), String>;
+/// The newest report of each node, and when it arrived.
+type Reports = BTreeMap<NodeName, (Instant, Vec<Trouble>)>;
+
+impl Troubles {
+    /// Replaces what this node has found of one kind with these nodes and messages. Logs each beginning and each end.
+    pub fn set(&self, kind: TroubleKind, now: impl IntoIterator<Item = (NodeName, String)>) {
+        let now: Findings = now.into_iter().map(|(node, message)| ((kind, node), message)).collect();
+        self.found.send_if_modified(|found| {
+            let before: Findings = found.extract_if(.., |(other, _), _| *other == kind).collect();
+            for ((_, node), message) in now.iter().filter(|(key, _)| !before.contains_key(key)) {
+                tracing::warn!(trouble = kind.as_str(), %node, "{message}: {}", kind.advice());
+            }
+            for (_, node) in before.keys().filter(|key| !now.contains_key(key)) {
+                tracing::info!(trouble = kind.as_str(), %node, "this node no longer sees the trouble");
+            }
+            let is_news = !before.keys().eq(now.keys());
+            found.extend(now);
+            is_news
+        });
+    }
+
+    /// Takes the report of another node in place of its last one.
+    pub fn take_report(&self, from: NodeName, troubles: Vec<Trouble>) {
+        self.reports().insert(from, (Instant::now(), troubles));
+    }
+
+    /// All known troubles, causes before their effects. If several nodes see the same one, it is listed once.
+    pub fn all(&self) -> Vec<Trouble> {
+        let mut all = self.own();
+        all.extend(self.reports().values().flat_map(|(_, troubles)| troubles.clone()));
+        all.sort_by_cached_key(|trouble| (TroubleKind::of(trouble), trouble.kind.clone(), trouble.node.clone()));
+        all.dedup_by(|one, other| (&one.kind, &one.node) == (&other.kind, &other.node));
+        all
+    }
+
+    fn own(&self) -> Vec<Trouble> {
+        let trouble = |((kind, node), message): (&(TroubleKind, NodeName), &String)| {
+            Trouble::new(kind.as_str(), node.clone(), message.clone(), kind.advice())
+        };
+        self.found.borrow().iter().map(trouble).collect()
+    }
+
+    fn reports(&self) -> MutexGuard<'_, Reports> {
+        let mut reports = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        reports.retain(|_, (arrived, _)| arrived.elapsed() < REPORT_LIFETIME);
+        reports
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_trouble_is_listed_once_and_ends_when_nobody_reports_it() {
+        let name = |text: &str| text.parse::<NodeName>().unwrap();
+        let (here, there) = (Troubles::default(), Troubles::default());
+        here.set(TroubleKind::TcpBlocked, [(name("n3"), "seen here".into())]);
+        there.set(TroubleKind::TcpBlocked, [(name("n3"), "seen there".into())]);
+        there.set(TroubleKind::SlowDisk, [(name("n2"), "slow".into())]);
+        here.take_report(name("n2"), there.own());
+        let messages = || here.all().into_iter().map(|trouble| trouble.message).collect::<Vec<_>>();
+        assert_eq!(messages(), ["slow", "seen here"]);
+        here.set(TroubleKind::TcpBlocked, []);
+        assert_eq!(messages(), ["slow", "seen there"]);
+        tokio::time::sleep(REPORT_LIFETIME).await;
+        assert!(messages().is_empty());
+    }
+}

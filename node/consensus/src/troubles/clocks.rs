@@ -1,0 +1,214 @@
+//! Compares the wall clock with the clocks of the voters.
+//!
+//! A node remembers what each voter's clock showed, and carries that forward on its own monotonic clock. It therefore notices a
+//! jump of its own clock at the next reading, before a wrong time can reach the log.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use pando_protocol::human;
+use pando_protocol::ids::NodeName;
+use tokio::time::Instant;
+
+use super::{TroubleKind, Troubles};
+use crate::control::Control;
+use crate::directory::Directory;
+use crate::peer::{PeerAnswer, PeerCall};
+use crate::transport::Peers;
+
+/// Clocks agree if they differ by at most so many milliseconds. NTP keeps them far closer.
+const TOLERANCE: u64 = 2_000;
+/// A later answer says too little about the time.
+const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+/// A node reads its own clock this often.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// A voter asks the other voters this often. So does an agent that has no majority to compare with.
+const VOTERS_ASK_EVERY: Duration = Duration::from_secs(5);
+/// There may be many agents, and their clocks decide nothing.
+const AGENTS_ASK_EVERY: Duration = Duration::from_secs(300);
+
+/// The wall clock of a node. If it is wrong, it shows the time of the majority instead. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct WallClock(Arc<Mutex<Comparison>>);
+
+#[derive(Debug, Default)]
+struct Comparison {
+    /// What the clock of each other voter showed, and when.
+    readings: BTreeMap<NodeName, (u64, Instant)>,
+    /// The number of all voters.
+    voters: usize,
+    /// Whether this node is one of them.
+    is_voter: bool,
+    /// The last leadership of this node in which it has asked the others.
+    asked_in: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum ClockVerdict {
+    /// A majority of the voters agrees with this clock.
+    Right,
+    /// A majority agrees on another time. This is one of those voters, and its time.
+    Wrong(NodeName, u64),
+    /// No majority is known to agree on any time.
+    Undecided,
+}
+
+impl WallClock {
+    /// Milliseconds since the Unix epoch.
+    pub fn now(&self) -> u64 {
+        let own = human::now();
+        match self.comparison().judge(own) {
+            ClockVerdict::Wrong(_, majority) => majority,
+            ClockVerdict::Right | ClockVerdict::Undecided => own,
+        }
+    }
+
+    /// Whether the leadership `round` may fire schedules. A new leader without a comparison first asks the other voters once.
+    pub fn is_checked(&self, round: u64) -> bool {
+        let comparison = self.comparison();
+        comparison.asked_in == Some(round) || comparison.judge(human::now()) != ClockVerdict::Undecided
+    }
+
+    fn verdict(&self) -> ClockVerdict {
+        self.comparison().judge(human::now())
+    }
+
+    fn comparison(&self) -> MutexGuard<'_, Comparison> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Comparison {
+    fn judge(&self, own: u64) -> ClockVerdict {
+        let times = || self.readings.iter().map(|(voter, (time, at))| (voter, time + at.elapsed().as_millis() as u64));
+        let agreeing = |with: u64| times().filter(|(_, time)| time.abs_diff(with) <= TOLERANCE).count();
+        let majority = self.voters / 2 + 1;
+        if agreeing(own) + usize::from(self.is_voter) >= majority {
+            return ClockVerdict::Right;
+        }
+        let witness = times().find(|(_, time)| time.abs_diff(own) > TOLERANCE && agreeing(*time) >= majority);
+        witness.map_or(ClockVerdict::Undecided, |(voter, time)| ClockVerdict::Wrong(voter.clone(), time))
+    }
+}
+
+/// Keeps the comparison current, reports a wrong clock, and hands over leadership because of it. It never returns.
+pub async fn compare(
+    own: NodeName,
+    control: Option<Control>,
+    has_joined: impl Fn() -> bool,
+    troubles: Troubles,
+    peers: Peers,
+    directory: Directory,
+) {
+    let clock = &troubles.clock;
+    let mut leadership = control.as_ref().map(|control| control.leadership.clone());
+    let (mut asked, mut was_wrong) = (None::<Instant>, false);
+    loop {
+        let round = control.as_ref().and_then(Control::led_round);
+        let verdict = clock.verdict();
+        let is_settled_agent = control.is_none() && verdict == ClockVerdict::Right;
+        let pause = if is_settled_agent { AGENTS_ASK_EVERY } else { VOTERS_ASK_EVERY };
+        let is_news = matches!(verdict, ClockVerdict::Wrong(..)) != was_wrong;
+        let is_new_leader = round.is_some() && clock.comparison().asked_in != round;
+        let is_due = is_news || asked.is_none_or(|asked| asked.elapsed() >= pause);
+        if is_new_leader || (is_due && has_joined()) {
+            asked = Some(Instant::now());
+            ask_voters(clock, &own, &peers, &directory).await;
+            clock.comparison().asked_in = round;
+            let wrong = match clock.verdict() {
+                ClockVerdict::Wrong(witness, time) => Some((witness, time)),
+                ClockVerdict::Right | ClockVerdict::Undecided => None,
+            };
+            was_wrong = wrong.is_some();
+            let found = wrong.iter().map(|(_, time)| (own.clone(), difference(&own, human::now(), *time)));
+            troubles.set(TroubleKind::WrongClock, found);
+            if let Some((witness, _)) = wrong
+                && let Some(control) = control.as_ref().filter(|control| control.leads())
+            {
+                hand_over(control, witness).await;
+            }
+        }
+        let led_anew = async {
+            match &mut leadership {
+                Some(leadership) => leadership.changed().await.ok(),
+                None => None,
+            }
+        };
+        tokio::select! {
+            biased;
+            Some(()) = led_anew => {}
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+        }
+    }
+}
+
+/// A voter that does not answer keeps its last reading, so that the other two of three can still be told apart.
+async fn ask_voters(clock: &WallClock, own: &NodeName, peers: &Peers, directory: &Directory) {
+    let voters = directory.voters();
+    {
+        let mut comparison = clock.comparison();
+        (comparison.voters, comparison.is_voter) = (voters.len(), voters.contains_key(own));
+        comparison.readings.retain(|voter, _| voters.contains_key(voter));
+    }
+    let ask = async |voter: &NodeName, address: &str| {
+        let asked = Instant::now();
+        if let Ok(PeerAnswer::Clock(time)) = peers.ask(voter, address, &PeerCall::Clock, ANSWER_LIMIT).await {
+            clock.comparison().readings.insert(voter.clone(), (time, asked + asked.elapsed() / 2));
+        }
+    };
+    join_all(voters.iter().filter(|(voter, _)| *voter != own).map(|(voter, address)| ask(voter, address))).await;
+}
+
+async fn hand_over(control: &Control, witness: NodeName) {
+    // The witness may have died since it answered.
+    let moved = match control.transfer(Some(witness)).await {
+        Err(_) if control.leads() => control.transfer(None).await,
+        moved => moved,
+    };
+    match moved {
+        Ok(leader) => tracing::info!(%leader, "this node handed over leadership because its clock is wrong"),
+        Err(why) => tracing::warn!(why, "this node has a wrong clock, but could not hand over leadership"),
+    }
+}
+
+fn difference(own: &NodeName, time: u64, majority: u64) -> String {
+    let direction = if time > majority { "ahead of" } else { "behind" };
+    // Rounding keeps two hours from being shown as 1 h 59 min.
+    let size = human::millis((time.abs_diff(majority) + 500) / 1_000 * 1_000);
+    format!("the clock of {own} is {size} {direction} the clocks of most voters")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOON: u64 = 1_800_000_000_000;
+    const LATER: u64 = NOON + 7_200_000;
+
+    fn compared(voters: usize, is_voter: bool, times: &[u64]) -> Comparison {
+        let reading = |(n, time): (usize, &u64)| (format!("n{n}").parse().unwrap(), (*time, Instant::now()));
+        Comparison { readings: times.iter().enumerate().map(reading).collect(), voters, is_voter, asked_in: None }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_majority_that_agrees_can_overrule_a_clock() {
+        let wrong = ClockVerdict::Wrong("n0".parse().unwrap(), NOON);
+        assert_eq!(compared(3, true, &[NOON, NOON + 900]).judge(LATER), wrong);
+        assert_eq!(compared(3, false, &[NOON, NOON, LATER]).judge(LATER), wrong);
+        assert_eq!(compared(3, true, &[NOON, LATER]).judge(LATER), ClockVerdict::Right);
+        assert_eq!(compared(1, true, &[]).judge(LATER), ClockVerdict::Right);
+        assert_eq!(compared(3, true, &[NOON]).judge(LATER), ClockVerdict::Undecided);
+        assert_eq!(compared(3, true, &[NOON, 0]).judge(LATER), ClockVerdict::Undecided);
+        assert_eq!(compared(5, true, &[NOON, NOON]).judge(LATER), ClockVerdict::Undecided);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn old_readings_move_on_with_the_monotonic_clock() {
+        let comparison = compared(3, true, &[NOON, NOON]);
+        tokio::time::sleep(Duration::from_millis(LATER - NOON)).await;
+        assert_eq!(comparison.judge(LATER), ClockVerdict::Right);
+        assert_eq!(comparison.judge(NOON), ClockVerdict::Wrong("n0".parse().unwrap(), LATER));
+    }
+}

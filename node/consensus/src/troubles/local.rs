@@ -1,0 +1,29 @@
+//! Reports the troubles that a node sees without asking another one.
+
+use std::time::Duration;
+
+use pando_protocol::human;
+use pando_protocol::ids::NodeName;
+
+use super::{TroubleKind, Troubles};
+use crate::disk::Disk;
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// While a voter restarts, the way through another voter may work a moment before the direct one.
+const BRIEF_DETOUR: Duration = Duration::from_secs(3);
+
+/// Reports a slow disk and lasting detours. It never returns.
+pub async fn look(own: NodeName, disk: Disk, troubles: Troubles) {
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let slow = disk.slowness().map(|time| {
+            let (time, folder) = (human::duration(time), disk.folder().display());
+            (own.clone(), format!("the disk of {own} is slow: a write to {folder} takes {time}"))
+        });
+        troubles.set(TroubleKind::SlowDisk, slow);
+        let detours = troubles.detours.older_than(BRIEF_DETOUR);
+        let ways: Vec<_> = detours.iter().map(|(voter, via)| format!("{voter} only through {via}")).collect();
+        let broken = (!ways.is_empty()).then(|| (own.clone(), format!("{own} reaches {}", ways.join(", and "))));
+        troubles.set(TroubleKind::BrokenLink, broken);
+    }
+}

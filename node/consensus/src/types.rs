@@ -1,0 +1,81 @@
+//! The types that configure openraft.
+
+pub mod runtime;
+pub mod sealed;
+
+use std::fmt;
+
+use openraft::impls::{OneshotResponder, leader_id_adv};
+use openraft::vote::RaftLeaderId;
+use pando_protocol::ids::NodeName;
+use pando_supervision::Outcome;
+use serde::{Deserialize, Serialize};
+
+use self::sealed::Sealed;
+
+/// The type configuration of the node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Types;
+
+/// The id of a Raft member. It is chosen at random for each data folder, so a wiped voter gets a new one.
+pub type RaftId = u64;
+/// A term and its leader or candidate.
+pub type LeaderId = leader_id_adv::LeaderId<u64, RaftId>;
+/// A term and its elected leader.
+pub type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
+/// A position in the log.
+pub type LogId = openraft::LogId<CommittedLeaderId>;
+/// A vote.
+pub type Vote = openraft::impls::Vote<LeaderId>;
+/// What a log entry carries.
+pub type Payload = openraft::EntryPayload<Sealed, RaftId, Voter>;
+/// A log entry.
+pub type Entry = openraft::impls::Entry<CommittedLeaderId, Payload>;
+/// The voters and learners.
+pub type Membership = openraft::Membership<RaftId, Voter>;
+
+/// What the membership stores about a member.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Voter {
+    /// Its name, as in its certificate. `None` only in openraft's own default value.
+    pub name: Option<NodeName>,
+    /// `host:port`, resolved at each dial.
+    pub address: String,
+}
+
+/// The answers to the commands of a batch, in their order.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outcomes(pub Vec<Outcome>);
+
+impl openraft::RaftTypeConfig for Types {
+    type D = Sealed;
+    type R = Outcomes;
+    type NodeId = RaftId;
+    type Node = Voter;
+    type Term = u64;
+    type LeaderId = LeaderId;
+    type Vote = Vote;
+    type Payload = Payload;
+    type Entry = Entry;
+    type AsyncRuntime = runtime::Runtime;
+    type Responder<T>
+        = OneshotResponder<Self, T>
+    where
+        T: openraft::OptionalSend + 'static;
+    type Batch<T>
+        = openraft::impls::InlineBatch<T>
+    where
+        T: openraft::OptionalSend + 'static;
+    type ErrorSource = openraft::AnyError;
+}
+
+impl fmt::Display for Outcomes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} outcomes", self.0.len())
+    }
+}
+
+/// Converts an instant of openraft to tokio's type, which openraft hides.
+pub fn moment(of_raft: openraft::type_config::alias::InstantOf<Types>) -> tokio::time::Instant {
+    tokio::time::Instant::now() - openraft::Instant::elapsed(&of_raft)
+}

@@ -1,0 +1,148 @@
+//! A batch of commands in encoded form. The leader encodes it once, and each voter decodes it once.
+//!
+//! ```text
+//!   proposer ── seals ──► log (bytes) ──► frame to a follower: log id | bytes ──► log there (bytes)
+//!                          └──► state machine: opens it                            └──► state machine: opens it
+//! ```
+//!
+//! The log and the network use the same bytes, except that a frame begins with the log id. So replication copies them
+//! without encoding them again. A follower decodes an arriving batch at once to check it, and keeps the result for its
+//! state machine.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use pando_protocol::codec::{self, CodecError, ENTRY_LIMIT};
+use pando_supervision::Batch;
+use serde::{Deserialize, Serialize};
+
+/// The byte before a batch that tells it from other payloads: the index of the variant [`SealedPayload::Batch`].
+const MARK: u8 = 1;
+
+/// Encodes like the first variants of [`super::wire::Payload`] and of the payload in the log.
+#[derive(Serialize)]
+enum Writing<'a> {
+    #[allow(dead_code)] // Its place is what counts.
+    Blank,
+    Batch(&'a Batch),
+}
+
+#[derive(Deserialize)]
+enum SealedPayload {
+    Blank,
+    Batch(Batch),
+}
+
+/// A batch as it is stored and sent. Clones share the bytes. The first call of [`Self::open`] takes the decoded batch,
+/// if there is one.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(from = "Bytes", into = "Bytes")]
+pub struct Sealed {
+    /// The codec's version, [`MARK`], then the batch.
+    bytes: Bytes,
+    open: Arc<Mutex<Option<Batch>>>,
+}
+
+impl Sealed {
+    /// Encodes a batch. Even the leader later decodes it from these bytes, so all voters apply exactly the same
+    /// commands.
+    ///
+    /// # Errors
+    /// [`CodecError::TooLarge`] if it exceeds [`ENTRY_LIMIT`] bytes.
+    pub fn new(batch: &Batch) -> Result<Self, CodecError> {
+        Self::under(u32::MAX, batch)
+    }
+
+    /// Seals a batch for voters that may know only this version of the rules. Newer details are left out.
+    ///
+    /// # Errors
+    /// As [`Self::new`], and [`CodecError::TooNew`].
+    pub fn under(rules: u32, batch: &Batch) -> Result<Self, CodecError> {
+        let mut bytes = Vec::with_capacity(256);
+        codec::encode_under::<ENTRY_LIMIT>(rules, &mut bytes, &Writing::Batch(batch))?;
+        // Drop the spare capacity. The log keeps these bytes for long, and counts only their length against its memory
+        // limit.
+        Ok(Self::from(Bytes::from(bytes.into_boxed_slice())))
+    }
+
+    /// Wraps a payload from the log without decoding it. Returns `None` if it is not a batch.
+    pub fn stored(bytes: &Bytes) -> Option<Self> {
+        matches!(**bytes, [codec::VERSION | codec::EXTENDED_VERSION, MARK, ..]).then(|| Self::from(bytes.clone()))
+    }
+
+    /// Wraps the bytes that followed a log id in a frame, with the batch that they were decoded to. Returns `None` if
+    /// they do not begin as those of [`Self::new`] do.
+    pub fn received(version: u8, behind_the_id: &[u8], batch: Batch) -> Option<Self> {
+        let written = behind_the_id.strip_prefix(&[MARK])?;
+        let bytes = [&[version, MARK], written].concat().into();
+        Some(Self { bytes, open: Arc::new(Mutex::new(Some(batch))) })
+    }
+
+    /// The bytes as the log stores them.
+    pub fn bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    /// The bytes as they follow the log id in a frame.
+    pub fn behind_the_id(&self) -> &[u8] {
+        &self.bytes[1..]
+    }
+
+    /// Whether a decoded batch is waiting to be taken.
+    pub fn is_open(&self) -> bool {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
+    /// Takes the decoded batch, or decodes it.
+    ///
+    /// # Errors
+    /// Any [`CodecError`], if a newer build wrote the bytes.
+    pub fn open(&self) -> Result<Batch, CodecError> {
+        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner).take();
+        open.map_or_else(|| self.decode(), Ok)
+    }
+
+    /// Decodes the batch from its bytes. This can be repeated.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn decode(&self) -> Result<Batch, CodecError> {
+        match codec::decode::<SealedPayload, ENTRY_LIMIT>(&self.bytes)? {
+            SealedPayload::Batch(batch) => Ok(batch),
+            SealedPayload::Blank => Err(CodecError::Malformed("expected a batch, found nothing".into())),
+        }
+    }
+}
+
+impl From<Bytes> for Sealed {
+    fn from(bytes: Bytes) -> Self {
+        Self { bytes, open: Arc::default() }
+    }
+}
+impl From<Sealed> for Bytes {
+    fn from(sealed: Sealed) -> Self {
+        sealed.bytes
+    }
+}
+
+impl PartialEq for Sealed {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
+    }
+}
+impl Eq for Sealed {}
+
+impl fmt::Debug for Sealed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.decode() {
+            Ok(batch) => batch.fmt(f),
+            Err(error) => write!(f, "{} bytes: {error}", self.bytes.len()),
+        }
+    }
+}
+impl fmt::Display for Sealed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes of commands", self.bytes.len())
+    }
+}

@@ -1,0 +1,16 @@
+//! Who is at the other end of an HTTP connection.
+
+use std::net::SocketAddr;
+
+use crate::api::Caller;
+
+/// The other end of a connection. Every request has it as an extension.
+#[derive(Debug, Clone)]
+pub struct HttpPeer {
+    /// Where the connection comes from.
+    pub address: SocketAddr,
+    /// Whether the connection is encrypted.
+    pub is_tls: bool,
+    /// The holder of the verified client certificate.
+    pub certificate: Option<Caller>,
+}

@@ -1,0 +1,175 @@
+//! Gives each service one address on every node. See `docs/addresses.md`.
+//!
+//! ```text
+//!   client ──► entry ══ tunnel, mutual TLS ══► target ──► child, on loopback
+//!                ▲ └─────────────────────────────────────► child on the same node
+//!              routes ◄── session ◄── the leader's state
+//! ```
+//!
+//! The entry node reads nothing from a client until a child has accepted the connection. It can therefore try one worker
+//! after the other, and no byte is ever sent twice.
+
+mod buffer;
+mod counts;
+mod dns;
+mod entry;
+mod listener;
+mod pump;
+mod routes;
+mod sys;
+mod target;
+mod tunnel;
+
+use std::collections::BTreeMap;
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::service::RoutingTable;
+use rustix::process::{Resource, getrlimit};
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+
+pub use self::counts::{ResetReason, ServiceCounts, ServiceFigures};
+pub use self::dns::DnsSockets;
+pub use self::routes::derive_routes;
+use self::tunnel::{HandshakeTurns, SPARE_FOR, SpareTunnels};
+use crate::api::UnservedAddresses;
+use crate::runner::children::PortBoard;
+use crate::threads::forwarding;
+use crate::transport::Credentials;
+use crate::troubles::{TroubleKind, Troubles};
+
+/// When the node stops, the connections of its clients have this long to end.
+const LAST_CONNECTIONS: Duration = Duration::from_secs(1);
+
+/// What all forwarded connections of a node share.
+struct Forwarder {
+    own: NodeName,
+    advertise: String,
+    credentials: Credentials,
+    routes: watch::Receiver<Arc<RoutingTable>>,
+    children: PortBoard,
+    unserved: UnservedAddresses,
+    spare: SpareTunnels,
+    handshakes: HandshakeTurns,
+    /// Among them are the nodes that are tried last.
+    troubles: Troubles,
+    counts: ServiceCounts,
+    /// The time for the first try to reach a worker.
+    dial: Duration,
+    /// The most connections of clients, and the most tunnels from other nodes.
+    limit: usize,
+    client_places: Arc<Semaphore>,
+    clients: TaskTracker,
+}
+
+impl Forwarder {
+    /// One service cannot take all places, so the others stay reachable.
+    fn places_of_one_service(&self) -> Semaphore {
+        Semaphore::new(self.limit * 3 / 4)
+    }
+
+    fn report_full_services(&self) {
+        let figures = self.counts.read();
+        let full: Vec<_> = figures.iter().filter(|one| one.queued > 0).map(|one| one.path.as_str()).collect();
+        let own = &self.own;
+        let message = format!("{own} has reached its limit of connections, so new clients of {} wait", full.join(", "));
+        self.troubles.set(TroubleKind::ServiceFull, (!full.is_empty()).then(|| (own.clone(), message)));
+    }
+}
+
+/// The parts of a node that its services need.
+pub struct ServiceSetup {
+    /// This node.
+    pub own: NodeName,
+    /// The address at which other nodes reach it.
+    pub advertise: String,
+    /// Its certificate.
+    pub credentials: Credentials,
+    /// Where the services run.
+    pub routes: watch::Receiver<Arc<RoutingTable>>,
+    /// The ports of its children.
+    pub children: PortBoard,
+    /// Receives the addresses on which it cannot listen.
+    pub unserved: UnservedAddresses,
+    /// Its troubles.
+    pub troubles: Troubles,
+    /// Receives the counts of its connections.
+    pub counts: ServiceCounts,
+    /// The time for the first try to reach a worker.
+    pub dial: Duration,
+    /// The bytes of memory that it may use.
+    pub memory: u64,
+}
+
+/// Serves the addresses of all services, and the tunnels that other nodes dial, until `stop`.
+pub fn serve(
+    setup: ServiceSetup,
+    tunnels: mpsc::Receiver<TcpStream>,
+    stop: CancellationToken,
+) -> impl Future<Output = ()> {
+    let ServiceSetup { own, advertise, credentials, routes, children, unserved, troubles, counts, dial, memory } =
+        setup;
+    let limit = connection_limit(memory);
+    let forwarder = Arc::new(Forwarder {
+        own,
+        advertise,
+        credentials,
+        routes,
+        children,
+        unserved,
+        spare: SpareTunnels::new(limit / 4),
+        handshakes: HandshakeTurns::new(dial),
+        troubles,
+        counts,
+        dial,
+        limit,
+        client_places: Arc::new(Semaphore::new(limit)),
+        clients: TaskTracker::new(),
+    });
+    async move {
+        let serving = async { tokio::join!(follow_routes(&forwarder), target::serve(&forwarder, tunnels)) };
+        stop.run_until_cancelled(serving).await;
+        forwarder.clients.close();
+        _ = timeout(LAST_CONNECTIONS, forwarder.clients.wait()).await;
+    }
+}
+
+/// Keeps one listening task for each service.
+async fn follow_routes(forwarder: &Arc<Forwarder>) {
+    let mut routes = forwarder.routes.clone();
+    let mut listening = BTreeMap::<_, AbortOnDropHandle<()>>::new();
+    let mut sweeps = interval(SPARE_FOR);
+    sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let wanted: Vec<_> = routes.borrow_and_update().services.iter().map(|service| service.address).collect();
+        let gone: Vec<_> = listening.extract_if(.., |address, _| !wanted.contains(address)).collect();
+        for (address, task) in gone {
+            // The same port may be needed again at once, with another IP address.
+            task.abort();
+            _ = task.await;
+            forwarder.unserved.send_modify(|all| _ = all.remove(&address.port()));
+        }
+        forwarder.counts.follow(&routes.borrow(), forwarder.limit * 3 / 4);
+        forwarder.report_full_services();
+        for address in wanted {
+            let listen = || AbortOnDropHandle::new(forwarding().spawn(entry::serve(forwarder.clone(), address)));
+            listening.entry(address).or_insert_with(listen);
+        }
+        tokio::select! {
+            changed = routes.changed() => if changed.is_err() { return },
+            _ = sweeps.tick(), if !listening.is_empty() || !forwarder.spare.is_empty() => forwarder.spare.close_old(),
+        }
+    }
+}
+
+/// A connection takes two descriptors, and at worst about 256 KiB. Clients and tunnels together thus leave about half of
+/// the descriptors and half of the memory to the rest of the node.
+fn connection_limit(memory: u64) -> usize {
+    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    (descriptors / 8).min(memory >> 20).clamp(4, 50_000) as usize
+}

@@ -1,0 +1,102 @@
+//! What a voter makes spans of: events as they are applied. All voters follow; the one that leads tells.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use pando_supervision::EventKind;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::Instant;
+
+use crate::control::Control;
+use crate::deadline::until;
+use crate::traces::applies::Applies;
+use crate::traces::letters::TracedDeadLetters;
+use crate::traces::{Span, Traces};
+
+/// Follows what happens in the cluster of this name.
+pub async fn follow(control: Control, traces: Traces, cluster: String) {
+    let mut feed = control.events.subscribe();
+    let mut applies = Applies::new(cluster);
+    let mut letters = TracedDeadLetters::of(&control.published.borrow().cluster);
+    // Cluster time, as it was when the newest event came.
+    let (mut heard, mut at) = (Duration::ZERO, Instant::now());
+    let tell = |ended: Vec<Span>| {
+        if control.leads() {
+            ended.into_iter().for_each(|span| traces.end(span));
+        }
+    };
+    loop {
+        let late = applies.next_late();
+        let due = late.map(|late| at + late.saturating_sub(heard));
+        let received = tokio::select! {
+            biased;
+            received = feed.recv() => received,
+            // What waits for room in a quiet cluster makes no event that would end its trace.
+            () = until(due) => {
+                tell(late.map(|late| applies.late(late)).unwrap_or_default());
+                continue;
+            }
+        };
+        let events = match received {
+            Ok(events) => events,
+            Err(RecvError::Lagged(batches)) => {
+                tracing::warn!(batches, "too much happened at once to be traced: traces that were open are left out");
+                applies.forget();
+                letters = TracedDeadLetters::of(&control.published.borrow().cluster);
+                continue;
+            }
+            Err(RecvError::Closed) => return,
+        };
+        // Published before its events are told, so that it is as late as they are, or later.
+        let state = control.published.borrow().cluster.clone();
+        let mut ended = Vec::new();
+        for event in events.iter() {
+            ended.extend(applies.hear(event, &state));
+            (heard, at) = (event.at, Instant::now());
+        }
+        let is_of_letters = |kind| {
+            matches!(
+                kind,
+                EventKind::MessageDead | EventKind::LettersRedriven | EventKind::MailPurged | EventKind::MailboxClosed
+            )
+        };
+        let changed = events.iter().filter(|event| is_of_letters(event.kind)).filter_map(|event| event.path.as_ref());
+        for mailbox in changed.collect::<BTreeSet<_>>() {
+            ended.extend(letters.look(mailbox, &state));
+        }
+        tell(ended);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_protocol::ids::ClientId;
+    use pando_protocol::message::Write;
+    use pando_supervision::Command;
+
+    use super::*;
+    use crate::sessions::fixture::{Plane, simulated};
+    use crate::traces::fixture::{Kept, names, tree};
+
+    #[test]
+    fn what_is_not_ready_after_ten_minutes_is_told_though_nothing_else_happens() {
+        simulated(async {
+            let plane = Plane::start();
+            let kept = Kept::default();
+            tokio::spawn(follow(plane.control.clone(), kept.traces(1.0), "c".into()));
+            plane.control.propose(Command::RaiseRules(pando_supervision::RULES)).await.unwrap().unwrap();
+            let write =
+                Write { client: ClientId(1), sequence: 1, lowest_unanswered: 1, change: tree(&["a"], ""), by: None };
+            plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
+            let events = plane.control.cluster().events.values().map(|event| event.as_ref().clone()).collect();
+            plane.control.events.tell(events);
+            tokio::time::sleep(Duration::from_secs(599)).await;
+            assert_eq!(names(&kept.0.lock().unwrap()), []);
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            let spans = kept.0.lock().unwrap().clone();
+            assert_eq!(names(&spans), [("place", 600_000), ("child /t/a", 600_000), ("apply t", 600_000)]);
+            let why = spans[2].error.as_deref().unwrap();
+            assert_eq!(why, "ten minutes have passed, and 1 of 1 children are not ready, /t/a first");
+        });
+    }
+}

@@ -1,0 +1,114 @@
+//! Finds paths, nodes, message ids, incarnations and process ids.
+
+use maud::{Markup, html};
+use pando_protocol::ids::Incarnation;
+use pando_protocol::view::Kind;
+
+use super::{PageContent, PageVisit, message};
+use crate::web::address::PageAddress;
+use crate::web::survey::StateSurvey;
+use crate::web::widgets::{PAGE_ROWS, PageTone, badge, excerpt, member_link, node_link, table, verdict_badge, word};
+
+/// A link, what kind of thing it leads to, and the state of that.
+type SearchHit = [Markup; 3];
+
+pub fn page(visit: &PageVisit) -> PageContent {
+    let (survey, text) = (&*visit.survey, visit.address.text("q"));
+    let lower = text.to_lowercase();
+    // Tables show a run as `n2/17`, and sentences as `incarnation 17`.
+    let number =
+        lower.rsplit([' ', '/', '#']).next().filter(|_| !lower.starts_with('/')).and_then(|last| last.parse().ok());
+    let hits = messages(text, survey)
+        .chain(number.into_iter().flat_map(|number| runs(number, survey)))
+        .chain(names(&lower, survey));
+    let hits: Vec<SearchHit> = hits.take(if text.is_empty() { 0 } else { PAGE_ROWS }).collect();
+    let is_cut = hits.len() == PAGE_ROWS;
+    let nothing = "Nothing was found. Search for a part of a path or node name, \
+                   or for a whole message id, incarnation or process id.";
+    let rows = hits.into_iter().map(|hit| (String::new(), hit));
+    let body = html! {
+        h1 { "Search" @if !text.is_empty() { " for " q { (excerpt(text)) } } }
+        div.card { (table([("Name", "name"), ("What", ""), ("State", "")], rows, nothing)) }
+        @if is_cut {
+            p {
+                "These are the first " (PAGE_ROWS) " results. " a href=(PageAddress::of("trees").with("text", text)) { "Show all matching paths" } "."
+            }
+        }
+    };
+    PageContent::new("", "Search", body)
+}
+
+fn messages(id: &str, survey: &StateSurvey) -> impl Iterator<Item = SearchHit> {
+    survey.cluster.mail.iter().filter_map(move |(path, mailbox)| {
+        let number = mailbox.find(id)?;
+        let (link, state) = if mailbox.dead.contains_key(&number) {
+            (message::link(path, number, id), badge(PageTone::Bad, "dead letter"))
+        } else if mailbox.messages.get(number).is_some() {
+            (message::link(path, number, id), badge(PageTone::Quiet, "not done yet"))
+        } else if mailbox.scheduled.messages.contains_key(&number) {
+            (message::link(path, number, id), badge(PageTone::Quiet, "scheduled"))
+        } else {
+            mailbox.ids.get(id)?;
+            (html! { (excerpt(id)) }, badge(PageTone::Good, "done"))
+        };
+        Some([link, html! { "message to " (path) }, state])
+    })
+}
+
+fn runs(number: u64, survey: &StateSurvey) -> Vec<SearchHit> {
+    let (wanted, mut hits) = (Some(Incarnation(number)), Vec::new());
+    for row in survey.rows() {
+        for (kind, matches) in
+            [("incarnation", row.incarnation == wanted), ("process", row.pid.map(u64::from) == Some(number))]
+        {
+            if matches {
+                let what = html! { (kind) " " (number) " on " (node_link(row.node.as_ref())) };
+                hits.push([member_link(&row.path), what, verdict_badge(row.verdict)]);
+            }
+        }
+    }
+    let endings = survey.cluster.members.values().flat_map(|member| &member.history);
+    if let Some(cause) = endings.filter_map(|entry| entry.cause.innermost()).find(|cause| cause.incarnation == wanted) {
+        hits.push([
+            member_link(&cause.path),
+            html! { "incarnation " (number) ": " (excerpt(&cause.message)) },
+            badge(PageTone::Quiet, "ended"),
+        ]);
+    }
+    if hits.is_empty() {
+        hits.extend(mentioned(number, survey));
+    }
+    hits
+}
+
+/// The history merges equal endings and keeps only the last incarnation of them. The events may still name the others.
+fn mentioned(number: u64, survey: &StateSurvey) -> Option<SearchHit> {
+    let name = format!("incarnation {number}");
+    survey.cluster.events.values().rev().find_map(|event| {
+        event.sentence().split_once(&name).filter(|(_, rest)| !rest.starts_with(|next: char| next.is_ascii_digit()))?;
+        Some([
+            member_link(event.path.as_ref()?),
+            html! { (excerpt(&event.sentence())) },
+            badge(PageTone::Quiet, "ended"),
+        ])
+    })
+}
+
+fn names(text: &str, survey: &StateSurvey) -> impl Iterator<Item = SearchHit> {
+    let text = text.trim_end_matches('/');
+    let nodes = survey.nodes().iter().filter(move |row| row.name.as_str().contains(text));
+    let nodes = nodes.map(|row| {
+        [node_link(Some(&row.name)), html! { "node" }, badge(PageTone::of_node(row.state), &word(row.state))]
+    });
+    let mailboxes = survey.cluster.mail.keys().filter(move |path| path.as_str().contains(text));
+    let mailboxes = mailboxes
+        .map(|path| [html! { a href=(PageAddress::at("mailbox", path)) { (path) } }, html! { "mailbox" }, html! {}]);
+    let members = survey.rows().iter().filter(move |row| row.path.as_str().contains(text)).map(|row| {
+        [
+            member_link(&row.path),
+            html! { @if row.kind == Kind::Process { "child" } @else { "supervisor" } },
+            verdict_badge(row.verdict),
+        ]
+    });
+    nodes.chain(mailboxes).chain(members)
+}

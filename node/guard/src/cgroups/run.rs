@@ -1,0 +1,107 @@
+//! The cgroup of one run: its limits, its counters and its removal.
+#![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
+
+use std::fs::{self, File};
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use pando_protocol::cause::ReachedLimit;
+use pando_protocol::spec::ResourceLimits;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use serde::{Deserialize, Serialize};
+
+use super::{members, write};
+
+/// The folder of a run's cgroup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunCgroup(pub(super) PathBuf);
+
+impl RunCgroup {
+    /// Creates the cgroup. A process enters it by writing `0` to the returned file.
+    pub fn create(&self, limits: ResourceLimits) -> io::Result<File> {
+        fs::create_dir(&self.0)?;
+        if let Some(bytes) = limits.memory {
+            self.set("memory.max", bytes)?;
+            self.set("memory.oom.group", 1)?;
+            // The file is missing if the kernel does not count swap.
+            _ = self.set("memory.swap.max", 0);
+        }
+        if let Some(millicores) = limits.millicores {
+            let quota = u64::from(millicores) * PERIOD_MICROS / 1_000;
+            self.set("cpu.max", format!("{quota} {PERIOD_MICROS}"))?;
+            // Since Linux 5.14 a run can save up unused time, so that a short peak is not throttled.
+            _ = self.set("cpu.max.burst", quota);
+        }
+        if let Some(processes) = limits.processes {
+            self.set("pids.max", processes)?;
+        }
+        File::options().write(true).open(self.0.join("cgroup.procs"))
+    }
+
+    /// Whether the kernel has killed a process in it for lack of memory, at whichever limit.
+    pub(crate) fn had_oom_kill(&self) -> bool {
+        self.counter("memory.events", "oom_kill") > Some(0)
+    }
+
+    /// Which of its own limits the run has run into.
+    pub(crate) fn reached(&self, limits: ResourceLimits) -> Option<ReachedLimit> {
+        let memory = limits.memory.filter(|_| self.had_oom_kill() && self.counter("memory.events", "oom") > Some(0));
+        let processes = limits.processes.filter(|_| self.counter("pids.events", "max") > Some(0));
+        memory.map(ReachedLimit::Memory).or(processes.map(ReachedLimit::Processes))
+    }
+
+    /// The bytes of memory without idle page cache, and the CPU time.
+    pub fn usage(&self) -> Option<(u64, Duration)> {
+        let current: u64 = fs::read_to_string(self.0.join("memory.current")).ok()?.trim().parse().ok()?;
+        let memory = current.saturating_sub(self.counter("memory.stat", "inactive_file")?);
+        Some((memory, Duration::from_micros(self.counter("cpu.stat", "usage_usec")?)))
+    }
+
+    /// The processes in and below it.
+    pub fn processes(&self) -> Vec<Pid> {
+        members(&self.0).into_iter().chain(self.below().flat_map(|below| below.processes())).collect()
+    }
+
+    /// Sends SIGKILL to all processes in and below it.
+    pub fn kill(&self) {
+        if self.set("cgroup.kill", 1).is_ok() {
+            return;
+        }
+        // Linux before 5.14. Each process is pinned before the second look, so that a reused id cannot be hit.
+        let pin = |pid| Some((pid, pidfd_open(pid, PidfdFlags::empty()).ok()?));
+        let pinned: Vec<_> = self.processes().into_iter().filter_map(pin).collect();
+        let inside = self.processes();
+        for (_, process) in pinned.iter().filter(|(pid, _)| inside.contains(pid)) {
+            _ = pidfd_send_signal(process, Signal::KILL);
+        }
+    }
+
+    /// Removes the cgroup and returns true if no process is left in it. Otherwise it kills them, without waiting.
+    pub(crate) fn try_remove(&self) -> bool {
+        if self.counter("cgroup.events", "populated") == Some(1) {
+            self.kill();
+            return false;
+        }
+        self.below().for_each(|below| _ = below.try_remove());
+        _ = fs::remove_dir(&self.0);
+        true
+    }
+
+    fn below(&self) -> impl Iterator<Item = Self> {
+        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| Self(entry.path()))
+    }
+
+    fn set(&self, file: &str, value: impl ToString) -> io::Result<()> {
+        write(&self.0.join(file), value).map_err(|error| io::Error::other(format!("{file}: {error}")))
+    }
+
+    fn counter(&self, file: &str, name: &str) -> Option<u64> {
+        let text = fs::read_to_string(self.0.join(file)).ok()?;
+        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    }
+}
+
+/// The kernel's default period for CPU quotas.
+const PERIOD_MICROS: u64 = 100_000;

@@ -1,0 +1,168 @@
+//! The user, the limits and the secrets of a process that is about to start.
+//!
+//! The reaper prepares them. So a user database or a disk that hangs holds up only this run, and no secret passes
+//! through the node.
+#![expect(clippy::disallowed_methods, reason = "in a reaper or its child, which hold up only their run")]
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{OpenOptionsExt, fchown, lchown};
+use std::path::{Path, PathBuf};
+
+use pando_protocol::spec::{MAX_COMMAND_BYTES, RunAs};
+use rustix::fs::Mode;
+use rustix::process::{Gid, Resource, Rlimit, Uid};
+use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+
+use super::messages::{Confinement, StartOrder};
+use super::ownership;
+use super::sys::accounts;
+
+/// A [`Confinement`] for which only system calls of the new process remain.
+#[derive(Debug, Default)]
+pub struct PreparedConfinement {
+    cgroup: Option<File>,
+    account: Option<RunAccount>,
+    /// The child's own folder and its path, if the child has another user.
+    own_folder: Option<(OwnedFd, PathBuf)>,
+    umask: Option<u16>,
+    open_files: Option<u32>,
+}
+
+#[derive(Debug)]
+struct RunAccount {
+    uid: Uid,
+    gid: Gid,
+    groups: Vec<Gid>,
+}
+
+impl PreparedConfinement {
+    /// Prepares it, and adds the variables from files and those of the user to `environment`.
+    pub fn prepare(order: &StartOrder, output: &[OwnedFd], environment: &mut Vec<Vec<u8>>) -> Result<Self, String> {
+        let Confinement { run_as, umask, env_files, limits, cgroup, .. } = order.confinement.as_ref();
+        let mut prepared = Self { umask: *umask, open_files: limits.open_files, ..Self::default() };
+        for (name, file) in env_files {
+            let value = read_secret(file).map_err(|error| format!("cannot read {name} from {file:?}: {error}"))?;
+            set_default(environment, name, &value);
+        }
+        if let Some(run_as) = run_as {
+            let account = RunAccount::look_up(run_as, environment)?;
+            let folder = account.take_over(order, output);
+            prepared.own_folder = Some(folder.map_err(|error| format!("cannot give its folder to its user: {error}"))?);
+            prepared.account = Some(account);
+        }
+        match cgroup.as_ref().map(|cgroup| cgroup.create(*limits)) {
+            Some(Ok(entrance)) => prepared.cgroup = Some(entrance),
+            _ if !limits.need_cgroup() => {}
+            Some(Err(error)) => return Err(format!("cannot create its cgroup: {error}")),
+            None => return Err("this node has no cgroup with which to enforce its limits".into()),
+        }
+        Ok(prepared)
+    }
+
+    /// Applies the limits to this process.
+    pub fn apply_limits(&self) -> io::Result<()> {
+        if let Some(entrance) = &self.cgroup {
+            rustix::io::write(entrance, b"0")?;
+        }
+        if let Some(most) = self.open_files.map(u64::from) {
+            rustix::process::setrlimit(Resource::Nofile, Rlimit { current: Some(most), maximum: Some(most) })?;
+        }
+        Ok(())
+    }
+
+    /// Changes the user for good. The process enters the child's folder first, because it may not reach it afterwards.
+    pub fn become_user(&self) -> io::Result<()> {
+        if let Some((folder, _)) = &self.own_folder {
+            rustix::process::fchdir(folder)?;
+        }
+        // The process shares its memory with the reaper, so it must not use the C library's versions of these calls.
+        if let Some(RunAccount { uid, gid, groups }) = &self.account {
+            set_thread_groups(groups)?;
+            set_thread_res_gid(*gid, *gid, *gid)?;
+            set_thread_res_uid(*uid, *uid, *uid)?;
+        }
+        Ok(())
+    }
+
+    /// The way to the working folder after [`Self::become_user`].
+    pub fn way_to(&self, folder: &Path) -> PathBuf {
+        let below = self.own_folder.as_ref().and_then(|(_, own)| folder.strip_prefix(own).ok());
+        below.map_or_else(|| folder.to_owned(), |below| Path::new(".").join(below))
+    }
+
+    /// Sets the umask. This comes last, because the folders that Pando creates may be shared with other children.
+    pub fn apply_umask(&self) {
+        if let Some(umask) = self.umask {
+            rustix::process::umask(Mode::from_raw_mode(umask.into()));
+        }
+    }
+}
+
+impl RunAccount {
+    fn look_up(RunAs { user, group }: &RunAs, environment: &mut Vec<Vec<u8>>) -> Result<Self, String> {
+        let unknown =
+            |kind, name: &str| format!("there is no {kind} {name:?} on this node: create it, or use a number");
+        let name = user.clone().unwrap_or_else(|| rustix::process::geteuid().as_raw().to_string());
+        let entry = accounts::user(&name);
+        let uid = entry.as_ref().map(|entry| entry.uid).or(name.parse().ok()).ok_or_else(|| unknown("user", &name))?;
+        let gid = match group {
+            Some(group) => {
+                group.parse().ok().or_else(|| accounts::group(group)).ok_or_else(|| unknown("group", group))?
+            }
+            None => entry.as_ref().map_or(uid, |entry| entry.gid),
+        };
+        let login = entry.as_ref().map_or(name.as_bytes(), |entry| entry.name.as_bytes());
+        set_default(environment, "USER", login);
+        set_default(environment, "LOGNAME", login);
+        set_default(environment, "HOME", entry.as_ref().map_or(b"/", |entry| entry.home.as_bytes()));
+        let groups = entry.map_or(vec![gid], |entry| accounts::groups_of(&entry.name, gid));
+        Ok(Self {
+            uid: Uid::from_raw(uid),
+            gid: Gid::from_raw(gid),
+            groups: groups.into_iter().map(Gid::from_raw).collect(),
+        })
+    }
+
+    /// Makes this user the owner of all that belongs to the run, and returns the child's folder.
+    fn take_over(&self, order: &StartOrder, output: &[OwnedFd]) -> io::Result<(OwnedFd, PathBuf)> {
+        let Confinement { work, own_folder, worker_socket, .. } = order.confinement.as_ref();
+        let (work, uid) = (Path::new(OsStr::from_bytes(work)), Some(self.uid.as_raw()));
+        // Only the owner of a pipe can open it again as /dev/stdout. Some sandboxes do not allow the change.
+        output.iter().for_each(|pipe| _ = fchown(pipe, uid, None));
+        let folder = ownership::open_way(work, own_folder)?;
+        if order.run.probe == 0 {
+            ownership::hide_all_but(work)?;
+            ownership::give(&folder, self.uid, self.gid)?;
+            worker_socket.iter().try_for_each(|socket| lchown(OsStr::from_bytes(socket), uid, None))?;
+        }
+        Ok((folder, work.join(own_folder)))
+    }
+}
+
+/// The content of a file without its final line break. No error quotes the content.
+fn read_secret(path: &str) -> io::Result<Vec<u8>> {
+    // Without the flag, opening a named pipe would wait for a writer.
+    let file = File::options().read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path)?;
+    if !file.metadata()?.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    let mut value = Vec::new();
+    if file.take(MAX_COMMAND_BYTES as u64 + 1).read_to_end(&mut value)? > MAX_COMMAND_BYTES {
+        return Err(io::Error::other("it is larger than 64 KiB, so pass its path instead"));
+    }
+    if value.contains(&0) {
+        return Err(io::Error::other("a variable cannot hold its NUL bytes, so pass its path instead"));
+    }
+    Ok(value.strip_suffix(b"\r\n").or(value.strip_suffix(b"\n")).unwrap_or(&value).to_vec())
+}
+
+fn set_default(environment: &mut Vec<Vec<u8>>, name: &str, value: &[u8]) {
+    let prefix = format!("{name}=").into_bytes();
+    if !environment.iter().any(|entry| entry.starts_with(&prefix)) {
+        environment.push([&prefix, value].concat());
+    }
+}

@@ -1,0 +1,439 @@
+//! The guard's main loop. It reads the messages of node and reapers, passes them to the rules, and carries out the
+//! resulting actions.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fs::OpenOptions;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+
+use pando_protocol::ids::SessionId;
+use rustix::buffer::spare_capacity;
+use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
+use rustix::process::{Pid, Resource, Rlimit, Signal};
+use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime};
+
+use super::clock::BootTime;
+use super::messages::{
+    Configuration, FromGuard, FromReaper, MESSAGE_LIMIT, Outlives, RunId, StartOrder, ToGuard, ToReaper,
+};
+use super::obituary::{SendObituary, deliver};
+use super::reaper::{self, ReaperSetup};
+use super::rules::{GuardAction, GuardInput, GuardRules};
+use super::socket::{self, Parcel};
+use super::sys::{self, Fork};
+use super::tree;
+use crate::cgroups::RunCgroup;
+
+/// The most messages that one round reads from the node, so that a flood cannot delay a fence.
+const MESSAGES_PER_ROUND: usize = 32;
+/// The pauses between two checks for orphans that are being killed. The longer one applies after `SHORT_ROUNDS` checks,
+/// if the kernel is slow to end them.
+const FIRST_PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_000 };
+const LATER_PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
+const SHORT_ROUNDS: u32 = 100;
+/// A high priority keeps a busy machine from delaying a fence. Only a privileged guard gets it.
+const NICENESS: i32 = -10;
+/// A low score makes the kernel kill children before their guard. Only a privileged guard gets it.
+const OOM_SCORE: &str = "-900";
+
+/// The rules of the guard, with the processes and descriptors that they control.
+pub struct Driver {
+    rules: GuardRules,
+    node: Option<OwnedFd>,
+    /// The node's process, for the reapers to watch.
+    node_process: Option<OwnedFd>,
+    configuration: Option<Configuration>,
+    lock: Option<OwnedFd>,
+    null: OwnedFd,
+    signals: OwnedFd,
+    timer: OwnedFd,
+    reapers: BTreeMap<RunId, ReaperHandle>,
+    /// The run of each reaper that the guard has not waited for yet, by process id.
+    unreaped: BTreeMap<i32, RunId>,
+    /// Watches the sockets of all reapers, so that a round costs the same however many there are.
+    sockets: OwnedFd,
+    /// The run of each watched socket, by its descriptor.
+    watched: BTreeMap<u64, RunId>,
+    /// The descriptors that came with start orders, until the reaper is forked.
+    outputs: BTreeMap<RunId, Vec<OwnedFd>>,
+    /// Messages for the node that are not sent yet. Each run causes only a few, so the number of runs bounds this
+    /// queue.
+    outgoing: VecDeque<Parcel>,
+    /// The number of checks since the guard inherited orphans, or `None` if it has none.
+    orphans: Option<u32>,
+    /// The cgroups of lost reapers that still have processes.
+    abandoned: Vec<RunCgroup>,
+    finished: Option<Vec<SessionId>>,
+    buffer: Vec<u8>,
+    open_files: Option<Rlimit>,
+    niceness: Option<i32>,
+}
+
+struct ReaperHandle {
+    pid: Pid,
+    /// A pidfd of the main process, once that runs.
+    main: Option<OwnedFd>,
+    /// This becomes `None` when the reaper has closed its end.
+    socket: Option<OwnedFd>,
+    reaped: bool,
+    cgroup: Option<RunCgroup>,
+}
+
+impl Driver {
+    /// Sets up this process as the guard. `node` is the socket to the node.
+    ///
+    /// # Errors
+    /// If the machine has no descriptors left, or `/dev/null` is missing.
+    #[expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
+    pub fn new(node: OwnedFd) -> io::Result<Self> {
+        let null: OwnedFd = OpenOptions::new().read(true).write(true).open("/dev/null")?.into();
+        rustix::stdio::dup2_stdin(&null)?;
+        // A terminal or a service manager may signal all processes. Only the node reacts, and the guard ends after it.
+        sys::ignore_signals(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT, libc::SIGPIPE]);
+        rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+        let _ = rustix::thread::set_name(super::PROCESS_NAME);
+        let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
+        let niceness = rustix::process::getpriority_process(None).ok();
+        let _ = rustix::process::setpriority_process(None, NICENESS);
+        let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?;
+        Ok(Self {
+            rules: GuardRules::default(),
+            node: Some(node),
+            node_process: super::watch_node(),
+            configuration: None,
+            lock: None,
+            null,
+            signals: sys::signal_descriptor(&[libc::SIGCHLD])?,
+            timer,
+            reapers: BTreeMap::new(),
+            unreaped: BTreeMap::new(),
+            sockets: epoll::create(epoll::CreateFlags::CLOEXEC)?,
+            watched: BTreeMap::new(),
+            outputs: BTreeMap::new(),
+            outgoing: VecDeque::new(),
+            orphans: None,
+            abandoned: Vec::new(),
+            finished: None,
+            buffer: vec![0; MESSAGE_LIMIT],
+            open_files: raise_open_files(),
+            niceness,
+        })
+    }
+
+    /// Runs until the node has ended and all runs are gone. If the node died, this then sends the obituaries.
+    ///
+    /// # Errors
+    /// The death could not be reported. The text is for the operator.
+    pub fn run(mut self, report: &mut SendObituary<'_>) -> Result<(), String> {
+        loop {
+            let mut changed = self.wait();
+            changed.extend(self.reap());
+            self.hear_reapers(&changed);
+            self.hear_node();
+            self.look_after_orphans();
+            self.step(GuardInput::Tick);
+            self.send();
+            // A reaper holds the lock of the data folder until it exits, even after its final report.
+            if self.reapers.is_empty()
+                && let Some(over) = self.finished.take()
+            {
+                return self.end(&over, report);
+            }
+        }
+    }
+
+    /// Waits for the next event, and returns the runs whose reapers have sent messages.
+    fn wait(&self) -> Vec<RunId> {
+        self.set_timer();
+        let mut watched =
+            Vec::from([&self.sockets, &self.signals, &self.timer].map(|fd| PollFd::new(fd, PollFlags::IN)));
+        if let Some(node) = &self.node {
+            let interest = if self.outgoing.is_empty() { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT };
+            watched.push(PollFd::new(node, interest));
+        }
+        let pause = self.orphans.map(|rounds| if rounds < SHORT_ROUNDS { &FIRST_PAUSE } else { &LATER_PAUSE });
+        // An interrupted call only causes one more round.
+        let _ = poll(&mut watched, pause);
+        if watched[0].revents().is_empty() {
+            return Vec::new();
+        }
+        let mut spoke: Vec<epoll::Event> = Vec::with_capacity(self.watched.len().max(1));
+        let _ = epoll::wait(&self.sockets, spare_capacity(&mut spoke), Some(&Timespec::default()));
+        spoke.into_iter().filter_map(|event| self.watched.get(&event.data.u64()).copied()).collect()
+    }
+
+    fn set_timer(&self) {
+        let nothing = Timespec { tv_sec: 0, tv_nsec: 0 };
+        let deadline = self.rules.next_deadline().map(|at| Timespec::try_from(at.since_boot()).unwrap_or(nothing));
+        let setting = Itimerspec { it_interval: nothing, it_value: deadline.unwrap_or(nothing) };
+        // An absolute time in the past fires at once. Zero disarms the timer.
+        let _ = timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &setting);
+    }
+
+    /// Waits for the processes that have ended, and returns the runs of the reapers among them.
+    fn reap(&mut self) -> Vec<RunId> {
+        sys::take_signals(&self.signals);
+        let mut reaped = Vec::new();
+        tree::reap(|pid, _| {
+            if let Some(run) = self.unreaped.remove(&pid.as_raw_nonzero().get())
+                && let Some(reaper) = self.reapers.get_mut(&run)
+            {
+                reaper.reaped = true;
+                reaped.push(run);
+            }
+        });
+        reaped
+    }
+
+    /// Reads all messages of these reapers. A reaper counts as gone only when its socket has closed *and* the guard has
+    /// waited for it. Only then are its orphans certain to be children of the guard.
+    fn hear_reapers(&mut self, spoke: &[RunId]) {
+        let mut heard = Vec::new();
+        for run in spoke {
+            let Some(reaper) = self.reapers.get_mut(run) else { continue };
+            while let Some(socket) = &reaper.socket {
+                match socket::receive::<FromReaper>(socket, &mut self.buffer) {
+                    Ok(Some((message, mut descriptors))) => {
+                        reaper.main = descriptors.pop().or_else(|| reaper.main.take());
+                        heard.push((*run, message));
+                    }
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                    Ok(None) | Err(_) => {
+                        // Closing is not enough: a reaper that was just forked may still hold a copy.
+                        let _ = epoll::delete(&self.sockets, socket);
+                        self.watched.remove(&key_of(socket));
+                        reaper.socket = None;
+                    }
+                }
+            }
+        }
+        for (run, message) in heard {
+            self.step(GuardInput::Reaper(run, message));
+        }
+        for run in spoke.iter().copied() {
+            if !self.reapers.get(&run).is_some_and(|reaper| reaper.reaped && reaper.socket.is_none()) {
+                continue;
+            }
+            let cgroup = self.reapers.remove(&run).and_then(|reaper| reaper.cgroup);
+            self.abandoned.extend(cgroup.filter(|cgroup| !cgroup.try_remove()));
+            self.step(GuardInput::ReaperGone(run));
+        }
+    }
+
+    fn hear_node(&mut self) {
+        for _ in 0..MESSAGES_PER_ROUND {
+            let Some(node) = &self.node else { return };
+            match socket::receive::<ToGuard>(node, &mut self.buffer) {
+                Ok(Some((message, descriptors))) => self.take(message, descriptors),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                // An unreadable message counts as the end of the node, because the guard can no longer follow its
+                // orders.
+                Ok(None) | Err(_) => {
+                    self.node = None;
+                    self.step(GuardInput::NodeGone);
+                }
+            }
+        }
+    }
+
+    fn take(&mut self, message: ToGuard, mut descriptors: Vec<OwnedFd>) {
+        match &message {
+            ToGuard::Configure(configuration) => {
+                self.configuration = Some(configuration.clone());
+                if let Some(lock) = descriptors.pop() {
+                    self.lock = Some(lock);
+                }
+            }
+            ToGuard::Start(order) => {
+                self.outputs.insert(order.run, descriptors);
+            }
+            _ => {}
+        }
+        self.step(GuardInput::Node(message));
+    }
+
+    fn look_after_orphans(&mut self) {
+        let Some(rounds) = &mut self.orphans else { return };
+        *rounds = rounds.saturating_add(1);
+        let spared: BTreeSet<i32> = self.unreaped.keys().copied().collect();
+        self.abandoned.retain(|cgroup| !cgroup.try_remove());
+        // A killed process stays a child until it is reaped, so no process escapes between two checks.
+        if !tree::kill_children(&spared) && self.abandoned.is_empty() {
+            self.orphans = None;
+            self.step(GuardInput::OrphansGone);
+        }
+    }
+
+    fn step(&mut self, event: GuardInput) {
+        let actions = self.rules.step(BootTime::now(), event);
+        self.kill_mains(&actions);
+        for action in actions {
+            self.act(action);
+        }
+    }
+
+    /// Kills the main processes before their reapers get the order. Hundreds of reapers take a while to be scheduled,
+    /// and a fence must not wait for that.
+    fn kill_mains(&self, actions: &[GuardAction]) {
+        for action in actions {
+            if let GuardAction::Order(run, ToReaper::Kill) = action
+                && let Some(main) = self.reapers.get(run).and_then(|reaper| reaper.main.as_ref())
+            {
+                // This fails if the process has already ended.
+                let _ = rustix::process::pidfd_send_signal(main, Signal::KILL);
+            }
+        }
+    }
+
+    fn act(&mut self, action: GuardAction) {
+        match action {
+            GuardAction::Fork(order) => self.fork(&order),
+            GuardAction::Refuse(run) => {
+                self.outputs.remove(&run);
+            }
+            GuardAction::Tell(message) => self.tell(message),
+            GuardAction::Order(run, order) => self.order(run, &order),
+            GuardAction::KillReaper(run) => self.kill_reaper(run),
+            GuardAction::EndOrphans => self.orphans = Some(0),
+            GuardAction::End(over) => self.finished = Some(over),
+        }
+    }
+
+    fn fork(&mut self, order: &StartOrder) {
+        let output = self.outputs.remove(&order.run).unwrap_or_default();
+        // A run that restarts may still have an old reaper, which has sent its final report and is about to exit.
+        if let Some(former) = self.reapers.remove(&order.run) {
+            if !former.reaped {
+                self.unreaped.remove(&former.pid.as_raw_nonzero().get());
+            }
+            if let Some(socket) = &former.socket {
+                let _ = epoll::delete(&self.sockets, socket);
+                self.watched.remove(&key_of(socket));
+            }
+        }
+        if let Some(cgroup) = &order.confinement.cgroup
+            && order.outlives == Outlives::AndRestarts
+        {
+            // The restarted run uses the same cgroup name, so the old cgroup must go first.
+            self.abandoned.retain(|abandoned| abandoned != cgroup);
+            cgroup.try_remove();
+        }
+        match self.try_fork(order, &output) {
+            Ok(reaper) => {
+                self.watched.extend(reaper.socket.iter().map(|socket| (key_of(socket), order.run)));
+                self.unreaped.insert(reaper.pid.as_raw_nonzero().get(), order.run);
+                self.reapers.insert(order.run, reaper);
+            }
+            Err(error) => self.step(GuardInput::NoReaper(order.run, format!("cannot make its reaper: {error}"))),
+        }
+    }
+
+    fn try_fork(&self, order: &StartOrder, output: &[OwnedFd]) -> io::Result<ReaperHandle> {
+        let (ours, theirs) = socket::pair()?;
+        // The lock arrives with the configuration. Without it, no later node process could prove that this run is gone.
+        let lock = self.lock.as_ref().ok_or_else(|| io::Error::other("the guard has no lock"))?;
+        epoll::add(&self.sockets, &ours, epoll::EventData::new_u64(key_of(&ours)), epoll::EventFlags::IN)?;
+        match sys::fork()? {
+            Fork::Parent(pid) => Ok(ReaperHandle {
+                pid,
+                main: None,
+                socket: Some(ours),
+                reaped: false,
+                cgroup: order.confinement.cgroup.clone(),
+            }),
+            Fork::Child => reaper::run(&ReaperSetup {
+                order,
+                socket: &theirs,
+                lock,
+                node: self.node_process.as_ref(),
+                null: &self.null,
+                output,
+                open_files: self.open_files,
+                niceness: self.niceness,
+            }),
+        }
+    }
+
+    fn order(&mut self, run: RunId, order: &ToReaper) {
+        let Some(socket) = self.reapers.get(&run).and_then(|reaper| reaper.socket.as_ref()) else { return };
+        let sent = Parcel::new(order).map_err(io::Error::other).and_then(|parcel| socket::send(socket, &parcel));
+        // A reaper with a full socket cannot obey, so it is killed. A dead reaper is noticed when its socket closes.
+        if sent.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+            self.kill_reaper(run);
+        }
+    }
+
+    fn kill_reaper(&self, run: RunId) {
+        // After a process was reaped, another process may have its id.
+        if let Some(reaper) = self.reapers.get(&run).filter(|reaper| !reaper.reaped) {
+            let _ = sys::signal_process(reaper.pid, libc::SIGKILL);
+        }
+    }
+
+    fn tell(&mut self, message: FromGuard) {
+        let message = match message {
+            FromGuard::Started { run, pid, .. } => {
+                let reaper = self.reapers.get(&run).map_or(0, |reaper| reaper.pid.as_raw_nonzero().get());
+                FromGuard::Started { run, pid, reaper: reaper.unsigned_abs() }
+            }
+            message => message,
+        };
+        // The guard's messages are far below the size limit. They are dropped if the node is gone.
+        if let (Ok(parcel), true) = (Parcel::new(&message), self.node.is_some()) {
+            self.outgoing.push_back(parcel);
+        }
+    }
+
+    fn send(&mut self) {
+        while let (Some(node), Some(parcel)) = (&self.node, self.outgoing.front()) {
+            match socket::send(node.as_fd(), parcel) {
+                Ok(()) => {
+                    self.outgoing.pop_front();
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                // The node is gone. The next read from its socket reports that.
+                Err(_) => self.outgoing.clear(),
+            }
+        }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "after all children are gone")]
+    fn end(mut self, over: &[SessionId], report: &mut SendObituary<'_>) -> Result<(), String> {
+        // All children are gone, so a new node process may start while the guard reports the death of the old one.
+        self.lock = None;
+        super::sentinel::dismiss(io::stdout());
+        let Some(configuration) = &self.configuration else { return Ok(()) };
+        // If the dead node was the only voter, nobody can receive a report.
+        if configuration.voters.iter().all(|voter| voter.name == configuration.node) {
+            return Ok(());
+        }
+        for session in over {
+            match deliver(configuration, *session, "its process died", report) {
+                Ok(pando_protocol::session::ObituaryReply::Refused) => {
+                    return Err(format!("the cluster refused the obituary of {} under {session}", configuration.node));
+                }
+                Ok(_) => {}
+                // The obituaries of the other sessions would fail in the same way.
+                Err(why) => {
+                    return Err(format!(
+                        "the death of {} under {session} could not be reported ({why}); the cluster waits for its \
+                         lease to end; children with on_disconnect = \"keep\" wait for the node to return",
+                        configuration.node
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn key_of(socket: &OwnedFd) -> u64 {
+    socket.as_raw_fd().unsigned_abs().into()
+}
+
+/// Raises the limit of open files, because each run takes a descriptor. Returns the old limit, for the children.
+fn raise_open_files() -> Option<Rlimit> {
+    let limit = rustix::process::getrlimit(Resource::Nofile);
+    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    rustix::process::setrlimit(Resource::Nofile, raised).is_ok().then_some(limit)
+}

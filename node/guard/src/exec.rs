@@ -1,0 +1,300 @@
+//! Turns a start order into a running program. This covers the steps between fork and exec, and their error messages.
+#![expect(clippy::disallowed_methods, reason = "in a reaper or its child, which hold up only their run")]
+
+use std::ffi::{CString, OsStr};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use rustix::process::{Pid, Resource, Rlimit, Signal};
+
+use super::confinement::PreparedConfinement;
+use super::marks::{self, MARK_VARIABLE};
+use super::messages::StartOrder;
+use super::sys::{self, Strings};
+
+/// The OOM score adjustment of a child. If memory runs out, the kernel then kills children before the node.
+const OOM_SCORE: &str = "500";
+
+/// A start order that is ready for exec. After the fork, only system calls can still fail.
+#[derive(Debug)]
+pub struct PreparedProgram {
+    name: String,
+    candidates: Vec<CString>,
+    search: Option<Search>,
+    arguments: Strings,
+    environment: Strings,
+    folder: CString,
+    make_folder: bool,
+    /// The resource limit by which a sweep finds the process.
+    mark: u64,
+    confinement: PreparedConfinement,
+    is_probe: bool,
+}
+
+/// The search path for a program whose name has no slash.
+#[derive(Debug)]
+struct Search {
+    /// The child's PATH.
+    path: String,
+    /// The name of the node, for error messages.
+    node: String,
+}
+
+/// The descriptors and settings with which the new process begins.
+#[derive(Debug)]
+pub struct Surroundings<'a> {
+    /// The reaper. The new process exits if its parent is no longer this one.
+    pub parent: Pid,
+    /// An empty input.
+    pub null: &'a OwnedFd,
+    /// Standard output. `None` discards it.
+    pub stdout: Option<BorrowedFd<'a>>,
+    /// Standard error. `None` discards it.
+    pub stderr: Option<BorrowedFd<'a>>,
+    /// Standard input. `None` makes it empty.
+    pub stdin: Option<BorrowedFd<'a>>,
+    /// The limit of open files before the guard raised its own.
+    pub open_files: Option<Rlimit>,
+    /// The nice value before the guard changed its own.
+    pub niceness: Option<i32>,
+    /// The pipe on which the new process reports a failure. A successful exec closes it.
+    pub failure: &'a OwnedFd,
+}
+
+/// At which step the start failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+enum ExecStep {
+    Isolation = 1,
+    Folder = 2,
+    Exec = 3,
+    Interpreter = 4,
+    Limits = 5,
+    User = 6,
+}
+
+impl PreparedProgram {
+    /// Prepares an order.
+    ///
+    /// # Errors
+    /// The text for people if the command is not valid, or if its user, limits or secrets cannot be prepared.
+    pub fn prepare(order: &StartOrder, output: &[OwnedFd]) -> Result<Self, String> {
+        let name = order.command.first().filter(|name| !name.is_empty()).ok_or("the command is empty")?;
+        let mut environment = order.environment.clone();
+        let confinement = PreparedConfinement::prepare(order, output, &mut environment)?;
+        let search_path = (!name.contains('/')).then(|| variable(&environment, b"PATH="));
+        let candidates = match search_path {
+            None => vec![text(name.as_bytes())?],
+            Some(path) => candidates(path, name)?,
+        };
+        let search = search_path.map(|path| Search {
+            path: String::from_utf8_lossy(path).into_owned(),
+            node: String::from_utf8_lossy(variable(&order.environment, b"PANDO_NODE=")).into_owned(),
+        });
+        Ok(Self {
+            name: name.clone(),
+            candidates,
+            search,
+            arguments: texts(order.command.iter().map(String::as_bytes))?,
+            environment: texts(environment.iter().map(Vec::as_slice))?,
+            folder: text(&order.folder)?,
+            make_folder: order.make_folder,
+            confinement,
+            is_probe: order.run.probe > 0,
+            mark: marks::limit_of(variable(&order.environment, format!("{MARK_VARIABLE}=").as_bytes())),
+        })
+    }
+
+    /// Executes the program, or reports the failure and exits. Call this only in a process that has just been forked.
+    pub fn become_it(&self, surroundings: &Surroundings<'_>) -> ! {
+        let (step, error) = self.try_to_become_it(surroundings);
+        if step == ExecStep::Exec && error.raw_os_error() == Some(libc::ENOENT) {
+            self.leave_evidence();
+        }
+        let mut report = [step as u8; 5];
+        report[1..].copy_from_slice(&error.raw_os_error().unwrap_or(libc::EIO).to_ne_bytes());
+        let _ = rustix::io::write(surroundings.failure, &report);
+        sys::exit_now(127)
+    }
+
+    fn try_to_become_it(&self, surroundings: &Surroundings<'_>) -> (ExecStep, io::Error) {
+        marks::mark_this_process(self.mark);
+        if let Err(error) = isolate(surroundings) {
+            return (ExecStep::Isolation, error);
+        }
+        // On older kernels this needs a free descriptor, which `open_files` may not leave.
+        sys::close_descriptors_on_exec();
+        if let Err(error) = self.confinement.apply_limits() {
+            return (ExecStep::Limits, error);
+        }
+        // The kernel forgets the death signal when the user changes.
+        if let Err(error) = self.confinement.become_user().and_then(|()| die_with(surroundings.parent)) {
+            return (ExecStep::User, error);
+        }
+        if let Err(error) = self.enter_folder() {
+            return (ExecStep::Folder, error);
+        }
+        self.confinement.apply_umask();
+        sys::reset_signals();
+        let mut worst = io::Error::from_raw_os_error(libc::ENOENT);
+        for candidate in &self.candidates {
+            let error = sys::exec(candidate, &self.arguments, &self.environment);
+            match error.raw_os_error() {
+                Some(libc::ENOENT) if Path::new(OsStr::from_bytes(candidate.as_bytes())).exists() => {
+                    return (ExecStep::Interpreter, error);
+                }
+                Some(libc::ENOENT | libc::ENOTDIR) => {}
+                // As in a shell, the search goes on, because a later folder of PATH may have an executable of this
+                // name.
+                Some(libc::EACCES) => worst = error,
+                _ => return (ExecStep::Exec, error),
+            }
+        }
+        (ExecStep::Exec, worst)
+    }
+
+    /// Writes the searched PATH to the child's standard error. The cluster stores that output with the ending, and only
+    /// once for equal endings. In the error message itself, the long PATH would fill every line about the child.
+    fn leave_evidence(&self) {
+        if let Some(Search { path, node }) = &self.search {
+            let messages = format!("the PATH of {node}: {path}\n");
+            let _ = rustix::io::write(rustix::stdio::stderr(), messages.as_bytes());
+        }
+    }
+
+    fn enter_folder(&self) -> io::Result<()> {
+        let folder = Path::new(OsStr::from_bytes(self.folder.as_bytes()));
+        let way = self.confinement.way_to(folder);
+        // On a frozen file system, even the attempt to make an existing folder waits. A health check must not fail for
+        // that.
+        if self.make_folder && !way.is_dir() {
+            std::fs::create_dir_all(&way)?;
+        }
+        rustix::process::chdir(&way)?;
+        if way != folder && !self.is_probe {
+            warn_if_unreachable();
+        }
+        Ok(())
+    }
+
+    /// Turns the report of [`PreparedProgram::become_it`] into an error message. Returns `None` for an empty report.
+    pub fn failure(&self, report: &[u8]) -> Option<String> {
+        let (step, errno) = report.split_first()?;
+        let errno = i32::from_ne_bytes(errno.get(..4)?.try_into().ok()?);
+        let error = io::Error::from_raw_os_error(errno);
+        let (name, hint) = (quoted_if_needed(&self.name), shell_hint(&self.name));
+        Some(if *step == ExecStep::Folder as u8 {
+            format!("cannot enter the working folder {}: {error}", quoted_if_needed(&self.folder.to_string_lossy()))
+        } else if *step == ExecStep::Isolation as u8 {
+            format!("cannot prepare the process of {name}: {error}")
+        } else if *step == ExecStep::Limits as u8 {
+            format!("cannot apply the limits of {name}: {error}")
+        } else if *step == ExecStep::User as u8 {
+            format!("cannot change the user or group of {name}: {error}")
+        } else if *step == ExecStep::Interpreter as u8 {
+            format!("cannot run {name}: the interpreter that its first line or its format names does not exist")
+        } else {
+            match (errno, &self.search) {
+                (libc::ENOENT, Some(search)) => {
+                    format!("no program {:?} in the PATH of {}{hint}", self.name, search.node)
+                }
+                (libc::ENOENT, None) => format!("no such program: {name}{hint}"),
+                (libc::ENOEXEC, _) => {
+                    format!("cannot run {name}: not a program; a script begins with #! and its interpreter")
+                }
+                _ => format!("cannot run {name}: {error}"),
+            }
+        })
+    }
+}
+
+/// Quotes and escapes a path if it contains spaces or characters that a terminal would not show as they are.
+fn quoted_if_needed(path: &str) -> String {
+    if path.bytes().all(|byte| byte.is_ascii_graphic()) { path.to_owned() } else { format!("{path:?}") }
+}
+
+/// Advice for a missing program whose name only a shell would understand. Empty for other names.
+fn shell_hint(name: &str) -> String {
+    let messages: Vec<&str> = name.split_whitespace().collect();
+    let expands = name.contains('$') || messages.iter().any(|message| message.starts_with('~'));
+    let sets_variable = messages.first().is_some_and(|message| message.contains('='));
+    let advice = if expands && messages.len() == 1 {
+        "~ and $NAME are not expanded, so write the whole path".to_owned()
+    } else if sets_variable {
+        "set variables with the key env".to_owned()
+    } else if expands || name.contains(['|', '&', ';', '<', '>', '*', '`', '"', '\'', '\n']) {
+        format!("write {:?}", ["sh", "-c", name])
+    } else if !messages.is_empty() && messages != [name] {
+        format!("write {messages:?}")
+    } else {
+        return String::new();
+    };
+    format!("; no shell is involved: {advice}")
+}
+
+/// Many programs turn relative paths into absolute ones, and their own error would not say why those fail.
+fn warn_if_unreachable() {
+    let Ok(folder) = std::env::current_dir() else { return };
+    if let Some(closed) = folder.ancestors().find(|above| above.exists()).filter(|above| *above != folder) {
+        let warning =
+            format!("pando: this user may not enter {closed:?}, so only relative paths reach the working folder\n");
+        let _ = rustix::io::write(rustix::stdio::stderr(), warning.as_bytes());
+    }
+}
+
+fn die_with(parent: Pid) -> io::Result<()> {
+    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+    // If the parent died before the call above, the death signal never comes.
+    if rustix::process::getppid() != Some(parent) {
+        sys::exit_now(127);
+    }
+    Ok(())
+}
+
+/// Makes this process die with its parent, and resets the settings that it must not inherit from the guard.
+fn isolate(surroundings: &Surroundings<'_>) -> io::Result<()> {
+    die_with(surroundings.parent)?;
+    // The run gets its own process group, to which the reaper sends signals. It stays in the guard's session, which has
+    // no terminal. Linux may share the processor equally between sessions, so children with sessions of their own could
+    // starve the node.
+    rustix::process::setpgid(None, None)?;
+    // Best effort: containers may forbid these.
+    let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
+    if let Some(niceness) = surroundings.niceness {
+        let _ = rustix::process::setpriority_process(None, niceness);
+    }
+    if let Some(limit) = surroundings.open_files {
+        let _ = rustix::process::setrlimit(Resource::Nofile, limit);
+    }
+    rustix::stdio::dup2_stdin(surroundings.stdin.unwrap_or(surroundings.null.as_fd()))?;
+    match surroundings.stdout {
+        Some(stdout) => rustix::stdio::dup2_stdout(stdout)?,
+        None => rustix::stdio::dup2_stdout(surroundings.null)?,
+    }
+    match surroundings.stderr {
+        Some(stderr) => rustix::stdio::dup2_stderr(stderr)?,
+        None => rustix::stdio::dup2_stderr(surroundings.null)?,
+    }
+    Ok(())
+}
+
+/// The value of a variable, or nothing if it is not set. `prefix` is its name followed by `=`.
+fn variable<'e>(environment: &'e [Vec<u8>], prefix: &[u8]) -> &'e [u8] {
+    environment.iter().find_map(|entry| entry.strip_prefix(prefix)).unwrap_or_default()
+}
+
+fn candidates(path: &[u8], name: &str) -> Result<Vec<CString>, String> {
+    // An empty item would mean the working folder, where a child's own files could become programs.
+    let folders = path.split(|byte| *byte == b':').filter(|folder| !folder.is_empty());
+    folders.map(|folder| text(Path::new(OsStr::from_bytes(folder)).join(name).as_os_str().as_bytes())).collect()
+}
+
+fn texts<'b>(all: impl Iterator<Item = &'b [u8]>) -> Result<Strings, String> {
+    all.map(text).collect::<Result<_, _>>().map(Strings::new)
+}
+
+fn text(bytes: &[u8]) -> Result<CString, String> {
+    CString::new(bytes).map_err(|_| format!("{:?} holds a NUL character", String::from_utf8_lossy(bytes)))
+}

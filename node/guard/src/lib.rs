@@ -1,0 +1,115 @@
+//! The guard is a separate process that kills a node's children if the node dies, hangs or loses its lease.
+//!
+//! ```text
+//!   node ══ SEQPACKET ══ guard ─┬═ socket ═ reaper ── /shop/api and all below it
+//!    │                          └═ socket ═ reaper ── /shop/web and all below it
+//!    └────────────── one flock()ed descriptor, shared by all ──────────────┘
+//! ```
+//!
+//! | What ends | What follows |
+//! | --- | --- |
+//! | A main process | Its reaper kills the rest of its tree, and then reports how it ended. |
+//! | A reaper | Its main process dies too (PDEATHSIG). The guard kills the other processes, and reports *reaper lost*. |
+//! | The guard | Every reaper kills its tree. The node sees its socket close, sweeps for leftovers and exits. |
+//! | The node | Guard and reapers kill all children. When they are gone, the guard sends an *obituary* to a voter. |
+//! | Node, guard and reapers | The sentinel finds the remaining processes by their mark and kills them. |
+//! | The lease | The guard kills the children of the session, whatever the node does. |
+//!
+//! The guard has one thread, and never blocks on the node or on a disk. `rules` makes its decisions, and `driver`
+//! carries them out. It has no network code: [`main`] gets a function that sends an obituary. It never restarts a
+//! child.
+
+#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
+#![expect(clippy::disallowed_types, reason = "the guard has no runtime")]
+
+use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{PidfdFlags, Signal};
+
+pub mod cgroups;
+mod clock;
+mod confinement;
+mod driver;
+mod exec;
+pub mod journal;
+pub mod launcher;
+mod lock;
+mod marks;
+pub mod messages;
+mod obituary;
+pub mod ownership;
+pub mod procfs;
+mod reaper;
+mod remedy;
+mod rules;
+pub mod sentinel;
+pub mod socket;
+mod sweep;
+pub mod sys;
+pub mod tree;
+
+pub use clock::BootTime;
+pub use lock::{GuardLock, LOCK_FILE, LockError};
+pub use marks::{MARK_VARIABLE, mark};
+pub use obituary::{LONGEST_OBITUARY, OBITUARY_LIMIT, ObituaryContext, SendObituary, deliver};
+pub use remedy::remedy;
+pub use rules::{GuardAction, GuardInput, GuardRules};
+pub use sweep::{SweepError, find_marked, sweep};
+
+/// The guard kills this long before a lease ends. The margin covers clock rates that differ by 0.1 %, a guard that is
+/// scheduled 100 ms late, and 50 ms for SIGKILL to take effect. The runner subtracts it when it computes the kill time.
+pub const FENCE_MARGIN: Duration = Duration::from_millis(150);
+
+/// The name of the guard in process lists.
+pub(crate) const PROCESS_NAME: &std::ffi::CStr = c"pando-guard";
+
+/// Runs `pando-node guard`, which the node starts with a socket as standard input. Call this before any thread, runtime
+/// or logger exists. The process exits with 0, or with 70 if it could not report the death of the node.
+pub fn main(report: &mut SendObituary<'_>) -> ! {
+    // Signals from the node's terminal must not reach the guard or the children. They also get a share of the processor
+    // apart from the node's. This fails only for a guard that was started by hand.
+    _ = rustix::process::setsid();
+    let guarded = take_socket().and_then(driver::Driver::new).map_err(|error| {
+        format!("{error}; this command is internal: the node starts its guard with a socket as standard input")
+    });
+    match guarded.and_then(|driver| driver.run(report)) {
+        Ok(()) => std::process::exit(0),
+        Err(why) => {
+            say(&format!("pando-node guard: {why}\n"));
+            std::process::exit(70)
+        }
+    }
+}
+
+fn take_socket() -> io::Result<std::os::fd::OwnedFd> {
+    let stdin = io::stdin();
+    if stdin.is_terminal() {
+        return Err(io::Error::other("standard input is a terminal"));
+    }
+    let socket = stdin.as_fd().try_clone_to_owned()?;
+    rustix::net::sockopt::socket_type(&socket)?;
+    Ok(socket)
+}
+
+/// Makes sure that the children die with the node, even if the guard is not running at that moment. The kernel
+/// continues a stopped guard when the node dies. The returned descriptor then becomes readable, so the reapers act even
+/// if the guard hangs in another way.
+fn watch_node() -> Option<std::os::fd::OwnedFd> {
+    _ = rustix::process::set_parent_process_death_signal(Some(Signal::CONT));
+    rustix::process::pidfd_open(rustix::process::getppid()?, PidfdFlags::empty()).ok()
+}
+
+/// Writes to standard error, unless that is a full pipe. A file on a frozen disk still blocks, so call this only after
+/// the killing is done.
+#[expect(clippy::disallowed_methods, reason = "after the killing, or at the start")]
+pub fn say(text: &str) {
+    let mut stderr = io::stderr();
+    let mut watched = [PollFd::new(&stderr, PollFlags::OUT)];
+    let ready = poll(&mut watched, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).is_ok_and(|ready| ready > 0);
+    if ready {
+        let _ = stderr.write_all(text.as_bytes());
+    }
+}

@@ -1,0 +1,126 @@
+//! The lock of a data folder. Node, guard, reapers and sentinel share it, so a free lock proves that all are gone.
+#![expect(clippy::disallowed_methods, reason = "the lint checks the callers of `GuardLock`")]
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use rustix::fs::FlockOperation;
+
+use super::remedy;
+
+/// The name of the lock in the data folder.
+pub const LOCK_FILE: &str = "guard.lock";
+
+/// The pause between two attempts.
+const RETRY: Duration = Duration::from_millis(5);
+
+/// Why the lock of a data folder was not acquired.
+#[derive(Debug, thiserror::Error)]
+pub enum LockError {
+    /// Another process holds the lock.
+    #[error(
+        "the data folder {} is in use (its {LOCK_FILE} was held for {waited:?}): another node runs on it, or the \
+         guard of a dead node is still killing its children; stop the other node, or give this node a data folder of \
+         its own",
+        data.display()
+    )]
+    Held {
+        /// The data folder.
+        data: PathBuf,
+        /// How long this process waited.
+        waited: Duration,
+    },
+    /// The file cannot be created or locked.
+    #[error("cannot make and lock {}: {}, then start the node again", path.display(), remedy(source))]
+    Io {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+}
+
+/// A held lock. It is released when this descriptor and all its copies in the guard and the reapers are closed. That
+/// happens at the latest when those processes end.
+#[derive(Debug)]
+pub struct GuardLock {
+    file: File,
+}
+
+impl GuardLock {
+    /// Locks a data folder, and creates it if necessary. Blocks the calling thread for at most `wait`.
+    ///
+    /// # Errors
+    /// [`LockError::Held`] if another process holds the lock for all that time.
+    pub fn acquire(data: &Path, wait: Duration) -> Result<Self, LockError> {
+        let path = data.join(LOCK_FILE);
+        let io = |source| LockError::Io { path: path.clone(), source };
+        fs::create_dir_all(data).map_err(io)?;
+        let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path).map_err(io)?;
+        Self::lock(file, data, wait)
+    }
+
+    /// Works like [`Self::acquire`], but writes nothing if the lock file exists. It therefore works on a frozen file
+    /// system.
+    ///
+    /// # Errors
+    /// As [`Self::acquire`].
+    pub fn acquire_existing(data: &Path, wait: Duration) -> Result<Self, LockError> {
+        match File::open(data.join(LOCK_FILE)).map(|file| Self::lock(file, data, wait)) {
+            // NFS locks only files that are open for writing.
+            Err(_) | Ok(Err(LockError::Io { .. })) => Self::acquire(data, wait),
+            Ok(locked) => locked,
+        }
+    }
+
+    fn lock(file: File, data: &Path, wait: Duration) -> Result<Self, LockError> {
+        let began = Instant::now();
+        loop {
+            match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
+                Ok(()) => return Ok(Self { file }),
+                Err(rustix::io::Errno::WOULDBLOCK | rustix::io::Errno::INTR) if began.elapsed() < wait => {
+                    std::thread::sleep(RETRY);
+                }
+                Err(rustix::io::Errno::WOULDBLOCK) => return Err(LockError::Held { data: data.into(), waited: wait }),
+                Err(error) => return Err(LockError::Io { path: data.join(LOCK_FILE), source: error.into() }),
+            }
+        }
+    }
+
+    /// The metadata of the locked file, even if another file has taken its path since.
+    ///
+    /// # Errors
+    /// The file system reports an error.
+    pub fn metadata(&self) -> io::Result<fs::Metadata> {
+        self.file.metadata()
+    }
+
+    /// Duplicates the descriptor. The copy holds the lock too.
+    ///
+    /// # Errors
+    /// If the process has no descriptors left.
+    pub fn share(&self) -> io::Result<OwnedFd> {
+        self.file.as_fd().try_clone_to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lock_is_free_only_when_every_copy_is_closed() {
+        let data = tempfile::tempdir().unwrap();
+        let lock = GuardLock::acquire(data.path(), Duration::ZERO).unwrap();
+        let copy = lock.share().unwrap();
+        drop(lock);
+        let refused = GuardLock::acquire(data.path(), Duration::from_millis(20)).unwrap_err();
+        assert!(refused.to_string().contains("is in use"), "{refused}");
+        drop(copy);
+        // A process that another test starts holds a copy too, until it runs its program.
+        GuardLock::acquire(data.path(), Duration::from_secs(20)).unwrap();
+    }
+}

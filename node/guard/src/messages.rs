@@ -1,0 +1,369 @@
+//! The messages between node, guard and reapers. Each is one datagram on a SEQPACKET socket pair.
+//!
+//! ```text
+//!   node ── ToGuard ───► guard ── ToReaper ───► reaper
+//!   node ◄─ FromGuard ── guard ◄─ FromReaper ── reaper
+//! ```
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use pando_protocol::cause::ReachedLimit;
+use pando_protocol::ids::{Incarnation, NodeName, SessionId};
+use pando_protocol::spec::{OnDisconnect, ProcessSpec, ResourceLimits, RunAs, Signal};
+use serde::{Deserialize, Serialize};
+
+use super::clock::BootTime;
+use crate::cgroups::RunCgroup;
+
+/// The largest message, in bytes. A command and its environment have at most 64 KiB, and the default buffer of a socket
+/// holds 208 KiB.
+pub const MESSAGE_LIMIT: usize = 160 << 10;
+
+/// One process tree under a reaper: a run of a child, or one of its probes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct RunId {
+    /// The run of the child.
+    pub incarnation: Incarnation,
+    /// Zero for the child itself. Otherwise the number of its probe.
+    pub probe: u32,
+}
+
+impl fmt::Display for RunId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.probe {
+            0 => write!(f, "run {}", self.incarnation),
+            probe => write!(f, "probe {probe} of run {}", self.incarnation),
+        }
+    }
+}
+
+/// From the node to its guard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ToGuard {
+    /// Says where to send obituaries. This is the first message, and that first one carries the descriptor of the lock.
+    Configure(Configuration),
+    /// Lets the session run until `kill_at`. This has no effect on a session that is over.
+    Renew {
+        /// The session.
+        session: SessionId,
+        /// The time at which the guard kills the runs of the session, except for the kept ones.
+        kill_at: BootTime,
+    },
+    /// Starts a run. Carries the write ends of standard output and standard error, or no descriptor for a silent run.
+    /// A third descriptor is its standard input.
+    Start(StartOrder),
+    /// Sends the signal to the run's process group, and SIGKILL to its tree after the grace period.
+    Stop {
+        /// The run.
+        run: RunId,
+        /// The signal.
+        signal: Signal,
+        /// The grace period. `None` means no limit.
+        grace: Option<Duration>,
+    },
+    /// Sends SIGKILL to the whole tree.
+    Kill {
+        /// The run.
+        run: RunId,
+    },
+    /// Sends a signal to the main process.
+    Signal {
+        /// The run.
+        run: RunId,
+        /// The signal.
+        signal: Signal,
+    },
+    /// Ends a session before its kill time. The guard kills its runs except for the kept ones, and starts no new ones.
+    /// An obituary names the session afterwards only if kept runs existed.
+    EndSession {
+        /// The session.
+        session: SessionId,
+    },
+    /// Kills all runs and ends the guard, without an obituary.
+    Leave,
+    /// A ping. The guard answers at once, after it has handled all earlier messages.
+    Call {
+        /// The number of this call.
+        number: u64,
+    },
+    /// Postpones the SIGKILL of a stop.
+    Extend {
+        /// The run.
+        run: RunId,
+        /// The time from now until SIGKILL.
+        time: Duration,
+    },
+    /// The times of the node's leases. No run with a [`StopLimit`] starts before this.
+    Pace {
+        /// The length of a lease.
+        lease: Duration,
+        /// The time between two renewals.
+        beat: Duration,
+    },
+    /// Replaces the limit of a run, and counts it from the renewals of this session. The log must hold the run under
+    /// that session. This has no effect if the session is over, or if the guard is already stopping the run.
+    Limit {
+        /// The run.
+        run: RunId,
+        /// The session.
+        session: SessionId,
+        /// The limit.
+        limit: StopLimit,
+    },
+}
+
+/// What happens to a run when its session is over. Only [`Self::Never`] is killed then.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outlives {
+    /// It is killed.
+    Never,
+    /// It runs until it is stopped, or until the node ends.
+    Always,
+    /// It runs like [`Self::Always`]. It may also start without a session, because the child may run twice.
+    AndRestarts,
+    /// It runs until this limit.
+    Until(StopLimit),
+}
+
+/// How the guard ends a run whose lease is not renewed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopLimit {
+    /// The time from the last renewal to the signal.
+    pub after: Duration,
+    /// The signal.
+    pub signal: Signal,
+    /// The time from the signal to SIGKILL. If it is zero, no other signal is sent.
+    pub grace: Duration,
+}
+
+impl Outlives {
+    /// The value for a run of this spec.
+    pub fn of(spec: &ProcessSpec) -> Self {
+        match spec.on_disconnect {
+            OnDisconnect::Stop => Self::Never,
+            OnDisconnect::Keep => Self::Always,
+            OnDisconnect::Continue => Self::AndRestarts,
+            OnDisconnect::StopAfter(after) => Self::Until(StopLimit {
+                after,
+                signal: spec.stop_signal,
+                grace: spec.shutdown.limit().unwrap_or_default(),
+            }),
+        }
+    }
+}
+
+/// Where the guard sends obituaries.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Configuration {
+    /// The node.
+    pub node: NodeName,
+    /// The folder with the node's certificate and key, as bytes of a path.
+    pub identity: Vec<u8>,
+    /// The voters, which the guard tries in this order, round after round.
+    pub voters: Vec<VoterAddress>,
+    /// How long the guard tries. The default is [`super::OBITUARY_LIMIT`].
+    pub obituary_limit: Duration,
+}
+
+/// Where a voter answers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VoterAddress {
+    /// Its name, as in its certificate.
+    pub name: NodeName,
+    /// `host:port`.
+    pub address: String,
+    /// The id that its cluster must have.
+    pub cluster: Option<pando_protocol::ids::ClusterId>,
+}
+
+/// The order to start a run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartOrder {
+    /// The run. It starts a second time only with [`Outlives::AndRestarts`], and after its end.
+    pub run: RunId,
+    /// The session it belongs to.
+    pub session: SessionId,
+    /// The program and its arguments, the program first. A program without `/` is looked up in the PATH of
+    /// `environment`.
+    pub command: Vec<String>,
+    /// `KEY=VALUE`, the whole environment.
+    pub environment: Vec<Vec<u8>>,
+    /// The working folder, as bytes of a path.
+    pub folder: Vec<u8>,
+    /// Whether to create the folder if it is missing, which is true for the child's own folder. The new process creates
+    /// it, so a disk that hangs delays only this run.
+    pub make_folder: bool,
+    /// Whether it outlives its session.
+    pub outlives: Outlives,
+    /// Its user, limits and secrets.
+    pub confinement: Box<Confinement>,
+}
+
+/// The parts of a start for which the reaper has to read or create something. Paths are bytes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Confinement {
+    /// The user and the group.
+    pub run_as: Option<RunAs>,
+    /// The umask.
+    pub umask: Option<u16>,
+    /// Variables, each with the file that holds its value.
+    pub env_files: BTreeMap<String, String>,
+    /// The limits. A probe has none.
+    pub limits: ResourceLimits,
+    /// The cgroup to create. A probe has none.
+    pub cgroup: Option<RunCgroup>,
+    /// The folder that holds the folders of all children. It lies in the data folder.
+    pub work: Vec<u8>,
+    /// The child's own folder, relative to `work`.
+    pub own_folder: String,
+    /// The socket of a worker.
+    pub worker_socket: Option<Vec<u8>>,
+}
+
+/// From the guard to its node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FromGuard {
+    /// The guard is up and has its configuration.
+    Configured,
+    /// The guard has taken a renewal, and now uses this kill time.
+    Renewed {
+        /// The session.
+        session: SessionId,
+        /// The kill time.
+        kill_at: BootTime,
+    },
+    /// The program runs.
+    Started {
+        /// The run.
+        run: RunId,
+        /// Its main process.
+        pid: u32,
+        /// The reaper above it.
+        reaper: u32,
+    },
+    /// The run did not start and never will, because its session is over, unknown or not the newest.
+    NotStarted {
+        /// The run.
+        run: RunId,
+    },
+    /// A signal ended the main process, and other processes remain. They run until the node stops or kills the run.
+    MainEnded {
+        /// The run.
+        run: RunId,
+    },
+    /// All processes of the run are gone.
+    Ended {
+        /// The run.
+        run: RunId,
+        /// How it ended.
+        ending: RunEnding,
+    },
+    /// The kill time of the session has come. The guard kills its runs except for the kept ones, and starts no new
+    /// ones.
+    Fenced {
+        /// The session.
+        session: SessionId,
+    },
+    /// The session is over, and its runs are gone except for the kept ones.
+    Gone {
+        /// The session.
+        session: SessionId,
+    },
+    /// The answer to [`ToGuard::Call`]. The guard has handled all messages before that call.
+    Here {
+        /// The number of the call.
+        number: u64,
+    },
+    /// The run has reached its [`StopLimit`], and the guard stops it. No renewal takes that back.
+    Overdue {
+        /// The run.
+        run: RunId,
+    },
+}
+
+/// How a run ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunEnding {
+    /// How the main process ended.
+    pub how: EndedHow,
+    /// From the start of the main process to its end.
+    pub ran: Duration,
+    /// Whether Pando sent SIGKILL to it.
+    pub killed: bool,
+    /// How many other processes were killed after the main process had ended by itself.
+    pub left_behind: u32,
+    /// Whether the reaper received SIGTERM. That happens if a service manager signals all processes of the node.
+    pub service_stops: bool,
+    /// Whether its cgroup says that the kernel killed it for lack of memory.
+    pub out_of_memory: bool,
+    /// The limit that it ran into.
+    pub limit: Option<ReachedLimit>,
+}
+
+impl RunEnding {
+    /// The ending of a run that never started, or whose reaper is gone.
+    pub fn without_details(how: EndedHow, killed: bool) -> Self {
+        Self {
+            how,
+            ran: Duration::ZERO,
+            killed,
+            left_behind: 0,
+            service_stops: false,
+            out_of_memory: false,
+            limit: None,
+        }
+    }
+
+    /// Whether a SIGTERM to all processes of the node would explain this ending. Shells report SIGTERM as code 143.
+    pub fn may_be_service_stop(&self) -> bool {
+        self.service_stops || matches!(self.how, EndedHow::Signal(Signal::TERM) | EndedHow::Code(143))
+    }
+}
+
+/// How the main process ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EndedHow {
+    /// With this exit code.
+    Code(u8),
+    /// By this signal.
+    Signal(Signal),
+    /// The program never ran, for this reason.
+    StartFailed(String),
+    /// The ending is unknown, because the reaper was killed.
+    ReaperLost,
+}
+
+/// From the guard to a reaper.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ToReaper {
+    /// Sends the signal to the process group, and SIGKILL to the tree after the grace period.
+    Stop {
+        /// The signal.
+        signal: Signal,
+        /// The grace period. `None` means no limit.
+        grace: Option<Duration>,
+    },
+    /// Sends SIGKILL to the tree.
+    Kill,
+    /// Sends a signal to the main process.
+    Signal(Signal),
+    /// See [`ToGuard::Extend`].
+    Extend(Duration),
+}
+
+/// From a reaper to the guard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FromReaper {
+    /// The program runs. The message carries a pidfd of the main process, so that the guard can kill it without waiting
+    /// for the reaper to be scheduled.
+    Started {
+        /// Its main process.
+        pid: u32,
+    },
+    /// See [`FromGuard::MainEnded`].
+    MainEnded,
+    /// All processes of the run are gone. This is the reaper's last message.
+    Ended(RunEnding),
+}

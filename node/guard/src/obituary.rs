@@ -1,0 +1,116 @@
+//! After the death of a node, its guard reports to a voter that all children are gone. The cluster can then replace
+//! them without waiting for the lease.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use pando_protocol::ids::SessionId;
+use pando_protocol::session::{Obituary, ObituaryReply};
+
+use super::messages::{Configuration, VoterAddress};
+
+/// The guard tries at least this long to report the death of its node, and longer if elections may take longer. If it
+/// fails, the cluster waits for the lease, as it does for a lost machine.
+pub const OBITUARY_LIMIT: Duration = Duration::from_secs(2);
+/// A guard never tries for longer than this, however long elections take. The launcher relies on that.
+pub const LONGEST_OBITUARY: Duration = Duration::from_secs(30);
+/// The time limit for one voter, so that a silent voter leaves time for the others.
+const VOTER_LIMIT: Duration = Duration::from_millis(500);
+/// The pause after a round in which no voter took the report. An election may be under way.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// One attempt to send an obituary.
+#[derive(Debug, Clone, Copy)]
+pub struct ObituaryContext<'a> {
+    /// The folder with the node's certificate and key.
+    pub identity: &'a Path,
+    /// The receiver.
+    pub voter: &'a VoterAddress,
+    /// The report.
+    pub obituary: &'a Obituary,
+    /// How long this attempt may take.
+    pub limit: Duration,
+}
+
+/// Sends one obituary to one voter, and blocks until it answers. The program supplies this, because the guard has no
+/// network code.
+pub type SendObituary<'a> = dyn FnMut(&ObituaryContext<'_>) -> io::Result<ObituaryReply> + 'a;
+
+/// Reports that all runs of `session` are gone, with `how` as the reason. It tries the voters in turn until one records
+/// or refuses the obituary, and returns that answer.
+///
+/// # Errors
+/// No voter did so within the configured limit. The text describes the last failure.
+#[expect(clippy::disallowed_methods, reason = "sleeps where no lease waits")]
+pub fn deliver(
+    configuration: &Configuration,
+    session: SessionId,
+    how: &str,
+    report: &mut SendObituary<'_>,
+) -> Result<ObituaryReply, String> {
+    let obituary = Obituary { node: configuration.node.clone(), session, how: how.to_owned() };
+    let identity = Path::new(OsStr::from_bytes(&configuration.identity));
+    let began = Instant::now();
+    let mut last = "no voter is configured".to_owned();
+    if configuration.voters.is_empty() {
+        return Err(last);
+    }
+    loop {
+        for voter in &configuration.voters {
+            let left = configuration.obituary_limit.saturating_sub(began.elapsed());
+            if left.is_zero() {
+                return Err(last);
+            }
+            let limit = left.min(VOTER_LIMIT);
+            match report(&ObituaryContext { identity, voter, obituary: &obituary, limit }) {
+                Ok(reply @ (ObituaryReply::Recorded | ObituaryReply::Refused)) => return Ok(reply),
+                Ok(ObituaryReply::NotLeader) => last = format!("{} knows no leader", voter.name),
+                Err(error) => last = format!("{} at {}: {error}", voter.name, voter.address),
+            }
+        }
+        std::thread::sleep(PAUSE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn configuration(limit: Duration) -> Configuration {
+        let voter =
+            |name: &str| VoterAddress { name: name.parse().unwrap(), address: format!("{name}:7400"), cluster: None };
+        Configuration {
+            node: "n1".parse().unwrap(),
+            identity: b"/identity".to_vec(),
+            voters: vec![voter("n2"), voter("n3")],
+            obituary_limit: limit,
+        }
+    }
+
+    #[test]
+    fn voters_are_told_in_turn_until_one_records_it() {
+        let mut asked = Vec::new();
+        let reply = deliver(&configuration(OBITUARY_LIMIT), SessionId(7), "its process died", &mut |context| {
+            assert_eq!((context.obituary.session, context.identity), (SessionId(7), Path::new("/identity")));
+            asked.push(context.voter.name.to_string());
+            match asked.len() {
+                1 => Err(io::ErrorKind::ConnectionRefused.into()),
+                2 => Ok(ObituaryReply::NotLeader),
+                _ => Ok(ObituaryReply::Recorded),
+            }
+        });
+        assert_eq!(reply, Ok(ObituaryReply::Recorded));
+        assert_eq!(asked, ["n2", "n3", "n2"]);
+    }
+
+    #[test]
+    fn the_limit_ends_it_and_the_last_reason_is_kept() {
+        let limit = Duration::from_millis(50);
+        let failed =
+            deliver(&configuration(limit), SessionId(7), "its process died", &mut |_| Ok(ObituaryReply::NotLeader));
+        assert!(failed.unwrap_err().contains("knows no leader"));
+    }
+}

@@ -1,0 +1,369 @@
+//! The process above one run: forked by the guard, subreaper of the whole tree, gone when the tree is gone.
+//!
+//! ```text
+//!   guard ══ socket ══ reaper ── main process ─┬─ helper
+//!                        └── helper that called setsid
+//! ```
+//!
+//! The reaper keeps the timer of a stop, so SIGKILL follows even if node and guard hang. If the socket closes, the
+//! guard is dead, and the reaper kills the tree. It does the same if the node dies, because the guard may hang.
+//! The reaper is suspended until its program runs. The guard kills it
+//! if that takes too long.
+//!
+//! If the main process exits or crashes, the reaper kills the other processes at once. If somebody asked the main
+//! process to end, the others get the grace period too, because the main process may be just a shell around them.
+
+use std::collections::HashSet;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::time::{Duration, Instant};
+
+use pando_protocol::spec::Signal;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::pipe::PipeFlags;
+use rustix::process::{Pid, PidfdFlags, Rlimit, WaitStatus};
+
+use super::exec::{PreparedProgram, Surroundings};
+use super::messages::{Confinement, EndedHow, FromReaper, RunEnding, StartOrder, ToReaper};
+use super::socket::{self, Parcel};
+use super::sys;
+use super::tree;
+use crate::cgroups::RunCgroup;
+
+/// The buffer for one order. Orders have only a few bytes.
+const ORDER_BUFFER: usize = 256;
+/// How often the reaper looks for new orphans during a grace period. The kernel does not announce them.
+const ORPHAN_INTERVAL: Duration = Duration::from_millis(50);
+/// The time that an infinite grace period gives to processes that outlive the main process.
+const LONGEST_AFTER_MAIN: Duration = Duration::from_secs(30);
+/// How long the other processes of an attached task may outlive its main process. One of them, such as `tee`, may still
+/// hold output that a client waits for.
+const LAST_OUTPUT: Duration = Duration::from_secs(5);
+/// For how long a SIGTERM to the reaper counts as a sign that the service stops. A node stops within this time.
+const SERVICE_STOP: Duration = Duration::from_secs(45);
+
+/// What the guard gives a reaper.
+#[derive(Debug)]
+pub struct ReaperSetup<'a> {
+    /// What to run.
+    pub order: &'a StartOrder,
+    /// The reaper's end of its socket.
+    pub socket: &'a OwnedFd,
+    /// The lock of the data folder. It stays held for as long as the reaper lives.
+    pub lock: &'a OwnedFd,
+    /// A descriptor that becomes readable when the node has died.
+    pub node: Option<&'a OwnedFd>,
+    /// `/dev/null`.
+    pub null: &'a OwnedFd,
+    /// Standard output, standard error and perhaps standard input; none for a silent run.
+    pub output: &'a [OwnedFd],
+    /// The limit of open files for the program.
+    pub open_files: Option<Rlimit>,
+    /// The nice value for the program.
+    pub niceness: Option<i32>,
+}
+
+/// Acts as the reaper of a run, and then exits. Call this only in a process that has just been forked.
+pub fn run(assignment: &ReaperSetup<'_>) -> ! {
+    // A panic must not unwind into the guard's stack frames, which this process has inherited. After a panic, the guard
+    // inherits the remaining processes and kills them.
+    let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| reap(assignment)));
+    sys::exit_now(if ran.is_ok() { 0 } else { 70 })
+}
+
+#[expect(clippy::disallowed_methods, reason = "sleeps where no lease waits")]
+fn reap(assignment: &ReaperSetup<'_>) {
+    let mut keep = vec![assignment.socket, assignment.lock, assignment.null];
+    keep.extend(assignment.output.iter().chain(assignment.node));
+    sys::close_descriptors_except(&keep);
+    // The reaper must not keep the node's outputs open. Their readers must see the end when the node is gone.
+    let _ = rustix::stdio::dup2_stderr(assignment.null);
+    // This is the sentinel's pipe, which must close with the guard even if this process hangs on a disk.
+    let _ = rustix::stdio::dup2_stdout(assignment.null);
+    let _ = rustix::thread::set_name(c"pando-reaper");
+    let Confinement { cgroup, limits, .. } = assignment.order.confinement.as_ref();
+    let mut ending = match Reaper::begin(assignment) {
+        Ok(reaper) => reaper.watch(cgroup.as_ref()),
+        Err(why) => never_ran(why),
+    };
+    if let Some(cgroup) = cgroup {
+        ending.limit = cgroup.reached(*limits);
+        let is_victim = !ending.killed && ending.how == EndedHow::Signal(Signal::KILL);
+        ending.out_of_memory = (is_victim || limits.memory.is_some()) && cgroup.had_oom_kill();
+        while !cgroup.try_remove() {
+            std::thread::sleep(Duration::from_millis(2));
+        }
+    }
+    tell(assignment.socket, &FromReaper::Ended(ending), Vec::new());
+}
+
+struct Reaper<'a> {
+    socket: &'a OwnedFd,
+    node: Option<&'a OwnedFd>,
+    program: PreparedProgram,
+    signals: OwnedFd,
+    /// The reading end of the pipe that a successful exec closes. It becomes `None` once the result of the exec is
+    /// known.
+    failure: Option<OwnedFd>,
+    main: Pid,
+    /// A pidfd of the main process, for the guard. It was opened before any wait, so it cannot refer to another
+    /// process.
+    pinned: Option<OwnedFd>,
+    began: Instant,
+    status: Option<(WaitStatus, Duration)>,
+    start_failed: Option<String>,
+    /// The stop signal, once a stop was ordered.
+    stop_signal: Option<Signal>,
+    /// The process groups that have received it.
+    stopped_groups: HashSet<Pid>,
+    /// The last signal that an operator sent to the main process.
+    operator_signal: Option<Signal>,
+    /// When the reaper itself last received SIGTERM.
+    terminated_at: Option<Instant>,
+    kill_at: Option<Instant>,
+    killed: bool,
+    /// Whether a client is attached to its streams. Only such a run gets a standard input.
+    is_attached: bool,
+}
+
+impl<'a> Reaper<'a> {
+    fn begin(assignment: &ReaperSetup<'a>) -> Result<Self, String> {
+        let program = PreparedProgram::prepare(assignment.order, assignment.output)?;
+        let cannot = |what: &'static str| move |error: io::Error| format!("cannot {what}: {error}");
+        rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
+            .map_err(|error| cannot("watch over the process")(error.into()))?;
+        let signals = sys::signal_descriptor(&[libc::SIGCHLD, libc::SIGTERM]).map_err(cannot("watch for its end"))?;
+        let (failure, failed) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)
+            .map_err(|error| cannot("make a pipe")(error.into()))?;
+        let main = Self::fork(assignment, &program, &failed)?;
+        Ok(Self {
+            socket: assignment.socket,
+            node: assignment.node,
+            program,
+            signals,
+            failure: Some(failure),
+            main,
+            pinned: rustix::process::pidfd_open(main, PidfdFlags::empty()).ok(),
+            began: Instant::now(),
+            status: None,
+            start_failed: None,
+            stop_signal: None,
+            stopped_groups: HashSet::new(),
+            operator_signal: None,
+            terminated_at: None,
+            kill_at: None,
+            killed: false,
+            is_attached: assignment.output.len() > 2,
+        })
+    }
+
+    fn fork(assignment: &ReaperSetup<'_>, program: &PreparedProgram, failed: &OwnedFd) -> Result<Pid, String> {
+        let surroundings = Surroundings {
+            parent: rustix::process::getpid(),
+            null: assignment.null,
+            stdout: assignment.output.first().map(AsFd::as_fd),
+            stderr: assignment.output.get(1).map(AsFd::as_fd),
+            stdin: assignment.output.get(2).map(AsFd::as_fd),
+            open_files: assignment.open_files,
+            niceness: assignment.niceness,
+            failure: failed,
+        };
+        sys::fork_for_exec(&|| program.become_it(&surroundings))
+            .map_err(|error| format!("cannot make a process: {error}"))
+    }
+
+    /// Watches the run until its whole process tree is gone.
+    fn watch(mut self, cgroup: Option<&RunCgroup>) -> RunEnding {
+        let mut any_left = true;
+        while self.status.is_none() && !self.killed {
+            any_left = self.step();
+        }
+        let (main_ended, killed) = (self.status.is_some(), self.killed);
+        if any_left && !killed && self.begin_grace() {
+            // A background job of a shell ignores SIGINT and SIGQUIT. It must not hold up a stop for ever.
+            if self.stop_signal.is_some() {
+                self.kill_at.get_or_insert(Instant::now() + LONGEST_AFTER_MAIN);
+            }
+            self.send_stop_signal();
+            while self.step() && !self.killed {}
+        } else if any_left && !killed && self.is_attached {
+            self.kill_at = Some(Instant::now() + LAST_OUTPUT);
+            while self.step() && !self.killed {}
+        }
+        cgroup.into_iter().for_each(RunCgroup::kill);
+        let mut left_behind = 0;
+        tree::end_all(|pid, status| {
+            left_behind += u32::from(main_ended && status.terminating_signal() == Some(libc::SIGKILL));
+            self.note_end(pid, status);
+        });
+        self.look_for_failure();
+        self.take_signals();
+        if let Some(why) = self.start_failed {
+            return never_ran(why);
+        }
+        // The status is missing only if the kernel never said how the main process ended.
+        let (how, ran) =
+            self.status.map_or((EndedHow::ReaperLost, self.began.elapsed()), |(status, ran)| (how(status), ran));
+        RunEnding { ran, left_behind, service_stops: self.service_stops(), ..RunEnding::without_details(how, killed) }
+    }
+
+    /// Waits for the next event and handles it. Returns whether any process is left.
+    fn step(&mut self) -> bool {
+        self.killed |= self.wait_and_see_whether_node_died();
+        self.look_for_failure();
+        self.take_orders();
+        self.send_stop_signal();
+        self.take_signals();
+        let any_left = tree::reap(|pid, status| self.note_end(pid, status));
+        self.killed |= any_left && self.kill_at.is_some_and(|at| at <= Instant::now());
+        any_left
+    }
+
+    /// Decides whether the processes that outlive the main process get time to stop, and asks the node how much.
+    fn begin_grace(&self) -> bool {
+        if self.stop_signal.is_some() {
+            return true;
+        }
+        let died_of = |signal: &Signal| self.status.is_some_and(|(status, _)| how(status) == EndedHow::Signal(*signal));
+        match self.operator_signal.filter(died_of) {
+            // A shell dies of a signal that was meant for its program. For SIGTERM, the stop signal follows anyway.
+            Some(signal) if signal != Signal::TERM => self.send_signal(signal),
+            _ if died_of(&Signal::TERM) || self.service_stops() => {}
+            _ => return false,
+        }
+        tell(self.socket, &FromReaper::MainEnded, Vec::new());
+        true
+    }
+
+    fn note_end(&mut self, pid: Pid, status: WaitStatus) {
+        if pid == self.main && self.status.is_none() {
+            self.status = Some((status, self.began.elapsed()));
+        }
+    }
+
+    fn take_signals(&mut self) {
+        if sys::take_signals(&self.signals).contains(&libc::SIGTERM) {
+            self.terminated_at = Some(Instant::now());
+        }
+    }
+
+    fn service_stops(&self) -> bool {
+        self.terminated_at.is_some_and(|at| at.elapsed() < SERVICE_STOP)
+    }
+
+    fn wait_and_see_whether_node_died(&self) -> bool {
+        let mut watched = vec![PollFd::new(self.socket, PollFlags::IN), PollFd::new(&self.signals, PollFlags::IN)];
+        if let Some(failure) = &self.failure {
+            watched.push(PollFd::new(failure, PollFlags::IN));
+        }
+        let node = watched.len();
+        watched.extend(self.node.map(|node| PollFd::new(node, PollFlags::IN)));
+        let left = self.kill_at.map(|at| at.saturating_duration_since(Instant::now()));
+        let left = left.into_iter().chain(self.status.map(|_| ORPHAN_INTERVAL)).min();
+        let left = left.and_then(|left| Timespec::try_from(left).ok());
+        // An interrupted call only causes one more round.
+        let _ = poll(&mut watched, left.as_ref());
+        watched.get(node).is_some_and(|node| !node.revents().is_empty())
+    }
+
+    /// Checks the result of the exec. The pipe closes if the program runs, and carries the reason if it does not.
+    fn look_for_failure(&mut self) {
+        let Some(failure) = &self.failure else { return };
+        let mut report = [0; 8];
+        match rustix::io::read(failure, &mut report) {
+            Err(_) => return,
+            Ok(0) => {
+                let pid = self.main.as_raw_nonzero().get().unsigned_abs();
+                let pinned = self.pinned.take().into_iter().collect();
+                tell(self.socket, &FromReaper::Started { pid }, pinned);
+            }
+            Ok(length) => self.start_failed = self.program.failure(&report[..length]),
+        }
+        self.failure = None;
+    }
+
+    fn take_orders(&mut self) {
+        let mut buffer = [0; ORDER_BUFFER];
+        loop {
+            match socket::receive::<ToReaper>(self.socket, &mut buffer) {
+                Ok(Some((order, _))) => self.obey(order),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                // The guard is gone.
+                Ok(None) | Err(_) => {
+                    self.killed = true;
+                    return;
+                }
+            }
+        }
+    }
+
+    fn obey(&mut self, order: ToReaper) {
+        match order {
+            ToReaper::Kill => self.killed = true,
+            ToReaper::Extend(time) => self.kill_at = self.kill_at.map(|at| at.max(Instant::now() + time)),
+            ToReaper::Stop { signal, grace } => {
+                // A grace period that overflows the clock counts as unlimited.
+                let grace = grace.or(self.status.map(|_| LONGEST_AFTER_MAIN));
+                let kill_at = grace.and_then(|grace| Instant::now().checked_add(grace));
+                self.kill_at = self.kill_at.into_iter().chain(kill_at).min();
+                self.stop_signal = Some(signal);
+            }
+            ToReaper::Signal(signal) if signal == Signal::KILL => self.killed = true,
+            ToReaper::Signal(signal) => {
+                self.operator_signal = Some(signal);
+                self.send_signal(signal);
+            }
+        }
+    }
+
+    /// Sends a signal to the main process, or to the remaining processes if it has ended.
+    fn send_signal(&self, signal: Signal) {
+        if self.status.is_none() {
+            let _ = sys::signal_process(self.main, i32::from(signal.0));
+            return;
+        }
+        for group in self.groups() {
+            let _ = sys::signal_group(group, i32::from(signal.0));
+        }
+    }
+
+    /// During a stop, sends the stop signal to each process group that has not received it yet.
+    fn send_stop_signal(&mut self) {
+        let Some(signal) = self.stop_signal.filter(|_| self.failure.is_none()) else { return };
+        for group in self.groups() {
+            if self.stopped_groups.insert(group) {
+                let _ = sys::signal_group(group, i32::from(signal.0));
+                // A suspended process could not act on the signal.
+                let _ = sys::signal_group(group, libc::SIGCONT);
+            }
+        }
+    }
+
+    /// The group of the main process, or the groups of the orphans if it has ended. Each group contains a child that
+    /// the reaper has not waited for, so its id cannot have been reused.
+    fn groups(&self) -> HashSet<Pid> {
+        if self.status.is_none() {
+            return HashSet::from([self.main]);
+        }
+        tree::children().pids.into_iter().filter_map(|pid| rustix::process::getpgid(Some(pid)).ok()).collect()
+    }
+}
+
+fn how(status: WaitStatus) -> EndedHow {
+    match (status.exit_status(), status.terminating_signal()) {
+        (Some(code), _) => EndedHow::Code(u8::try_from(code).unwrap_or(u8::MAX)),
+        (_, Some(signal)) => EndedHow::Signal(Signal(u8::try_from(signal).unwrap_or(Signal::KILL.0))),
+        (None, None) => EndedHow::ReaperLost,
+    }
+}
+
+fn never_ran(why: String) -> RunEnding {
+    RunEnding::without_details(EndedHow::StartFailed(why), false)
+}
+
+/// The few small messages of a reaper always fit into its socket. If the guard is gone, nobody needs them.
+fn tell(socket: &OwnedFd, message: &FromReaper, descriptors: Vec<OwnedFd>) {
+    if let Ok(parcel) = Parcel::with(message, descriptors) {
+        let _ = socket::send(socket, &parcel);
+    }
+}

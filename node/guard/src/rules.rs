@@ -1,0 +1,502 @@
+//! The guard's decisions, as a pure state machine. `step(now, event)` returns the actions for the driver.
+//!
+//! Each session has a kill time, which the node postpones whenever its lease is renewed. At that time the guard
+//! *fences* the session: it kills the session's runs, so the cluster can safely start them elsewhere. Only the newest
+//! session may start runs, and only before its kill time. A session that is over never becomes valid again. A run has
+//! ended when all processes of its tree are gone.
+//!
+//! A *kept* run has an `on_disconnect` other than `"stop"`, and survives the fence. It ends by itself, by an order for
+//! that run, or with the node, and its probes may still start. With `stop_after` it also has a *limit*: the guard stops
+//! it that long after the last renewal of the session to which the log assigns it.
+//!
+//! A step visits only the runs that it changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::time::Duration;
+
+use pando_protocol::ids::SessionId;
+use pando_protocol::spec::Signal;
+
+use super::FENCE_MARGIN;
+use super::clock::BootTime;
+use super::messages::{
+    EndedHow, FromGuard, FromReaper, Outlives, RunEnding, RunId, StartOrder, StopLimit, ToGuard, ToReaper,
+};
+
+/// The time that a reaper has to kill its tree. After that the guard kills the reaper. The main process dies with it,
+/// and the guard inherits and kills the other processes. A stopped or starved reaper therefore cannot delay a fence.
+pub const REAPER_PATIENCE: Duration = Duration::from_millis(40);
+
+/// An obituary names at most this many of the sessions that ended while kept runs existed, newest first. Each new
+/// session tells the cluster which runs it adopts, so an older session matters only if all those reports were lost. In
+/// that case the next node process proves that the session is over.
+const SESSIONS_NAMED: usize = 16;
+
+/// The shortest limit, in beats. A shorter limit would stop a run between two regular renewals.
+const SHORTEST_LIMIT: u32 = 2;
+
+/// An event that the guard reacts to.
+#[derive(Debug)]
+pub enum GuardInput {
+    /// A message from the node. The driver holds the descriptors that came with a start order.
+    Node(ToGuard),
+    /// The node process is gone.
+    NodeGone,
+    /// A message from a reaper.
+    Reaper(RunId, FromReaper),
+    /// A reaper has exited, and all its messages have been read.
+    ReaperGone(RunId),
+    /// The driver could not fork a reaper, for this reason.
+    NoReaper(RunId, String),
+    /// All processes that the guard inherited from dead reapers are gone.
+    OrphansGone,
+    /// Time has passed.
+    Tick,
+}
+
+/// An action for the driver.
+#[derive(Debug, PartialEq, Eq)]
+pub enum GuardAction {
+    /// Fork a reaper for this order.
+    Fork(StartOrder),
+    /// Close the descriptors that came with a start order, because the run does not start.
+    Refuse(RunId),
+    /// Send a message to the node.
+    Tell(FromGuard),
+    /// Send an order to a reaper.
+    Order(RunId, ToReaper),
+    /// Send SIGKILL to the reaper itself.
+    KillReaper(RunId),
+    /// Kill all processes that have lost their reaper, and report [`GuardInput::OrphansGone`] when they are gone.
+    EndOrphans,
+    /// All runs are gone. Send an obituary for each of these sessions, and exit.
+    End(Vec<SessionId>),
+}
+
+/// The state of the guard.
+#[derive(Debug, Default)]
+pub struct GuardRules {
+    /// The newest session that the node has renewed, and whether an obituary must name it.
+    newest: Option<(SessionId, bool)>,
+    /// The sessions that are valid or still have runs.
+    sessions: BTreeMap<SessionId, GuardedSession>,
+    runs: BTreeMap<RunId, GuardedRun>,
+    /// The [`GuardedRun::deadline`] of each run that has one.
+    deadlines: BTreeSet<(BootTime, RunId)>,
+    /// The runs whose reaper died without reporting how they ended.
+    lost: BTreeSet<RunId>,
+    /// The number of kept runs.
+    kept_runs: usize,
+    /// The sessions that ended while kept runs existed. The cluster may still count a kept run under any of them, so an
+    /// obituary names them too.
+    kept: BTreeSet<SessionId>,
+    /// The length of a lease, and the shortest limit.
+    pace: Option<(Duration, Duration)>,
+    end: Option<GuardEnd>,
+    actions: Vec<GuardAction>,
+}
+
+#[derive(Debug)]
+struct GuardedSession {
+    kill_at: BootTime,
+    over: bool,
+    /// Whether the node has been sent [`FromGuard::Gone`]. The session stays in the map while limits count from it.
+    is_gone: bool,
+    /// The runs that are killed when the session is over.
+    runs: BTreeSet<RunId>,
+    /// The runs whose limit counts from the last renewal of this session, shortest limit first.
+    limited: BTreeSet<(Duration, RunId)>,
+}
+
+#[derive(Debug)]
+struct GuardedRun {
+    /// The session under which the run started. For a run with a limit, it is the session from which the limit counts.
+    session: SessionId,
+    keep: bool,
+    /// The limit of the run. It becomes `None` when it is reached.
+    limit: Option<StopLimit>,
+    reaper: ReaperState,
+    /// Whether the program has been executed.
+    started: bool,
+    /// Whether the reaper has been ordered to stop the run.
+    is_stopping: bool,
+    /// The end of the grace period of a stop that arrived before the program was executed. The guard keeps this timer,
+    /// because the reaper reads no orders until the exec, and the exec may hang.
+    kill_at: Option<BootTime>,
+    /// The end of the grace period that follows the limit. Nothing postpones it, because the cluster relies on it.
+    last_moment: Option<BootTime>,
+}
+
+impl GuardedSession {
+    /// The run that reaches its limit first, and when it does.
+    fn next_limit(&self, lease: Duration) -> Option<(BootTime, RunId)> {
+        let (after, run) = self.limited.first()?;
+        Some((self.kill_at.plus(FENCE_MARGIN + *after).minus(lease), *run))
+    }
+}
+
+impl GuardedRun {
+    /// The time at which the guard next kills the run or its reaper.
+    fn deadline(&self) -> Option<BootTime> {
+        match self.reaper {
+            ReaperState::Works => self.kill_at.into_iter().chain(self.last_moment).min(),
+            ReaperState::Kills(until) => Some(until),
+            ReaperState::Killed | ReaperState::Lost(_) => None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ReaperState {
+    Works,
+    /// The reaper was ordered to kill its tree. If it has not finished at this time, the guard kills it.
+    Kills(BootTime),
+    /// The guard has killed the reaper.
+    Killed,
+    /// The reaper died without a final report. The flag says whether the guard had ordered the run to be killed.
+    Lost(bool),
+}
+
+/// Why the guard ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum GuardEnd {
+    NodeDied,
+    NodeLeaves,
+    Done,
+}
+
+impl GuardRules {
+    /// Handles an event. The caller must carry out the returned actions in order.
+    pub fn step(&mut self, now: BootTime, event: GuardInput) -> Vec<GuardAction> {
+        // Deadlines come before the event, so that a late renewal cannot revive a session whose kill time has passed.
+        self.fence(now);
+        self.enforce_limits(now);
+        match event {
+            GuardInput::Node(message) => self.hear_node(now, message),
+            GuardInput::NodeGone => self.end_all(now, GuardEnd::NodeDied),
+            GuardInput::Reaper(run, FromReaper::Started { pid }) => self.started(run, pid),
+            GuardInput::Reaper(run, FromReaper::MainEnded) => self.tell(FromGuard::MainEnded { run }),
+            GuardInput::Reaper(run, FromReaper::Ended(ending)) => self.ended(run, ending),
+            GuardInput::NoReaper(run, why) => {
+                let how = EndedHow::StartFailed(why);
+                self.ended(run, RunEnding::without_details(how, false));
+            }
+            GuardInput::ReaperGone(run) => self.reaper_gone(run),
+            GuardInput::OrphansGone => self.bury_lost(),
+            GuardInput::Tick => {}
+        }
+        self.fence(now);
+        self.enforce_limits(now);
+        self.enforce_deadlines(now);
+        self.forget_empty_sessions();
+        self.end_if_done();
+        debug_assert!(self.next_deadline().is_none_or(|at| at > now), "a step must act on every deadline that is due");
+        mem::take(&mut self.actions)
+    }
+
+    /// The time at which the caller must send [`GuardInput::Tick`], if no other event comes first.
+    pub fn next_deadline(&self) -> Option<BootTime> {
+        let fences = self.sessions.values().filter(|session| !session.over).map(|session| session.kill_at);
+        let runs = self.deadlines.first().copied().into_iter().chain(self.next_limit());
+        fences.chain(runs.map(|(at, _)| at)).min()
+    }
+
+    fn hear_node(&mut self, now: BootTime, message: ToGuard) {
+        match message {
+            ToGuard::Configure(_) => self.tell(FromGuard::Configured),
+            ToGuard::Renew { session, kill_at } => self.renew(session, kill_at),
+            ToGuard::Start(order) => self.start(now, order),
+            ToGuard::Stop { run, signal, grace } => self.stop(now, run, signal, grace),
+            ToGuard::Signal { run, signal } => self.order(run, ToReaper::Signal(signal)),
+            ToGuard::Extend { run, time } => self.order(run, ToReaper::Extend(time)),
+            ToGuard::Kill { run } => self.kill(now, run),
+            ToGuard::EndSession { session } => self.end_session(now, session),
+            ToGuard::Leave => self.end_all(now, GuardEnd::NodeLeaves),
+            ToGuard::Call { number } => self.tell(FromGuard::Here { number }),
+            ToGuard::Pace { lease, beat } => self.pace = Some((lease, (beat * SHORTEST_LIMIT).min(lease))),
+            ToGuard::Limit { run, session, limit } => self.replace_limit(run, session, limit),
+        }
+    }
+
+    fn renew(&mut self, session: SessionId, kill_at: BootTime) {
+        let known = self.newest.map_or(SessionId(0), |(newest, _)| newest);
+        match self.sessions.get_mut(&session) {
+            Some(current) if current.over => return,
+            // A renewal with an earlier kill time never shortens the lease.
+            Some(current) => current.kill_at = current.kill_at.max(kill_at),
+            None if self.newest.is_some() && session <= known => return,
+            None => {
+                self.newest = Some((session, true));
+                let (runs, limited) = Default::default();
+                self.sessions.insert(session, GuardedSession { kill_at, over: false, is_gone: false, runs, limited });
+            }
+        }
+        if let Some(current) = self.sessions.get(&session) {
+            let kill_at = current.kill_at;
+            self.tell(FromGuard::Renewed { session, kill_at });
+        }
+    }
+
+    fn start(&mut self, now: BootTime, order: StartOrder) {
+        let is_newest = self.newest.is_some_and(|(newest, _)| newest == order.session);
+        let lives = self.sessions.get(&order.session).is_some_and(|session| !session.over && now < session.kill_at);
+        let may_start = match order.outlives {
+            Outlives::AndRestarts if order.run.probe == 0 => true,
+            Outlives::Until(_) if self.pace.is_none() => false,
+            _ => is_newest && lives || self.is_probe_of_kept(order.run),
+        };
+        if !may_start || self.end.is_some() || self.runs.contains_key(&order.run) {
+            self.actions.push(GuardAction::Refuse(order.run));
+            self.tell(FromGuard::NotStarted { run: order.run });
+            return;
+        }
+        let keep = order.outlives != Outlives::Never;
+        let run = GuardedRun {
+            session: order.session,
+            keep,
+            limit: None,
+            reaper: ReaperState::Works,
+            started: false,
+            is_stopping: false,
+            kill_at: None,
+            last_moment: None,
+        };
+        self.runs.insert(order.run, run);
+        self.kept_runs += usize::from(keep);
+        if let Some(session) = self.sessions.get_mut(&order.session).filter(|_| !keep) {
+            session.runs.insert(order.run);
+        }
+        if let (Outlives::Until(limit), 0) = (order.outlives, order.run.probe) {
+            self.set_limit(order.run, order.session, limit);
+        }
+        self.actions.push(GuardAction::Fork(order));
+    }
+
+    fn replace_limit(&mut self, run: RunId, session: SessionId, limit: StopLimit) {
+        if self.sessions.get(&session).is_some_and(|session| !session.over) && self.take_limit(run).is_some() {
+            self.set_limit(run, session, limit);
+        }
+    }
+
+    fn set_limit(&mut self, run: RunId, id: SessionId, limit: StopLimit) {
+        let Some((known, session)) = self.runs.get_mut(&run).zip(self.sessions.get_mut(&id)) else { return };
+        let after = limit.after.max(self.pace.unwrap_or_default().1);
+        (known.session, known.limit) = (id, Some(StopLimit { after, ..limit }));
+        session.limited.insert((after, run));
+    }
+
+    fn take_limit(&mut self, run: RunId) -> Option<StopLimit> {
+        let known = self.runs.get_mut(&run)?;
+        let limit = known.limit.take()?;
+        self.sessions.get_mut(&known.session)?.limited.remove(&(limit.after, run));
+        Some(limit)
+    }
+
+    fn next_limit(&self) -> Option<(BootTime, RunId)> {
+        let (lease, _) = self.pace?;
+        self.sessions.values().filter_map(|session| session.next_limit(lease)).min()
+    }
+
+    /// Stops the runs that have reached their limit. The grace period counts from the limit, even if the guard wakes up
+    /// late.
+    fn enforce_limits(&mut self, now: BootTime) {
+        while let Some((at, run)) = self.next_limit().filter(|(at, _)| *at <= now)
+            && let Some(StopLimit { signal, grace, .. }) = self.take_limit(run)
+        {
+            self.tell(FromGuard::Overdue { run });
+            if !grace.is_zero() && self.runs.get(&run).is_some_and(|known| !known.is_stopping) {
+                self.order(run, ToReaper::Stop { signal, grace: Some(grace) });
+            }
+            self.change(run, |known| known.last_moment = Some(at.plus(grace)));
+        }
+    }
+
+    /// Changes a run, and updates its entry in `deadlines`.
+    fn change(&mut self, run: RunId, change: impl FnOnce(&mut GuardedRun)) {
+        let Some(known) = self.runs.get_mut(&run) else { return };
+        if let Some(at) = known.deadline() {
+            self.deadlines.remove(&(at, run));
+        }
+        change(known);
+        self.deadlines.extend(known.deadline().map(|at| (at, run)));
+    }
+
+    fn is_probe_of_kept(&self, run: RunId) -> bool {
+        let child = self.runs.get(&RunId { probe: 0, ..run });
+        run.probe > 0 && child.is_some_and(|child| child.keep && child.reaper == ReaperState::Works)
+    }
+
+    fn started(&mut self, run: RunId, pid: u32) {
+        self.change(run, |known| (known.started, known.kill_at) = (true, None));
+        // Only the driver knows the process id of the reaper, so it fills that in.
+        self.tell(FromGuard::Started { run, pid, reaper: 0 });
+    }
+
+    fn stop(&mut self, now: BootTime, run: RunId, signal: Signal, grace: Option<Duration>) {
+        self.change(run, |known| {
+            known.is_stopping = true;
+            known.kill_at = grace.filter(|_| !known.started).map(|grace| now.plus(grace));
+        });
+        self.order(run, ToReaper::Stop { signal, grace });
+    }
+
+    fn enforce_deadlines(&mut self, now: BootTime) {
+        while let Some((_, run)) = self.deadlines.first().copied().filter(|(at, _)| *at <= now) {
+            if self.works(run) {
+                // The probes of the child are killed too. They would outlive it if the node hangs.
+                let last = if run.probe == 0 { RunId { probe: u32::MAX, ..run } } else { run };
+                self.kill_all(now, self.runs.range(run..=last).map(|(id, _)| *id).collect());
+            } else {
+                self.change(run, |known| known.reaper = ReaperState::Killed);
+                self.actions.push(GuardAction::KillReaper(run));
+            }
+        }
+    }
+
+    fn works(&self, run: RunId) -> bool {
+        self.runs.get(&run).is_some_and(|known| known.reaper == ReaperState::Works)
+    }
+
+    fn order(&mut self, run: RunId, order: ToReaper) {
+        if self.works(run) {
+            self.actions.push(GuardAction::Order(run, order));
+        }
+    }
+
+    fn kill(&mut self, now: BootTime, run: RunId) {
+        if self.works(run) {
+            self.change(run, |known| known.reaper = ReaperState::Kills(now.plus(REAPER_PATIENCE)));
+            self.actions.push(GuardAction::Order(run, ToReaper::Kill));
+        }
+    }
+
+    fn kill_all(&mut self, now: BootTime, runs: Vec<RunId>) {
+        for run in runs {
+            self.kill(now, run);
+        }
+    }
+
+    /// Kills the runs of a session that is over, except for the kept ones.
+    fn kill_unkept(&mut self, now: BootTime, session: SessionId) {
+        // A kept run of any earlier session counts here, because this session may have adopted it.
+        if self.kept_runs > 0 {
+            self.kept.insert(session);
+            if self.kept.len() > SESSIONS_NAMED {
+                self.kept.pop_first();
+            }
+        }
+        self.kill_all(
+            now,
+            self.sessions.get(&session).into_iter().flat_map(|session| &session.runs).copied().collect(),
+        );
+        debug_assert!(
+            self.sessions
+                .get(&session)
+                .is_none_or(|known| known.over && known.runs.iter().all(|run| !self.works(*run))),
+            "a run of {session} has survived its fence"
+        );
+    }
+
+    fn end_session(&mut self, now: BootTime, session: SessionId) {
+        if let Some((newest, named)) = &mut self.newest
+            && *newest == session
+        {
+            *named = false;
+        }
+        if let Some(current) = self.sessions.get_mut(&session).filter(|current| !current.is_gone) {
+            current.over = true;
+            self.kill_unkept(now, session);
+        }
+    }
+
+    fn end_all(&mut self, now: BootTime, end: GuardEnd) {
+        // The first reason counts. A node that has shut down in order is not reported dead when its socket closes.
+        self.end.get_or_insert(end);
+        for session in self.sessions.values_mut() {
+            session.over = true;
+        }
+        self.kill_all(now, self.runs.keys().copied().collect());
+    }
+
+    fn fence(&mut self, now: BootTime) {
+        let due = self.sessions.iter_mut().filter(|(_, session)| !session.over && session.kill_at <= now);
+        let due: Vec<SessionId> = due
+            .map(|(id, session)| {
+                session.over = true;
+                *id
+            })
+            .collect();
+        for session in due {
+            self.tell(FromGuard::Fenced { session });
+            self.kill_unkept(now, session);
+        }
+    }
+
+    fn ended(&mut self, run: RunId, mut ending: RunEnding) {
+        self.take_limit(run);
+        let Some(known) = self.runs.remove(&run) else { return };
+        if let Some(at) = known.deadline() {
+            self.deadlines.remove(&(at, run));
+        }
+        if let Some(session) = self.sessions.get_mut(&known.session) {
+            session.runs.remove(&run);
+        }
+        self.lost.remove(&run);
+        self.kept_runs -= usize::from(known.keep);
+        // The guard's own SIGKILL may end the main process before the reaper has read the order to kill it.
+        ending.killed |= known.reaper != ReaperState::Works && ending.how == EndedHow::Signal(Signal::KILL);
+        self.tell(FromGuard::Ended { run, ending });
+    }
+
+    fn reaper_gone(&mut self, run: RunId) {
+        if self.runs.contains_key(&run) {
+            self.change(run, |known| known.reaper = ReaperState::Lost(known.reaper != ReaperState::Works));
+            self.lost.insert(run);
+            self.actions.push(GuardAction::EndOrphans);
+        }
+    }
+
+    /// Ends the runs that lost their reaper, now that their processes are gone. If the guard had ordered a run to be
+    /// killed, it reports SIGKILL as the cause.
+    fn bury_lost(&mut self) {
+        for run in mem::take(&mut self.lost) {
+            let killed = self.runs.get(&run).is_some_and(|known| known.reaper == ReaperState::Lost(true));
+            let how = if killed { EndedHow::Signal(Signal::KILL) } else { EndedHow::ReaperLost };
+            self.ended(run, RunEnding::without_details(how, killed));
+        }
+    }
+
+    fn forget_empty_sessions(&mut self) {
+        self.sessions.retain(|id, session| {
+            if session.over && session.runs.is_empty() && !mem::replace(&mut session.is_gone, true) {
+                self.actions.push(GuardAction::Tell(FromGuard::Gone { session: *id }));
+            }
+            !session.is_gone || !session.limited.is_empty()
+        });
+    }
+
+    fn end_if_done(&mut self) {
+        let Some(end) = self.end else { return };
+        if end == GuardEnd::Done || !self.runs.is_empty() {
+            return;
+        }
+        debug_assert!(
+            self.kept_runs == 0 && self.deadlines.is_empty() && self.lost.is_empty() && self.sessions.is_empty(),
+            "an obituary must wait until nothing is left"
+        );
+        let newest = self.newest.filter(|(_, named)| *named).map(|(session, _)| session);
+        let named = self.kept.iter().copied().chain(newest).filter(|_| end == GuardEnd::NodeDied);
+        let named: BTreeSet<SessionId> = named.collect();
+        self.end = Some(GuardEnd::Done);
+        // The newest session comes first, because the cluster most likely counts the runs under it.
+        self.actions.push(GuardAction::End(named.into_iter().rev().collect()));
+    }
+
+    fn tell(&mut self, message: FromGuard) {
+        self.actions.push(GuardAction::Tell(message));
+    }
+}
+
+#[cfg(test)]
+mod tests;

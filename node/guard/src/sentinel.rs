@@ -1,0 +1,118 @@
+//! The sentinel kills the remaining processes of all children if the guard is killed together with node and reapers.
+//!
+//! It is a shell, so a command that kills all Pando processes by name or by program file does not hit it. It reads
+//! from a pipe that the guard keeps open. A line means that nothing is left, and the sentinel exits. If the pipe closes
+//! without a line, the sentinel runs `pando-node sweep`.
+//!
+//! A killed process keeps its descriptors for as long as one of its threads hangs on a disk. So only the guard, which
+//! uses no disk, holds the pipe. For the same reason the sentinel does not wait for the lock of the data folder. It
+//! shares that lock, so the next node process cannot start children during the sweep.
+
+use std::io::{self, PipeReader};
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use tokio::process::Command;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use super::marks::MARK_FILE;
+use super::{GuardLock, LockError, mark, say, sweep};
+
+/// The paths come from the environment, so that a search for Pando's name in command lines does not find the shell.
+const SCRIPT: &str = r#"trap '' HUP INT QUIT TERM; read -r line || exec "$PROGRAM" sweep "$DATA""#;
+/// The variable in which the sentinel has the mark. It also tells the sweep that its standard output is the held lock.
+const SENTINEL_MARK: &str = "SENTINEL_MARK";
+/// How long a sweep that was started by hand waits for the lock. A dying process may hold it for a moment.
+const LOCK_LIMIT: Duration = Duration::from_secs(1);
+/// The pause before a killed sentinel is replaced.
+const RESTART_DELAY: Duration = Duration::from_millis(100);
+/// How long the node waits for a dismissed sentinel to exit.
+const EXIT_LIMIT: Duration = Duration::from_secs(1);
+
+/// The node's handle to its sentinel. The sentinel stays if the handle is dropped.
+#[derive(Debug)]
+pub struct Sentinel {
+    task: JoinHandle<()>,
+    kill: CancellationToken,
+}
+
+impl Sentinel {
+    /// Starts the sentinel of a data folder. The guard must have the only writing end of `pipe` as its standard output.
+    pub fn start(program: &Path, data: &Path, mark: &str, pipe: PipeReader, lock: OwnedFd, runtime: &Handle) -> Self {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", SCRIPT, "sentinel"]).env_clear().env("PROGRAM", program).env("DATA", data);
+        shell.env(SENTINEL_MARK, mark).stdin(pipe).stdout(lock).process_group(0);
+        let kill = CancellationToken::new();
+        let running = keep_running(shell, kill.clone());
+        let task = runtime.spawn(async {
+            if let Err(error) = running.await {
+                tracing::warn!(
+                    %error,
+                    "cannot start /bin/sh as the sentinel: if node, guard and reapers are killed together, \
+                     subprocesses of children run until the node starts again"
+                );
+            }
+        });
+        Self { task, kill }
+    }
+
+    /// Waits for the sentinel to exit after the end of the guard, and kills it if that takes long.
+    pub async fn end(mut self) {
+        if tokio::time::timeout(EXIT_LIMIT, &mut self.task).await.is_err() {
+            self.kill().await;
+        }
+    }
+
+    /// Ends the sentinel, and frees its share of the lock. The caller must sweep in its place.
+    pub async fn kill(self) {
+        self.kill.cancel();
+        _ = tokio::time::timeout(EXIT_LIMIT, self.task).await;
+    }
+}
+
+async fn keep_running(mut shell: Command, kill: CancellationToken) -> io::Result<()> {
+    while !kill.is_cancelled() {
+        let mut sentinel = shell.spawn()?;
+        let Some(status) = kill.run_until_cancelled(sentinel.wait()).await else { return sentinel.kill().await };
+        if status?.code().is_some() {
+            break;
+        }
+        kill.run_until_cancelled(tokio::time::sleep(RESTART_DELAY)).await;
+    }
+    Ok(())
+}
+
+/// Tells the sentinel that no process of a child is left.
+pub(super) fn dismiss(pipe: impl AsFd) {
+    // This fails only if the sentinel is gone already.
+    let _ = rustix::io::write(pipe, b"\n");
+}
+
+/// Runs `pando-node sweep DATA`. Started by hand, it kills nothing while a node or guard uses the data folder.
+pub fn main(data: &Path) -> ExitCode {
+    let (text, code) = match sweep_folder(data) {
+        Ok(0) => return ExitCode::SUCCESS,
+        Ok(killed) => (format!("the guard is gone; leftover processes killed: {killed}"), ExitCode::SUCCESS),
+        Err(error) => (format!("{error:#}"), ExitCode::FAILURE),
+    };
+    say(&format!("pando-node sweep: {text}\n"));
+    code
+}
+
+#[expect(clippy::disallowed_methods, reason = "in a process of its own")]
+fn sweep_folder(data: &Path) -> anyhow::Result<usize> {
+    if let Ok(mark) = std::env::var(SENTINEL_MARK) {
+        return Ok(sweep(&mark)?);
+    }
+    anyhow::ensure!(data.join(MARK_FILE).exists(), "{data:?} is not the data folder of a node");
+    let _lock = match GuardLock::acquire_existing(data, LOCK_LIMIT) {
+        // The next node process was faster, and it sweeps by itself.
+        Err(LockError::Held { .. }) => return Ok(0),
+        lock => lock?,
+    };
+    Ok(sweep(&mark(data)?)?)
+}

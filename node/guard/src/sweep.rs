@@ -1,0 +1,148 @@
+//! Finds and kills the processes that a dead guard left behind, by their [marks](crate::marks).
+//!
+//! No process id is stored, so a reused id or a reboot cannot make a sweep kill an unrelated process.
+
+use std::collections::HashSet;
+use std::io;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, PidfdFlags, Signal};
+
+use super::procfs::{self, Stat};
+use crate::cgroups::RunCgroup;
+use crate::marks::{MARK_VARIABLE, limit_of};
+
+/// For how long leftovers are killed before they count as unkillable.
+const SWEEP_LIMIT: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_millis(2);
+
+/// Why leftovers could not be removed.
+#[derive(Debug, thiserror::Error)]
+pub enum SweepError {
+    /// `/proc` cannot be read.
+    #[error("cannot search /proc for processes that an earlier run left")]
+    Proc(#[source] io::Error),
+    /// Some processes survived SIGKILL.
+    #[error(
+        "processes {pids:?} of an earlier run did not end within {SWEEP_LIMIT:?} of SIGKILL: end them, or restart the \
+         machine, before this node runs again"
+    )]
+    Left {
+        /// Their process ids.
+        pids: Vec<i32>,
+    },
+}
+
+/// Kills all processes with this mark and their descendants. Blocks until they are gone, and returns their number.
+/// The caller must hold the [`super::GuardLock`], and no guard may run.
+///
+/// # Errors
+/// [`SweepError::Left`] if some do not die.
+#[expect(clippy::disallowed_methods, reason = "sleeps where no lease waits")]
+pub fn sweep(mark: &str) -> Result<usize, SweepError> {
+    let mut first_kill = None;
+    let mut found = HashSet::new();
+    let cgroup = crate::cgroups::left_over(mark);
+    // One search misses a process that forks and exits at just that moment.
+    let mut empty_searches = 0;
+    while empty_searches < 2 {
+        // A process can drop both marks, but it stays in its cgroup.
+        let inside = cgroup.iter().flat_map(RunCgroup::processes).filter_map(|pid| Stat::of(pid).ok().flatten());
+        found.extend(inside.map(|process| (process.pid, process.started)));
+        let left = search(mark, &found).map_err(SweepError::Proc)?;
+        if left.is_empty() {
+            empty_searches += 1;
+            continue;
+        }
+        empty_searches = 0;
+        left.iter().for_each(kill);
+        cgroup.iter().for_each(RunCgroup::kill);
+        if first_kill.get_or_insert_with(Instant::now).elapsed() > SWEEP_LIMIT {
+            return Err(SweepError::Left { pids: left.iter().map(|process| number(process.pid)).collect() });
+        }
+        found.extend(left.iter().map(|process| (process.pid, process.started)));
+        std::thread::sleep(PAUSE);
+    }
+    cgroup.iter().for_each(|cgroup| _ = cgroup.try_remove());
+    Ok(found.len())
+}
+
+/// The processes with this mark and their descendants, except for the calling process.
+///
+/// # Errors
+/// If `/proc` cannot be read.
+pub fn find_marked(mark: &str) -> io::Result<Vec<Pid>> {
+    Ok(search(mark, &HashSet::new())?.iter().map(|process| process.pid).collect())
+}
+
+/// `known` holds the id and start time of processes that were found before. They may have lost their parent since.
+fn search(mark: &str, known: &HashSet<(Pid, u64)>) -> io::Result<Vec<Stat>> {
+    let own = rustix::process::getpid();
+    let (mut found, mut others) = (Vec::new(), Vec::new());
+    for process in procfs::living()?.into_iter().filter(|process| process.pid != own) {
+        let is_ours = known.contains(&(process.pid, process.started)) || is_marked(process.pid, mark)?;
+        if is_ours { found.push(process) } else { others.push(process) }
+    }
+    let mut next = 0;
+    while let Some(&Stat { pid, started, .. }) = found.get(next) {
+        found.extend(others.extract_if(.., |other| other.parent == Some(pid) && other.started >= started));
+        next += 1;
+    }
+    Ok(found)
+}
+
+fn is_marked(pid: Pid, mark: &str) -> io::Result<bool> {
+    let limits = procfs::read(pid, "limits")?.unwrap_or_default();
+    let soft = limits.lines().find_map(|line| line.strip_prefix("Max file locks")?.split_whitespace().next());
+    if soft.is_some_and(|soft| soft.parse() == Ok(limit_of(mark.as_bytes()))) {
+        return Ok(true);
+    }
+    let entry = format!("{MARK_VARIABLE}={mark}");
+    Ok(procfs::read(pid, "environ")?.unwrap_or_default().split('\0').any(|found| found == entry))
+}
+
+/// Pins the process before it checks the start time again, so that the signal cannot hit a process that reuses the id.
+fn kill(process: &Stat) {
+    let Ok(pinned) = rustix::process::pidfd_open(process.pid, PidfdFlags::empty()) else { return };
+    if matches!(Stat::of(process.pid), Ok(Some(now)) if now.started == process.started) {
+        let _ = rustix::process::pidfd_send_signal(pinned, Signal::KILL);
+    }
+}
+
+fn number(pid: Pid) -> i32 {
+    pid.as_raw_nonzero().get()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+    use crate::marks::mark;
+
+    #[test]
+    fn a_mark_stays_the_same() {
+        let data = tempfile::tempdir().unwrap();
+        assert_eq!(mark(data.path()).unwrap(), mark(data.path()).unwrap());
+        assert_eq!(limit_of(b"a"), 0x6bd8_f713_2180_7b23);
+    }
+
+    #[test]
+    fn a_sweep_kills_what_has_the_mark_and_nothing_else() {
+        let data = tempfile::tempdir().unwrap();
+        let mark = mark(data.path()).unwrap();
+        let spawn = |mark: &str| Command::new("sleep").arg("60").env(MARK_VARIABLE, mark).spawn().unwrap();
+        let (mut ours, mut other) = (spawn(&mark), spawn("another"));
+        // Until the exec, the process has its parent's environment.
+        let began = Instant::now();
+        while find_marked(&mark).unwrap().is_empty() && began.elapsed() < SWEEP_LIMIT {
+            std::thread::yield_now();
+        }
+        assert_eq!(sweep(&mark).unwrap(), 1);
+        assert!(!ours.wait().unwrap().success());
+        assert!(other.try_wait().unwrap().is_none());
+        other.kill().unwrap();
+        other.wait().unwrap();
+        assert_eq!(sweep(&mark).unwrap(), 0);
+    }
+}

@@ -1,0 +1,25 @@
+//! What all parts of a node stand on.
+//!
+//! | Module | Subject |
+//! | --- | --- |
+//! | [`threads`], [`disk`], [`memory`] | the threads, the disk and the memory of this process |
+//! | [`transport`], [`directory`], [`peer`] | the connections to other nodes, their addresses, and the calls between nodes |
+//! | [`builds`], [`upgrade`], [`restart`] | which program runs, and what follows when it ends |
+//! | [`traces`] | spans and their export |
+
+#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test keeps no lease"))]
+
+pub mod builds;
+pub mod deadline;
+pub mod directory;
+pub mod disk;
+pub mod memory;
+pub mod peer;
+pub mod played;
+pub mod restart;
+pub mod threads;
+pub mod traces;
+pub mod transport;
+pub mod upgrade;
+
+use pando_node_guard as guard;

@@ -1,0 +1,56 @@
+//! The place where a simulator replaces the threads and the sockets of nodes.
+//!
+//! A shipped node never calls [`install`]. The simulator runs many nodes on one thread, and knows which of them is asking.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use futures_util::future::BoxFuture;
+use quinn::AsyncUdpSocket;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc::UnboundedReceiver;
+
+/// Played threads and a played network.
+pub trait Surroundings: Sync {
+    /// Waits for as long as another thread would need for a step. The caller then does the step itself.
+    fn wait(&self, work: Work) -> BoxFuture<'static, ()>;
+
+    /// Opens the node's UDP socket.
+    fn udp_socket(&self) -> Arc<dyn AsyncUdpSocket>;
+
+    /// Opens the node's TCP port.
+    fn listen(&self) -> Connections;
+
+    /// Makes a TCP connection to another node.
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn PlayedStream>>>;
+}
+
+/// What a step on another thread does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Work {
+    /// It computes or reads.
+    Read,
+    /// It writes to the disk and syncs it.
+    Write,
+}
+
+/// A played TCP connection.
+pub trait PlayedStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> PlayedStream for T {}
+
+/// The connections that arrive at a played port, each with the address of its peer.
+pub type Connections = UnboundedReceiver<(Box<dyn PlayedStream>, SocketAddr)>;
+
+static SURROUNDINGS: OnceLock<&'static dyn Surroundings> = OnceLock::new();
+
+/// Makes all nodes of this process use these surroundings. Only the first call counts.
+pub fn install(surroundings: &'static dyn Surroundings) {
+    _ = SURROUNDINGS.set(surroundings);
+}
+
+/// The played surroundings, if this process is a simulator.
+pub fn surroundings() -> Option<&'static dyn Surroundings> {
+    SURROUNDINGS.get().copied()
+}

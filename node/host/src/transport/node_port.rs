@@ -1,0 +1,68 @@
+//! The port on which nodes reach each other, over UDP and TCP. Its sockets are real, or those of a simulator.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use pando_protocol::client::identity::Identity;
+use pando_protocol::client::quic::{self, Bound, Tuning};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_util::either::Either;
+
+use super::tcp;
+use crate::played::{self, Connections, PlayedStream};
+
+/// A TCP connection between two nodes. The right one is played.
+pub type NodeStream = Either<TcpStream, Box<dyn PlayedStream>>;
+
+/// The TCP port of a node.
+#[derive(Debug)]
+pub enum NodeListener {
+    /// A socket of the kernel.
+    Real(TcpListener),
+    /// A port of a simulator.
+    Played(Connections),
+}
+
+impl NodeListener {
+    /// Listens on an address.
+    pub fn open(address: SocketAddr) -> io::Result<Self> {
+        match played::surroundings() {
+            Some(played) => Ok(Self::Played(played.listen())),
+            None => tcp::listen(address).map(Self::Real),
+        }
+    }
+
+    /// The next connection. This is cancel-safe.
+    pub(super) async fn accept(&mut self) -> io::Result<(NodeStream, SocketAddr)> {
+        match self {
+            Self::Real(listener) => listener.accept().await.map(|(socket, peer)| (Either::Left(socket), peer)),
+            Self::Played(connections) => {
+                let (stream, peer) = connections.recv().await.ok_or(io::ErrorKind::NotConnected)?;
+                Ok((Either::Right(stream), peer))
+            }
+        }
+    }
+}
+
+/// Opens the QUIC endpoint of a node.
+pub fn bind(identity: &Identity, address: SocketAddr, tuning: &Tuning) -> io::Result<Bound> {
+    let Some(played) = played::surroundings() else { return quic::bind(identity, address, tuning) };
+    let bound = quic::bind(identity, (Ipv4Addr::LOCALHOST, 0).into(), tuning)?;
+    bound.endpoint.rebind_abstract(played.udp_socket())?;
+    Ok(bound)
+}
+
+/// Connects to the node at `host:port` over TCP.
+pub async fn connect(address: &str) -> io::Result<NodeStream> {
+    tcp::connect_with(address, connect_to).await
+}
+
+/// Connects to one address of a node over TCP.
+pub(super) async fn connect_to(address: SocketAddr) -> io::Result<NodeStream> {
+    if let Some(played) = played::surroundings() {
+        return played.connect(address).await.map(Either::Right);
+    }
+    let socket = tcp::connect_to(address).await?;
+    socket.set_nodelay(true)?;
+    Ok(Either::Left(socket))
+}

@@ -1,0 +1,484 @@
+//! Connections to other nodes: one for each (lane, node), dialled once for everybody who waits for it.
+//!
+//! ```text
+//!   absent ──asked──► dialling (a task of its own) ──► up ──closed──► absent
+//!                          └──failed──► resting (50 to 200 ms) ──asked──► dialling
+//! ```
+//!
+//! A caller that gives up does not cancel the dial: heartbeats give up after 50 ms, and a handshake that was begun anew each
+//! time would never end.
+//!
+//! A node may have moved. So a dial also tries the address that the node last advertised, and the one in `--voters`. It ends with
+//! a `greeting`, which refuses a node of another cluster.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use pando_protocol::client::frames::{self, FrameReader, FrameWriter};
+use pando_protocol::client::identity::Identity;
+use pando_protocol::client::quic::{self, CloseCode, Purpose, Tuning};
+use pando_protocol::ids::NodeName;
+use pando_protocol::message::Channel;
+use quinn::{Connection, Endpoint};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tracing::{debug, warn};
+
+use super::affiliation::Meeting;
+use super::greeting::{self, Updates};
+use super::{Affiliation, Credentials};
+use crate::threads;
+
+/// What a connection is for. Lanes do not share a connection, because one whose receiver is slow holds up all its streams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Lane {
+    /// Raft's appends, votes and snapshots.
+    Raft,
+    /// Raft's heartbeats, which must not wait behind a large append.
+    Heartbeat,
+    /// A runner's session, and short questions about the cluster itself.
+    Session,
+    /// Single requests between nodes.
+    Call,
+    /// Logs and relayed reads, which a slow client may hold up.
+    Bulk,
+    /// Questions about one address. No other address of the node is tried.
+    Probe,
+    /// The streams that this voter passes on for other nodes, except their beats.
+    Forwarded,
+}
+
+impl Lane {
+    fn purpose(self) -> Purpose {
+        match self {
+            Self::Raft | Self::Session | Self::Forwarded => Purpose::Cluster,
+            Self::Heartbeat => Purpose::Heartbeats,
+            Self::Call | Self::Probe => Purpose::Requests,
+            Self::Bulk => Purpose::Bulk,
+        }
+    }
+}
+
+/// The connections of a node to its peers. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Peers(Arc<ConnectionPool>);
+
+#[derive(Debug)]
+struct ConnectionPool {
+    endpoint: Endpoint,
+    /// The runtime that drives urgent connections.
+    urgent: Handle,
+    credentials: Credentials,
+    tuning: Tuning,
+    slots: Mutex<HashMap<(Lane, NodeName), Slot>>,
+}
+
+#[derive(Debug)]
+struct Slot {
+    address: String,
+    /// Dials that failed since one worked.
+    failures: u32,
+    /// The reason of the last refusal that was logged: a peer that refuses is dialled again and again, and told of once.
+    refused: Option<String>,
+    /// When a caller last asked for the connection.
+    used: Instant,
+    state: DialState,
+    /// It is `None` unless the node has answered the greeting.
+    greeting: Option<Updates>,
+}
+
+#[derive(Debug)]
+enum DialState {
+    Dialling(watch::Receiver<Option<Dialled>>),
+    Up(Connection),
+    Resting { until: Instant, why: String },
+}
+
+type Dialled = Result<Connection, String>;
+
+/// What a caller has to do next.
+enum DialStep {
+    Take(Connection),
+    Wait(watch::Receiver<Option<Dialled>>),
+    Rest { until: Instant, why: String },
+}
+
+impl Peers {
+    /// A pool that dials from `endpoint` with the times of `tuning`. Urgent connections run on the caller's runtime.
+    pub fn new(endpoint: Endpoint, credentials: Credentials, tuning: &Tuning) -> Self {
+        Self(Arc::new(ConnectionPool {
+            endpoint,
+            urgent: Handle::current(),
+            credentials,
+            tuning: tuning.clone(),
+            slots: Mutex::default(),
+        }))
+    }
+
+    /// Who dials.
+    pub fn identity(&self) -> Identity {
+        self.0.credentials.now()
+    }
+
+    /// The cluster of the node that dials.
+    pub fn affiliation(&self) -> &Affiliation {
+        self.0.credentials.affiliation()
+    }
+
+    /// The connection to the node `name`, which is dialled at `address` (`host:port`, resolved at each dial) if there is none.
+    /// Its certificate is verified to be that node's.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::TimedOut`] after `limit`; [`io::ErrorKind::ConnectionRefused`] where dialling failed, or failed just
+    /// now and the pause after it outlasts `limit`.
+    pub async fn connection(
+        &self,
+        lane: Lane,
+        name: &NodeName,
+        address: &str,
+        limit: Duration,
+    ) -> io::Result<Connection> {
+        let end = Instant::now() + limit;
+        loop {
+            match self.step(lane, name, address) {
+                DialStep::Take(connection) => return Ok(connection),
+                DialStep::Rest { until, why } if until >= end => return Err(refused(name, address, &why)),
+                DialStep::Rest { until, .. } => sleep_until(until).await,
+                DialStep::Wait(mut dialled) => {
+                    let done = timeout_at(end, dialled.wait_for(Option::is_some)).await;
+                    let done = done.map_err(|_| late(name, address, limit))?;
+                    // The sender goes without a word only when the runtime is going down.
+                    let result = done.map(|done| done.clone()).unwrap_or_default();
+                    let result = result.unwrap_or_else(|| Err("this node is stopping".to_owned()));
+                    return result.map_err(|why| refused(name, address, &why));
+                }
+            }
+        }
+    }
+
+    /// Opens a stream for `channel` to a node.
+    ///
+    /// # Errors
+    /// As [`Self::connection`]; also [`io::ErrorKind::ConnectionReset`] where the connection is lost meanwhile.
+    pub async fn open(
+        &self,
+        lane: Lane,
+        channel: Channel,
+        name: &NodeName,
+        address: &str,
+        limit: Duration,
+    ) -> io::Result<(FrameWriter, FrameReader)> {
+        let end = Instant::now() + limit;
+        let connection = self.connection(lane, name, address, limit).await?;
+        if matches!(channel, Channel::Session | Channel::Lease | Channel::Mail | Channel::Forward)
+            && self.is_too_old_to_vote(lane, name)
+        {
+            return Err(refused(name, address, "its build has no cluster id, so it is not a voter of this cluster"));
+        }
+        let opened = timeout_at(end, frames::open(&connection, channel)).await;
+        Ok(opened.map_err(|_| late(name, address, limit))??)
+    }
+
+    /// One request and its one answer, on a stream of their own. `limit` bounds each silence, not the whole transfer.
+    ///
+    /// # Errors
+    /// As [`Self::open`]; also [`io::ErrorKind::InvalidData`] where the answer cannot be read. After
+    /// [`io::ErrorKind::TimedOut`] and [`io::ErrorKind::ConnectionReset`] the request may have been acted on.
+    pub async fn call<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        lane: Lane,
+        channel: Channel,
+        name: &NodeName,
+        address: &str,
+        question: &Q,
+        limit: Duration,
+    ) -> io::Result<A> {
+        let connection = self.connection(lane, name, address, limit).await?;
+        match frames::call(&connection, channel, question, limit).await {
+            Err(frames::FrameError::Silent(_)) => Err(late(name, address, limit)),
+            answer => Ok(answer?),
+        }
+    }
+
+    /// Closes every connection; later requests dial anew.
+    pub fn close(&self) {
+        for (_, slot) in self.slots().drain() {
+            if let DialState::Up(connection) = slot.state {
+                quic::close(&connection, CloseCode::Stopping, "this node is stopping");
+            }
+        }
+    }
+
+    /// All voters of a cluster with an id answer greetings. An older build may have founded a second cluster.
+    fn is_too_old_to_vote(&self, lane: Lane, name: &NodeName) -> bool {
+        let is_old = |slot: &Slot| matches!(slot.state, DialState::Up(_)) && slot.greeting.is_none();
+        self.affiliation().id().is_some() && self.slots().get(&(lane, name.clone())).is_some_and(is_old)
+    }
+
+    /// Takes a step under the lock, so that two callers never begin two dials.
+    fn step(&self, lane: Lane, name: &NodeName, address: &str) -> DialStep {
+        let mut slots = self.slots();
+        let key = (lane, name.clone());
+        let (mut failures, mut refused) = (0, None);
+        if let Some(slot) = slots.get_mut(&key).filter(|slot| slot.address == address) {
+            slot.used = Instant::now();
+            slot.rest_where_refused(name);
+            (failures, refused) = (slot.failures, slot.refused.clone());
+            match &slot.state {
+                DialState::Up(connection) if connection.close_reason().is_none() => {
+                    return DialStep::Take(connection.clone());
+                }
+                DialState::Dialling(dialled) => return DialStep::Wait(dialled.clone()),
+                DialState::Resting { until, why } if Instant::now() < *until => {
+                    return DialStep::Rest { until: *until, why: why.clone() };
+                }
+                DialState::Up(_) | DialState::Resting { .. } => {}
+            }
+        }
+        let (sender, receiver) = watch::channel(None);
+        let state = DialState::Dialling(receiver.clone());
+        slots.insert(
+            key,
+            Slot { address: address.to_owned(), failures, refused, used: Instant::now(), state, greeting: None },
+        );
+        let runtime = if lane.purpose().is_urgent() { self.0.urgent.clone() } else { threads::Pool::Work.handle() };
+        runtime.spawn(self.clone().dial(lane, name.clone(), address.to_owned(), sender));
+        DialStep::Wait(receiver)
+    }
+
+    async fn dial(self, lane: Lane, name: NodeName, address: String, sender: watch::Sender<Option<Dialled>>) {
+        let pool = &self.0;
+        let (dialled, greeting) = match self.reach(lane, &name, &address).await {
+            Ok((connection, greeting)) => (Ok(connection), greeting),
+            Err(why) => (Err(why), None),
+        };
+        if let Some(slot) = self.slots().get_mut(&(lane, name.clone())).filter(|slot| slot.address == address) {
+            slot.settle(&dialled);
+            slot.greeting = greeting;
+        }
+        if let Err(why) = &dialled {
+            debug!(?lane, %name, address, why, "a peer was not reached");
+        }
+        let id = dialled.as_ref().map(Connection::stable_id).ok();
+        sender.send_replace(Some(dialled));
+        if let Some(id) = id.filter(|_| !lane.purpose().is_urgent()) {
+            tokio::spawn(forget_unused(Arc::downgrade(pool), (lane, name), id, pool.tuning.idle * 2));
+        }
+    }
+
+    /// Dials all addresses of a node side by side, and takes the first connection to a node of this cluster.
+    async fn reach(&self, lane: Lane, name: &NodeName, stored: &str) -> Result<(Connection, Option<Updates>), String> {
+        let (pool, affiliation) = (&self.0, self.affiliation());
+        let (identity, mut endpoint) = (pool.credentials.now(), pool.endpoint.clone());
+        quic::dial_for(lane.purpose(), &mut endpoint, &identity, &pool.tuning);
+        let (identity, endpoint) = (&identity, &endpoint);
+        let attempt = |address: String| async move {
+            if address != stored {
+                tokio::time::sleep(pool.tuning.dial / HEAD_START).await;
+            }
+            let greeted = async {
+                let dialled = quic::dial(endpoint, &address, &identity.server_name(name), pool.tuning.dial).await;
+                let connection = dialled.map_err(|error| error.to_string())?;
+                let meeting = Meeting { own: identity.name().clone(), peer: name.clone(), has_dialled: true };
+                greeting::greet(affiliation, meeting, &connection).await.map(|updates| (connection, updates))
+            };
+            greeted.await.map_err(|why| if address == stored { why } else { format!("at {address}: {why}") })
+        };
+        let addresses = if lane == Lane::Probe { vec![stored.to_owned()] } else { affiliation.addresses(name, stored) };
+        let (mut attempts, mut failures) =
+            (addresses.into_iter().map(attempt).collect::<FuturesUnordered<_>>(), Vec::new());
+        while let Some(attempt) = attempts.next().await {
+            match attempt {
+                Ok(reached) => return Ok(reached),
+                Err(why) => failures.push(why),
+            }
+        }
+        Err(failures.join("; "))
+    }
+
+    // A panic while it is held leaves every slot as it was or as it should be.
+    fn slots(&self) -> MutexGuard<'_, HashMap<(Lane, NodeName), Slot>> {
+        self.0.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Slot {
+    /// A peer that closes what it accepted, because this node does not belong there or speaks another version, is not dialled
+    /// again at once.
+    fn rest_where_refused(&mut self, name: &NodeName) {
+        let DialState::Up(connection) = &self.state else { return };
+        let Some(lost) = connection.close_reason().filter(quic::is_refusal) else { return };
+        let why = quic::describe(&lost);
+        if self.refused.as_ref() != Some(&why) {
+            warn!(%name, address = self.address, why, "a peer refuses this node");
+            self.refused = Some(why.clone());
+        }
+        self.state = DialState::Resting { until: Instant::now() + LONGEST_REST, why };
+    }
+
+    fn settle(&mut self, dialled: &Dialled) {
+        match dialled {
+            Ok(connection) => {
+                self.failures = 0;
+                self.state = DialState::Up(connection.clone());
+            }
+            Err(why) => {
+                let until = Instant::now() + rest(self.failures);
+                self.failures = self.failures.saturating_add(1);
+                self.state = DialState::Resting { until, why: why.clone() };
+            }
+        }
+    }
+}
+
+/// Forgets a connection that nobody has asked for in this time, because keeping it alive wakes both nodes. It closes when its last
+/// stream has ended.
+async fn forget_unused(pool: Weak<ConnectionPool>, key: (Lane, NodeName), id: usize, unused: Duration) {
+    loop {
+        tokio::time::sleep(unused).await;
+        let Some(peers) = pool.upgrade().map(Peers) else { return };
+        let mut slots = peers.slots();
+        let is_ours = |slot: &&Slot| matches!(&slot.state, DialState::Up(connection) if connection.stable_id() == id);
+        let Some(slot) = slots.get(&key).filter(is_ours) else { return };
+        if slot.used.elapsed() >= unused {
+            slots.remove(&key);
+            return;
+        }
+    }
+}
+
+/// The pause after a dial failed that followed `failures` others.
+fn rest(failures: u32) -> Duration {
+    SHORTEST_REST.saturating_mul(1 << failures.min(10)).min(LONGEST_REST)
+}
+
+fn refused(name: &NodeName, address: &str, why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionRefused, format!("node {name} at {address}: {why}"))
+}
+
+fn late(name: &NodeName, address: &str, limit: Duration) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, format!("node {name} at {address}: no answer within {limit:?}"))
+}
+
+/// The stored address of a node is dialled alone for the time of a dial divided by this, so it wins if it still works.
+const HEAD_START: u32 = 6;
+/// So soon a peer that was just started is tried again.
+const SHORTEST_REST: Duration = Duration::from_millis(50);
+/// A peer that comes back is found within this and a round trip; a dead one costs at most five dials a second.
+const LONGEST_REST: Duration = Duration::from_millis(200);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::transport::fixture::{Cluster, LIMIT};
+
+    fn named(name: &str) -> NodeName {
+        name.parse().unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_question_is_answered_on_a_kept_connection() {
+        let cluster = Cluster::new("grove");
+        let (near, mut far) = (cluster.node("n1"), cluster.node("n2"));
+        let answering = tokio::spawn(async move {
+            while let Some(mut stream) = far.streams.recv().await {
+                let question: u32 = stream.reader.expect().await.unwrap();
+                stream.writer.send(&(question + 1)).await.unwrap();
+                stream.writer.finish();
+            }
+        });
+        for question in 0..3u32 {
+            let answer: u32 =
+                near.peers.call(Lane::Call, Channel::Peer, &named("n2"), &far.address, &question, LIMIT).await.unwrap();
+            assert_eq!(answer, question + 1);
+        }
+        let kept = near.peers.connection(Lane::Call, &named("n2"), &far.address, LIMIT).await.unwrap();
+        let again = near.peers.connection(Lane::Call, &named("n2"), &far.address, LIMIT).await.unwrap();
+        assert_eq!(kept.stable_id(), again.stable_id());
+        let other = near.peers.connection(Lane::Heartbeat, &named("n2"), &far.address, LIMIT).await.unwrap();
+        assert_ne!(kept.stable_id(), other.stable_id());
+        answering.abort();
+    }
+
+    #[tokio::test]
+    async fn a_node_that_answers_for_another_is_refused() {
+        let cluster = Cluster::new("grove");
+        let (near, far) = (cluster.node("n1"), cluster.node("n2"));
+        let error = near.peers.connection(Lane::Raft, &named("n3"), &far.address, LIMIT).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+        assert!(error.to_string().contains("not valid"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_dial_goes_on_after_its_caller_gave_up() {
+        let cluster = Cluster::new("grove");
+        let (near, far) = (cluster.node("n1"), cluster.node("n2"));
+        let hasty = near.peers.connection(Lane::Heartbeat, &named("n2"), &far.address, Duration::ZERO).await;
+        assert_eq!(hasty.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert!(matches!(
+            near.peers.step(Lane::Heartbeat, &named("n2"), &far.address),
+            DialStep::Wait(_) | DialStep::Take(_)
+        ));
+        near.peers.connection(Lane::Heartbeat, &named("n2"), &far.address, LIMIT).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_node_that_was_restarted_is_dialled_anew() {
+        let cluster = Cluster::new("grove");
+        let (near, far) = (cluster.node("n1"), cluster.node("n2"));
+        let first = near.peers.connection(Lane::Raft, &named("n2"), &far.address, LIMIT).await.unwrap();
+        let address = far.address.clone();
+        far.stop.cancel();
+        far.serving.await.unwrap();
+        tokio::time::timeout(LIMIT, first.closed()).await.unwrap();
+        drop((far.peers, far.streams));
+        free(&address).await;
+        let _again = cluster.node_at("n2", &address);
+        let second = near.peers.connection(Lane::Raft, &named("n2"), &address, LIMIT).await.unwrap();
+        assert_ne!(first.stable_id(), second.stable_id());
+    }
+
+    #[tokio::test]
+    async fn a_node_that_died_without_a_word_resets_its_connections_once_it_is_back() {
+        let cluster = Arc::new(Cluster::new("grove"));
+        let near = cluster.node("n1");
+        let life = tokio::runtime::Runtime::new().unwrap();
+        let far = life.spawn({
+            let cluster = cluster.clone();
+            async move { cluster.node("n2") }
+        });
+        let far = far.await.unwrap();
+        let address = far.address.clone();
+        let first = near.peers.connection(Lane::Heartbeat, &named("n2"), &address, LIMIT).await.unwrap();
+        life.shutdown_background(); // Like kill -9: nobody closes anything.
+        drop(far);
+        free(&address).await;
+        let _again = cluster.node_at("n2", &address);
+        let _ = frames::open(&first, Channel::Peer).await;
+        let end = tokio::time::timeout(LIMIT, first.closed()).await.unwrap();
+        assert_eq!(end, quinn::ConnectionError::Reset);
+        near.peers.connection(Lane::Heartbeat, &named("n2"), &address, LIMIT).await.unwrap();
+    }
+
+    /// The port is free as soon as the last handle of the old endpoint has gone, in a task of quinn's.
+    async fn free(address: &str) {
+        let until = Instant::now() + LIMIT;
+        while std::net::UdpSocket::bind(address).is_err() {
+            assert!(Instant::now() < until, "the port of {address} is still taken");
+            tokio::task::yield_now().await;
+        }
+    }
+
+    #[test]
+    fn pauses_grow_to_their_bound() {
+        let rests: Vec<u128> = [0, 1, 2, 3, u32::MAX].map(rest).iter().map(Duration::as_millis).collect();
+        assert_eq!(rests, [50, 100, 200, 200, 200]);
+    }
+}

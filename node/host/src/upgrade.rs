@@ -1,0 +1,140 @@
+//! The node's part of `pando node upgrade`: it checks the installed program, shuts down, and becomes that program.
+//!
+//! The process keeps its id, so this works under any service manager and without one.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use pando_protocol::session::Build;
+use rustix::process::{Resource, Rlimit, setrlimit};
+use tokio::sync::Notify;
+
+/// The installed program has this long to check the node's settings.
+pub const CHECK_LIMIT: Duration = Duration::from_secs(5);
+
+/// Whether a node is about to stop, and whether it then switches programs. Clones share that.
+#[derive(Debug, Clone, Default)]
+pub struct Upgrade(Arc<UpgradeState>);
+
+#[derive(Debug, Default)]
+struct UpgradeState {
+    request: Notify,
+    is_wanted: AtomicBool,
+    departures: AtomicUsize,
+}
+
+/// What the process does once its node has shut down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AfterShutdown {
+    /// It exits.
+    Exit,
+    /// It becomes the installed program.
+    Switch,
+}
+
+/// Returns the build of the installed program.
+///
+/// # Errors
+/// Why that program could not run this node. The node keeps running.
+pub async fn check(running: &Build) -> Result<Build, String> {
+    check_installed(running).await.map_err(|why| {
+        let program = std::env::args_os().next().unwrap_or_default();
+        format!("keeps running, because its installed program {} {why}", program.display())
+    })
+}
+
+/// While this exists, the node tells other voters not to count on it.
+#[derive(Debug)]
+pub struct UpgradeNotice(Upgrade);
+
+impl UpgradeNotice {
+    /// Keeps the announcement until the node ends.
+    pub fn confirm(self) {
+        self.0.0.departures.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Begins to switch to the installed program.
+    pub fn upgrade(self) {
+        self.0.0.request.notify_one();
+        self.confirm();
+    }
+}
+
+impl Drop for UpgradeNotice {
+    fn drop(&mut self) {
+        self.0.0.departures.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl Upgrade {
+    /// Announces that the node may stop soon.
+    pub fn announce(&self) -> UpgradeNotice {
+        self.0.departures.fetch_add(1, Ordering::SeqCst);
+        UpgradeNotice(self.clone())
+    }
+
+    /// Whether the node is stopping, or is about to.
+    pub fn is_leaving(&self) -> bool {
+        self.0.departures.load(Ordering::SeqCst) > 0
+    }
+
+    /// Waits for a request to switch programs. The caller must then shut the node down.
+    pub async fn requested(&self) {
+        self.0.request.notified().await;
+        self.0.is_wanted.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets the node exit after its shutdown. Returns whether it would have switched programs.
+    pub fn cancel(&self) -> bool {
+        self.0.is_wanted.swap(false, Ordering::Relaxed)
+    }
+
+    /// What follows the shutdown.
+    pub fn after_shutdown(&self) -> AfterShutdown {
+        if self.0.is_wanted.load(Ordering::Relaxed) { AfterShutdown::Switch } else { AfterShutdown::Exit }
+    }
+}
+
+/// Replaces this process if that was requested. Children inherit `open_files`, the limit that the node started with.
+///
+/// # Errors
+/// The installed program cannot be started.
+pub fn switch_if_wanted(next: AfterShutdown, open_files: Rlimit, flush_log: fn()) -> io::Result<()> {
+    if next == AfterShutdown::Exit {
+        return Ok(());
+    }
+    tracing::info!("starting the installed program");
+    flush_log();
+    _ = setrlimit(Resource::Nofile, open_files);
+    Err(installed("run").exec())
+}
+
+async fn check_installed(running: &Build) -> Result<Build, String> {
+    let mut command = tokio::process::Command::from(installed("check"));
+    let checked = tokio::time::timeout(CHECK_LIMIT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+    let output = checked
+        .map_err(|_| format!("did not answer within {CHECK_LIMIT:?}: try again"))?
+        .map_err(|error| format!("cannot be started: {error}; install it again"))?;
+    let Some(build) = serde_json::from_slice::<Build>(&output.stdout).ok().filter(|_| output.status.success()) else {
+        let said = String::from_utf8_lossy(&output.stderr);
+        let reason = said.lines().find(|line| !line.contains("warning:")).unwrap_or("no message");
+        return Err(format!("is older or damaged, or refuses the node's settings ({}): {reason}", output.status));
+    };
+    if build.rules < running.rules {
+        return Err(format!("is older: it knows only version {} of the rules; install a newer build", build.rules));
+    }
+    Ok(build)
+}
+
+/// The command that started this process, with another verb. The name of the program is resolved again, so it leads to
+/// a replaced file or along a changed link.
+fn installed(verb: &str) -> Command {
+    let mut words = std::env::args_os();
+    let mut command = Command::new(words.next().unwrap_or_default());
+    command.arg(verb).args(words.skip(1));
+    command
+}

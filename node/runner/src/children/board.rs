@@ -1,0 +1,89 @@
+//! Shows the status and the resource usage of the runs to the rest of the node, without a trip to the lease thread.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use imbl::OrdMap;
+use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::live::LiveRun;
+use pando_protocol::spec::Signal;
+use rustix::process::Pid;
+
+use super::notify::NoticeWatch;
+use super::ports::PortBoard;
+use super::usage::{ProcessTable, UsageMeter};
+use crate::guard::procfs;
+use crate::task_streams::TaskBoard;
+use crate::threads::Pool;
+
+/// The runs that have a process. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct RunBoard {
+    /// The ports of the runs.
+    pub ports: PortBoard,
+    /// The input and output of attached tasks.
+    pub tasks: TaskBoard,
+    runs: Arc<Mutex<OrdMap<Incarnation, Arc<ShownRun>>>>,
+    /// Readers take turns, so that many of them share one measurement.
+    reading: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// What the board says about one run.
+pub type RunFigures = (Path, Incarnation, LiveRun);
+
+#[derive(Debug)]
+pub(super) struct ShownRun {
+    pub path: Path,
+    pub main: Pid,
+    pub notices: NoticeWatch,
+    pub meter: UsageMeter,
+}
+
+impl RunBoard {
+    /// The runs at and below a path, or all. Without `with_usage`, runs that have no notify socket are left out.
+    pub async fn read(&self, below: Option<Path>, with_usage: bool) -> Vec<RunFigures> {
+        let runs = self.runs().clone();
+        if runs.is_empty() {
+            return Vec::new();
+        }
+        let turn = self.reading.clone().lock_owned().await;
+        let read = move || {
+            let (_turn, processes) = (turn, ProcessTable::default());
+            let asked = runs.iter().filter(|(_, run)| below.as_ref().is_none_or(|top| run.path.is_within(top)));
+            let figures = asked.map(|(incarnation, run)| {
+                let usage = with_usage.then(|| run.meter.read(&processes)).flatten();
+                (run.path.clone(), *incarnation, LiveRun { usage, ..run.notices.shown() })
+            });
+            figures.filter(|(_, _, live)| *live != LiveRun::default()).collect()
+        };
+        Pool::Read.blocking(read).await
+    }
+
+    /// Whether the main process at `path` is known neither to catch nor to block this signal.
+    pub fn lacks_handler(&self, path: &Path, signal: Signal) -> bool {
+        let runs = self.runs().clone();
+        let Some(run) = runs.values().rfind(|run| run.path == *path) else { return false };
+        let mask = |key: &str| u64::from_str_radix(&procfs::status(run.main, key)?, 16).ok();
+        ["SigCgt:", "SigBlk:"].into_iter().all(|key| mask(key).is_some_and(|mask| mask & (1 << (signal.0 - 1)) == 0))
+    }
+
+    /// Shows a run until the returned value is dropped.
+    pub(super) fn show(&self, incarnation: Incarnation, run: ShownRun) -> BoardEntry {
+        self.runs().insert(incarnation, Arc::new(run));
+        BoardEntry(self.clone(), incarnation)
+    }
+
+    /// The lease thread takes this lock too, so readers only clone the map.
+    fn runs(&self) -> MutexGuard<'_, OrdMap<Incarnation, Arc<ShownRun>>> {
+        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Keeps a run on the board.
+pub struct BoardEntry(RunBoard, Incarnation);
+
+impl Drop for BoardEntry {
+    fn drop(&mut self) {
+        self.0.runs().remove(&self.1);
+        self.0.ports.hide(self.1);
+    }
+}

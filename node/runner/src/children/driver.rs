@@ -1,0 +1,260 @@
+//! The task behind [`ChildProcesses`](super::ChildProcesses): turns orders into words for the guard, and its words into
+//! events.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use pando_protocol::ids::Incarnation;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::guard_link::{Buffer, GuardLink};
+use super::guard_queue::GuardQueue;
+use super::preparing::{PreparedRun, PreparingRuns};
+use super::table::RunTable;
+use super::{ChildOptions, ChildrenError, GuardProcess};
+use crate::guard::GuardLock;
+use crate::guard::messages::{Configuration, FromGuard, ToGuard};
+use crate::guard::socket::{self, Parcel};
+use crate::messages::{ChildEvent, ChildOrder, RunReport};
+use crate::own_folder;
+use crate::threads::DiskThreads;
+use crate::worker::socket::SocketFolder;
+
+/// How long a guard may take to come up.
+const GUARD_START_LIMIT: Duration = Duration::from_secs(10);
+
+enum DriverInput {
+    Guard(io::Result<Option<FromGuard>>),
+    Order(Option<ChildOrder>),
+    Report(Incarnation, RunReport),
+    Sent(io::Result<()>),
+    Prepared(Result<PreparedRun, Box<ChildEvent>>),
+    Published,
+    NobodyListens,
+}
+
+enum DriverEnd {
+    Goes,
+    GuardGone,
+    NodeGone,
+}
+
+/// The task.
+pub struct ChildDriver {
+    link: GuardLink,
+    guard: Box<dyn GuardProcess>,
+    lock: Option<GuardLock>,
+    orders: mpsc::UnboundedReceiver<ChildOrder>,
+    renewals: mpsc::UnboundedReceiver<ChildOrder>,
+    events: mpsc::Sender<ChildEvent>,
+    reports: mpsc::UnboundedReceiver<(Incarnation, RunReport)>,
+    table: RunTable,
+    preparing: PreparingRuns,
+    outbox: GuardQueue,
+    configuration: Configuration,
+    leaving: Vec<oneshot::Sender<()>>,
+    left: bool,
+    killed_guard: bool,
+}
+
+impl ChildDriver {
+    /// Starts the guard and waits until it is up.
+    ///
+    /// # Errors
+    /// See [`ChildrenError`].
+    pub async fn launch(
+        options: ChildOptions,
+        orders: mpsc::UnboundedReceiver<ChildOrder>,
+        renewals: mpsc::UnboundedReceiver<ChildOrder>,
+        events: mpsc::Sender<ChildEvent>,
+    ) -> Result<Self, ChildrenError> {
+        let cannot = |what| move |source| ChildrenError::Io { what, source };
+        let sockets = clear_folders(&options).await.map_err(cannot("make the folder of the sockets of workers"))?;
+        let (ours, theirs) = socket::pair().map_err(cannot("make a socket for the guard"))?;
+        let guard = options.machine.start_guard(&options, theirs)?;
+        let (report, reports) = mpsc::unbounded_channel();
+        let configuration = configuration(&options);
+        let lock = options.lock.share().map_err(cannot("share the lock with the guard"))?;
+        let table = RunTable::new(&options, report)?;
+        let mut runs = Self {
+            link: GuardLink::new(ours).map_err(cannot("watch the socket of the guard"))?,
+            guard,
+            orders,
+            renewals,
+            events,
+            reports,
+            preparing: PreparingRuns::new(options.files, sockets, options.disk, table.folders.clone()),
+            table,
+            lock: Some(options.lock),
+            outbox: GuardQueue::default(),
+            configuration,
+            leaving: Vec::new(),
+            left: false,
+            killed_guard: false,
+        };
+        runs.introduce(lock).await?;
+        Ok(runs)
+    }
+
+    async fn introduce(&mut self, lock: OwnedFd) -> Result<(), ChildrenError> {
+        let word = ToGuard::Configure(self.configuration.clone());
+        let parcel = Parcel::with(&word, vec![lock])
+            .map_err(|error| ChildrenError::Io { what: "write to the guard", source: io::Error::other(error) })?;
+        let mut buffer = Buffer::default();
+        let answer = timeout(GUARD_START_LIMIT, async {
+            self.link.send(Some(&parcel)).await?;
+            self.link.receive(&mut buffer).await
+        });
+        match answer.await {
+            Ok(Ok(Some(FromGuard::Configured))) => Ok(()),
+            _ => Err(ChildrenError::Silent(GUARD_START_LIMIT)),
+        }
+    }
+
+    /// Works until the node leaves or the guard is lost.
+    pub async fn run(mut self) {
+        match self.work().await {
+            DriverEnd::Goes => {
+                self.guard.ended().await;
+                drop(self.lock.take());
+                for done in self.leaving.drain(..) {
+                    let _ = done.send(());
+                }
+            }
+            DriverEnd::GuardGone => self.lose_guard().await,
+            // The socket closes, and the guard does its duty.
+            DriverEnd::NodeGone => {}
+        }
+    }
+
+    async fn work(&mut self) -> DriverEnd {
+        let mut buffer = Buffer::default();
+        loop {
+            let front = self.outbox.front();
+            let waiting = !self.table.events.is_empty();
+            let input = tokio::select! {
+                biased;
+                Some(renewal) = self.renewals.recv() => DriverInput::Order(Some(renewal)),
+                word = self.link.receive(&mut buffer) => DriverInput::Guard(word),
+                sent = self.link.send(front) => DriverInput::Sent(sent),
+                // Before orders: what the guard says must not wait for hundreds of starts to be prepared.
+                permit = self.events.reserve(), if waiting => match (permit, self.table.events.pop_front()) {
+                    (Ok(permit), Some(event)) => {
+                        permit.send(event);
+                        DriverInput::Published
+                    }
+                    _ => DriverInput::NobodyListens,
+                },
+                order = self.orders.recv() => DriverInput::Order(order),
+                Some((incarnation, report)) = self.reports.recv() => DriverInput::Report(incarnation, report),
+                Some(prepared) = self.preparing.next() => DriverInput::Prepared(prepared),
+            };
+            if let Some(ending) = self.take(input) {
+                return ending;
+            }
+        }
+    }
+
+    fn take(&mut self, input: DriverInput) -> Option<DriverEnd> {
+        match input {
+            DriverInput::Guard(Ok(Some(word))) => self.table.hear(word, &mut self.outbox),
+            DriverInput::Guard(Ok(None) | Err(_)) => {
+                return Some(if self.left && !self.killed_guard { DriverEnd::Goes } else { DriverEnd::GuardGone });
+            }
+            DriverInput::Sent(Ok(())) => self.outbox.sent(),
+            // Its end is noticed where it is read.
+            DriverInput::Sent(Err(_)) => self.outbox.clear(),
+            DriverInput::Order(Some(renewal @ ChildOrder::Renew(..))) => self.obey(renewal),
+            DriverInput::Order(Some(order)) => {
+                // No order may overtake a renewal that was sent before it.
+                while let Ok(renewal) = self.renewals.try_recv() {
+                    self.obey(renewal);
+                }
+                self.obey(order);
+            }
+            // The runner has ended, and what still runs gets its grace.
+            DriverInput::NobodyListens if !self.leaving.is_empty() => self.table.events.clear(),
+            DriverInput::Order(None) | DriverInput::NobodyListens => return Some(DriverEnd::NodeGone),
+            DriverInput::Report(incarnation, report) => self.table.take_report(incarnation, report, &mut self.outbox),
+            DriverInput::Prepared(Ok((start, socket))) => self.table.start(start, socket, &mut self.outbox),
+            DriverInput::Prepared(Err(failure)) => self.table.events.push_back(*failure),
+            DriverInput::Published => {}
+        }
+        if !self.leaving.is_empty() && !self.left && self.table.is_empty() {
+            self.left = true;
+            self.outbox.say(&ToGuard::Leave);
+        }
+        None
+    }
+
+    fn obey(&mut self, order: ChildOrder) {
+        let Some(order) = self.preparing.filter(order, &mut self.table.events) else { return };
+        match order {
+            ChildOrder::Start(start) => self.table.start(start, None, &mut self.outbox),
+            ChildOrder::Adapt(incarnation, spec) => self.table.adapt(incarnation, spec),
+            ChildOrder::Stop(incarnation) => self.table.stop(incarnation, None, &mut self.outbox),
+            ChildOrder::Deliver(deliveries) => self.table.deliver(deliveries),
+            ChildOrder::HoldWorkers(holds) => self.table.hold_workers(holds),
+            ChildOrder::Kill(incarnation) => self.table.kill(incarnation, &mut self.outbox),
+            ChildOrder::Signal(incarnation, signal, reply) => {
+                // Whoever asked may have given up.
+                let _ = reply.send(self.table.signal(incarnation, signal, &mut self.outbox));
+            }
+            ChildOrder::Renew(session, kill_at) => {
+                self.outbox.say(&ToGuard::Renew { session, kill_at });
+            }
+            ChildOrder::EndSession(session) => self.outbox.say(&ToGuard::EndSession { session }),
+            ChildOrder::SetVoters(voters) => {
+                self.configuration.voters = voters;
+                self.outbox.say(&ToGuard::Configure(self.configuration.clone()));
+            }
+            ChildOrder::TellGuard(word) => self.outbox.say(&word),
+            ChildOrder::CallGuard(number) => self.outbox.say(&ToGuard::Call { number }),
+            ChildOrder::KillGuard => {
+                // It does not go by itself, so what it leaves is to be swept.
+                self.killed_guard = true;
+                self.guard.kill();
+            }
+            ChildOrder::Shutdown { grace, reply } => {
+                self.leaving.push(reply);
+                self.table.stop_all(grace, &mut self.outbox);
+            }
+        }
+    }
+
+    async fn lose_guard(mut self) {
+        tracing::error!("the guard is gone: its reapers end all children, and this node must exit");
+        if let Some(lock) = self.lock.take() {
+            self.lock = self.guard.clean_up(lock, self.table.reapers()).await;
+        }
+        self.table.abandon();
+        let nothing_left = self.lock.is_some();
+        // Nobody listens if the node is shutting down already.
+        let _ = self.events.send(ChildEvent::GuardLost { nothing_left }).await;
+        // The lock goes with the process: nobody else may run on this data folder before.
+        std::mem::forget(self.lock);
+    }
+}
+
+/// Removes the folders of single runs and the sockets that an earlier process of this node has left.
+#[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+async fn clear_folders(options: &ChildOptions) -> io::Result<SocketFolder> {
+    let (data, mark) = (options.data.clone(), options.mark.clone());
+    let clear = move || {
+        own_folder::discard_leftovers(&data.join("work"));
+        SocketFolder::open(&data, &mark)
+    };
+    DiskThreads::Bulk.run(clear).await
+}
+
+fn configuration(options: &ChildOptions) -> Configuration {
+    use std::os::unix::ffi::OsStrExt;
+    Configuration {
+        node: options.node.clone(),
+        identity: options.identity.as_os_str().as_bytes().to_vec(),
+        voters: options.voters.clone(),
+        obituary_limit: options.obituary_limit,
+    }
+}

@@ -1,0 +1,80 @@
+//! Checks a ready run. The rules decide whether an unhealthy run is stopped, so the checks go on until then.
+
+use std::time::Duration;
+
+use pando_protocol::spec::{CheckHeaders, LivenessCheck, LivenessSpec};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::network_check;
+use super::notify::NoticeWatch;
+use super::probe::{CheckResult, Prober};
+use crate::messages::RunReport;
+
+/// A failure that lasts is reported again after this time, with its newest output. Each report is a log entry.
+const REPEAT_AFTER: Duration = Duration::from_secs(30);
+
+/// Runs until it is dropped.
+pub async fn watch_liveness(spec: LivenessSpec, headers: CheckHeaders, prober: Prober, notices: NoticeWatch) {
+    let (mut reports, mut failed) = (CheckReports { prober: &prober, last: None }, 0_u32);
+    loop {
+        let result = match &spec.check {
+            LivenessCheck::Notify => return watchdog(&spec, notices, reports).await,
+            LivenessCheck::Exec(command) => after(spec.every, prober.exec(command, spec.timeout)).await,
+            LivenessCheck::Network(check) => {
+                after(spec.every, network_check::run(check, &headers, &prober.ports, spec.timeout)).await
+            }
+        };
+        let heard = notices.now();
+        let is_excused = heard.excused_until().is_some_and(|until| until > Instant::now());
+        failed = if result.is_ok() || is_excused { 0 } else { failed.saturating_add(1) };
+        if heard.is_triggered {
+            reports.send(Err(TRIGGERED.into()));
+        } else if result.is_ok() || failed >= spec.failures {
+            reports.send(result);
+        }
+    }
+}
+
+async fn after(pause: Duration, check: impl Future<Output = CheckResult>) -> CheckResult {
+    sleep(pause).await;
+    check.await
+}
+
+async fn watchdog(spec: &LivenessSpec, mut notices: NoticeWatch, mut reports: CheckReports<'_>) {
+    let began = Instant::now();
+    loop {
+        let (heard, now) = (notices.now(), Instant::now());
+        let silence = heard.watchdog_interval.unwrap_or(spec.every) * spec.failures + spec.timeout;
+        let since = heard.pinged_at.into_iter().chain(heard.reset_at).fold(began, Instant::max);
+        let end = heard.excused_until().into_iter().fold(since + silence, Instant::max);
+        if heard.is_triggered {
+            reports.send(Err(TRIGGERED.into()));
+        } else if end <= now {
+            reports.send(Err(format!("got no WATCHDOG=1 for {silence:?}")));
+        } else if heard.pinged_at.is_some_and(|at| at >= began) {
+            reports.send(Ok(()));
+        }
+        tokio::select! {
+            () = notices.changed() => {}
+            () = sleep_until(if end > now { end } else { now + REPEAT_AFTER }) => {}
+        }
+    }
+}
+
+/// Passes on only those results that the cluster needs.
+struct CheckReports<'a> {
+    prober: &'a Prober,
+    /// Whether the last reported check passed, and when that was reported.
+    last: Option<(bool, Instant)>,
+}
+
+impl CheckReports<'_> {
+    fn send(&mut self, result: CheckResult) {
+        if self.last.is_none_or(|(passed, at)| passed != result.is_ok() || (!passed && at.elapsed() >= REPEAT_AFTER)) {
+            self.last = Some((result.is_ok(), Instant::now()));
+            self.prober.report(RunReport::Checked(result.err()));
+        }
+    }
+}
+
+const TRIGGERED: &str = "failed because the child sent WATCHDOG=trigger";

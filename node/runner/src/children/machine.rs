@@ -1,0 +1,128 @@
+//! What the runner needs from its machine: the boot clock and a guard. A simulator brings its own.
+
+use std::fmt::Debug;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use futures_util::future::BoxFuture;
+
+use super::{ChildOptions, ChildrenError, guard_loss};
+use crate::guard::sentinel::Sentinel;
+use crate::guard::{BootTime, GuardLock, sweep};
+use crate::threads::Pool;
+
+/// The machine on which children run.
+pub trait Machine: Debug + Send + Sync {
+    /// The time by which the guard ends leases.
+    fn now(&self) -> BootTime;
+
+    /// Starts the guard, and gives it its end of the socket.
+    ///
+    /// # Errors
+    /// See [`ChildrenError`].
+    fn start_guard(&self, options: &ChildOptions, socket: OwnedFd) -> Result<Box<dyn GuardProcess>, ChildrenError>;
+}
+
+/// The process of a guard.
+pub trait GuardProcess: Send {
+    /// Sends it SIGKILL, unless it is gone already.
+    fn kill(&mut self);
+
+    /// Waits for a guard that was told to leave.
+    fn ended(self: Box<Self>) -> BoxFuture<'static, ()>;
+
+    /// Kills a lost guard and all that it has left. Returns the folder's lock if nothing is left for certain.
+    fn clean_up(self: Box<Self>, lock: GuardLock, reapers: Vec<u32>) -> BoxFuture<'static, Option<GuardLock>>;
+}
+
+/// The machine on which this process runs.
+#[derive(Debug)]
+pub struct ThisMachine;
+
+impl Machine for ThisMachine {
+    fn now(&self) -> BootTime {
+        BootTime::now()
+    }
+
+    /// This process becomes a subreaper, so that nothing escapes if the guard dies.
+    fn start_guard(&self, options: &ChildOptions, socket: OwnedFd) -> Result<Box<dyn GuardProcess>, ChildrenError> {
+        let cannot = |what| move |source| ChildrenError::Io { what, source };
+        rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
+            .map_err(|error| cannot("become a subreaper")(error.into()))?;
+        let (watched, held) = io::pipe().map_err(cannot("make a pipe for the sentinel"))?;
+        let process = spawn_guard(options, socket, held)?;
+        let lock = options.lock.share().map_err(cannot("share the lock with the sentinel"))?;
+        let ChildOptions { program, data, mark, .. } = options;
+        let sentinel = Sentinel::start(program, data, mark, watched, lock, &Pool::Work.handle());
+        raise_open_files();
+        Ok(Box::new(RealGuard { process, sentinel, data: data.clone(), mark: mark.clone() }))
+    }
+}
+
+struct RealGuard {
+    process: tokio::process::Child,
+    sentinel: Sentinel,
+    data: PathBuf,
+    mark: String,
+}
+
+impl GuardProcess for RealGuard {
+    fn kill(&mut self) {
+        _ = self.process.start_kill();
+    }
+
+    fn ended(mut self: Box<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            _ = self.process.wait().await;
+            self.sentinel.end().await;
+        })
+    }
+
+    fn clean_up(mut self: Box<Self>, lock: GuardLock, reapers: Vec<u32>) -> BoxFuture<'static, Option<GuardLock>> {
+        // The guard may hang with a closed socket.
+        self.kill();
+        let Self { mut process, sentinel, data, mark } = *self;
+        Box::pin(async move {
+            _ = process.wait().await;
+            // The first sweep needs neither the disk nor a free lock, which a process that hangs on the disk would deny.
+            let swept = mark.clone();
+            match Pool::Work.blocking(move || sweep(&swept)).await {
+                Ok(found) => {
+                    tracing::warn!(found, "cleaned up the processes that the guard left");
+                    sentinel.kill().await;
+                }
+                Err(_) => sentinel.end().await,
+            }
+            drop(lock);
+            let cleaned = Pool::Work.blocking(move || guard_loss::clean_up(&data, &mark, &reapers)).await;
+            cleaned
+                .inspect_err(|error| tracing::error!(%error, "the processes that the guard left could not be removed"))
+                .ok()
+        })
+    }
+}
+
+fn spawn_guard(
+    options: &ChildOptions,
+    socket: OwnedFd,
+    sentinel: io::PipeWriter,
+) -> Result<tokio::process::Child, ChildrenError> {
+    // An upgrade may have replaced the file since this process started, and the guard must be of the same build.
+    let is_own = crate::builds::own_path().is_ok_and(|own| own == options.program);
+    tokio::process::Command::new(if is_own { "/proc/self/exe".as_ref() } else { options.program.as_os_str() })
+        .arg0(&options.program)
+        .arg("guard")
+        .stdin(Stdio::from(socket))
+        .stdout(sentinel)
+        .spawn()
+        .map_err(|source| ChildrenError::Guard { program: options.program.clone(), source })
+}
+
+/// Each run takes two descriptors for its output. After the guard was started, which passes the limit on to children.
+fn raise_open_files() {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+    let raised = rustix::process::Rlimit { current: limit.maximum, maximum: limit.maximum };
+    let _ = rustix::process::setrlimit(rustix::process::Resource::Nofile, raised);
+}

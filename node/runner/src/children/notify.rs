@@ -1,0 +1,241 @@
+//! What a run says on `$NOTIFY_SOCKET`, in the protocol of systemd's `sd_notify`.
+
+use std::io::{self, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram as StdUnixDatagram};
+use std::time::Duration;
+
+use pando_protocol::live::LiveRun;
+use pando_protocol::spec::{MAX_TIME, MIN_BACKOFF};
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, UCred};
+use rustix::process::{Pid, geteuid};
+use tokio::io::Interest;
+use tokio::net::UnixDatagram;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::probe::Prober;
+use crate::guard::procfs::{self, Stat};
+use crate::messages::RunReport;
+
+/// The most time that a child can add to its start or its stop.
+pub const MAX_EXTENSION: Duration = Duration::from_secs(60 * 60);
+/// For this long a child that reloads or stops may fail its liveness check. It is systemd's default timeout.
+const EXCUSED_FOR: Duration = Duration::from_secs(90);
+/// A request for time goes to the guard, so the next notification is read only after this pause.
+const EXTENSION_PAUSE: Duration = Duration::from_millis(20);
+/// A status is one cell of a table.
+const STATUS_CHARACTERS: usize = 200;
+/// Most bytes of one notification that are looked at.
+const NOTIFICATION_BYTES: usize = 4096;
+/// How far up a sender's ancestors are followed.
+const MAX_ANCESTORS: usize = 64;
+
+/// The sum of a run's notifications.
+#[derive(Debug, Clone, Default)]
+pub struct Notices {
+    /// Whether it has sent `READY=1`.
+    pub is_ready: bool,
+    /// Whether it has sent `WATCHDOG=trigger`.
+    pub is_triggered: bool,
+    /// Its last `WATCHDOG=1`.
+    pub pinged_at: Option<Instant>,
+    /// When the watchdog started anew, after a reload or with a new interval.
+    pub reset_at: Option<Instant>,
+    /// Its last `WATCHDOG_USEC=`.
+    pub watchdog_interval: Option<Duration>,
+    /// The end of the time that it has asked for.
+    pub extended_until: Option<Instant>,
+    status: Option<String>,
+    reloading_since: Option<Instant>,
+    stopping_since: Option<Instant>,
+    reloads: u64,
+}
+
+impl Notices {
+    /// Until when failed liveness checks do not count.
+    pub fn excused_until(&self) -> Option<Instant> {
+        self.reloading_since.max(self.stopping_since).map(|since| since + EXCUSED_FOR).max(self.extended_until)
+    }
+
+    /// Takes one notification, and returns the time that it asks for. Unknown lines are ignored, as systemd does.
+    pub fn take(&mut self, text: &str, now: Instant) -> Option<Duration> {
+        let mut extension = None;
+        for (key, value) in text.lines().filter_map(|line| line.split_once('=')) {
+            match (key, value, value.parse().map(Duration::from_micros)) {
+                ("READY", "1", _) => {
+                    self.reset_at = self.reloading_since.take().map(|_| now).or(self.reset_at);
+                    (self.is_ready, self.extended_until) = (true, None);
+                }
+                ("RELOADING", "1", _) => {
+                    self.reloads += 1;
+                    self.reloading_since.get_or_insert(now);
+                }
+                ("STOPPING", "1", _) => _ = self.stopping_since.get_or_insert(now),
+                ("STATUS", "", _) => self.status = None,
+                ("STATUS", text, _) => self.status = Some(text.chars().take(STATUS_CHARACTERS).collect()),
+                ("WATCHDOG", "1", _) => self.pinged_at = Some(now),
+                ("WATCHDOG", "trigger", _) => self.is_triggered = true,
+                ("WATCHDOG_USEC", _, Ok(time)) => {
+                    let time = if time.is_zero() { MAX_TIME } else { time.clamp(MIN_BACKOFF, MAX_TIME) };
+                    (self.watchdog_interval, self.reset_at) = (Some(time), Some(now));
+                }
+                ("EXTEND_TIMEOUT_USEC", _, Ok(time)) => extension = Some(time.min(MAX_EXTENSION)),
+                _ => {}
+            }
+        }
+        self.extended_until = extension.map(|time| now + time).or(self.extended_until);
+        extension
+    }
+}
+
+/// A view of a run's [`Notices`]. The default is for a run without a socket, and never changes.
+#[derive(Debug, Clone, Default)]
+pub struct NoticeWatch(Option<watch::Receiver<Notices>>);
+
+impl NoticeWatch {
+    /// What the run has said so far.
+    pub fn now(&self) -> Notices {
+        self.0.as_ref().map(|notices| notices.borrow().clone()).unwrap_or_default()
+    }
+
+    /// Waits for a notification that came after the last call.
+    pub async fn changed(&mut self) {
+        if let Some(notices) = &mut self.0
+            && notices.changed().await.is_ok()
+        {
+            return;
+        }
+        std::future::pending::<()>().await;
+    }
+
+    /// What people see of it.
+    pub fn shown(&self) -> LiveRun {
+        let Notices { status, reloading_since, stopping_since, reloads, .. } = self.now();
+        let (reloading, stopping) = (reloading_since.is_some(), stopping_since.is_some());
+        LiveRun { status, reloading, stopping, reloads: self.0.as_ref().map(|_| reloads), usage: None }
+    }
+}
+
+/// The notify socket of one run. Notifications from outside its process tree are ignored.
+#[derive(Debug)]
+pub struct NotifySocket {
+    socket: UnixDatagram,
+    name: String,
+    notices: watch::Sender<Notices>,
+}
+
+impl NotifySocket {
+    /// Makes a socket in the abstract namespace, which leaves no file behind and which every user can reach.
+    ///
+    /// # Errors
+    /// If the process has no descriptors left.
+    pub fn make() -> io::Result<Self> {
+        let name = format!("pando-{:032x}", rand::random::<u128>());
+        let socket = StdUnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
+        socket.set_nonblocking(true)?;
+        rustix::net::sockopt::set_socket_passcred(&socket, true)?;
+        Ok(Self {
+            socket: UnixDatagram::from_std(socket)?,
+            name: format!("@{name}"),
+            notices: watch::Sender::default(),
+        })
+    }
+
+    /// The value of `$NOTIFY_SOCKET`.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// A view of what will arrive here.
+    pub fn watch(&self) -> NoticeWatch {
+        NoticeWatch(Some(self.notices.subscribe()))
+    }
+
+    /// Reads the notifications of the tree below `reaper` until it is dropped.
+    pub async fn listen(self, main: Pid, reaper: Pid, prober: Prober) {
+        loop {
+            // A child that sends without a pause must not occupy this thread.
+            tokio::task::yield_now().await;
+            let (mut text, sender) = match self.socket.async_io(Interest::READABLE, || receive(&self.socket)).await {
+                Ok((text, Some(sender))) => (text, sender),
+                Ok((_, None)) => continue,
+                Err(error) => return tracing::warn!(socket = self.name, %error, "a notify socket cannot be read"),
+            };
+            match descends_from(sender.pid, [main, reaper]) {
+                Some(true) => {}
+                // A helper may be gone before its notification is read. Another user's helper may only end the start.
+                None if has_user_of(&sender, main) => {}
+                None if text.lines().any(|line| line == "READY=1") => text = "READY=1".into(),
+                None | Some(false) => continue,
+            }
+            let mut extension = None;
+            self.notices.send_modify(|notices| extension = notices.take(&text, Instant::now()));
+            if let Some(time) = extension {
+                prober.report(RunReport::Extend(time));
+                sleep(EXTENSION_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// `None` if the process or one of its ancestors is gone.
+fn descends_from(mut pid: Pid, tree: [Pid; 2]) -> Option<bool> {
+    for _ in 0..MAX_ANCESTORS {
+        if tree.contains(&pid) {
+            return Some(true);
+        }
+        let Some(parent) = Stat::of(pid).ok()??.parent else { break };
+        pid = parent;
+    }
+    Some(false)
+}
+
+fn has_user_of(sender: &UCred, main: Pid) -> bool {
+    sender.uid == geteuid() || procfs::status(main, "Uid:") == Some(sender.uid.as_raw().to_string())
+}
+
+fn receive(socket: &UnixDatagram) -> io::Result<(String, Option<UCred>)> {
+    let mut bytes = [0; NOTIFICATION_BYTES];
+    // Descriptors are closed unseen. That also answers `BARRIER=1`, after all earlier notifications were handled.
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmCredentials(1), ScmRights(8))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::DONTWAIT;
+    let received = rustix::net::recvmsg(socket, &mut [IoSliceMut::new(&mut bytes)], &mut control, flags)?;
+    let sender = control.drain().fold(None, |sender, message| match message {
+        RecvAncillaryMessage::ScmCredentials(credentials) => Some(credentials),
+        _ => sender,
+    });
+    Ok((String::from_utf8_lossy(&bytes[..received.bytes]).into_owned(), sender))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn a_notification_counts_only_from_the_tree_it_is_about() {
+        let mut child = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        let (own, below) = (rustix::process::getpid(), Pid::from_child(&child));
+        assert_eq!(descends_from(below, [own; 2]), Some(true));
+        assert_eq!(descends_from(own, [below; 2]), Some(false));
+        drop(child.stdin.take());
+        child.wait().unwrap();
+        assert_eq!(descends_from(below, [own; 2]), None);
+    }
+
+    #[test]
+    fn a_child_cannot_excuse_itself_without_bounds() {
+        let (mut notices, now) = (Notices::default(), Instant::now());
+        assert_eq!(notices.take(&format!("EXTEND_TIMEOUT_USEC={}\nX=1\n\n=", u64::MAX), now), Some(MAX_EXTENSION));
+        notices.take("READY=1\nEXTEND_TIMEOUT_USEC=-1", now);
+        assert_eq!(notices.excused_until(), None, "time for the start does not excuse the running child");
+        notices.take("RELOADING=1", now);
+        notices.take(&format!("RELOADING=1\nSTATUS={}", "ä".repeat(999)), now + EXCUSED_FOR);
+        assert_eq!(notices.excused_until(), Some(now + EXCUSED_FOR));
+        assert_eq!(notices.status, Some("ä".repeat(STATUS_CHARACTERS)));
+    }
+}

@@ -1,0 +1,69 @@
+//! Finds out which processes the kernel has killed for lack of memory.
+//!
+//! Only the kernel's log names the victim. The counters of the machine and of the node's cgroup also count other
+//! processes, so they prove nothing about a child.
+#![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Read, Seek, SeekFrom};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+
+use crate::record::scope::FIRST_PID_NAMESPACE;
+
+/// The kernel refuses a read if the buffer is smaller than the record.
+const RECORD_BYTES: usize = 8 << 10;
+
+/// The unread part of the kernel's log.
+#[derive(Debug)]
+pub struct KernelLog(File);
+
+impl KernelLog {
+    /// Returns `None` if this user may not read the log, or if the log uses the process ids of another namespace.
+    pub fn open() -> Option<Self> {
+        if fs::metadata("/proc/self/ns/pid").ok()?.ino() != FIRST_PID_NAMESPACE {
+            return None;
+        }
+        let mut file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open("/dev/kmsg").ok()?;
+        file.seek(SeekFrom::End(0)).ok()?;
+        Some(Self(file))
+    }
+
+    /// The processes that were killed since the last call. The kernel logs a kill before the victim has ended.
+    pub fn new_victims(&mut self) -> Vec<u32> {
+        let (mut victims, mut record) = (Vec::new(), [0; RECORD_BYTES]);
+        loop {
+            match self.0.read(&mut record) {
+                Ok(length @ 1..) => victims.extend(victim(&String::from_utf8_lossy(&record[..length]))),
+                // A broken pipe means that unread records were overwritten. The next read continues after them.
+                Err(error) if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::Interrupted) => {}
+                _ => return victims,
+            }
+        }
+    }
+}
+
+fn victim(record: &str) -> Option<u32> {
+    // Priority 3 is an error of the kernel itself. Programs cannot write records with this priority.
+    let (_, text) = record.strip_prefix("3,")?.split_once(';')?;
+    let (reason, process) = text.split_once(": Killed process ")?;
+    let is_memory = reason.starts_with("Out of memory") || reason.starts_with("Memory cgroup out of memory");
+    process.split(' ').next()?.parse().ok().filter(|_| is_memory)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_kernels_record_of_a_kill_names_a_victim() {
+        for (record, expected) in [
+            ("3,901,77,-;Out of memory: Killed process 42 (web) total-vm:9kB\n", Some(42)),
+            ("3,902,78,-,caller=T7;Memory cgroup out of memory: Killed process 43 (a b) total-vm:9kB\n", Some(43)),
+            ("11,903,79,-;Out of memory: Killed process 44 (web)\n", None),
+            ("4,904,80,-;web invoked oom-killer: order=0\n", None),
+            ("3,905,81,-;driver: Killed process 45 (web)\n", None),
+        ] {
+            assert_eq!(victim(record), expected, "{record}");
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! The ports of the runs on this node, and the connections that the node has made to them.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self, UnixDatagram};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use imbl::OrdMap;
+use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::spec::{ProcessSpec, ProxyProtocol, Signal};
+use rustix::process::Pid;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::proxy_header::ClientAddresses;
+use super::traffic::{ConnectionTraffic, RunTraffic};
+use crate::guard::procfs;
+pub use crate::peer::PortNumbers;
+use crate::transport::tcp;
+
+/// The kernel offers free ports at random, so this many offers fail only if nearly all ports are taken.
+const OFFERS: usize = 100;
+/// Over loopback a connection opens at once, unless the backlog of the child is full. The kernel would then try again
+/// only after a second, and another worker can take the client sooner.
+const ACCEPT_LIMIT: Duration = Duration::from_millis(100);
+
+/// The ports of one run.
+#[derive(Debug, Default)]
+pub struct RunPorts {
+    numbers: PortNumbers,
+    main: Option<u16>,
+    served: Option<u16>,
+    proxy_protocol: Option<ProxyProtocol>,
+    traffic: Arc<RunTraffic>,
+    reservations: Vec<UnixDatagram>,
+    connections: TaskTracker,
+    /// The routes of a node that is cut off still name a run that has restarted there and is not ready yet.
+    is_ready: AtomicBool,
+}
+
+impl RunPorts {
+    /// Gives each port of the spec a number. The error says why the run cannot start.
+    pub fn assign(path: &Path, spec: &ProcessSpec) -> Result<Self, String> {
+        let mut ports = Self { proxy_protocol: spec.proxy_protocol, ..Self::default() };
+        for port in spec.all_ports() {
+            let number = match port.number {
+                Some(_) => port
+                    .number_at(path)
+                    .ok_or("its port would be above 65535: lower the port or the count of its pool")?,
+                None => ports.reserve().map_err(|error| format!("cannot find a free port for it: {error}"))?,
+            };
+            ports.numbers.insert(port.name, number);
+        }
+        [ports.main, ports.served] =
+            [spec.main_port(), spec.served_port()].map(|name| ports.numbers.get(name?).copied());
+        Ok(ports)
+    }
+
+    /// The port stays free until the child binds it. An abstract socket keeps all nodes of this machine from choosing it again.
+    fn reserve(&mut self) -> io::Result<u16> {
+        for _ in 0..OFFERS {
+            let port = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?.local_addr()?.port();
+            match UnixDatagram::bind_addr(&net::SocketAddr::from_abstract_name(format!("pando-port-{port}"))?) {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+                reservation => {
+                    self.reservations.push(reservation?);
+                    return Ok(port);
+                }
+            }
+        }
+        Err(io::ErrorKind::AddrInUse.into())
+    }
+
+    /// The number of a named port, or of the main port.
+    pub fn number(&self, name: Option<&str>) -> Option<u16> {
+        name.map_or(self.main, |name| self.numbers.get(name).copied())
+    }
+
+    /// Whether this is one of the ports of the run.
+    pub fn has(&self, port: u16) -> bool {
+        self.numbers.values().any(|own| *own == port)
+    }
+
+    /// The header that the run expects on this port, if any.
+    pub fn proxy_protocol(&self, port: u16) -> Option<ProxyProtocol> {
+        self.proxy_protocol.filter(|_| self.served == Some(port))
+    }
+
+    /// Takes connections from now on.
+    pub fn open(&self) {
+        self.is_ready.store(true, Ordering::Release);
+    }
+
+    /// Refuses new connections from now on. Returns whether some are still open.
+    pub fn close(&self) -> bool {
+        self.connections.close();
+        !self.connections.is_empty()
+    }
+}
+
+/// The started runs that have ports. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct PortBoard {
+    runs: Arc<Mutex<ListeningRuns>>,
+    hurry: CancellationToken,
+}
+
+type ListeningRuns = OrdMap<Incarnation, (Pid, Arc<RunPorts>)>;
+
+/// A connection to a child. A stop of the child waits until it is dropped.
+#[derive(Debug)]
+pub struct ChildConnection {
+    /// The socket.
+    pub socket: TcpStream,
+    /// Whoever copies the bytes reports them here.
+    pub traffic: ConnectionTraffic,
+    _open: TaskTrackerToken,
+}
+
+impl PortBoard {
+    /// Connects to a declared port of a run. Returns `None` if the run does not take the connection.
+    pub async fn connect(
+        &self,
+        run: Incarnation,
+        name: &str,
+        client: Option<ClientAddresses>,
+    ) -> Option<ChildConnection> {
+        let (main, ports) = self.runs().get(&run)?.clone();
+        // During a rolling update, an old worker may know its port under another name.
+        let port = ports.number(Some(name)).or(ports.served)?;
+        // The connection counts before the check, so a stop either waits for it or refuses it.
+        let open = ports.connections.token();
+        if !ports.is_ready.load(Ordering::Acquire) || ports.connections.is_closed() || was_killed(main) {
+            return None;
+        }
+        // A node with old routes sends no addresses. It tries again when it has newer ones.
+        let header = match ports.proxy_protocol(port) {
+            Some(version) => client?.header(version),
+            None => Vec::new(),
+        };
+        let mut socket = timeout(ACCEPT_LIMIT, connect_to_loopback(port)).await.ok()?.ok()?;
+        socket.set_nodelay(true).ok()?;
+        socket.write_all(&header).await.ok()?;
+        Some(ChildConnection { socket, traffic: ConnectionTraffic::new(ports.traffic.clone()), _open: open })
+    }
+
+    /// The ports of all runs.
+    pub fn numbers(&self) -> Vec<(Incarnation, PortNumbers)> {
+        let runs = self.runs().clone();
+        runs.iter().map(|(run, (_, ports))| (*run, ports.numbers.clone())).collect()
+    }
+
+    pub(super) fn show(&self, run: Incarnation, main: Pid, ports: &Arc<RunPorts>) {
+        if !ports.numbers.is_empty() {
+            self.runs().insert(run, (main, ports.clone()));
+        }
+    }
+
+    pub(super) fn hide(&self, run: Incarnation) {
+        self.runs().remove(&run);
+    }
+
+    /// Waits until the connections of a closed run have ended, but not longer than `limit`. If the run `is_alone`, new
+    /// clients wait meanwhile, so idle connections are not waited for.
+    pub(super) async fn drain(&self, ports: &RunPorts, limit: Duration, is_alone: bool) {
+        tokio::select! {
+            () = self.hurry.cancelled() => {}
+            _ = timeout(limit, ports.connections.wait()) => {}
+            () = ports.traffic.until_idle(limit), if is_alone => {}
+        }
+    }
+
+    /// Ends all present and future drains.
+    pub(super) fn hurry(&self) {
+        self.hurry.cancel();
+    }
+
+    fn runs(&self) -> MutexGuard<'_, ListeningRuns> {
+        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Connects to 127.0.0.1, or else to ::1. The error is that of the first, because a machine may have no IPv6.
+pub(super) async fn connect_to_loopback(port: u16) -> io::Result<TcpStream> {
+    match tcp::connect_to(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await {
+        Ok(socket) => Ok(socket),
+        Err(error) => tcp::connect_to(SocketAddr::from((Ipv6Addr::LOCALHOST, port))).await.map_err(|_| error),
+    }
+}
+
+/// The kernel closes the sockets of a killed process only after it has freed its memory. Until then they accept
+/// connections that nobody will answer.
+fn was_killed(process: Pid) -> bool {
+    let pending = procfs::status(process, "ShdPnd:").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
+    pending.is_some_and(|mask| mask & (1 << (Signal::KILL.0 - 1)) != 0)
+}

@@ -1,0 +1,126 @@
+//! Holds back the start of a run until the disk has what it needs: its files, and the socket of its worker.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::cause::{Exit, ExitHow};
+use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::session::Observation;
+use pando_protocol::spec::{OnDisconnect, ProcessSpec};
+use tokio::task::{AbortHandle, JoinSet};
+
+use crate::disk::Disk;
+use crate::files::NodeFiles;
+use crate::messages::{ChildEvent, ChildOrder, RunStart};
+use crate::own_folder::{self, RunFolders};
+use crate::threads::Pool;
+use crate::worker::socket::{SocketFolder, WorkerSocket};
+
+/// A run that can start, with its socket if it has a mailbox.
+pub type PreparedRun = (RunStart, Option<WorkerSocket>);
+
+/// The runs that wait for the disk.
+pub struct PreparingRuns {
+    sources: Arc<RunSources>,
+    waiting: BTreeMap<Incarnation, (RunStart, AbortHandle)>,
+    tasks: JoinSet<(Incarnation, Result<Option<WorkerSocket>, String>)>,
+}
+
+struct RunSources {
+    files: NodeFiles,
+    sockets: SocketFolder,
+    disk: Disk,
+    folders: RunFolders,
+}
+
+impl PreparingRuns {
+    pub fn new(files: NodeFiles, sockets: SocketFolder, disk: Disk, folders: RunFolders) -> Self {
+        Self {
+            sources: Arc::new(RunSources { files, sockets, disk, folders }),
+            waiting: BTreeMap::new(),
+            tasks: JoinSet::new(),
+        }
+    }
+
+    /// Applies an order to the waiting runs. Returns the order unless it is a start that has to wait.
+    pub fn filter(&mut self, order: ChildOrder, events: &mut VecDeque<ChildEvent>) -> Option<ChildOrder> {
+        let cancelled: Vec<_> = match &order {
+            ChildOrder::Start(start) if self.needs_the_disk(start) => {
+                self.begin(start.clone());
+                return None;
+            }
+            ChildOrder::Adapt(run, spec) => {
+                self.waiting.entry(*run).and_modify(|(start, _)| start.spec = spec.clone());
+                Vec::new()
+            }
+            ChildOrder::Stop(run) | ChildOrder::Kill(run) => self.waiting.remove_entry(run).into_iter().collect(),
+            ChildOrder::EndSession(over) => {
+                let ends = |start: &RunStart| start.session == *over && start.spec.on_disconnect == OnDisconnect::Stop;
+                self.waiting.extract_if(.., |_, (start, _)| ends(start)).collect()
+            }
+            ChildOrder::Shutdown { .. } => std::mem::take(&mut self.waiting).into_iter().collect(),
+            _ => Vec::new(),
+        };
+        for (incarnation, (RunStart { path, spec, .. }, task)) in cancelled {
+            task.abort();
+            self.sources.folders.discard(incarnation, &spec);
+            events.push_back(ChildEvent::Observed(Observation::NeverStarted { path, incarnation }));
+        }
+        Some(order)
+    }
+
+    /// The next run that can start, or the event of its failure. It is `None` if no run waits. This is cancel-safe.
+    pub async fn next(&mut self) -> Option<Result<PreparedRun, Box<ChildEvent>>> {
+        loop {
+            let Ok((run, result)) = self.tasks.join_next().await? else { continue };
+            let Some((start, _)) = self.waiting.remove(&run) else { continue };
+            let why = match result {
+                Ok(socket) => return Some(Ok((start, socket))),
+                Err(why) => why,
+            };
+            self.sources.folders.discard(run, &start.spec);
+            return Some(Err(Box::new(ChildEvent::Exited {
+                path: start.path,
+                incarnation: run,
+                exit: Exit { stderr: Some(String::new()), ..Exit::new(ExitHow::StartFailed(why), Duration::ZERO) },
+                started: Vec::new(),
+                age: Duration::ZERO,
+                may_be_service_stop: false,
+            })));
+        }
+    }
+
+    fn needs_the_disk(&self, RunStart { incarnation, spec, .. }: &RunStart) -> bool {
+        !spec.files.is_empty() || spec.mailbox.is_some() || self.sources.folders.is_deleting(*incarnation)
+    }
+
+    fn begin(&mut self, start: RunStart) {
+        let (sources, RunStart { path, incarnation, spec, .. }) = (self.sources.clone(), start.clone());
+        let folder = own_folder::name(&path, incarnation, &spec);
+        let prepare = async move {
+            sources.folders.deleted(incarnation).await;
+            (incarnation, sources.prepare((&path, incarnation), &folder, spec).await)
+        };
+        self.waiting.insert(incarnation, (start, self.tasks.spawn_on(prepare, &Pool::Work.handle())));
+    }
+}
+
+impl RunSources {
+    async fn prepare(
+        &self,
+        run: (&Path, Incarnation),
+        folder: &str,
+        spec: Arc<ProcessSpec>,
+    ) -> Result<Option<WorkerSocket>, String> {
+        if !spec.files.is_empty() {
+            self.files.install(run, folder, spec.clone()).await?;
+        }
+        let socket = match (&spec.mailbox, &spec.run_as) {
+            (None, _) => return Ok(None),
+            (Some(_), None) => self.sockets.listen(&self.disk).await,
+            (Some(_), Some(_)) => SocketFolder::listen_for_other_user().await,
+        };
+        socket.map(Some).map_err(|error| format!("cannot make the socket for its messages: {error}"))
+    }
+}

@@ -1,0 +1,140 @@
+//! One run of an `exec` probe: keeps the end of its output, and says why it failed.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use pando_protocol::ids::Incarnation;
+use pando_protocol::spec::Command;
+use rustix::pipe::PipeFlags;
+use tokio::net::unix::pipe::Receiver;
+use tokio::sync::oneshot;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::ports::RunPorts;
+use crate::guard::messages::{EndedHow, RunEnding};
+use crate::messages::{Reporter, RunReport};
+use crate::threads::Pool;
+
+/// How much of a probe's output is kept. It becomes part of one line in `history`.
+pub const TAIL_BYTES: usize = 300;
+/// The default capacity of a pipe, so one read empties it.
+const PIPE_BYTES: usize = 64 << 10;
+
+/// The result of a check. An error is the rest of a sentence that begins with "the check".
+pub type CheckResult = Result<(), String>;
+
+/// Runs the probes of one run through the table of runs, which starts one only after the previous one is gone.
+#[derive(Clone)]
+pub struct Prober {
+    /// The run.
+    pub incarnation: Incarnation,
+    /// The way to the table.
+    pub reporter: Reporter,
+    /// The ports of the run.
+    pub ports: Arc<RunPorts>,
+    /// Checks that share it take turns, so that the timeout of one cannot kill the probe of another.
+    pub turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Prober {
+    /// Runs a command. After `limit` it is killed with all that it has started.
+    pub async fn exec(&self, command: &Command, limit: Duration) -> CheckResult {
+        let _turn = self.turn.lock().await;
+        let (reply, mut answer) = oneshot::channel();
+        self.report(RunReport::Probe(command.clone(), reply));
+        let answer = match tokio::time::timeout(limit, &mut answer).await {
+            Ok(answer) => answer,
+            Err(_) => {
+                self.report(RunReport::KillProbe);
+                answer.await
+            }
+        };
+        answer.unwrap_or_else(|_| Err("could not be started".into()))
+    }
+
+    /// Tells the table. Nobody listens if the node is shutting down.
+    pub fn report(&self, report: RunReport) {
+        _ = self.reporter.send((self.incarnation, report));
+    }
+}
+
+/// A running probe.
+pub struct Probe {
+    /// Its number among the probes of the run.
+    pub number: u32,
+    /// Receives the result.
+    pub reply: oneshot::Sender<CheckResult>,
+    output: Arc<ProbeOutput>,
+    _reader: AbortOnDropHandle<()>,
+}
+
+impl Probe {
+    /// Returns the probe, and the descriptors for its standard output and standard error.
+    pub fn new(number: u32, reply: oneshot::Sender<CheckResult>) -> io::Result<(Self, Vec<OwnedFd>)> {
+        let threads = Pool::Work.handle();
+        let _on_them = threads.enter();
+        let (read, write) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
+        let output = Arc::new(ProbeOutput { pipe: Receiver::from_owned_fd(read)?, tail: Mutex::default() });
+        let reader = AbortOnDropHandle::new(tokio::spawn(output.clone().follow()));
+        Ok((Self { number, reply, output, _reader: reader }, vec![write.try_clone()?, write]))
+    }
+
+    /// Why the probe failed, as the rest of a sentence that begins with "the probe". `None` if it succeeded.
+    pub fn failure(&self, ending: &RunEnding) -> Option<String> {
+        let how = match &ending.how {
+            EndedHow::Code(0) => return None,
+            EndedHow::StartFailed(why) => return Some(format!("could not be started: {why}")),
+            EndedHow::Code(code) => format!("failed with exit code {code}"),
+            EndedHow::Signal(_) if ending.killed => "did not finish in time".to_owned(),
+            EndedHow::Signal(signal) => format!("died of {signal}"),
+            EndedHow::ReaperLost => "lost its reaper".to_owned(),
+        };
+        let output = self.output.last_lines();
+        Some(if output.is_empty() { how } else { format!("{how}: {output}") })
+    }
+}
+
+struct ProbeOutput {
+    pipe: Receiver,
+    tail: Mutex<Vec<u8>>,
+}
+
+impl ProbeOutput {
+    /// Keeps the pipe empty, so that a probe with much output does not block.
+    async fn follow(self: Arc<Self>) {
+        while self.pipe.readable().await.is_ok() {
+            match self.pipe.try_io(|| self.read()) {
+                Ok(1..) => tokio::task::yield_now().await,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                _ => return,
+            }
+        }
+    }
+
+    fn read(&self) -> io::Result<usize> {
+        let mut tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
+        tail.reserve(PIPE_BYTES);
+        let length = rustix::io::read(&self.pipe, rustix::buffer::spare_capacity(&mut tail))?;
+        let surplus = tail.len().saturating_sub(TAIL_BYTES);
+        tail.drain(..surplus);
+        Ok(length)
+    }
+
+    /// The end of the output as one line. The probe must have ended.
+    fn last_lines(&self) -> String {
+        // The reading task may not have seen the last bytes yet.
+        _ = self.read();
+        let tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
+        let cut = if tail.len() == TAIL_BYTES { "…" } else { "" };
+        format!("{cut}{}", in_one_line(&tail))
+    }
+}
+
+/// The output of a check as one line of text.
+pub fn in_one_line(output: &[u8]) -> String {
+    let text = String::from_utf8_lossy(output);
+    let lines: Vec<&str> = text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty()).collect();
+    lines.join(" | ").replace(char::is_control, " ")
+}

@@ -1,0 +1,275 @@
+//! One run, and how it is found to be ready.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::OptionFuture;
+use pando_protocol::cause::ExitHow;
+use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::mail::Readiness;
+use pando_protocol::spec::{Command, ProcessSpec, Ready, Shutdown};
+use rustix::process::Pid;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::board::{BoardEntry, RunBoard, ShownRun};
+use super::liveness::watch_liveness;
+use super::notify::{NoticeWatch, NotifySocket};
+use super::ports::RunPorts;
+use super::probe::{CheckResult, Probe, Prober};
+use super::ready::{await_readiness, recheck_readiness};
+use super::setup::RunSetup;
+use super::usage::UsageMeter;
+use crate::guard::messages::{EndedHow, RunEnding};
+use crate::messages::{KillReason, Remains, Reporter, RunReport};
+use crate::threads::Pool;
+use crate::worker::WorkerHandle;
+
+/// If a service manager signals all processes of a node, the signals arrive within this time of each other.
+const SIGNAL_SPREAD: Duration = Duration::from_millis(250);
+/// The same for exit code 0. It is shorter, because most programs that exit with 0 have received no signal.
+const CLEAN_EXIT_SPREAD: Duration = Duration::from_millis(100);
+
+/// A run, from the order to start it to the end of its tree, its probe and its output.
+pub struct LocalRun {
+    /// The child.
+    pub path: Path,
+    /// How it is run.
+    pub spec: Arc<ProcessSpec>,
+    /// What it and its probes begin with.
+    pub setup: RunSetup,
+    /// Its ports.
+    pub ports: Arc<RunPorts>,
+    /// The task that waits for its connections before it is stopped.
+    pub draining: Option<AbortOnDropHandle<()>>,
+    /// Its notify socket, until somebody listens there.
+    pub notify: Option<NotifySocket>,
+    /// `None` until it has started.
+    pub process: Option<MainProcess>,
+    /// When it was ready.
+    pub ready_at: Option<Instant>,
+    /// Killed because it was not ready in this time.
+    pub unready: Option<Duration>,
+    /// The task that checks its readiness or its liveness.
+    pub checks: Option<AbortOnDropHandle<()>>,
+    /// The task that reads its notify socket.
+    listener: Option<AbortOnDropHandle<()>>,
+    notices: NoticeWatch,
+    shown: Option<BoardEntry>,
+    /// During a stop: the time beyond which it cannot extend its grace period.
+    pub latest_kill: Option<Instant>,
+    /// A probe that waits until the previous one is gone.
+    pub next_probe: Option<(Command, oneshot::Sender<CheckResult>)>,
+    /// How many probes were started.
+    pub probes: u32,
+    /// The one that runs.
+    pub probe: Option<Probe>,
+    /// Why the last probe failed.
+    pub probe_failure: Option<String>,
+    /// Whether the kernel has logged that it killed the main process for lack of memory.
+    pub is_oom_victim: bool,
+    /// Whether an operator has sent it SIGTERM.
+    pub terminated_by_operator: bool,
+    /// Whether its exit waits for [`Self::report_delay`].
+    pub is_delayed: bool,
+    /// It was told to stop: nobody waits for it to be ready.
+    pub stopping: bool,
+    /// Where its messages go, where it has a mailbox.
+    pub worker: Option<WorkerHandle>,
+    /// What its worker said that it is ready for, until that is told.
+    pub worker_ready: Option<Readiness>,
+    /// What its worker connection had it killed for.
+    pub verdict: Option<KillReason>,
+    /// What its worker left, once all that it said is told.
+    pub remains: Option<Remains>,
+    /// Dropped to say that the tree is gone.
+    pub output: Option<oneshot::Sender<()>>,
+    /// Its last lines of standard error, once its output is read.
+    pub stderr: Option<String>,
+    /// How it ended, and when that was heard.
+    pub end: Option<(RunEnding, Instant)>,
+}
+
+/// Its main process.
+#[derive(Clone, Copy)]
+pub struct MainProcess {
+    /// Its number.
+    pub pid: u32,
+    /// The reaper above it.
+    pub reaper: u32,
+    /// When its start was heard.
+    pub started: Instant,
+}
+
+impl LocalRun {
+    /// A run that was ordered.
+    pub fn new(
+        path: Path,
+        spec: Arc<ProcessSpec>,
+        setup: RunSetup,
+        ports: RunPorts,
+        notify: Option<NotifySocket>,
+        worker: Option<WorkerHandle>,
+        output: oneshot::Sender<()>,
+    ) -> Self {
+        Self {
+            path,
+            spec,
+            setup,
+            ports: Arc::new(ports),
+            draining: None,
+            notices: notify.as_ref().map(NotifySocket::watch).unwrap_or_default(),
+            notify,
+            process: None,
+            ready_at: None,
+            unready: None,
+            checks: None,
+            listener: None,
+            shown: None,
+            latest_kill: None,
+            next_probe: None,
+            probes: 0,
+            probe: None,
+            probe_failure: None,
+            is_oom_victim: false,
+            terminated_by_operator: false,
+            is_delayed: false,
+            stopping: false,
+            remains: worker.is_none().then(Remains::default),
+            worker,
+            worker_ready: None,
+            verdict: None,
+            output: Some(output),
+            stderr: None,
+            end: None,
+        }
+    }
+
+    /// Starts to read its notifications, and shows it on the board.
+    pub fn attend(&mut self, incarnation: Incarnation, reporter: &Reporter, board: &RunBoard) {
+        let pid = |number: u32| Pid::from_raw(number.try_into().ok()?);
+        let Some((main, reaper)) = self.process.and_then(|process| pid(process.pid).zip(pid(process.reaper))) else {
+            return;
+        };
+        self.listener =
+            self.notify.take().map(|socket| spawn(socket.listen(main, reaper, self.prober(incarnation, reporter))));
+        board.ports.show(incarnation, main, &self.ports);
+        let meter = UsageMeter::new(self.setup.cgroup(), reaper, self.spec.resource_limits());
+        self.shown = Some(
+            board.show(incarnation, ShownRun { path: self.path.clone(), main, notices: self.notices.clone(), meter }),
+        );
+    }
+
+    /// Starts the checks that apply now, in place of any earlier ones: readiness first, and then liveness.
+    pub fn start_checks(&mut self, incarnation: Incarnation, reporter: &Reporter) {
+        if self.ready_at.is_some() {
+            self.ports.open();
+        }
+        let (prober, notices) = (self.prober(incarnation, reporter), self.notices.clone());
+        let (ready, options) = (self.spec.ready.clone(), self.spec.checks().clone());
+        self.checks = match (self.ready_at, &self.spec.ready) {
+            _ if self.process.is_none() || self.stopping || self.end.is_some() => None,
+            (None, Ready::Started) => None,
+            (None, _) => Some(spawn(await_readiness(ready, options.ready, prober, notices))),
+            (Some(_), _) if self.spec.alive.is_none() && options.ready.recheck.is_none() => None,
+            (Some(_), _) => {
+                let alive = self.spec.alive.as_deref().cloned();
+                let liveness = alive.map(|alive| watch_liveness(alive, options.alive_headers, prober.clone(), notices));
+                let readiness = recheck_readiness(ready, options.ready, prober);
+                Some(spawn(async { _ = tokio::join!(OptionFuture::from(liveness), readiness) }))
+            }
+        };
+    }
+
+    /// The guard has sent the stop signal, because the run has reached its `stop_after`.
+    pub fn note_stop_by_guard(&mut self) {
+        (self.stopping, self.checks, self.draining) = (true, None, None);
+        self.ports.close();
+    }
+
+    /// Starts to wait for the open connections of its service, unless the spec gives them no time.
+    pub fn drain(&mut self, incarnation: Incarnation, reporter: &Reporter, board: &RunBoard) {
+        let Some(service) = self.spec.service.as_ref().filter(|_| self.spec.shutdown != Shutdown::BrutalKill) else {
+            return;
+        };
+        let (limit, ports, board, reporter) =
+            (service.drain, self.ports.clone(), board.ports.clone(), reporter.clone());
+        let is_alone = self.path.index().is_none() && self.spec.parameters().is_none();
+        self.draining = Some(spawn(async move {
+            board.drain(&ports, limit, is_alone).await;
+            _ = reporter.send((incarnation, RunReport::ConnectionsOver));
+        }));
+    }
+
+    fn prober(&self, incarnation: Incarnation, reporter: &Reporter) -> Prober {
+        Prober { incarnation, reporter: reporter.clone(), ports: self.ports.clone(), turn: Arc::default() }
+    }
+
+    /// How long to wait before the exit is reported. If SIGTERM from outside may have ended the run, the node's own
+    /// SIGTERM may be about to arrive, and the cluster must hear of that first. Crashes are never delayed.
+    pub fn report_delay(&self, ending: &RunEnding) -> Option<Duration> {
+        if self.stopping || self.terminated_by_operator || ending.killed {
+            return None;
+        }
+        match ending.how {
+            _ if ending.may_be_service_stop() => Some(SIGNAL_SPREAD),
+            EndedHow::Code(0) if ending.ran > CLEAN_EXIT_SPREAD => Some(CLEAN_EXIT_SPREAD),
+            _ => None,
+        }
+    }
+
+    /// How long its main process ran.
+    pub fn ran(&self, ending: &RunEnding, at: Instant) -> Duration {
+        match (&ending.how, ending.ran, self.process) {
+            // The guard does not know it of a lost reaper.
+            (EndedHow::ReaperLost | EndedHow::Signal(_), Duration::ZERO, Some(process)) => {
+                at.saturating_duration_since(process.started)
+            }
+            (_, ran, _) => ran,
+        }
+    }
+
+    /// How long it was ready.
+    pub fn healthy(&self, ending: &RunEnding, at: Instant) -> Option<Duration> {
+        let ready_at = self.ready_at?;
+        Some(at.saturating_duration_since(ready_at).min(self.ran(ending, at)))
+    }
+
+    /// Whether its ending is the execution of its worker connection's verdict, and not one that came before.
+    fn is_executed(&self, ending: &RunEnding) -> bool {
+        self.verdict.is_some() && ending.killed && !matches!(ending.how, EndedHow::StartFailed(_))
+    }
+
+    /// The hands that are accused of its ending.
+    pub fn accused(&self, ending: &RunEnding) -> Vec<u64> {
+        let Some(Remains { started, blamed, .. }) = self.remains.clone() else { return Vec::new() };
+        if self.is_executed(ending) { blamed } else { started }
+    }
+
+    /// How it ended, for the cluster.
+    pub fn how(&self, ending: RunEnding) -> ExitHow {
+        if let Some(verdict) = self.verdict.as_ref().filter(|_| self.is_executed(&ending)) {
+            return match verdict {
+                KillReason::Unready(within) => ExitHow::Unready(*within),
+                KillReason::Hung { limit, .. } => ExitHow::Hung(*limit),
+                KillReason::Idle(limit) => ExitHow::Idle(*limit),
+                KillReason::InvalidLines(last) => {
+                    ExitHow::Misbehaved(format!("too many lines that cannot be taken; the last: {last}"))
+                }
+                KillReason::Closed => ExitHow::Misbehaved("closed its socket".into()),
+            };
+        }
+        match (ending.how, self.unready) {
+            (EndedHow::StartFailed(why), _) => ExitHow::StartFailed(why),
+            (_, Some(within)) => ExitHow::Unready(within),
+            (EndedHow::Code(code), None) => ExitHow::Code(code),
+            (EndedHow::Signal(signal), None) => ExitHow::Signal(signal),
+            (EndedHow::ReaperLost, None) => ExitHow::ReaperLost,
+        }
+    }
+}
+
+fn spawn(task: impl Future<Output = ()> + Send + 'static) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(Pool::Work.handle().spawn(task))
+}

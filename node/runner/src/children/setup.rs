@@ -1,0 +1,101 @@
+//! From the spec of a child to an order for the guard.
+
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path as FilePath, PathBuf};
+
+use pando_protocol::ids::{Incarnation, SessionId};
+use pando_protocol::spec::{Command, ProcessSpec};
+
+use super::environment::{BaseEnvironment, RunIdentity, Sockets};
+use crate::guard::cgroups::{Cgroups, RunCgroup};
+use crate::guard::messages::{Confinement, Outlives, RunId, StartOrder};
+use crate::own_folder;
+
+/// What a run and its probes begin with.
+#[derive(Debug, Clone)]
+pub struct RunSetup {
+    incarnation: Incarnation,
+    session: SessionId,
+    environment: Vec<Vec<u8>>,
+    folder: PathBuf,
+    make_folder: bool,
+    outlives: Outlives,
+    confinement: Box<Confinement>,
+}
+
+impl RunSetup {
+    /// Settles environment and working folder. `work` is the folder that holds the folders of all children.
+    pub fn of(
+        base: &BaseEnvironment,
+        work: &FilePath,
+        cgroups: &Cgroups,
+        run: RunIdentity<'_>,
+        spec: &ProcessSpec,
+        sockets: Sockets<'_>,
+    ) -> Self {
+        let own_folder = own_folder::name(run.path, run.incarnation, spec);
+        let (folder, make_folder) = working_folder(work.join(&own_folder), spec);
+        Self {
+            incarnation: run.incarnation,
+            session: run.session,
+            environment: base.of_run(run, spec, sockets),
+            folder,
+            make_folder,
+            outlives: Outlives::of(spec),
+            confinement: Box::new(Confinement {
+                run_as: spec.run_as.as_deref().cloned(),
+                umask: spec.umask,
+                env_files: spec.env_files.clone(),
+                limits: spec.resource_limits(),
+                cgroup: cgroups.of_run(run.incarnation),
+                work: work.as_os_str().as_bytes().to_vec(),
+                own_folder,
+                worker_socket: sockets.worker.map(|socket| socket.as_os_str().as_bytes().to_vec()),
+            }),
+        }
+    }
+
+    /// Its cgroup, if the node has cgroups.
+    pub fn cgroup(&self) -> Option<RunCgroup> {
+        self.confinement.cgroup.clone()
+    }
+
+    /// The session it belongs to.
+    pub fn session(&self) -> SessionId {
+        self.session
+    }
+
+    /// Whether it outlives that session.
+    pub fn is_kept(&self) -> bool {
+        self.outlives != Outlives::Never
+    }
+
+    /// The order for the child itself, or for a probe of it, which begins where the child begins.
+    pub fn order(&self, probe: u32, command: &Command) -> StartOrder {
+        let mut confinement = self.confinement.clone();
+        // A probe must not use up the child's limits, or fail because the child has.
+        if probe > 0 {
+            (confinement.limits, confinement.cgroup) = Default::default();
+        }
+        StartOrder {
+            run: RunId { incarnation: self.incarnation, probe },
+            session: self.session,
+            command: std::iter::once(&command.program).chain(&command.args).cloned().collect(),
+            environment: self.environment.clone(),
+            folder: self.folder.as_os_str().as_bytes().to_vec(),
+            make_folder: self.make_folder,
+            outlives: self.outlives,
+            confinement,
+        }
+    }
+}
+
+/// The working folder, and whether it is made where it is missing: those below the child's own are, a folder that the spec
+/// names absolutely is not.
+fn working_folder(own: PathBuf, spec: &ProcessSpec) -> (PathBuf, bool) {
+    match spec.cwd.as_deref().map(FilePath::new) {
+        None => (own, true),
+        Some(folder) if folder.is_absolute() => (folder.to_owned(), false),
+        Some(folder) => (own.join(folder), true),
+    }
+}

@@ -1,0 +1,678 @@
+//! What is known of each run between its start and the end of its tree.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
+use pando_protocol::ids::{Incarnation, Path, SessionId};
+use pando_protocol::mail::Hand;
+use pando_protocol::session::Observation;
+use pando_protocol::spec::{Command, MailboxSpec, OnDisconnect, ProcessSpec, Ready, Shutdown, Signal};
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
+
+use super::environment::{BaseEnvironment, RunIdentity, Sockets};
+use super::guard_queue::GuardQueue;
+use super::notify::{MAX_EXTENSION, NotifySocket};
+use super::oom::KernelLog;
+use super::ports::RunPorts;
+use super::probe::{CheckResult, Probe};
+use super::run::{LocalRun, MainProcess};
+use super::setup::RunSetup;
+use super::{ChildOptions, ChildrenError, RunBoard};
+use crate::guard::cgroups::Cgroups;
+use crate::guard::messages::{FromGuard, RunEnding, RunId, ToGuard};
+use crate::logs::capture::{Pipes, capture};
+use crate::logs::expiry::LOGS_KEPT_FOR;
+use crate::logs::writer::LogWriter;
+use crate::messages::{ChildEvent, Reporter, RunReport, RunStart, Signalled};
+use crate::own_folder::RunFolders;
+use crate::threads::Pool;
+use crate::traces::{Handling, Traces};
+use crate::worker::WorkerHandle;
+use crate::worker::socket::WorkerSocket;
+use crate::worker::state::WorkerLimits;
+
+/// Old logs are looked for no more often than this.
+const OLD_LOGS_EVERY: Duration = Duration::from_secs(60 * 60);
+
+/// The runs of this node.
+pub struct RunTable {
+    base: BaseEnvironment,
+    work: PathBuf,
+    /// The folders of single runs.
+    pub folders: RunFolders,
+    cgroups: Cgroups,
+    logs: LogWriter,
+    /// When old logs were removed last, or this began: before that nobody knows what runs here.
+    old_logs: Instant,
+    report: Reporter,
+    board: RunBoard,
+    traces: Traces,
+    /// Whether workers are held up.
+    holds_workers: watch::Sender<bool>,
+    runs: BTreeMap<Incarnation, LocalRun>,
+    memory_of_paths: BTreeMap<Path, PathMemory>,
+    /// Sessions of which the guard has nothing left.
+    gone: BTreeSet<SessionId>,
+    stopping: bool,
+    kernel_log: Option<KernelLog>,
+    /// What the session has not taken yet.
+    pub events: VecDeque<ChildEvent>,
+}
+
+/// What a path needs to remember of runs that are gone.
+struct PathMemory {
+    newest: Incarnation,
+    /// When its last run ended; `None` while one is there.
+    ended: Option<Instant>,
+    is_on_demand: bool,
+}
+
+impl PathMemory {
+    /// A path of a spec is remembered for as long as its logs are kept. Children on demand are many, and are forgotten sooner.
+    fn is_needed(&self, now: Instant) -> bool {
+        let kept_for = if self.is_on_demand { OLD_LOGS_EVERY } else { LOGS_KEPT_FOR };
+        self.ended.is_none_or(|at| now.duration_since(at) < kept_for)
+    }
+}
+
+impl RunTable {
+    /// An empty table.
+    ///
+    /// # Errors
+    /// The thread that writes logs cannot be started.
+    pub fn new(options: &ChildOptions, report: Reporter) -> Result<Self, ChildrenError> {
+        let cannot = |what| move |source| ChildrenError::Io { what, source };
+        Ok(Self {
+            base: BaseEnvironment::of_node(&options.node, &options.mark, options.program.parent()),
+            work: options.data.join("work"),
+            folders: RunFolders::new(options.data.join("work")),
+            cgroups: options.cgroups.clone(),
+            logs: LogWriter::start(options.disk.clone(), options.log_file_bytes)
+                .map_err(cannot("start the thread that writes logs"))?,
+            old_logs: Instant::now(),
+            report,
+            board: options.board.clone(),
+            traces: options.traces.clone(),
+            holds_workers: watch::Sender::new(false),
+            runs: BTreeMap::new(),
+            memory_of_paths: BTreeMap::new(),
+            gone: BTreeSet::new(),
+            stopping: false,
+            kernel_log: KernelLog::open(),
+            events: VecDeque::new(),
+        })
+    }
+
+    /// Whether nothing runs.
+    pub fn is_empty(&self) -> bool {
+        self.runs.is_empty()
+    }
+
+    /// The reapers of all runs.
+    pub fn reapers(&self) -> Vec<u32> {
+        self.runs.values().filter_map(|run| run.process.map(|process| process.reaper)).collect()
+    }
+
+    /// Forgets all runs: their trees are gone with the guard.
+    pub fn abandon(&mut self) {
+        self.runs.clear();
+        self.events.clear();
+    }
+
+    /// Orders a start. A run with a mailbox needs its socket.
+    pub fn start(&mut self, start: RunStart, socket: Option<WorkerSocket>, outbox: &mut GuardQueue) {
+        let RunStart { path, incarnation, session, spec } = start;
+        let newest = self.memory_of_paths.get(&path).map(|memory| memory.newest).unwrap_or_default();
+        if self.runs.contains_key(&incarnation) {
+            return;
+        }
+        let restarts = incarnation == newest && spec.on_disconnect == OnDisconnect::Continue;
+        if self.stopping || (incarnation <= newest && !restarts) {
+            self.folders.discard(incarnation, &spec);
+            self.events.push_back(ChildEvent::Observed(Observation::NeverStarted { path, incarnation }));
+            return;
+        }
+        let memory = PathMemory { newest: incarnation, ended: None, is_on_demand: spec.on_demand.is_some() };
+        self.memory_of_paths.insert(path.clone(), memory);
+        self.forget_old_paths();
+        // The new process may get the id of an earlier victim.
+        self.note_oom_victims();
+        if let Err(why) = self.try_start(&path, incarnation, session, &spec, socket, outbox) {
+            self.note_end(&path, incarnation, &spec);
+            self.refuse_start(path, incarnation, why);
+        }
+    }
+
+    fn try_start(
+        &mut self,
+        path: &Path,
+        incarnation: Incarnation,
+        session: SessionId,
+        spec: &Arc<ProcessSpec>,
+        socket: Option<WorkerSocket>,
+        outbox: &mut GuardQueue,
+    ) -> Result<(), String> {
+        // The sockets, pipes and tasks of a run belong to other threads than the one that holds the lease.
+        let threads = Pool::Work.handle();
+        let _on_them = threads.enter();
+        let ports = RunPorts::assign(path, spec)?;
+        let notify = spec.notifies().then(NotifySocket::make).transpose();
+        let notify = notify.map_err(|error| format!("cannot make its notify socket: {error}"))?;
+        let (mut pipes, mut ends) =
+            Pipes::make(spec.redirect_stderr).map_err(|error| format!("cannot make pipes for its output: {error}"))?;
+        if let Some(patience) = spec.abandon_after().filter(|_| spec.is_attached) {
+            let attached = self.board.tasks.open(path, incarnation, patience);
+            let (output, input) = attached.map_err(|error| format!("cannot make a pipe for its input: {error}"))?;
+            pipes = pipes.attached(output);
+            ends.push(input);
+        }
+        let mail = spec.mailbox.as_ref().zip(socket);
+        let sockets = Sockets {
+            notify: notify.as_ref().map(NotifySocket::name),
+            worker: mail.as_ref().map(|(_, socket)| socket.path()),
+            ports: Some(&ports),
+        };
+        let run = RunIdentity { path, incarnation, session };
+        let setup = RunSetup::of(&self.base, &self.work, &self.cgroups, run, spec, sockets);
+        if let Err(error) = outbox.push(&ToGuard::Start(setup.order(0, &spec.command)), ends) {
+            pipes.discard();
+            return Err(format!("its command and environment cannot be handed over: {error}"));
+        }
+        let output = self.capture(pipes.awaited(spec.abandon_after().is_some()), path, incarnation);
+        let worker = mail.map(|(mailbox, socket)| {
+            let (limits, handling) = (limits(path, mailbox, spec), Handling::new(self.traces.clone()));
+            WorkerHandle::open(
+                socket,
+                limits,
+                path,
+                incarnation,
+                self.report.clone(),
+                self.holds_workers.subscribe(),
+                handling,
+            )
+        });
+        let run = LocalRun::new(path.clone(), Arc::clone(spec), setup, ports, notify, worker, output);
+        self.runs.insert(incarnation, run);
+        Ok(())
+    }
+
+    /// Forgets the paths that ended long ago, and removes their logs. Only a start adds a path, so each start calls this.
+    fn forget_old_paths(&mut self) {
+        let now = Instant::now();
+        if now.duration_since(self.old_logs) >= OLD_LOGS_EVERY {
+            self.old_logs = now;
+            self.memory_of_paths.retain(|_, memory| memory.is_needed(now));
+            self.logs.remove_old(self.memory_of_paths.keys().cloned().collect());
+        }
+    }
+
+    fn capture(&self, pipes: Pipes, path: &Path, incarnation: Incarnation) -> oneshot::Sender<()> {
+        let (output, ended) = oneshot::channel();
+        let (path, logs, report) = (path.clone(), self.logs.clone(), self.report.clone());
+        tokio::spawn(async move {
+            let stderr = capture(pipes, path, incarnation, ended, logs).await;
+            // Nobody hears it where the node leaves.
+            let _ = report.send((incarnation, RunReport::Drained(stderr)));
+        });
+        output
+    }
+
+    /// A run goes on by another spec, which differs from its own only in keys that the process does not see.
+    pub fn adapt(&mut self, incarnation: Incarnation, spec: Arc<ProcessSpec>) {
+        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        if let (Some(worker), Some(mailbox)) = (&run.worker, &spec.mailbox) {
+            worker.change(limits(&run.path, mailbox, &spec));
+        }
+        let (old, new) = (run.spec.checks(), spec.checks());
+        let is_ready_new = run.spec.ready != spec.ready || old.ready != new.ready;
+        let (had_liveness, had_recheck) = (run.spec.alive.is_some(), old.ready.recheck.is_some());
+        let has_new_check = match run.ready_at {
+            None => is_ready_new && matches!(spec.ready, Ready::Exec { .. }),
+            Some(_) if is_ready_new && (had_recheck || new.ready.recheck.is_some()) => true,
+            Some(_) => run.spec.alive != spec.alive || old.alive_headers != new.alive_headers,
+        };
+        run.spec = spec;
+        if has_new_check {
+            // The old probe may hang, and the old check's verdict no longer counts.
+            if run.checks.take().is_some() && run.ready_at.is_some() {
+                let verdicts = [
+                    had_liveness.then_some(RunReport::Checked(None)),
+                    had_recheck.then_some(RunReport::Rechecked(None)),
+                ];
+                verdicts.into_iter().flatten().for_each(|verdict| _ = self.report.send((incarnation, verdict)));
+            }
+            _ = self.report.send((incarnation, RunReport::KillProbe));
+            run.start_checks(incarnation, &self.report);
+        }
+    }
+
+    fn note_end(&mut self, path: &Path, incarnation: Incarnation, spec: &ProcessSpec) {
+        self.folders.discard(incarnation, spec);
+        if let Some(memory) = self.memory_of_paths.get_mut(path).filter(|memory| memory.newest == incarnation) {
+            memory.ended = Some(Instant::now());
+        }
+    }
+
+    fn refuse_start(&mut self, path: Path, incarnation: Incarnation, why: String) {
+        let exit = Exit { stderr: Some(String::new()), ..Exit::new(ExitHow::StartFailed(why), Duration::ZERO) };
+        let (started, age) = (Vec::new(), Duration::ZERO);
+        self.events.push_back(ChildEvent::Exited { path, incarnation, exit, started, age, may_be_service_stop: false });
+    }
+
+    /// Gives messages to the workers that they are for.
+    pub fn deliver(&mut self, deliveries: Vec<Hand>) {
+        let mut of_each: BTreeMap<Incarnation, Vec<Hand>> = BTreeMap::new();
+        for delivery in deliveries {
+            of_each.entry(delivery.incarnation).or_default().push(delivery);
+        }
+        for (incarnation, deliveries) in of_each {
+            if let Some(worker) = self.runs.get(&incarnation).and_then(|run| run.worker.as_ref()) {
+                worker.deliver(deliveries);
+            }
+        }
+    }
+
+    /// Holds up all workers, or lets them go on.
+    pub fn hold_workers(&mut self, holds: bool) {
+        self.holds_workers.send_replace(holds);
+    }
+
+    /// Orders a stop, with at most this grace. A worker is told before its signal comes.
+    pub fn stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
+        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        // Probing ends. A notify socket stays open, because the child may still send `STOPPING=1`.
+        run.checks = None;
+        run.draining = None;
+        if run.ports.close() && most.is_none() && !run.stopping {
+            run.drain(incarnation, &self.report, &self.board);
+        }
+        run.stopping = true;
+        if run.draining.is_none() {
+            self.begin_stop(incarnation, most, outbox);
+        }
+    }
+
+    fn begin_stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
+        let Some(run) = self.runs.get(&incarnation) else { return };
+        match &run.worker {
+            Some(worker) if run.end.is_none() && run.spec.shutdown != Shutdown::BrutalKill => worker.stop(most),
+            _ => self.send_stop(incarnation, most, outbox),
+        }
+    }
+
+    fn send_stop(&mut self, incarnation: Incarnation, most: Option<Duration>, outbox: &mut GuardQueue) {
+        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        let grace = match run.spec.shutdown {
+            Shutdown::BrutalKill => return self.kill(incarnation, outbox),
+            Shutdown::Grace(grace) => Some(most.map_or(grace, |most| grace.min(most))),
+            Shutdown::Infinity => most,
+        };
+        run.latest_kill = grace.filter(|_| most.is_none()).map(|grace| Instant::now() + grace + MAX_EXTENSION);
+        let (run, signal) = (RunId { incarnation, probe: 0 }, run.spec.stop_signal);
+        if outbox.withdraw(run) {
+            return self.not_started(incarnation);
+        }
+        outbox.say(&ToGuard::Stop { run, signal, grace });
+    }
+
+    /// Orders a stop of everything, and lets nothing start any more.
+    pub fn stop_all(&mut self, most: Duration, outbox: &mut GuardQueue) {
+        self.stopping = true;
+        for incarnation in self.runs.keys().copied().collect::<Vec<_>>() {
+            self.stop(incarnation, Some(most), outbox);
+        }
+    }
+
+    /// Orders SIGKILL.
+    pub fn kill(&mut self, incarnation: Incarnation, outbox: &mut GuardQueue) {
+        if self.runs.contains_key(&incarnation) {
+            self.kill_run(RunId { incarnation, probe: 0 }, outbox);
+        }
+    }
+
+    fn kill_run(&mut self, run: RunId, outbox: &mut GuardQueue) {
+        if !outbox.withdraw(run) {
+            return outbox.say(&ToGuard::Kill { run });
+        }
+        match run.probe {
+            0 => self.not_started(run.incarnation),
+            _ => self.probe_ended(run, None),
+        }
+    }
+
+    /// Orders a signal to the main process.
+    ///
+    /// # Errors
+    /// Where there is none.
+    pub fn signal(
+        &mut self,
+        incarnation: Incarnation,
+        signal: Signal,
+        outbox: &mut GuardQueue,
+    ) -> io::Result<Signalled> {
+        let run = self.runs.get_mut(&incarnation).filter(|run| run.end.is_none());
+        let (process, run) = run.and_then(|run| Some((run.process?, run))).ok_or_else(|| {
+            io::Error::other(format!("run {incarnation} has no process here: it has not started yet, or it has ended"))
+        })?;
+        run.terminated_by_operator |= signal == Signal::TERM;
+        outbox.say(&ToGuard::Signal { run: RunId { incarnation, probe: 0 }, signal });
+        Ok(Signalled { incarnation, pid: process.pid })
+    }
+
+    /// Takes a word of the guard.
+    pub fn hear(&mut self, word: FromGuard, outbox: &mut GuardQueue) {
+        self.sort(word, outbox);
+        self.publish_gone_sessions();
+    }
+
+    fn sort(&mut self, word: FromGuard, outbox: &mut GuardQueue) {
+        if let FromGuard::Started { run, .. } | FromGuard::NotStarted { run } | FromGuard::Ended { run, .. } = word {
+            outbox.start_answered(run);
+        }
+        match word {
+            FromGuard::Configured => {}
+            FromGuard::Renewed { .. } | FromGuard::Here { .. } | FromGuard::Fenced { .. } => {
+                self.events.push_back(ChildEvent::Guard(word));
+            }
+            FromGuard::Overdue { run } => {
+                self.runs.entry(run.incarnation).and_modify(LocalRun::note_stop_by_guard);
+                self.events.push_back(ChildEvent::Guard(word));
+            }
+            FromGuard::Gone { session } => {
+                self.gone.insert(session);
+            }
+            FromGuard::Started { run, pid, reaper } if run.probe == 0 => self.started(run.incarnation, pid, reaper),
+            FromGuard::Started { .. } => {}
+            FromGuard::MainEnded { run } if run.probe == 0 => self.main_ended(run.incarnation, outbox),
+            FromGuard::MainEnded { run } => self.kill_run(run, outbox),
+            FromGuard::NotStarted { run } if run.probe == 0 => self.not_started(run.incarnation),
+            FromGuard::NotStarted { run } => self.probe_ended(run, None),
+            FromGuard::Ended { run, ending } if run.probe == 0 => self.ended(run.incarnation, ending, outbox),
+            FromGuard::Ended { run, ending } => self.probe_ended(run, Some(&ending)),
+        }
+    }
+
+    fn started(&mut self, incarnation: Incarnation, pid: u32, reaper: u32) {
+        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        let at = Instant::now();
+        run.process = Some(MainProcess { pid, reaper, started: at });
+        // The worker of a mailbox says by itself that it is ready.
+        let is_ready = !run.stopping && run.worker.is_none() && run.spec.ready == Ready::Started;
+        run.ready_at = is_ready.then_some(at);
+        self.events.push_back(ChildEvent::Observed(Observation::Started {
+            path: run.path.clone(),
+            incarnation,
+            pid,
+            is_ready,
+        }));
+        run.attend(incarnation, &self.report, &self.board);
+        run.start_checks(incarnation, &self.report);
+        if let (Some(worker), Ready::Started, false) = (&run.worker, &run.spec.ready, run.stopping) {
+            worker.begun();
+        }
+        self.tell_worker_ready(incarnation);
+    }
+
+    /// Tells that a worker is ready, once it is told that its process has started: a quick one says so before.
+    fn tell_worker_ready(&mut self, incarnation: Incarnation) {
+        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        if run.process.is_none() || run.end.is_some() || run.stopping {
+            return;
+        }
+        let Some(readiness) = run.worker_ready.take() else { return };
+        let (path, makes_ready) = (run.path.clone(), run.spec.ready == Ready::Started);
+        if makes_ready && run.ready_at.is_none() {
+            self.ready(incarnation);
+        }
+        self.events.push_back(ChildEvent::Observed(Observation::WorkerReady { path, incarnation, readiness }));
+    }
+
+    fn not_started(&mut self, incarnation: Incarnation) {
+        if let Some(run) = self.runs.remove(&incarnation) {
+            self.note_end(&run.path, incarnation, &run.spec);
+            self.events.push_back(ChildEvent::Observed(Observation::NeverStarted { path: run.path, incarnation }));
+        }
+    }
+
+    /// Stops the processes that have outlived the main process.
+    fn main_ended(&mut self, incarnation: Incarnation, outbox: &mut GuardQueue) {
+        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        run.ports.close();
+        if run.draining.take().is_some() || !run.stopping {
+            self.begin_stop(incarnation, None, outbox);
+        }
+    }
+
+    fn ended(&mut self, incarnation: Incarnation, ending: RunEnding, outbox: &mut GuardQueue) {
+        self.note_oom_victims();
+        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        run.checks = None;
+        run.output = None;
+        run.draining = None;
+        run.ports.close();
+        if let Some(delay) = run.report_delay(&ending) {
+            run.is_delayed = true;
+            let report = self.report.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(delay).await;
+                _ = report.send((incarnation, RunReport::DelayOver));
+            });
+        }
+        run.end = Some((ending, Instant::now()));
+        if let Some(worker) = &run.worker {
+            worker.ended();
+        }
+        if let Some(probe) = run.probe.as_ref().map(|probe| probe.number) {
+            self.kill_run(RunId { incarnation, probe }, outbox);
+        }
+        self.finish(incarnation);
+    }
+
+    fn probe_ended(&mut self, run: RunId, ending: Option<&RunEnding>) {
+        let Some(owner) = self.runs.get_mut(&run.incarnation) else { return };
+        if let Some(probe) = owner.probe.take_if(|probe| probe.number == run.probe) {
+            // Once the run is being killed, a probe fails for that reason. The probe before it says more.
+            let is_cut_short = owner.unready.is_some() && owner.probe_failure.is_some();
+            if let Some(ending) = ending {
+                let failure = probe.failure(ending);
+                if !is_cut_short {
+                    owner.probe_failure.clone_from(&failure);
+                }
+                // Its task may have given up.
+                _ = probe.reply.send(failure.map_or(Ok(()), Err));
+            }
+            if let Some((command, reply)) = owner.next_probe.take() {
+                _ = self.report.send((run.incarnation, RunReport::Probe(command, reply)));
+            }
+        }
+        self.finish(run.incarnation);
+    }
+
+    /// Not before the last exit under it, which waits for the output.
+    fn publish_gone_sessions(&mut self) {
+        let runs = &self.runs;
+        let counts = |run: &LocalRun, session| run.setup.session() == session && !run.setup.is_kept();
+        let over = |session: &SessionId| !runs.values().any(|run| counts(run, *session));
+        for session in self.gone.extract_if(.., over) {
+            self.events.push_back(ChildEvent::Guard(FromGuard::Gone { session }));
+        }
+    }
+
+    /// Takes what the tasks of a run say.
+    pub fn take_report(&mut self, incarnation: Incarnation, report: RunReport, outbox: &mut GuardQueue) {
+        let Some(run) = self.runs.get_mut(&incarnation) else { return };
+        match report {
+            RunReport::Ready => self.ready(incarnation),
+            RunReport::Unready(within, failure) => {
+                if run.end.is_none() && !run.stopping {
+                    run.unready = Some(within);
+                    run.probe_failure = failure.or(run.probe_failure.take());
+                    self.kill(incarnation, outbox);
+                }
+            }
+            RunReport::Checked(failure) => {
+                if run.end.is_none() && !run.stopping {
+                    let path = run.path.clone();
+                    self.events.push_back(ChildEvent::Observed(Observation::Checked { path, incarnation, failure }));
+                }
+            }
+            RunReport::Rechecked(failure) => {
+                if run.end.is_none() && !run.stopping {
+                    let path = run.path.clone();
+                    self.events.push_back(ChildEvent::Observed(Observation::Rechecked { path, incarnation, failure }));
+                }
+            }
+            RunReport::Extend(time) => {
+                if let Some(latest) = run.latest_kill {
+                    let time = time.min(latest.saturating_duration_since(Instant::now()));
+                    outbox.say(&ToGuard::Extend { run: RunId { incarnation, probe: 0 }, time });
+                }
+            }
+            // The check that asked has been replaced.
+            RunReport::Probe(_, reply) if reply.is_closed() => {}
+            RunReport::Probe(command, reply) if run.probe.is_some() => run.next_probe = Some((command, reply)),
+            RunReport::Probe(command, reply) => self.probe(incarnation, &command, reply, outbox),
+            RunReport::KillProbe => {
+                run.next_probe = None;
+                if let Some(probe) = run.probe.as_ref().map(|probe| probe.number) {
+                    self.kill_run(RunId { incarnation, probe }, outbox);
+                }
+            }
+            RunReport::Drained(stderr) => run.stderr = Some(stderr),
+            RunReport::ConnectionsOver => {
+                if run.draining.take().is_some() {
+                    self.begin_stop(incarnation, None, outbox);
+                }
+            }
+            RunReport::DelayOver => run.is_delayed = false,
+            RunReport::WorkerReady(readiness) => {
+                run.worker_ready = Some(readiness);
+                self.tell_worker_ready(incarnation);
+            }
+            RunReport::Settled(settlements) => {
+                self.events.push_back(ChildEvent::Settled { incarnation, settlements });
+            }
+            RunReport::Kill(verdict) => {
+                if run.end.is_none() && !run.stopping {
+                    tracing::warn!(path = %run.path, %incarnation, ?verdict, "a worker is killed");
+                    run.verdict = Some(verdict);
+                    self.kill(incarnation, outbox);
+                }
+            }
+            RunReport::StopSent(most) => self.send_stop(incarnation, most, outbox),
+            RunReport::Closed(remains) => run.remains = Some(remains),
+        }
+        self.finish(incarnation);
+        self.publish_gone_sessions();
+    }
+
+    fn ready(&mut self, incarnation: Incarnation) {
+        let Some(run) = self.runs.get_mut(&incarnation).filter(|run| run.end.is_none() && !run.stopping) else {
+            return;
+        };
+        run.ready_at = Some(Instant::now());
+        run.start_checks(incarnation, &self.report);
+        self.events.push_back(ChildEvent::Observed(Observation::Ready { path: run.path.clone(), incarnation }));
+    }
+
+    fn probe(
+        &mut self,
+        incarnation: Incarnation,
+        command: &Command,
+        reply: oneshot::Sender<CheckResult>,
+        outbox: &mut GuardQueue,
+    ) {
+        let Some(run) = self.runs.get_mut(&incarnation).filter(|run| run.end.is_none() && !run.stopping) else {
+            return;
+        };
+        run.probes = run.probes.checked_add(1).unwrap_or(1);
+        let order = run.setup.order(run.probes, command);
+        let probe = Probe::new(run.probes, reply).map_err(|error| error.to_string());
+        match probe.and_then(|(probe, output)| outbox.push(&ToGuard::Start(order), output).map(|()| probe)) {
+            Ok(probe) => run.probe = Some(probe),
+            Err(why) => run.probe_failure = Some(format!("could not be started: {why}")),
+        }
+    }
+
+    /// Publishes an ending once tree, probe, output and messages are done with.
+    fn finish(&mut self, incarnation: Incarnation) {
+        let Some(run) = self.runs.get(&incarnation) else { return };
+        if run.end.is_none() || run.stderr.is_none() || run.remains.is_none() || run.probe.is_some() || run.is_delayed {
+            return;
+        }
+        let Some(run) = self.runs.remove(&incarnation) else { return };
+        self.note_end(&run.path, incarnation, &run.spec);
+        let (Some((ending, at)), Some(stderr)) = (run.end.clone(), run.stderr.clone()) else { return };
+        let started = run.accused(&ending);
+        let (age, may_be_service_stop) = (at.elapsed(), ending.may_be_service_stop());
+        let exit = Exit {
+            ran: run.ran(&ending, at),
+            healthy: run.healthy(&ending, at),
+            out_of_memory: if run.is_oom_victim || ending.out_of_memory { OutOfMemory::Yes } else { OutOfMemory::No },
+            left_behind: ending.left_behind,
+            limit: ending.limit,
+            probe_failure: run.unready.and(run.probe_failure.clone()),
+            refused_line: run.remains.as_ref().and_then(|remains| remains.refused.clone()),
+            unstarted: run.remains.as_ref().map(|remains| remains.unstarted.clone()).unwrap_or_default(),
+            stderr: Some(stderr),
+            how: run.how(ending),
+        };
+        self.events.push_back(ChildEvent::Exited {
+            path: run.path,
+            incarnation,
+            exit,
+            started,
+            age,
+            may_be_service_stop,
+        });
+    }
+
+    fn note_oom_victims(&mut self) {
+        for pid in self.kernel_log.iter_mut().flat_map(KernelLog::new_victims) {
+            for run in self.runs.values_mut().filter(|run| run.end.is_none()) {
+                run.is_oom_victim |= run.process.is_some_and(|process| process.pid == pid);
+            }
+        }
+    }
+}
+
+fn limits(path: &Path, mailbox: &MailboxSpec, spec: &ProcessSpec) -> WorkerLimits {
+    let MailboxSpec { handling_timeout, prefetch, .. } = *mailbox;
+    let is_in_pool = path.index().is_some();
+    WorkerLimits { handling_timeout, prefetch, is_in_pool, makes_ready: spec.ready == Ready::Started }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::guard::GuardLock;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_path_that_never_runs_again_is_forgotten_with_its_logs() {
+        let data = tempfile::tempdir().unwrap();
+        let lock = GuardLock::acquire(data.path(), Duration::ZERO).unwrap();
+        let options = ChildOptions::new("n1".parse().unwrap(), data.path().into(), "mark".into(), lock).unwrap();
+        let mut table = RunTable::new(&options, tokio::sync::mpsc::unbounded_channel().0).unwrap();
+        let spec = Arc::new(ProcessSpec::new(Command { program: "true".into(), args: Vec::new() }));
+        let mut outbox = GuardQueue::default();
+        let mut start = |table: &mut RunTable, path: &str, number| {
+            let (path, incarnation) = (path.parse().unwrap(), Incarnation(number));
+            table.start(RunStart { path, incarnation, session: SessionId(1), spec: spec.clone() }, None, &mut outbox);
+        };
+        let paths = |table: &RunTable| table.memory_of_paths.keys().map(Path::to_string).collect::<Vec<_>>();
+        start(&mut table, "/deleted/a", 1);
+        start(&mut table, "/running/a", 2);
+        table.not_started(Incarnation(1));
+        tokio::time::advance(LOGS_KEPT_FOR / 2).await;
+        start(&mut table, "/running/b", 3);
+        assert_eq!(paths(&table), ["/deleted/a", "/running/a", "/running/b"]);
+        tokio::time::advance(LOGS_KEPT_FOR).await;
+        start(&mut table, "/running/c", 4);
+        assert_eq!(paths(&table), ["/running/a", "/running/b", "/running/c"]);
+    }
+}

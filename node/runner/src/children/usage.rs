@@ -1,0 +1,78 @@
+//! Measures the memory and CPU of a run when somebody asks: from its cgroup, or else from `/proc`.
+
+use std::cell::OnceCell;
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use pando_protocol::live::ResourceUsage;
+use pando_protocol::spec::ResourceLimits;
+use rustix::param::{clock_ticks_per_second, page_size};
+use rustix::process::Pid;
+use tokio::time::Instant;
+
+use crate::guard::cgroups::RunCgroup;
+use crate::guard::procfs::{self, Stat};
+
+/// A measurement is reused for this long. CPU time has steps of 10 ms, so a shorter interval would be inexact.
+const FRESH_FOR: Duration = Duration::from_secs(1);
+
+/// The measurements of one run.
+#[derive(Debug)]
+pub struct UsageMeter {
+    cgroup: Option<RunCgroup>,
+    reaper: Pid,
+    limits: ResourceLimits,
+    /// The last measurement and its time, or the time of the start.
+    last: Mutex<(Instant, Option<ResourceUsage>)>,
+}
+
+impl UsageMeter {
+    /// The meter of a run that has just started.
+    pub fn new(cgroup: Option<RunCgroup>, reaper: Pid, limits: ResourceLimits) -> Self {
+        Self { cgroup, reaper, limits, last: Mutex::new((Instant::now(), None)) }
+    }
+
+    /// Returns `None` if the run is gone. This reads files.
+    pub fn read(&self, processes: &ProcessTable) -> Option<ResourceUsage> {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let (passed, before) = (last.0.elapsed(), last.1);
+        if before.is_some() && passed < FRESH_FOR {
+            return before;
+        }
+        let of_cgroup = self.cgroup.as_ref().and_then(RunCgroup::usage);
+        let (memory_bytes, cpu) = of_cgroup.or_else(|| processes.sum_below(self.reaper))?;
+        // In `/proc` the time of a process can vanish with it, but a counter must not fall.
+        let earlier = before.map_or(0, |before| before.cpu_ms);
+        let cpu_ms = u64::try_from(cpu.as_millis()).ok()?.max(earlier);
+        let cpu_percent = (u128::from(cpu_ms - earlier) * 100 / passed.max(FRESH_FOR).as_millis()).try_into().ok()?;
+        *last = (Instant::now(), Some(ResourceUsage { memory_bytes, cpu_ms, cpu_percent, limits: self.limits }));
+        last.1
+    }
+}
+
+/// All processes of the machine by their parent. They are read at the first use.
+#[derive(Default)]
+pub struct ProcessTable(OnceCell<HashMap<Option<Pid>, Vec<Stat>>>);
+
+impl ProcessTable {
+    fn sum_below(&self, reaper: Pid) -> Option<(u64, Duration)> {
+        let children = self.0.get_or_init(|| {
+            let mut children = HashMap::<_, Vec<_>>::new();
+            for process in procfs::living().unwrap_or_default() {
+                children.entry(process.parent).or_default().push(process);
+            }
+            children
+        });
+        // The reaper has the CPU time of the orphans that have ended.
+        let (mut pages, mut ticks, mut parents) = (0, Stat::of(reaper).ok()??.cpu_ticks, vec![reaper]);
+        while let Some(parent) = parents.pop() {
+            for process in children.get(&Some(parent)).into_iter().flatten().filter(|process| process.pid != reaper) {
+                pages += process.pages;
+                ticks += process.cpu_ticks;
+                parents.push(process.pid);
+            }
+        }
+        Some((pages * page_size() as u64, Duration::from_millis(ticks * 1_000 / clock_ticks_per_second())))
+    }
+}

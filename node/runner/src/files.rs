@@ -1,0 +1,263 @@
+//! The content of the files that specs name. See `docs/design.md#files`.
+//!
+//! ```text
+//!   pando apply ──► files/stored on the voters ──┬──► work/PATH, the child's own folder
+//!                        │ on other nodes        │
+//!   a URL ──────────► files/cache ───────────────┘
+//! ```
+
+mod awaited;
+mod download;
+mod folder;
+mod install;
+mod proxies;
+mod web;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Path as FilePath, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use pando_protocol::files::{Checksum, ChildFile};
+use pando_protocol::ids::{Incarnation, NodeName, Path};
+use pando_protocol::spec::ProcessSpec;
+use tokio::sync::{Mutex, Notify, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+
+pub use self::awaited::AwaitedFiles;
+use self::download::Downloads;
+pub use self::folder::FileFolder;
+pub use self::folder::SparingWriter;
+use self::install::ChildFolder;
+use crate::directory::Directory;
+use crate::peer::{PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall};
+use crate::threads::{self, DiskThreads, DropAside};
+use crate::transport::Peers;
+
+/// The files of this node. It is cheap to clone.
+#[derive(Clone)]
+pub struct NodeFiles {
+    /// The runs that wait for a download.
+    pub awaited: AwaitedFiles,
+    data: PathBuf,
+    /// The files that specs have sent to this node.
+    pub stored: FileFolder,
+    cache: FileFolder,
+    downloads: Downloads,
+    others: Option<(NodeName, Peers, Directory)>,
+    /// A child always takes the same lock, so two of its runs never write to its folder at once.
+    installing: Arc<[Arc<Mutex<()>>; INSTALLS_AT_ONCE]>,
+    /// One file at a time comes from the voters, so that the workers of a pool do not all fetch the same one.
+    fetching: Arc<Mutex<()>>,
+    /// Wakes the upkeep if a stored file may be missing or surplus.
+    pub changed: Arc<Notify>,
+}
+
+impl NodeFiles {
+    /// The files in the data folder `data`. Folders are created when they are first needed.
+    pub fn new(data: &FilePath) -> Self {
+        let cache = FileFolder::cache(data);
+        Self {
+            awaited: AwaitedFiles::default(),
+            data: data.to_owned(),
+            stored: FileFolder::stored(data),
+            downloads: Downloads::new(cache.clone()),
+            cache,
+            others: None,
+            installing: Arc::default(),
+            fetching: Arc::default(),
+            changed: Arc::default(),
+        }
+    }
+
+    /// Lets the node `own` fetch the files that it lacks from the voters.
+    pub fn connected(self, own: NodeName, peers: Peers, directory: Directory) -> Self {
+        Self { others: Some((own, peers, directory)), ..self }
+    }
+
+    /// A file without a name on the disk of the data folder.
+    ///
+    /// # Errors
+    /// The disk refuses it.
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+    pub async fn scratch_file(&self) -> std::io::Result<DropAside<std::fs::File>> {
+        let data = self.data.clone();
+        DiskThreads::Bulk.run(move || tempfile::tempfile_in(data).map(DropAside::new)).await
+    }
+
+    /// Answers another node, or this node's own api.
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+    pub async fn answer(&self, call: PeerFileCall) -> PeerFileAnswer {
+        let stored = self.stored.clone();
+        let has = match call {
+            PeerFileCall::Has(asked) => {
+                Ok(DiskThreads::Bulk.run(move || asked.into_iter().filter(|file| stored.renew(*file)).collect()).await)
+            }
+            PeerFileCall::Put(content) => {
+                let put = DiskThreads::Bulk.run(move || stored.put(&content)).await;
+                self.changed.notify_one();
+                put.map(|file| [file].into()).map_err(|error| format!("cannot store the file: {error}"))
+            }
+            PeerFileCall::Get(file) => match self.read_stored(file).await {
+                Some(content) => return PeerFileAnswer::Content(content),
+                None => Ok(BTreeSet::new()),
+            },
+            PeerFileCall::Download(file) => match timeout(DOWNLOAD_POLL, self.downloads.finish(&file)).await {
+                Ok(done) => done.map(|()| [file.checksum].into()),
+                Err(_) => Ok(BTreeSet::new()),
+            },
+        };
+        has.map_or_else(PeerFileAnswer::Failed, PeerFileAnswer::Has)
+    }
+
+    /// The content of a stored file, from this node or from a voter.
+    ///
+    /// # Errors
+    /// No voter that answers has the file.
+    pub async fn fetch(&self, file: Checksum) -> Result<Bytes, String> {
+        let content = match self.read_stored(file).await {
+            None => self.read_elsewhere(file).await,
+            here => here,
+        };
+        content.ok_or_else(|| format!("no voter that answers has the file {file}; apply its spec again to send it"))
+    }
+
+    /// Makes sure that the own folder of a run has the files of its spec. `child` is that folder, relative to `work/`.
+    ///
+    /// # Errors
+    /// A file cannot be obtained or written. The text is the cause of the failed start.
+    pub async fn install(
+        &self,
+        (path, run): (&Path, Incarnation),
+        child: &str,
+        spec: Arc<ProcessSpec>,
+    ) -> Result<(), String> {
+        let missing = match spec.on_demand {
+            Some(_) => spec.files.to_vec(),
+            None => self.in_folder(child, move |folder| folder.update_list(&spec.files)).await?,
+        };
+        for file in missing {
+            let _shown = file.url.is_some().then(|| self.awaited.add(path, run, &file.to));
+            // A damaged source is deleted when it is read, so the second try gets a new one.
+            if self.copy(child, &file, self.source(&file).await?).await.is_err() {
+                self.copy(child, &file, self.source(&file).await?).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn copy(&self, child: &str, file: &ChildFile, from: FileFolder) -> Result<(), String> {
+        let file = file.clone();
+        self.in_folder(child, move |folder| folder.copy(&file, &from)).await
+    }
+
+    /// Brings a file onto this node, and returns the folder that has it.
+    async fn source(&self, file: &ChildFile) -> Result<FileFolder, String> {
+        if file.url.is_some() {
+            return self.downloads.finish(file).await.map(|()| self.cache.clone());
+        }
+        let end = Instant::now() + FETCH_PATIENCE;
+        loop {
+            match self.sent_source(file.checksum).await {
+                Err(_) if Instant::now() < end => sleep(FETCH_AGAIN).await,
+                done => return done.map_err(|why| format!("cannot get its file {:?}: {why}", file.to)),
+            }
+        }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+    async fn sent_source(&self, file: Checksum) -> Result<FileFolder, String> {
+        let here = || {
+            let folders = [self.stored.clone(), self.cache.clone()];
+            DiskThreads::Bulk.run(move || folders.into_iter().find(|folder| folder.renew(file)))
+        };
+        if let Some(folder) = here().await {
+            return Ok(folder);
+        }
+        let _turn = self.fetching.lock().await;
+        if let Some(folder) = here().await {
+            return Ok(folder);
+        }
+        let (content, cache) = (self.fetch(file).await?, self.cache.clone());
+        DiskThreads::Bulk.run(move || cache.put(&content).map(|_| cache)).await.map_err(|error| error.to_string())
+    }
+
+    async fn in_folder<T: Send + 'static>(
+        &self,
+        child: &str,
+        step: impl FnOnce(ChildFolder) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        let lock = &self.installing[crc32c::crc32c(child.as_bytes()) as usize % INSTALLS_AT_ONCE];
+        let (turn, folder) = (lock.clone().lock_owned().await, ChildFolder::new(&self.data, child));
+        on_own_thread(move || {
+            let _turn = turn; // The step continues even if its run is cancelled.
+            step(folder)
+        })
+        .await
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+    async fn read_stored(&self, file: Checksum) -> Option<Bytes> {
+        let (stored, mut content) = (self.stored.clone(), Vec::new());
+        let read = DiskThreads::Read.run(move || stored.copy_to(file, &mut content).map(|()| content.into())).await;
+        read.inspect_err(|_| self.changed.notify_one()).ok()
+    }
+
+    /// Reads from the first voter that says that it has the file, so a dead voter causes no delay.
+    pub async fn read_elsewhere(&self, file: Checksum) -> Option<Bytes> {
+        let (own, peers, directory) = self.others.as_ref()?;
+        let (has, get) =
+            (&PeerCall::Files(PeerFileCall::Has([file].into())), &PeerCall::Files(PeerFileCall::Get(file)));
+        let mut answers = FuturesUnordered::new();
+        for (name, address) in directory.members().into_iter().filter(|(name, _)| name != own) {
+            answers.push(async move { (peers.ask(&name, &address, has, QUESTION_LIMIT).await, name, address) });
+        }
+        while let Some((answer, name, address)) = answers.next().await {
+            if matches!(answer, Ok(PeerAnswer::Files(PeerFileAnswer::Has(files))) if !files.is_empty())
+                && let Ok(PeerAnswer::Files(PeerFileAnswer::Content(content))) =
+                    peers.ask(&name, &address, get, TRANSFER_LIMIT).await
+                && Checksum::of(&content) == file
+            {
+                return Some(content);
+            }
+        }
+        None
+    }
+}
+
+impl fmt::Debug for NodeFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeFiles").field("data", &self.data).finish_non_exhaustive()
+    }
+}
+
+/// Runs a step that may take minutes, and so must not occupy one of the few shared threads.
+#[expect(clippy::disallowed_methods, reason = "starts a thread of its own")]
+async fn on_own_thread<T: Send + 'static>(
+    step: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let (send, done) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("pando-files".into()).spawn(move || {
+        threads::lower_priority(threads::WORK);
+        _ = send.send(step());
+    });
+    thread.map_err(|error| format!("cannot start a thread for its files: {error}"))?;
+    done.await.map_err(|_| "the thread for its files panicked, which is a bug")?
+}
+
+/// A node has this long to say which files it has.
+pub const QUESTION_LIMIT: Duration = Duration::from_secs(2);
+/// A file has this long to travel between two nodes.
+pub const TRANSFER_LIMIT: Duration = Duration::from_secs(10);
+/// A node answers after this time if its download is not finished. It is shorter than [`QUESTION_LIMIT`].
+const DOWNLOAD_POLL: Duration = Duration::from_secs(1);
+/// A start fails if the voters do not hand out a file for this long. A voter can restart in that time.
+const FETCH_PATIENCE: Duration = Duration::from_secs(10);
+/// The pause between two of those tries.
+const FETCH_AGAIN: Duration = Duration::from_millis(250);
+/// The most children whose folders are written at once. Others wait.
+const INSTALLS_AT_ONCE: usize = 8;

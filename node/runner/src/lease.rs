@@ -1,0 +1,196 @@
+//! Computes how long a runner may run children. This is pure arithmetic on the boot clock.
+//!
+//! A lease counts from the time at which the runner *sent* the newest answered beat, or the request that was granted.
+//! The leader counts from the arrival. So the lease ends here before it ends for the leader, whatever the network does.
+
+pub mod loss;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::guard::{BootTime, FENCE_MARGIN};
+
+/// After the kill time, the guard has this long to report the fence. The promise that no child runs twice assumes that
+/// the guard is scheduled within 100 ms.
+const FENCE_PATIENCE: Duration = Duration::from_millis(100);
+/// The most unanswered beats to remember. An answer to an older beat would come too late to renew the lease.
+const BEATS_KEPT: usize = 256;
+/// The peak age of a lease is remembered for this long, so that a scrape once a minute sees every near miss.
+const OLDEST_KEPT: Duration = Duration::from_secs(60);
+
+/// The lease of one session.
+#[derive(Debug)]
+pub struct Lease {
+    length: Duration,
+    /// The number and send time of each unanswered beat, oldest first.
+    sent: VecDeque<(u64, BootTime)>,
+    next: u64,
+    /// The number and send time of the newest answered beat. Beat 0 is the request that was granted.
+    answered: (u64, BootTime),
+    /// The recent peak of the lease's age, and when it was measured.
+    oldest: (Duration, BootTime),
+    /// When this node first noticed that the kill time had passed.
+    kill_time_seen: Option<BootTime>,
+}
+
+/// A beat to be sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SentBeat {
+    /// The number of this beat.
+    pub number: u64,
+    /// The number of the newest answered beat.
+    pub answered: u64,
+    /// How long ago that answered beat was sent.
+    pub answered_age: Duration,
+}
+
+impl Lease {
+    /// The lease of a new session, whose request was first sent at `asked`.
+    pub fn granted(length: Duration, asked: BootTime) -> Self {
+        let oldest = (Duration::ZERO, asked);
+        Self { length, sent: VecDeque::new(), next: 1, answered: (0, asked), oldest, kill_time_seen: None }
+    }
+
+    /// Numbers a beat that the caller sends at `now`.
+    pub fn beat(&mut self, now: BootTime) -> SentBeat {
+        debug_assert!(self.sent.back().is_none_or(|(_, sent)| *sent <= now), "the boot clock went back");
+        let number = self.next;
+        self.next += 1;
+        if self.sent.len() == BEATS_KEPT {
+            self.sent.pop_front();
+        }
+        self.sent.push_back((number, now));
+        let (answered, answered_age) = (self.answered.0, self.age(now));
+        if answered_age >= self.oldest.0 || now.since(self.oldest.1) >= OLDEST_KEPT {
+            self.oldest = (answered_age, now);
+        }
+        SentBeat { number, answered, answered_age }
+    }
+
+    /// Takes the answer to a beat. Returns the new end of the lease if the answer has extended it.
+    pub fn answered(&mut self, number: u64) -> Option<BootTime> {
+        let position = self.sent.iter().position(|(sent, _)| *sent == number)?;
+        let (_, sent) = self.sent[position];
+        self.sent.drain(..=position);
+        if sent <= self.answered.1 {
+            return None;
+        }
+        self.answered = (number, sent);
+        Some(self.end())
+    }
+
+    /// The time since the newest answered beat was sent.
+    pub fn age(&self, now: BootTime) -> Duration {
+        now.since(self.answered.1)
+    }
+
+    /// The longest gap between two beats since the newest answered one. A long gap shows that this node did not run.
+    pub fn longest_pause(&self, now: BootTime) -> Duration {
+        let beats = || self.sent.iter().map(|(_, at)| *at);
+        let pauses = std::iter::once(self.answered.1).chain(beats()).zip(beats().chain([now]));
+        pauses.map(|(before, after)| after.since(before)).max().unwrap_or_default()
+    }
+
+    /// When the lease ends unless it is renewed.
+    pub fn end(&self) -> BootTime {
+        self.answered.1.plus(self.length)
+    }
+
+    /// The greatest [`Self::age`] at any beat of the last minute.
+    pub fn oldest_of_late(&self) -> Duration {
+        self.oldest.0
+    }
+
+    /// Whether the lease has ended.
+    pub fn is_over(&self, now: BootTime) -> bool {
+        now >= self.end()
+    }
+
+    /// When the guard kills the children of this session, unless the lease is renewed.
+    pub fn kill_at(&self) -> BootTime {
+        self.end().minus(FENCE_MARGIN)
+    }
+
+    /// Whether the guard should have reported its fence by now. That is so if the lease is over, and this node has
+    /// waited for the report since it noticed the kill time. A node that was paused across the kill time must wait
+    /// first, because the report may still be unread.
+    pub fn fence_is_missing(&mut self, now: BootTime) -> bool {
+        if now < self.kill_at() {
+            self.kill_time_seen = None;
+            return false;
+        }
+        let seen = *self.kill_time_seen.get_or_insert(now);
+        self.is_over(now) && now.since(seen) >= FENCE_PATIENCE
+    }
+
+    /// When the caller must next call [`Self::fence_is_missing`].
+    pub fn next_look(&self, now: BootTime) -> BootTime {
+        if now < self.kill_at() { self.kill_at() } else { self.end() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEASE: Duration = Duration::from_secs(2);
+
+    fn at(ms: u64) -> BootTime {
+        BootTime::after_boot(Duration::from_millis(ms))
+    }
+
+    #[test]
+    fn an_answer_renews_from_when_its_beat_was_sent() {
+        let mut lease = Lease::granted(LEASE, at(1_000));
+        assert_eq!(lease.end(), at(3_000));
+        let beat = lease.beat(at(1_200));
+        assert_eq!((beat.number, beat.answered, beat.answered_age), (1, 0, Duration::from_millis(200)));
+        assert_eq!(lease.answered(1), Some(at(3_200)), "whenever the answer came");
+        assert!(!lease.is_over(at(3_199)) && lease.is_over(at(3_200)));
+    }
+
+    #[test]
+    fn late_and_repeated_answers_renew_nothing() {
+        let mut lease = Lease::granted(LEASE, at(0));
+        lease.beat(at(100));
+        lease.beat(at(300));
+        assert_eq!(lease.answered(2), Some(at(2_300)));
+        assert_eq!(lease.answered(1), None);
+        assert_eq!(lease.answered(2), None);
+        assert_eq!(lease.answered(9), None);
+        assert_eq!(lease.end(), at(2_300));
+    }
+
+    #[test]
+    fn that_it_was_nearly_over_is_told_for_a_minute() {
+        let mut lease = Lease::granted(LEASE, at(0));
+        let mut beats = |ms| {
+            let beat = lease.beat(at(ms));
+            _ = lease.answered(beat.number);
+            lease.oldest_of_late().as_millis()
+        };
+        assert_eq!((beats(200), beats(400), beats(2_100), beats(2_300)), (200, 200, 1_700, 1_700));
+        assert!((3..=62).all(|second| beats(second * 1_000) == 1_700));
+        assert_eq!(beats(63_000), 1_000);
+    }
+
+    #[test]
+    fn a_fence_is_missing_at_the_end_of_a_lease_whose_kill_time_was_seen() {
+        let mut lease = Lease::granted(LEASE, at(0));
+        assert_eq!(lease.next_look(at(0)), at(1_850));
+        assert!(!lease.fence_is_missing(at(1_850)));
+        assert_eq!(lease.next_look(at(1_850)), at(2_000));
+        assert!(!lease.fence_is_missing(at(1_999)) && lease.fence_is_missing(at(2_000)));
+    }
+
+    #[test]
+    fn a_node_that_slept_over_the_kill_time_misses_no_fence() {
+        let mut lease = Lease::granted(LEASE, at(0));
+        assert!(!lease.fence_is_missing(at(1_000)) && !lease.fence_is_missing(at(60_000)));
+        let mut renewed = Lease::granted(LEASE, at(0));
+        renewed.beat(at(1_840));
+        assert!(!renewed.fence_is_missing(at(1_860)));
+        renewed.answered(1);
+        assert!(!renewed.fence_is_missing(at(3_600)) && !renewed.fence_is_missing(at(3_840)), "it counts anew");
+    }
+}

@@ -1,0 +1,256 @@
+//! Reads a run's standard output and standard error, without making the run wait for the disk.
+
+mod last_lines;
+mod splitter;
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::pin::pin;
+use std::time::{Duration, SystemTime};
+
+use pando_protocol::ids::{Incarnation, Path};
+use rustix::pipe::PipeFlags;
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe::Receiver;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use self::last_lines::LastLines;
+use self::splitter::Splitter;
+use super::writer::{LinePart, LogBatch, LogWriter};
+use crate::task_streams::AttachedOutput;
+
+/// How long the report of an ending waits for the last output to be read and written.
+const DRAIN_LIMIT: Duration = Duration::from_millis(100);
+/// The same for a run whose output a client waits for. Such a run also waits this long for the disk before it loses lines.
+const AWAITED_LIMIT: Duration = Duration::from_secs(5);
+/// Reading continues for so long after that, so that a busy machine loses no lines. Only a process outside the run can
+/// hold the pipes open longer.
+const LINGER: Duration = Duration::from_secs(2);
+/// A line that has not ended is written after this time, and so is the count of lost lines.
+const FLUSH_AFTER: Duration = Duration::from_secs(1);
+const READ_BYTES: usize = 8 << 10;
+/// The default capacity of a pipe.
+const PIPE_BYTES: usize = 64 << 10;
+
+/// The reading ends of a run's pipes.
+#[derive(Debug)]
+pub struct Pipes {
+    stdout: Receiver,
+    stderr: Receiver,
+    /// The run writes both streams to `stdout`.
+    redirect_stderr: bool,
+    is_awaited: bool,
+    attached: Option<AttachedOutput>,
+}
+
+impl Pipes {
+    /// Makes both pipes. The writing ends, standard output first, go to the run.
+    ///
+    /// # Errors
+    /// The process has no descriptors left.
+    pub fn make(redirect_stderr: bool) -> io::Result<(Self, Vec<OwnedFd>)> {
+        let (stdout, write_stdout) = pipe()?;
+        let (stderr, write_stderr) = pipe()?;
+        let write_stderr = if redirect_stderr { write_stdout.try_clone()? } else { write_stderr };
+        Ok((
+            Self { stdout, stderr, redirect_stderr, is_awaited: false, attached: None },
+            vec![write_stdout, write_stderr],
+        ))
+    }
+
+    /// Says whether a client waits for the whole output. That matters more than the speed of the run.
+    pub fn awaited(self, is_awaited: bool) -> Self {
+        Self { is_awaited, ..self }
+    }
+
+    /// Also passes every byte on to the client of a task, which may slow the run down.
+    pub fn attached(self, output: AttachedOutput) -> Self {
+        Self { attached: Some(output), ..self }
+    }
+
+    /// Ends the output of a run that will not start.
+    pub fn discard(self) {
+        self.attached.iter().for_each(|output| output.finish(true));
+    }
+}
+
+fn pipe() -> io::Result<(Receiver, OwnedFd)> {
+    let (read, write) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
+    // Sets the reading end alone non-blocking: the writing end is a file of its own.
+    Ok((Receiver::from_owned_fd(read)?, write))
+}
+
+/// Copies the output of a run into its log. Once `ended` is sent or dropped, it returns the last lines of standard
+/// error as soon as everything is written, but after [`DRAIN_LIMIT`] at the latest.
+pub async fn capture(
+    pipes: Pipes,
+    path: Path,
+    incarnation: Incarnation,
+    ended: oneshot::Receiver<()>,
+    writer: LogWriter,
+) -> String {
+    let (last_errors, reported) = watch::channel(LastLines::default());
+    let (streams, is_awaited) = (Default::default(), pipes.is_awaited);
+    let attached = pipes.attached.clone();
+    let output = RunOutput {
+        path,
+        incarnation,
+        writer,
+        streams,
+        last_errors,
+        is_awaited,
+        attached: attached.clone(),
+        lost: 0,
+        lost_at: None,
+    };
+    let copying = tokio::spawn(output.copy(pipes));
+    _ = ended.await;
+    attached.iter().for_each(AttachedOutput::note_end_of_run);
+    _ = timeout(if is_awaited { AWAITED_LIMIT } else { DRAIN_LIMIT }, copying).await;
+    reported.borrow().text()
+}
+
+struct RunOutput {
+    path: Path,
+    incarnation: Incarnation,
+    writer: LogWriter,
+    /// Standard output, then standard error.
+    streams: [Splitter; 2],
+    last_errors: watch::Sender<LastLines>,
+    is_awaited: bool,
+    attached: Option<AttachedOutput>,
+    /// Lost lines that the writer does not know of yet.
+    lost: u64,
+    lost_at: Option<Instant>,
+}
+
+impl RunOutput {
+    async fn copy(mut self, pipes: Pipes) {
+        let is_complete = self.read_to_the_end(pipes).await;
+        self.attached.iter().for_each(|output| output.finish(is_complete));
+        for is_stderr in [false, true] {
+            let last = self.streams[usize::from(is_stderr)].finish();
+            self.write(is_stderr, last.into_iter().collect()).await;
+        }
+        _ = timeout(if self.is_awaited { AWAITED_LIMIT } else { LINGER }, self.writer.flush()).await;
+        self.report_lost().await;
+    }
+
+    /// Returns whether both pipes have ended.
+    async fn read_to_the_end(&mut self, Pipes { mut stdout, mut stderr, redirect_stderr, .. }: Pipes) -> bool {
+        let (mut from_stdout, mut from_stderr) = ([0; READ_BYTES], [0; READ_BYTES]);
+        let (mut stdout_open, mut stderr_open) = (true, !redirect_stderr);
+        let last_errors = self.last_errors.clone();
+        let mut abandoned = pin!(async {
+            last_errors.closed().await;
+            sleep(LINGER).await;
+        });
+        while stdout_open || stderr_open {
+            let oldest = self.streams.iter().filter_map(Splitter::waiting_since).chain(self.lost_at).min();
+            tokio::select! {
+                biased;
+                () = &mut abandoned => return false,
+                () = sleep_until(oldest.unwrap_or_else(Instant::now) + FLUSH_AFTER), if oldest.is_some() => {
+                    self.flush_overdue().await;
+                }
+                length = stderr.read(&mut from_stderr), if stderr_open => {
+                    let errors = &from_stderr[..length.unwrap_or(0)];
+                    stderr_open = !errors.is_empty();
+                    self.last_errors.send_modify(|last| last.push(errors));
+                    // The output that led to an error is in its pipe by now, and goes first.
+                    self.drain_stdout(&stdout, &mut from_stdout).await;
+                    self.take(true, errors).await;
+                }
+                length = stdout.read(&mut from_stdout), if stdout_open => {
+                    let output = &from_stdout[..length.unwrap_or(0)];
+                    stdout_open = !output.is_empty();
+                    if redirect_stderr {
+                        self.last_errors.send_modify(|last| last.push(output));
+                    }
+                    self.take(false, output).await;
+                }
+            }
+        }
+        true
+    }
+
+    /// Reads the pipe directly, because the runtime may not have noticed yet that it is readable.
+    async fn drain_stdout(&mut self, stdout: &Receiver, buffer: &mut [u8]) {
+        for _ in 0..PIPE_BYTES / READ_BYTES {
+            let length = rustix::io::read(stdout, &mut *buffer).unwrap_or(0);
+            self.take(false, &buffer[..length]).await;
+            if length < buffer.len() {
+                return;
+            }
+        }
+    }
+
+    async fn take(&mut self, is_stderr: bool, bytes: &[u8]) {
+        if let Some(output) = &self.attached {
+            output.push(is_stderr, bytes).await;
+        }
+        let lines = self.streams[usize::from(is_stderr)].push(bytes);
+        self.write(is_stderr, lines).await;
+        if bytes.len() == READ_BYTES {
+            // A child that writes without a pause takes turns with the other tasks of this thread.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn flush_overdue(&mut self) {
+        for is_stderr in [false, true] {
+            let stream = &mut self.streams[usize::from(is_stderr)];
+            if stream.waiting_since().is_some_and(|since| since.elapsed() >= FLUSH_AFTER) {
+                let part = stream.flush();
+                self.write(is_stderr, part.into_iter().collect()).await;
+            }
+        }
+        self.report_lost().await;
+    }
+
+    /// Reports lost lines without waiting for the next line, which may never come.
+    async fn report_lost(&mut self) {
+        self.write(true, Vec::new()).await;
+        if self.lost_at.take().is_some() {
+            self.writer.count_lost(&self.path, std::mem::take(&mut self.lost));
+        }
+    }
+
+    async fn write(&mut self, is_stderr: bool, lines: Vec<LinePart>) {
+        if lines.is_empty() && self.lost == 0 {
+            return;
+        }
+        // The client of an attached run does not depend on the log.
+        if self.is_awaited && self.attached.is_none() && self.lost == 0 {
+            _ = timeout(AWAITED_LIMIT, self.writer.room()).await;
+        }
+        let (path, at) = (self.path.clone(), SystemTime::now());
+        let batch = LogBatch { path, incarnation: self.incarnation, at, is_stderr, lost: self.lost, lines };
+        self.lost = self.writer.write(batch).await.err().unwrap_or(0);
+        self.lost_at = (self.lost > 0).then(Instant::now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::logs::{log_folder, unwritten};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_disk_that_hangs_holds_up_an_ending_by_one_limit_and_the_lost_lines_are_counted() {
+        let (data, path) = (tempfile::tempdir().unwrap(), "/shop/web".parse().unwrap());
+        let folder = log_folder(data.path(), &path);
+        let (writer, _disk) = LogWriter::hung(data.path().into());
+        let (pipes, ends) = Pipes::make(false).unwrap();
+        rustix::io::write(&ends[0], b"out\n").unwrap();
+        rustix::io::write(&ends[1], b"first\nlast, cut").unwrap();
+        drop(ends);
+        pipes.stderr.readable().await.unwrap();
+        let (began, ended) = (Instant::now(), oneshot::channel().1);
+        assert_eq!(capture(pipes, path, Incarnation(1), ended, writer).await, "first\nlast, cut");
+        assert!(began.elapsed() < DRAIN_LIMIT * 3 / 2);
+        sleep(LINGER * 3).await;
+        assert_eq!(unwritten::count(&folder), 3);
+    }
+}

@@ -1,0 +1,235 @@
+//! Writes the output of all children on one thread, so that a full or hanging disk holds up no child and no lease.
+//!
+//! ```text
+//!   capture ── lines ──► bounded queue ──► thread ──► <data>/logs/…/output.log
+//!                          └ full for 100 ms: lines are dropped and counted, and the log says so later
+//! ```
+//!
+//! No file stays open between two batches. So an operator can remove a log at any time, and its space is freed.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path as FilePath, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use pando_protocol::ids::{Incarnation, Path};
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::expiry::{self, LOGS_KEPT_FOR};
+use super::file::{self, LogFile, LogRecord};
+use super::{LOG_FILES, log_folder, unwritten};
+use crate::disk::{Disk, remedy};
+use crate::threads;
+
+/// Batches that wait for the disk. Each comes from one read of a pipe. They take some 30 MiB if the disk hangs and the
+/// children write only empty lines, and far less otherwise.
+const WAITING_BATCHES: usize = 128;
+/// How long a burst of output waits for room before lines are dropped. A child notices no more than a full pipe.
+const PATIENCE: Duration = Duration::from_millis(100);
+
+/// A line of a child, or a part of one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LinePart {
+    /// The text without the line break.
+    pub bytes: Vec<u8>,
+    /// Whether the rest of the line follows later.
+    pub continues: bool,
+}
+
+/// Lines that were read together from one stream of a run.
+#[derive(Debug)]
+pub struct LogBatch {
+    pub path: Path,
+    pub incarnation: Incarnation,
+    pub at: SystemTime,
+    pub is_stderr: bool,
+    /// The number of lines that were lost before these.
+    pub lost: u64,
+    pub lines: Vec<LinePart>,
+}
+
+/// The handle of the writing thread, which ends when the last handle is dropped.
+#[derive(Debug, Clone)]
+pub struct LogWriter {
+    queue: Sender<LogJob>,
+    data: PathBuf,
+}
+
+#[derive(Debug)]
+enum LogJob {
+    Write(LogBatch),
+    Flush(oneshot::Sender<()>),
+    RemoveOld(BTreeSet<Path>),
+}
+
+impl LogWriter {
+    /// Starts the thread. A file is rotated at `file_bytes`, by default [`super::LOG_FILE_BYTES`].
+    ///
+    /// # Errors
+    /// No thread can be started.
+    #[expect(clippy::disallowed_methods, reason = "starts a thread of its own")]
+    pub fn start(disk: Disk, file_bytes: u64) -> io::Result<Self> {
+        let (queue, mut jobs) = channel(WAITING_BATCHES);
+        let data = disk.folder().to_owned();
+        let thread = LogThread { disk, file_bytes };
+        if pando_node_host::played::surroundings().is_some() {
+            tokio::spawn(async move {
+                while let Some(job) = jobs.recv().await {
+                    thread.take(job);
+                }
+            });
+            return Ok(Self { queue, data });
+        }
+        std::thread::Builder::new().name("pando-logs".into()).spawn(move || thread.run(jobs))?;
+        Ok(Self { queue, data })
+    }
+
+    /// A writer whose disk hangs until the second value is dropped.
+    #[cfg(test)]
+    pub(super) fn hung(data: PathBuf) -> (Self, impl Sized) {
+        let (queue, jobs) = channel(1);
+        queue.try_send(LogJob::Flush(oneshot::channel().0)).unwrap();
+        (Self { queue, data }, jobs)
+    }
+
+    /// Queues lines. It waits a moment for room unless lines were lost just before, because a disk that stays behind
+    /// must not slow the child down.
+    ///
+    /// # Errors
+    /// The disk is behind. The error is the number of lost lines, including those that were lost before.
+    pub async fn write(&self, batch: LogBatch) -> Result<(), u64> {
+        let patience = if batch.lost > 0 { Duration::ZERO } else { PATIENCE };
+        let Ok(Ok(room)) = timeout(patience, self.queue.reserve()).await else {
+            return Err(batch.lost + batch.lines.len() as u64);
+        };
+        room.send(LogJob::Write(batch));
+        Ok(())
+    }
+
+    /// Returns when the queue has room. The caller needs a deadline, because a disk may hang.
+    pub async fn room(&self) {
+        _ = self.queue.reserve().await;
+    }
+
+    /// Records lost lines that no further batch will report.
+    pub fn count_lost(&self, path: &Path, lines: u64) {
+        unwritten::add(log_folder(&self.data, path), lines);
+    }
+
+    /// Removes logs older than [`LOGS_KEPT_FOR`], except those of `running`. It does nothing if the disk is behind.
+    pub fn remove_old(&self, running: BTreeSet<Path>) {
+        _ = self.queue.try_send(LogJob::RemoveOld(running));
+    }
+
+    /// Returns when all queued lines are written or lost. The caller needs a deadline, because a disk may hang.
+    pub async fn flush(&self) {
+        let (done, written) = oneshot::channel();
+        if self.queue.send(LogJob::Flush(done)).await.is_ok() {
+            _ = written.await;
+        }
+    }
+}
+
+struct LogThread {
+    disk: Disk,
+    file_bytes: u64,
+}
+
+impl LogThread {
+    fn run(self, mut jobs: Receiver<LogJob>) {
+        threads::lower_priority(threads::WORK);
+        while let Some(job) = jobs.blocking_recv() {
+            self.take(job);
+        }
+    }
+
+    fn take(&self, job: LogJob) {
+        match job {
+            LogJob::Write(batch) => self.write(&batch),
+            // The caller may have given up.
+            LogJob::Flush(done) => _ = done.send(()),
+            LogJob::RemoveOld(running) => self.remove_old(&running),
+        }
+    }
+
+    fn remove_old(&self, running: &BTreeSet<Path>) {
+        let (folder, before) = (self.disk.folder().join("logs"), SystemTime::now() - LOGS_KEPT_FOR);
+        let alive = running.iter().map(|path| log_folder(self.disk.folder(), path)).collect();
+        unwritten::retain(&folder, &alive);
+        match expiry::remove(&folder, &alive, before) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                tracing::warn!(folder = %folder.display(), %error, "logs of children that are gone cannot be removed");
+            }
+            _ => {}
+        }
+    }
+
+    fn write(&self, batch: &LogBatch) {
+        let _operation = self.disk.operation();
+        let folder = log_folder(self.disk.folder(), &batch.path);
+        let lost_before = unwritten::count(&folder);
+        let Err(error) = self.append(&folder, records(batch, lost_before + batch.lost)) else {
+            return unwritten::subtract(&folder, lost_before);
+        };
+        if lost_before == 0 {
+            tracing::warn!(
+                path = %batch.path, folder = %folder.display(), %error, todo = remedy(&error),
+                "lines of a child cannot be written and are lost; the child keeps running"
+            );
+        }
+        unwritten::add(folder, batch.lost + batch.lines.len() as u64);
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "on the thread `pando-logs`")]
+    fn append(&self, folder: &FilePath, mut bytes: Vec<u8>) -> io::Result<()> {
+        let mut newest = open_newest(folder)?;
+        let mut length = newest.metadata()?.len();
+        let mut last = [0];
+        if length > 0 && length + bytes.len() as u64 > self.file_bytes {
+            if let Some(full) = LogFile::open(&file::name(folder, 0))? {
+                bytes.splice(..0, file::header(full.at(full.end)).into_bytes());
+            }
+            rotate(folder)?;
+            (newest, length) = (open_newest(folder)?, 0);
+        } else if length > 0 && newest.read_at(&mut last, length - 1)? == 1 && last != *b"\n" {
+            // A crash has left half a record, which must not swallow the next one.
+            bytes.insert(0, b'\n');
+        }
+        // A batch is written completely or not at all, so that the count of lost lines is right.
+        newest.write_all(&bytes).inspect_err(|_| _ = newest.set_len(length))
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "on the thread `pando-logs`")]
+fn open_newest(folder: &FilePath) -> io::Result<File> {
+    let open = || File::options().create(true).read(true).append(true).open(file::name(folder, 0));
+    open().or_else(|_| fs::create_dir_all(folder).and_then(|()| open()))
+}
+
+#[expect(clippy::disallowed_methods, reason = "on the thread `pando-logs`")]
+fn rotate(folder: &FilePath) -> io::Result<()> {
+    for number in (1..LOG_FILES).rev() {
+        match fs::rename(file::name(folder, number - 1), file::name(folder, number)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn records(batch: &LogBatch, lost: u64) -> Vec<u8> {
+    let (at, incarnation) = (batch.at.duration_since(UNIX_EPOCH).unwrap_or_default(), batch.incarnation);
+    let mut bytes = Vec::new();
+    if lost > 0 {
+        let note = format!("pando: {lost} lines are missing here: the disk was full or too slow");
+        LogRecord { at, incarnation, is_stderr: true, continues: false, text: note.as_bytes() }.append_to(&mut bytes);
+    }
+    for LinePart { bytes: text, continues } in &batch.lines {
+        LogRecord { at, incarnation, is_stderr: batch.is_stderr, continues: *continues, text }.append_to(&mut bytes);
+    }
+    bytes
+}

@@ -1,0 +1,235 @@
+//! The sessions under which processes of this node may still run, on disk: what the next node process proves over once it
+//! holds the guard's lock and has swept, where it is in the same [`ProcessScope`].
+//!
+//! A line a session: its number, the place, and `stopped` where all was stopped because the node was told to go. Lines of an older
+//! format had no place, and prove nothing.
+
+pub mod scope;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use pando_protocol::ids::SessionId;
+use tokio::task::JoinHandle;
+
+use self::scope::ProcessScope;
+use crate::disk::Disk;
+
+/// The file in the data folder.
+const FILE: &str = "sessions";
+/// The last word of a session under which all was stopped.
+const STOPPED: &str = "stopped";
+
+/// The sessions. The runner changes them in memory, and keeps its lease alive while they are saved.
+#[derive(Debug)]
+pub struct SessionRecord {
+    disk: Disk,
+    here: ProcessScope,
+    /// With whether all was stopped under them.
+    sessions: Vec<(SessionId, bool)>,
+    /// Whether they have changed since the last write began.
+    is_changed: bool,
+    writing: Option<JoinHandle<io::Result<()>>>,
+}
+
+impl SessionRecord {
+    /// Reads the record. Only called while the guard's lock is held and no process of an older guard was left: then every
+    /// session that was begun where this process is, `here`, is over. Those of other places are left out: their lease decides.
+    ///
+    /// # Errors
+    /// Where the file cannot be read. A line that is none is left out: it was being written when the machine stopped, so
+    /// nothing ran under it.
+    #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
+    pub fn open(folder: &Path, here: ProcessScope) -> io::Result<Self> {
+        let text = match fs::read_to_string(folder.join(FILE)) {
+            Ok(text) => text,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            Err(error) => return Err(error),
+        };
+        let proven = |line: &str| {
+            let (session, place) = line.split_once(' ')?;
+            let (place, is_stopped) = match place.rsplit_once(' ') {
+                Some((place, STOPPED)) => (place, true),
+                _ => (place, false),
+            };
+            let former: ProcessScope = place.parse().ok()?;
+            here.proves_over(&former).then_some((SessionId(session.parse().ok()?), is_stopped))
+        };
+        let sessions = text.lines().filter_map(proven).collect();
+        Ok(Self { disk: Disk::new(folder), here, sessions, is_changed: false, writing: None })
+    }
+
+    /// The same record, whose writes count for the measurements of the node's disk.
+    #[must_use]
+    pub fn on(self, disk: Disk) -> Self {
+        Self { disk, ..self }
+    }
+
+    /// The disk that the record is on.
+    pub fn disk(&self) -> &Disk {
+        &self.disk
+    }
+
+    /// The sessions, the oldest first.
+    pub fn sessions(&self) -> Vec<SessionId> {
+        self.sessions.iter().map(|(session, _)| *session).collect()
+    }
+
+    /// Those among them under which all was stopped because the node was told to go.
+    pub fn stopped(&self) -> Vec<SessionId> {
+        self.sessions.iter().filter(|(_, is_stopped)| *is_stopped).map(|(session, _)| *session).collect()
+    }
+
+    /// Where it stands.
+    pub fn path(&self) -> PathBuf {
+        self.disk.folder().join(FILE)
+    }
+
+    /// Adds a session. Nothing may count under it until the record [is saved](Self::is_saved). Older sessions are forgotten
+    /// unless they are among `left`.
+    pub fn begin(&mut self, session: SessionId, left: &BTreeSet<SessionId>) {
+        self.sessions.retain(|(older, _)| left.contains(older));
+        self.sessions.push((session, false));
+        self.is_changed = true;
+    }
+
+    /// Notes that all children were stopped under the session that the node held when it was asked to shut down. If no leader
+    /// hears that, as when a whole cluster stops, the next process reports it.
+    pub fn stop(&mut self, held: SessionId) {
+        self.sessions.iter_mut().for_each(|(session, is_stopped)| *is_stopped |= *session == held);
+        self.is_changed = true;
+    }
+
+    /// Whether all changes are on disk.
+    pub fn is_saved(&self) -> bool {
+        !self.is_changed && self.writing.is_none()
+    }
+
+    /// Writes all changes to disk. This is cancel-safe: the next call waits for the write that is under way.
+    ///
+    /// # Errors
+    /// The disk refuses the write.
+    pub async fn save(&mut self) -> io::Result<()> {
+        loop {
+            if let Some(writing) = &mut self.writing {
+                let written = writing.await;
+                self.writing = None;
+                written.map_err(io::Error::other).flatten().inspect_err(|_| self.is_changed = true)?;
+            }
+            if !std::mem::take(&mut self.is_changed) {
+                return Ok(());
+            }
+            let (disk, text) = (self.disk.clone(), self.text());
+            self.writing = Some(tokio::spawn(async move { disk.replace(FILE, text.into_bytes()).await }));
+        }
+    }
+
+    fn text(&self) -> String {
+        let place = self.here.to_word();
+        let line = |(session, is_stopped): &(SessionId, bool)| {
+            let stopped = if *is_stopped { format!(" {STOPPED}") } else { String::new() };
+            format!("{} {place}{stopped}\n", session.0)
+        };
+        self.sessions.iter().map(line).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::guard::{GuardLock, LOCK_FILE};
+    use crate::record::scope::tests::place;
+
+    /// The record as a node process that takes the folder finds it.
+    fn found(folder: &Path) -> Vec<SessionId> {
+        taken(folder).1.sessions()
+    }
+
+    fn taken(folder: &Path) -> (GuardLock, SessionRecord) {
+        let lock = GuardLock::acquire(folder, Duration::from_secs(20)).unwrap();
+        let here = ProcessScope::here(&lock).unwrap();
+        (lock, SessionRecord::open(folder, here).unwrap())
+    }
+
+    #[tokio::test]
+    async fn sessions_are_kept_until_nothing_of_them_is_left() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut record = SessionRecord::open(folder.path(), place()).unwrap();
+        record.begin(SessionId(3), &BTreeSet::new());
+        record.save().await.unwrap();
+        record.begin(SessionId(5), &BTreeSet::from([SessionId(3)]));
+        record.save().await.unwrap();
+        let again = || SessionRecord::open(folder.path(), place()).unwrap().sessions();
+        assert_eq!(again(), [SessionId(3), SessionId(5)]);
+        record.begin(SessionId(9), &BTreeSet::new());
+        record.save().await.unwrap();
+        assert_eq!(again(), [SessionId(9)]);
+    }
+
+    #[tokio::test]
+    async fn the_next_process_finds_under_which_sessions_all_was_stopped() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut record = SessionRecord::open(folder.path(), place()).unwrap();
+        record.begin(SessionId(3), &BTreeSet::new());
+        record.save().await.unwrap();
+        let again = || SessionRecord::open(folder.path(), place()).unwrap();
+        assert_eq!((again().sessions(), again().stopped()), (vec![SessionId(3)], vec![]));
+        let mut next = again();
+        next.stop(SessionId(7));
+        next.save().await.unwrap();
+        assert_eq!(again().stopped(), [], "it was not held: it may have died");
+        record.stop(SessionId(3));
+        record.save().await.unwrap();
+        assert_eq!((again().sessions(), again().stopped()), (vec![SessionId(3)], vec![SessionId(3)]));
+        next = again();
+        next.begin(SessionId(4), &BTreeSet::from([SessionId(3)]));
+        next.save().await.unwrap();
+        assert_eq!(again().stopped(), [SessionId(3)]);
+    }
+
+    #[tokio::test]
+    async fn a_copy_of_the_folder_proves_nothing_while_the_folder_itself_does() {
+        let (folder, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (lock, mut record) = taken(folder.path());
+        record.begin(SessionId(3), &BTreeSet::new());
+        record.save().await.unwrap();
+        for file in [FILE, LOCK_FILE] {
+            fs::copy(folder.path().join(file), copy.path().join(file)).unwrap();
+        }
+        assert_eq!(found(copy.path()), [], "the node that it was copied from may still run");
+        drop((lock, record));
+        assert_eq!(found(folder.path()), [SessionId(3)]);
+    }
+
+    #[tokio::test]
+    async fn a_folder_whose_lock_file_was_replaced_proves_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let (_held, mut record) = taken(folder.path());
+        record.begin(SessionId(3), &BTreeSet::new());
+        record.save().await.unwrap();
+        fs::remove_file(folder.path().join(LOCK_FILE)).unwrap();
+        assert_eq!(found(folder.path()), []);
+    }
+
+    #[tokio::test]
+    async fn a_change_during_a_write_is_saved_after_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut record = SessionRecord::open(folder.path(), place()).unwrap();
+        record.begin(SessionId(3), &BTreeSet::new());
+        assert!(futures_util::FutureExt::now_or_never(record.save()).is_none() && !record.is_saved());
+        record.begin(SessionId(5), &BTreeSet::new());
+        record.save().await.unwrap();
+        assert!(record.is_saved());
+        assert_eq!(SessionRecord::open(folder.path(), place()).unwrap().sessions(), [SessionId(5)]);
+    }
+
+    #[test]
+    fn a_record_without_places_proves_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join(FILE), "3\n5\n").unwrap();
+        assert_eq!(found(folder.path()), []);
+    }
+}

@@ -1,0 +1,321 @@
+//! The runner's main loop and its session state. The runner either asks for a session or holds one.
+//!
+//! ```text
+//!   Asking ── a session is granted ──► Held ── starts and stops processes
+//!     ▲                                 │
+//!     └── the lease ends, the guard fences, or the leader ends the session
+//! ```
+//!
+//! | Module | Subject |
+//! | --- | --- |
+//! | `asking` | Requests a session, and begins or declines a grant. |
+//! | `acting`, `runs` | Starts and stops runs to match the desired state. |
+//! | `messages`, `outbox` | Sends beats and observations, and handles the messages of voters. |
+//! | `mail` | Passes deliveries to workers, and reports their results. |
+//! | `guard`, `guard_watch` | Handles the guard's messages, and notices a guard that hangs. |
+//! | `over`, `surviving` | Ends a session, and carries kept runs over to the next one. |
+//! | `leaving` | Shuts the node down in order. |
+//! | `handle` | Gives the rest of the node access to the runner. |
+
+mod acting;
+mod asking;
+mod guard;
+mod guard_watch;
+mod handle;
+mod leaving;
+mod mail;
+mod messages;
+mod outbox;
+mod over;
+mod runs;
+mod surviving;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use pando_protocol::ids::{NodeName, SessionId};
+use pando_protocol::session::{Desired, NodeRole, RunnerWord};
+use pando_protocol::spec::Label;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use self::asking::PendingSession;
+use self::guard_watch::GuardWatch;
+use self::handle::SignalRequest;
+pub use self::handle::{Presence, RunnerHandle};
+use self::leaving::ShutdownProgress;
+pub use self::leaving::{CONFIRMATION_LIMIT, LEAVE_LIMIT};
+use self::mail::SessionMail;
+use self::outbox::Outbox;
+use self::runs::SessionRuns;
+use self::surviving::{Adoption, SurvivingRuns};
+use crate::error::{RunnerError, Silence};
+use crate::guard::BootTime;
+use crate::guard::messages::ToGuard;
+use crate::lease::Lease;
+use crate::lease::loss::LeaseLosses;
+use crate::messages::{ChildEvent, ChildOrder, Processes};
+use crate::record::SessionRecord;
+use crate::voters::{Heard, Voters};
+
+/// The description of a node in its request for a session.
+#[derive(Debug, Clone)]
+pub struct Facts {
+    /// Its name.
+    pub node: NodeName,
+    /// The address that it advertises.
+    pub address: String,
+    /// Voter or agent.
+    pub role: NodeRole,
+    /// Its labels.
+    pub labels: Vec<Label>,
+    /// Its capacity.
+    pub slots: u32,
+    /// The id of the node process.
+    pub pid: u32,
+}
+
+/// The times of a runner.
+#[derive(Debug, Clone, Copy)]
+pub struct LeaseTimes {
+    /// The time between two beats.
+    pub beat: Duration,
+    /// The length of a lease.
+    pub lease: Duration,
+}
+
+/// The runner. Delays count on tokio's clock, and leases on the boot clock.
+pub struct Runner<P: Processes> {
+    facts: Facts,
+    pace: LeaseTimes,
+    voters: Voters,
+    processes: P,
+    record: SessionRecord,
+    state: SessionState,
+    /// The sessions that are over, but whose processes the guard has not reported gone yet. Kept runs do not count.
+    lingering: BTreeSet<SessionId>,
+    /// The kept runs, while the runner has no session.
+    kept: SurvivingRuns,
+    guard: GuardWatch,
+    requests: mpsc::Receiver<SignalRequest>,
+    presence: watch::Sender<Presence>,
+    dice: fn() -> u64,
+    /// When the node was asked to shut down. From then on, the runner requests no new session.
+    leaves_since: Option<BootTime>,
+    /// The session that the runner held when the shutdown began.
+    left_under: Option<SessionId>,
+    /// The reason of the last refusal of a session, so that it is logged only once.
+    refusal: Option<String>,
+    /// The newest session that this node has ever begun. Session ids grow, so a higher id was never begun.
+    newest_begun: Option<SessionId>,
+    /// The leases that this process has lost.
+    losses: LeaseLosses,
+    /// Whether the lease was renewed since the last beat.
+    was_renewed: bool,
+}
+
+enum SessionState {
+    /// The runner has no session, and asks for one.
+    Asking(PendingSession),
+    /// The runner holds a session.
+    Held(Box<HeldSession>),
+}
+
+struct HeldSession {
+    id: SessionId,
+    lease: Lease,
+    runs: SessionRuns,
+    outbox: Outbox,
+    /// The deliveries to the workers of this node, and their results.
+    mail: SessionMail,
+    /// The kept runs of older sessions, until the leader confirms that they now belong to this session.
+    adoption: Option<Adoption>,
+    /// The newest desired state. It is stored only during an adoption, after which the runner acts on it again.
+    newest: Option<Desired>,
+    /// Whether the log shows that this session was begun. Until then, no run with `"keep"` or `stop_after` starts. If
+    /// the lease ended first, the cluster would assume that the run never started, and would replace it.
+    is_known: bool,
+    leader: Option<NodeName>,
+    /// If the newest answered beat is older than this, the leader may have changed.
+    patience: Duration,
+    /// The last [`RunnerWord::Holds`] that was sent to all voters.
+    said: Option<RunnerWord>,
+    leaving: Option<ShutdownProgress>,
+}
+
+impl HeldSession {
+    fn begun(id: SessionId, pace: LeaseTimes, lease: Lease, runs: SessionRuns, adoption: Option<Adoption>) -> Self {
+        Self {
+            id,
+            lease,
+            runs,
+            outbox: Outbox::default(),
+            mail: SessionMail::default(),
+            adoption,
+            newest: None,
+            is_known: false,
+            leader: None,
+            patience: (pace.beat * UNANSWERED).min(pace.lease / 4),
+            said: None,
+            leaving: None,
+        }
+    }
+}
+
+/// The runner suspects a change of leader after this many unanswered beats, or after a quarter of the lease if that is
+/// shorter.
+const UNANSWERED: u32 = 3;
+
+/// An event that wakes the main loop.
+enum RunnerInput {
+    StopRequested,
+    Child(Option<ChildEvent>),
+    Heard(Heard),
+    Request(SignalRequest),
+    Recorded(std::io::Result<()>),
+    Time,
+}
+
+/// The inputs of the main loop.
+pub struct Feeds {
+    /// The messages from the voters.
+    pub heard: mpsc::Receiver<Heard>,
+    /// The events of children and of the guard.
+    pub children: mpsc::Receiver<ChildEvent>,
+    /// Cancelled as soon as the node is asked to shut down. `stop` follows once leadership has moved away.
+    pub stop_requested: CancellationToken,
+    /// Cancelled when the runner must begin to stop its children.
+    pub stop: CancellationToken,
+}
+
+impl<P: Processes> Runner<P> {
+    /// Creates a runner and its handle. `dice` returns random numbers, which serve as the nonces of requests.
+    pub fn new(
+        facts: Facts,
+        pace: LeaseTimes,
+        voters: Voters,
+        processes: P,
+        record: SessionRecord,
+        dice: fn() -> u64,
+    ) -> (Self, RunnerHandle) {
+        let (handle, requests, presence) = RunnerHandle::new();
+        let now = processes.now();
+        let state = SessionState::Asking(PendingSession::at_once(dice(), now));
+        let (guard, lingering) = (GuardWatch::new(pace.lease, now), BTreeSet::new());
+        let newest_begun = record.sessions().into_iter().max();
+        let runner = Self {
+            facts,
+            pace,
+            voters,
+            processes,
+            record,
+            state,
+            lingering,
+            kept: SurvivingRuns::default(),
+            guard,
+            requests,
+            presence,
+            dice,
+            leaves_since: None,
+            left_under: None,
+            refusal: None,
+            newest_begun,
+            losses: LeaseLosses::default(),
+            was_renewed: false,
+        };
+        (runner, handle)
+    }
+
+    /// Runs until the shutdown is complete, or until the guard is lost.
+    ///
+    /// # Errors
+    /// [`RunnerError`]. The node must then exit, because nothing could fence its children.
+    pub async fn run(mut self, mut feeds: Feeds) -> Result<(), RunnerError> {
+        let LeaseTimes { beat, lease } = self.pace;
+        self.processes.order(ChildOrder::TellGuard(ToGuard::Pace { lease, beat }));
+        let mut beat_at = Instant::now();
+        loop {
+            if self.has_left() {
+                self.record_stop().await;
+                return Ok(());
+            }
+            let wake = self.wake(beat_at);
+            let input = tokio::select! {
+                biased;
+                () = feeds.stop.cancelled(), if self.leaves_since.is_none() => RunnerInput::StopRequested,
+                saved = self.record.save(), if !self.record.is_saved() => RunnerInput::Recorded(saved),
+                event = feeds.children.recv() => RunnerInput::Child(event),
+                Some(heard) = feeds.heard.recv() => RunnerInput::Heard(heard),
+                Some(request) = self.requests.recv() => RunnerInput::Request(request),
+                () = tokio::time::sleep_until(wake) => RunnerInput::Time,
+            };
+            // A message from the guard is read first, so that the guard is not taken for silent.
+            if let RunnerInput::Child(Some(event)) = &input {
+                self.hear_guard(event);
+            }
+            // Guard and lease are checked before any action. A process that was paused resumes here, and its session
+            // may be over.
+            if let Some(silence) = self.silence() {
+                return Err(self.without_guard(silence, &mut feeds.children).await);
+            }
+            self.end_lease();
+            // The signal that stops the node may have ended this child too. The cluster must hear of the shutdown
+            // first.
+            let is_exit = matches!(input, RunnerInput::Child(Some(ChildEvent::Exited { .. })));
+            if is_exit && self.leaves_since.is_none() && feeds.stop_requested.is_cancelled() {
+                self.leave();
+            }
+            match input {
+                RunnerInput::StopRequested => self.leave(),
+                RunnerInput::Child(Some(event)) => self.child(event)?,
+                RunnerInput::Child(None) => return Err(RunnerError::NotCleanedUp(Silence::Dead)),
+                RunnerInput::Heard(heard) => self.hear(heard)?,
+                RunnerInput::Request(request) => self.request(request),
+                RunnerInput::Recorded(saved) => self.recorded(saved)?,
+                RunnerInput::Time => {}
+            }
+            self.start_due();
+            self.stop_alone();
+            self.say_due();
+            if Instant::now() >= beat_at {
+                beat_at = Instant::now() + self.pace.beat;
+                self.beat();
+                self.tell_presence();
+            }
+            if self.presence.borrow().session != self.session() {
+                self.tell_presence();
+            }
+        }
+    }
+
+    /// The time of the next timer: a beat, a check of the lease, a delayed report or a start.
+    fn wake(&self, beat_at: Instant) -> Instant {
+        let SessionState::Held(session) = &self.state else {
+            let restarts = self.kept.runs.next_start(false).filter(|_| self.leaves_since.is_none());
+            return restarts.into_iter().fold(beat_at, Instant::min);
+        };
+        let now = self.processes.now();
+        let held = session.outbox.held_until();
+        let look = Instant::now() + held.into_iter().fold(session.lease.next_look(now), BootTime::min).since(now);
+        // A node that shuts down starts no more runs.
+        let starts = session.runs.next_start(session.is_known).filter(|_| session.leaving.is_none());
+        let starts = starts.filter(|_| self.record.is_saved());
+        starts.into_iter().fold(beat_at.min(look), Instant::min)
+    }
+
+    fn holds(&self, id: SessionId) -> bool {
+        matches!(&self.state, SessionState::Held(session) if session.id == id)
+    }
+
+    /// The runs of the current session, or the kept runs if there is no session.
+    fn runs(&mut self) -> &mut SessionRuns {
+        match &mut self.state {
+            SessionState::Held(session) => &mut session.runs,
+            SessionState::Asking(_) => &mut self.kept.runs,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,228 @@
+//! Starts and stops runs to match the desired state, and reports to the cluster what happens to them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::session::{Desired, DesiredChanges, Observation, Wanted};
+use pando_supervision::desired::{Action, Local, plan};
+use tokio::time::Instant;
+
+use super::surviving::{never_started, plan_with};
+use super::{Runner, SessionState};
+use crate::error::{RunnerError, Silence};
+use crate::guard::messages::{FromGuard, RunId, ToGuard};
+use crate::messages::{ChildEvent, ChildOrder, Processes, RunStart};
+use crate::voters::assignments::Assignments;
+
+/// The report of a restart may be delayed by the child's backoff delay, divided by this.
+const START_REPORTED_WITHIN: u32 = 4;
+/// The report of a restart is never delayed by more than this.
+const START_REPORTED_AT_LATEST: Duration = Duration::from_millis(100);
+
+impl<P: Processes> Runner<P> {
+    /// Starts and stops runs so that they match `desired`.
+    pub(super) fn act(&mut self, desired: &Desired) {
+        let SessionState::Held(session) = &mut self.state else { return };
+        if !session.runs.admit(desired) {
+            return;
+        }
+        session.newest = session.adoption.is_some().then(|| desired.clone());
+        let actions = plan_with(desired, &session.runs, session.adoption.as_ref());
+        self.carry_out(actions, desired);
+        // During an adoption, ended runs must stay known. Otherwise a run whose end the cluster has not applied yet
+        // would look as if it had never started.
+        if let SessionState::Held(session) = &mut self.state
+            && session.adoption.is_none()
+        {
+            session.runs.forget(desired);
+        }
+    }
+
+    /// Does the same as [`Self::act`]. It looks only at the runs that changed, if all others are known to be in order.
+    pub(super) fn act_on_changes(&mut self, changes: &DesiredChanges, all: &Assignments) {
+        let SessionState::Held(session) = &mut self.state else { return };
+        let changed = &changes.changed;
+        let touched = if session.adoption.is_none() { session.runs.step(changes, all.count()) } else { None };
+        match touched {
+            Some(touched) => self.carry_out(plan(changed, &touched), changed),
+            None => self.act(&all.whole(changed.session, changed.index)),
+        }
+    }
+
+    fn carry_out(&mut self, actions: Vec<Action>, desired: &Desired) {
+        let SessionState::Held(session) = &mut self.state else { return };
+        let now = self.processes.now();
+        session.runs.set_slots(self.facts.slots);
+        for (incarnation, limit) in session.runs.confirm(desired) {
+            let run = RunId { incarnation, probe: 0 };
+            self.processes.order(ChildOrder::TellGuard(ToGuard::Limit { run, session: session.id, limit }));
+        }
+        let asked_for: BTreeSet<Incarnation> = desired.end.iter().map(|ending| ending.incarnation).collect();
+        for action in actions {
+            match action {
+                Action::Start(wanted) => {
+                    // This run starts only after the log shows that the session was begun. Any observation shows that,
+                    // so send an empty one.
+                    if wanted.spec.on_disconnect.delays_replacement() && !session.outbox.has_spoken() {
+                        let begun = Observation::Kept { sessions: Vec::new(), runs: Vec::new() };
+                        session.observe(&self.voters, now, begun);
+                    }
+                    session.runs.take_up(wanted, Instant::now());
+                }
+                Action::Stop(ending) => {
+                    if let Some(spec) = session.runs.spec_for_stop(&ending) {
+                        self.processes.order(ChildOrder::Adapt(ending.incarnation, spec));
+                    }
+                    if !asked_for.contains(&ending.incarnation) {
+                        session.runs.give_up(ending.incarnation);
+                    }
+                    session.runs.stopping(ending.incarnation);
+                    self.processes.order(ChildOrder::Stop(ending.incarnation));
+                }
+                Action::Promise(ending) => {
+                    session.runs.promise(&ending.path, ending.incarnation);
+                    let (path, incarnation) = (ending.path, ending.incarnation);
+                    session.observe(&self.voters, now, Observation::NeverStarted { path, incarnation });
+                }
+            }
+        }
+        for wanted in session.runs.adapt(desired) {
+            self.processes.order(ChildOrder::Adapt(wanted.incarnation, wanted.spec.clone()));
+        }
+    }
+
+    /// Acts on the newest desired state again, after the cluster has applied the adoption.
+    pub(super) fn act_again(&mut self) {
+        let SessionState::Held(session) = &mut self.state else { return };
+        if let Some(newest) = session.newest.take() {
+            self.act(&newest);
+        }
+    }
+
+    /// Starts the runs whose delay is over.
+    pub(super) fn start_due(&mut self) {
+        let SessionState::Held(session) = &mut self.state else { return self.supervise_alone() };
+        // During a shutdown, a run that was assigned earlier stays unstarted until the cluster withdraws it. No run
+        // starts before the session is recorded on disk.
+        if session.leaving.is_some() || !self.record.is_saved() {
+            return;
+        }
+        for Wanted { path, incarnation, spec, .. } in session.runs.take_due(Instant::now(), session.is_known) {
+            debug_assert!(
+                session.is_known || !spec.on_disconnect.delays_replacement(),
+                "{path} starts before the log shows that its session was begun"
+            );
+            self.processes.order(ChildOrder::Start(RunStart { path, incarnation, session: session.id, spec }));
+        }
+    }
+
+    /// Without a session, this restarts the runs with `on_disconnect = "continue"` that have ended or are unhealthy.
+    fn supervise_alone(&mut self) {
+        let Some(session) = self.kept.sessions().last().copied().filter(|_| self.leaves_since.is_none()) else {
+            return;
+        };
+        for incarnation in self.kept.runs.take_unhealthy() {
+            tracing::warn!(%incarnation, "stopping a child that fails its liveness check while this node is cut off");
+            self.processes.order(ChildOrder::Stop(incarnation));
+        }
+        for Wanted { path, incarnation, spec, .. } in self.kept.runs.take_due(Instant::now(), false) {
+            debug_assert!(
+                spec.on_disconnect == pando_protocol::spec::OnDisconnect::Continue,
+                "{path} starts without a lease, but must not run twice"
+            );
+            tracing::warn!(%path, %incarnation, "restarting a child while this node is cut off");
+            self.processes.order(ChildOrder::Start(RunStart { path, incarnation, session, spec }));
+        }
+    }
+
+    /// The guard stops a run for its `stop_after`. The cluster must learn that before the exit, or it would count a
+    /// crash.
+    fn overdue(&mut self, incarnation: Incarnation) {
+        let Some(path) = self.runs().path_of(incarnation).cloned() else { return };
+        tracing::warn!(%path, %incarnation, "the lease was not renewed within stop_after: the guard stops this child");
+        if self.runs().state_of(incarnation) == Some(Local::Running) {
+            self.runs().stopping(incarnation);
+            self.observe(Observation::Stopping { path, incarnation });
+        }
+    }
+
+    /// Handles an event of a run or of the guard.
+    pub(super) fn child(&mut self, event: ChildEvent) -> Result<(), RunnerError> {
+        match event {
+            ChildEvent::GuardLost { nothing_left: true } => {
+                return Err(RunnerError::GuardLost { over: self.own_sessions() });
+            }
+            ChildEvent::GuardLost { nothing_left: false } => return Err(RunnerError::NotCleanedUp(Silence::Dead)),
+            ChildEvent::Guard(FromGuard::Overdue { run }) => self.overdue(run.incarnation),
+            // `hear_guard` has handled the other messages of the guard.
+            ChildEvent::Guard(_) => {}
+            ChildEvent::Observed(observation) => match observation {
+                Observation::Started { incarnation, .. } => self.started(incarnation, observation),
+                Observation::NeverStarted { path, incarnation } => self.never_started(path, incarnation),
+                Observation::Checked { incarnation, ref failure, .. } => {
+                    self.runs().checked(incarnation, failure.as_ref());
+                    self.observe_alive(incarnation, observation);
+                }
+                Observation::Ready { incarnation, .. }
+                | Observation::Rechecked { incarnation, .. }
+                | Observation::WorkerReady { incarnation, .. } => {
+                    self.observe_alive(incarnation, observation);
+                }
+                _ => self.observe(observation),
+            },
+            ChildEvent::Settled { incarnation, settlements } => self.settled(incarnation, settlements),
+            ChildEvent::Exited { path, incarnation, mut exit, started, age, may_be_service_stop } => {
+                if may_be_service_stop {
+                    self.count_as_stopped(&path, incarnation);
+                }
+                if self.runs().exited(&path, incarnation, Instant::now() - age, Some(&mut exit)) {
+                    // The cluster accepts a worker's results only before its exit, so they go first.
+                    self.say_all_settled();
+                    let mut observation = Observation::Exited { path, incarnation, exit, started };
+                    if matches!(self.state, SessionState::Asking(_)) || self.runs().was_unhealthy(incarnation) {
+                        observation = self.runs().restart_after(observation);
+                    }
+                    self.observe(observation);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports a start, after a short delay if it is a restart. If the child fails again meanwhile, the start and the
+    /// exit share one log entry.
+    fn started(&mut self, incarnation: Incarnation, observation: Observation) {
+        let now = self.processes.now();
+        match &mut self.state {
+            SessionState::Held(session) if session.runs.is_alive(incarnation) => {
+                let patience = (session.runs.delay(incarnation) / START_REPORTED_WITHIN).min(START_REPORTED_AT_LATEST);
+                session.observe_within(patience, &self.voters, now, observation);
+            }
+            _ => self.observe_alive(incarnation, observation),
+        }
+    }
+
+    /// Sends the delayed observations if their time is up.
+    pub(super) fn say_due(&mut self) {
+        let now = self.processes.now();
+        if let SessionState::Held(session) = &mut self.state
+            && session.outbox.held_until().is_some_and(|until| until <= now)
+        {
+            session.say_held(&self.voters, now);
+        }
+    }
+
+    fn never_started(&mut self, path: Path, incarnation: Incarnation) {
+        let stood = self.runs().state_of(incarnation);
+        if self.runs().exited(&path, incarnation, Instant::now(), None) {
+            self.observe(never_started(path, incarnation, stood));
+        }
+    }
+
+    fn observe_alive(&mut self, incarnation: Incarnation, observation: Observation) {
+        if self.runs().is_alive(incarnation) {
+            self.observe(observation);
+        }
+    }
+}

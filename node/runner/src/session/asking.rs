@@ -1,0 +1,201 @@
+//! How a session is got: asked for, granted and begun, or declined.
+//!
+//! A lease counts from the request. On slow disks, little or nothing of it is left when the grant arrives. The runner
+//! then beats first, and begins the session with the lease of the first answered beat.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use pando_protocol::ids::SessionId;
+use pando_protocol::session::{LeaderWord, Observation, RunnerWord, SessionRequest};
+
+use super::{Facts, HeldSession, Runner, SessionState};
+use crate::error::RunnerError;
+use crate::guard::BootTime;
+use crate::lease::{Lease, SentBeat};
+use crate::messages::{ChildOrder, Processes};
+use crate::voters::Heard;
+
+/// The runner accepts a late grant for so many earlier nonces. Each of them lasts half a lease.
+const EARLIER_NONCES: usize = 256;
+
+/// The state of a runner that asks for a session.
+pub(super) struct PendingSession {
+    nonce: u64,
+    /// When this nonce was first sent. The lease counts from that time.
+    first: Option<BootTime>,
+    /// If the last session may still have processes, the runner does not ask before this time.
+    not_before: BootTime,
+    /// In that case it also waits for the guard to answer a call after this one, which proves that they got SIGKILL.
+    after_call: u64,
+    /// The nonces that were replaced before anything was granted for them.
+    earlier: VecDeque<u64>,
+    late: Option<Box<LateGrant>>,
+}
+
+/// A session that was granted for an earlier nonce. It begins only after the leader has answered one of its beats.
+struct LateGrant {
+    nonce: u64,
+    id: SessionId,
+    /// Numbers the beats. It allows nothing until one is answered, and the grant is declined if it ends before that.
+    lease: Lease,
+    /// The orders that have arrived meanwhile. The leader does not repeat them.
+    orders: Vec<Heard>,
+}
+
+impl PendingSession {
+    /// Asks for a session without waiting.
+    pub(super) fn at_once(nonce: u64, now: BootTime) -> Self {
+        Self::after_session(nonce, now, 0)
+    }
+
+    /// Asks for the next session as soon as the processes of the last one are gone. Without that proof it asks from
+    /// `not_before` on, provided that the guard has answered a call after `after_call`.
+    pub(super) fn after_session(nonce: u64, not_before: BootTime, after_call: u64) -> Self {
+        Self { nonce, first: None, not_before, after_call, earlier: VecDeque::new(), late: None }
+    }
+}
+
+impl<P: Processes> Runner<P> {
+    /// Sends the request for a session, unless the node shuts down or processes of the last session may still run.
+    pub(super) fn ask(&mut self, now: BootTime) {
+        if self.beat_for_late_grant(now) {
+            return;
+        }
+        let left = self.left();
+        let SessionState::Asking(asking) = &mut self.state else { return };
+        let is_killed = now >= asking.not_before && self.guard.has_answered_after(asking.after_call);
+        if self.leaves_since.is_some() || !(self.lingering.is_empty() || is_killed) {
+            return;
+        }
+        // A lease counts from the first sending of its nonce, because the leader may have received that copy. A grant
+        // for a nonce that is half a lease old would be nearly over, so the runner takes a new nonce.
+        if asking.first.is_some_and(|first| now.since(first) > self.pace.lease / 2) {
+            asking.earlier.truncate(EARLIER_NONCES - 1);
+            asking.earlier.push_front(asking.nonce);
+            (asking.nonce, asking.first) = ((self.dice)(), None);
+        }
+        asking.first.get_or_insert(now);
+        let proven_over = self.record.sessions().into_iter().filter(|session| !left.contains(session)).collect();
+        let stopped = self.record.stopped();
+        let Facts { node, address, role, labels, slots, pid } = self.facts.clone();
+        let request =
+            SessionRequest { node, nonce: asking.nonce, address, role, labels, slots, pid, proven_over, stopped };
+        self.voters.say(&RunnerWord::Ask(request));
+    }
+
+    /// Beats for a late grant, or declines it if no answer has come for a lease. Returns whether it has sent a beat.
+    fn beat_for_late_grant(&mut self, now: BootTime) -> bool {
+        let SessionState::Asking(asking) = &mut self.state else { return false };
+        if let Some(late) = asking.late.take_if(|late| late.lease.is_over(now) || self.leaves_since.is_some()) {
+            self.decline(late.nonce, late.id);
+            return false;
+        }
+        let Some(late) = &mut asking.late else { return false };
+        let SentBeat { number, answered, answered_age } = late.lease.beat(now);
+        self.voters.say(&RunnerWord::Beat { session: late.id, number, answered, answered_age });
+        true
+    }
+
+    /// Handles a message about a late grant, and returns any other message.
+    pub(super) fn hear_of_late_grant(&mut self, heard: Heard) -> Result<Option<Heard>, RunnerError> {
+        let now = self.processes.now();
+        let SessionState::Asking(PendingSession { late: slot, .. }) = &mut self.state else { return Ok(Some(heard)) };
+        let Some(late) = slot else { return Ok(Some(heard)) };
+        match heard {
+            Heard::Message(_, LeaderWord::Granted { session, .. }) if session == late.id => {}
+            Heard::Message(_, LeaderWord::Over { session }) if session == late.id => *slot = None,
+            Heard::Message(_, LeaderWord::Desired(_)) | Heard::Changed(..) => late.orders.push(heard),
+            Heard::Message(_, LeaderWord::Answer { session, number }) if session == late.id => {
+                let has_time = late.lease.answered(number).is_some() && now < late.lease.kill_at();
+                if let Some(late) = slot.take_if(|_| has_time && self.leaves_since.is_none()) {
+                    self.begin(late.id, late.lease);
+                    late.orders.into_iter().try_for_each(|order| self.hear(order))?;
+                }
+            }
+            other => return Ok(Some(other)),
+        }
+        Ok(None)
+    }
+
+    /// Begins a session that was granted in time, and beats for one that was granted late. A node that shuts down
+    /// declines both.
+    pub(super) fn granted(&mut self, nonce: u64, id: SessionId) {
+        let now = self.processes.now();
+        if let SessionState::Asking(asking) = &mut self.state
+            && let Some(position) = asking.earlier.iter().position(|earlier| *earlier == nonce)
+            && asking.late.is_none()
+            && self.newest_begun < Some(id)
+        {
+            asking.earlier.remove(position);
+            // Only an answer to a beat that was sent after this moment renews a lease.
+            let lease = Lease::granted(self.pace.lease, now.minus(Duration::from_millis(1)));
+            asking.late = Some(Box::new(LateGrant { nonce, id, lease, orders: Vec::new() }));
+            self.beat_for_late_grant(now);
+            return;
+        }
+        let asked = match &self.state {
+            SessionState::Asking(asking) => {
+                asking.first.filter(|_| asking.nonce == nonce && self.leaves_since.is_none())
+            }
+            SessionState::Held(_) => None,
+        };
+        let lease = asked.map(|asked| Lease::granted(self.pace.lease, asked)).filter(|lease| !lease.is_over(now));
+        match lease {
+            Some(lease) => self.begin(id, lease),
+            None => self.decline(nonce, id),
+        }
+    }
+
+    fn begin(&mut self, id: SessionId, lease: Lease) {
+        // The runs of a session that was replaced without its end would never be stopped.
+        assert!(matches!(self.state, SessionState::Asking(_)), "{id} begins while another session is held");
+        debug_assert!(self.leaves_since.is_none(), "{id} begins during a shutdown");
+        // The next node process needs this record to prove that the session is over. Starts and adoptions wait until it
+        // is saved, but beats do not.
+        self.record.begin(id, &self.left());
+        self.newest_begun = Some(id);
+        self.guard.sent_kill_time(self.processes.now());
+        self.processes.order(ChildOrder::Renew(id, lease.kill_at()));
+        tracing::info!(session = %id, "a session is granted");
+        self.refusal = None;
+        let (runs, adoption) = std::mem::take(&mut self.kept).hand_over();
+        self.state = SessionState::Held(Box::new(HeldSession::begun(id, self.pace, lease, runs, adoption)));
+        self.say_kept();
+        self.beat();
+    }
+
+    /// The write of the record has ended. Adoptions and starts may follow.
+    pub(super) fn recorded(&mut self, saved: std::io::Result<()>) -> Result<(), RunnerError> {
+        saved.map_err(|source| RunnerError::Record { path: self.record.path(), source })?;
+        self.say_kept();
+        Ok(())
+    }
+
+    /// Records that all children were stopped in order.
+    pub(super) async fn record_stop(&mut self) {
+        let Some(session) = self.left_under else { return };
+        self.record.stop(session);
+        if let Err(error) = self.record.save().await {
+            tracing::warn!(%error, "cannot record that all children were stopped: the cluster may count this node as lost");
+        }
+    }
+
+    /// Reports that nothing runs under a session, and that nothing ever will. The session was granted too late, or
+    /// during a shutdown. Otherwise its assigned children would wait for a whole lease, and then count as lost. The
+    /// report is sent once. If it is lost, the lease ends the session.
+    fn decline(&mut self, nonce: u64, id: SessionId) {
+        if self.newest_begun >= Some(id) {
+            return; // Told again of a session that was begun.
+        }
+        if let SessionState::Asking(asking) = &mut self.state {
+            // The session must never begin, even if it is granted once more.
+            asking.earlier.retain(|earlier| *earlier != nonce);
+            if asking.nonce == nonce {
+                (asking.nonce, asking.first) = ((self.dice)(), None);
+            }
+        }
+        tracing::info!(session = %id, "a session was granted too late or during shutdown: the node does not use it");
+        self.voters.say(&RunnerWord::Observe { session: id, number: 1, observation: Observation::Left });
+    }
+}

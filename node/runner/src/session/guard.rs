@@ -1,0 +1,74 @@
+//! Handles the guard's messages. If the guard hangs, the node must exit, because nothing would fence its children.
+
+use std::time::Duration;
+
+use pando_protocol::session::Observation;
+use tokio::sync::mpsc;
+
+use super::{Runner, SessionState};
+use crate::error::{RunnerError, Silence};
+use crate::guard::messages::FromGuard;
+use crate::messages::{ChildEvent, ChildOrder, Processes};
+
+/// After the node has killed a hung guard, it waits this long for the children to be gone before it exits.
+const CLEAN_UP_LIMIT: Duration = Duration::from_secs(10);
+
+impl<P: Processes> Runner<P> {
+    /// Handles the guard's messages about itself and about whole sessions.
+    pub(super) fn hear_guard(&mut self, event: &ChildEvent) {
+        match event {
+            ChildEvent::Observed(Observation::Started { .. }) => self.guard.started(self.processes.now()),
+            ChildEvent::Guard(FromGuard::Here { number }) => self.guard.answered(*number),
+            ChildEvent::Guard(FromGuard::Renewed { session, .. }) if self.holds(*session) => {
+                self.guard.settled_kill_time();
+            }
+            ChildEvent::Guard(FromGuard::Fenced { session }) if self.holds(*session) => {
+                tracing::warn!(%session, "no beat was answered in time: the guard has killed what ran under this session");
+                self.session_over();
+            }
+            ChildEvent::Guard(FromGuard::Gone { session }) => {
+                if self.holds(*session) {
+                    self.session_over();
+                }
+                self.lingering.remove(session);
+                self.say_kept();
+                tracing::info!(%session, "nothing that ran under this session is left");
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the message that the guard has failed to send in time, if any.
+    pub(super) fn silence(&mut self) -> Option<Silence> {
+        let now = self.processes.now();
+        if self.guard.is_silent(now) {
+            return Some(Silence::Unanswered(self.guard.patience()));
+        }
+        let SessionState::Held(session) = &mut self.state else { return None };
+        session.lease.fence_is_missing(now).then_some(Silence::Unfenced)
+    }
+
+    /// Kills a hung guard, which makes the reapers kill all children, and waits until they are gone. The runner sends
+    /// no more beats meanwhile.
+    pub(super) async fn without_guard(
+        &mut self,
+        silence: Silence,
+        children: &mut mpsc::Receiver<ChildEvent>,
+    ) -> RunnerError {
+        tracing::error!(%silence, "the guard is killed with everything that runs here");
+        self.processes.order(ChildOrder::KillGuard);
+        let lost = tokio::time::timeout(CLEAN_UP_LIMIT, async {
+            loop {
+                match children.recv().await {
+                    Some(ChildEvent::GuardLost { nothing_left }) => return nothing_left,
+                    Some(_) => {}
+                    None => return false,
+                }
+            }
+        });
+        if !lost.await.unwrap_or(false) {
+            return RunnerError::NotCleanedUp(silence);
+        }
+        RunnerError::GuardSilent { silence, over: self.own_sessions() }
+    }
+}

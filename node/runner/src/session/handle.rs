@@ -1,0 +1,105 @@
+//! Lets the rest of the node send signals to children and read the state of the session.
+
+use std::io;
+use std::time::Duration;
+
+use pando_protocol::ids::{Path, SessionId};
+use pando_protocol::spec::Signal;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::{Runner, SessionState};
+use crate::lease::loss::LeaseLosses;
+use crate::messages::{ChildOrder, Processes, SignalReply, Signalled};
+
+/// The capacity of the queue of requests. If it is full, callers wait.
+const REQUESTS_WAITING: usize = 64;
+
+/// A summary of the runner's session.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Presence {
+    /// The current session. Without one, only kept children may run.
+    pub session: Option<SessionId>,
+    /// How many children have a process here, as of the last beat.
+    pub children: usize,
+    /// The greatest age of the lease at any beat of the last minute.
+    pub lease_age: Option<Duration>,
+    /// The leases that this process has lost.
+    pub losses: LeaseLosses,
+}
+
+/// A handle to the runner.
+#[derive(Debug, Clone)]
+pub struct RunnerHandle {
+    requests: mpsc::Sender<SignalRequest>,
+    presence: watch::Receiver<Presence>,
+}
+
+/// A request to send a signal to a child.
+#[derive(Debug)]
+pub(super) struct SignalRequest {
+    path: Path,
+    signal: Signal,
+    reply: SignalReply,
+}
+
+impl RunnerHandle {
+    /// Creates a handle, and the runner's ends of its channels.
+    pub(super) fn new() -> (Self, mpsc::Receiver<SignalRequest>, watch::Sender<Presence>) {
+        let (requests, asked) = mpsc::channel(REQUESTS_WAITING);
+        let (sender, presence) = watch::channel(Presence::default());
+        (Self { requests, presence }, asked, sender)
+    }
+
+    /// The current session, and the number of running children.
+    pub fn presence(&self) -> Presence {
+        self.presence.borrow().clone()
+    }
+
+    /// Sends a signal to the child at `path`.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::NotFound`] if that child does not run on this node. Other errors come from the kernel.
+    pub async fn signal(&self, path: Path, signal: Signal) -> io::Result<Signalled> {
+        let (reply, answer) = oneshot::channel();
+        _ = self.requests.send(SignalRequest { path, signal, reply }).await;
+        answer.await.unwrap_or_else(|_| Err(io::Error::other("the node is stopping")))
+    }
+
+    /// A handle without a runner, for tests that send no requests.
+    #[cfg(any(test, feature = "fixtures"))]
+    pub fn to_nobody() -> Self {
+        Self::new().0
+    }
+}
+
+impl<P: Processes> Runner<P> {
+    pub(super) fn session(&self) -> Option<SessionId> {
+        match &self.state {
+            SessionState::Held(session) => Some(session.id),
+            SessionState::Asking(_) => None,
+        }
+    }
+
+    pub(super) fn tell_presence(&self) {
+        let (children, lease_age) = match &self.state {
+            SessionState::Held(session) => (session.runs.count(), Some(session.lease.oldest_of_late())),
+            SessionState::Asking(_) => (self.kept.runs.count(), None),
+        };
+        self.presence.send_replace(Presence {
+            session: self.session(),
+            children,
+            lease_age,
+            losses: self.losses.clone(),
+        });
+    }
+
+    pub(super) fn request(&mut self, request: SignalRequest) {
+        let SignalRequest { path, signal, reply } = request;
+        match self.runs().running(&path) {
+            Some(incarnation) => self.processes.order(ChildOrder::Signal(incarnation, signal, reply)),
+            None => {
+                _ = reply.send(Err(io::Error::new(io::ErrorKind::NotFound, format!("nothing runs here at {path}"))));
+            }
+        }
+    }
+}

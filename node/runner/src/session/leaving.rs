@@ -1,0 +1,149 @@
+//! The orderly shutdown of a runner. It reports `Leaving`, starts no more runs, and stops its children in the order
+//! that the leader gives, newest first. If no leader answers or time runs out, it stops them all at once.
+//!
+//! ```text
+//!   Leaving ──► stops runs as ordered ──► all stopped and confirmed ── Left ──► confirmed: exit
+//!                 │ no answer, or late          ▲
+//!                 └──► stops all at once ───────┘ (kills them at the limit)
+//! ```
+
+use std::time::Duration;
+
+use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::session::Observation;
+use pando_supervision::desired::Local;
+
+use super::{Runner, SessionState};
+use crate::guard::BootTime;
+use crate::messages::{ChildOrder, Processes};
+
+/// During a shutdown, the children have at most this long to stop.
+pub const LEAVE_LIMIT: Duration = Duration::from_secs(30);
+/// This long before [`LEAVE_LIMIT`], the runner stops all remaining children at once, regardless of their order. It
+/// equals the default grace period of a child.
+pub(super) const STOP_TOGETHER: Duration = Duration::from_secs(5);
+/// Once everything has stopped, the cluster has this long to confirm it.
+pub const CONFIRMATION_LIMIT: Duration = Duration::from_secs(2);
+
+/// The progress of a shutdown under a session.
+pub(super) struct ShutdownProgress {
+    since: BootTime,
+    /// The number of the observation `Leaving`.
+    said: u64,
+    /// Whether the runner has stopped all children by itself, because no leader answered or time ran out.
+    stops_alone: bool,
+    /// When the last child was found stopped.
+    at_rest: Option<BootTime>,
+    said_left: bool,
+    /// Whether the runner has killed the children that did not stop in time.
+    lost_patience: bool,
+}
+
+impl<P: Processes> Runner<P> {
+    /// Begins the shutdown. The runner reports it and starts no more runs. The leader then orders the stops.
+    pub(super) fn leave(&mut self) {
+        let now = self.processes.now();
+        self.leaves_since = Some(now);
+        let SessionState::Held(session) = &mut self.state else { return };
+        self.left_under = Some(session.id);
+        let said = session.observe(&self.voters, now, Observation::Leaving);
+        session.leaving = Some(ShutdownProgress {
+            since: now,
+            said,
+            stops_alone: false,
+            at_rest: None,
+            said_left: false,
+            lost_patience: false,
+        });
+    }
+
+    /// During a shutdown, tells the cluster that the run was stopped. The service manager has signalled it directly.
+    pub(super) fn count_as_stopped(&mut self, path: &Path, incarnation: Incarnation) {
+        if self.leaves_since.is_some() && self.runs().state_of(incarnation) == Some(Local::Running) {
+            self.observe(Observation::Stopping { path: path.clone(), incarnation });
+        }
+    }
+
+    /// Stops all children, newest first, if no leader coordinates the shutdown or the time is nearly up. This happens
+    /// while the lease still lasts. Each child gets its grace period, or as much of it as the limit allows.
+    pub(super) fn stop_alone(&mut self) {
+        let now = self.processes.now();
+        let SessionState::Held(session) = &mut self.state else { return };
+        let Some(leaving) = &mut session.leaving else { return };
+        let took = now.since(leaving.since);
+        let patience = self.pace.lease / 2;
+        let is_unheard = took >= patience && session.outbox.holds(leaving.said);
+        // The newest answered beat was sent a lease before the end of the lease.
+        let is_unanswered = now.plus(self.pace.lease).since(session.lease.end()) >= patience;
+        if leaving.stops_alone || !(is_unheard || is_unanswered || took + STOP_TOGETHER >= LEAVE_LIMIT) {
+            return;
+        }
+        leaving.stops_alone = true;
+        self.processes.hurry();
+        tracing::warn!(
+            is_unheard,
+            is_unanswered,
+            "stopping all children at once: no leader coordinates the shutdown, or it took too long"
+        );
+        for (path, incarnation, state) in session.runs.alive() {
+            if state == Local::Running {
+                session.runs.stopping(incarnation);
+                // This must precede the exit, or the cluster would think that the child ended by itself.
+                session.observe(&self.voters, now, Observation::Stopping { path, incarnation });
+                self.processes.order(ChildOrder::Stop(incarnation));
+            }
+        }
+    }
+
+    /// Whether the shutdown is complete. It is if all children have stopped and the cluster has confirmed that, or if
+    /// the time is up. Without a session, the runner waits for no confirmation.
+    pub(super) fn has_left(&mut self) -> bool {
+        let now = self.processes.now();
+        let SessionState::Held(session) = &mut self.state else { return self.has_left_unheard(now) };
+        let Some(leaving) = &mut session.leaving else { return false };
+        let mut alive = session.runs.alive();
+        // Without a leader, no order will withdraw the runs that have not started, so they do not count.
+        if leaving.stops_alone {
+            alive.retain(|(_, _, state)| *state != Local::Waiting);
+        }
+        if !alive.is_empty() {
+            let took = now.since(leaving.since);
+            if took >= LEAVE_LIMIT && !leaving.lost_patience {
+                leaving.lost_patience = true;
+                alive.iter().for_each(|(_, incarnation, _)| self.processes.order(ChildOrder::Kill(*incarnation)));
+            }
+            return took >= LEAVE_LIMIT + CONFIRMATION_LIMIT;
+        }
+        let at_rest = *leaving.at_rest.get_or_insert(now);
+        if now.since(at_rest) >= CONFIRMATION_LIMIT {
+            return true;
+        }
+        // `Left` must wait until all other observations are confirmed. The cluster may have assigned a run before it
+        // learned of the shutdown.
+        if !session.outbox.is_empty() || session.adoption.is_some() || !session.runs.alive().is_empty() {
+            return false;
+        }
+        if leaving.said_left {
+            return true;
+        }
+        leaving.said_left = true;
+        session.observe(&self.voters, now, Observation::Left);
+        false
+    }
+
+    /// Stops the kept runs of a node that has no session, each with its grace period, and returns whether they are
+    /// gone. The next process of this node proves that to the cluster.
+    fn has_left_unheard(&mut self, now: BootTime) -> bool {
+        let Some(since) = self.leaves_since else { return false };
+        self.processes.hurry();
+        let mut alive = self.kept.runs.alive();
+        alive.retain(|(_, _, state)| *state != Local::Waiting);
+        for (_, incarnation, state) in &alive {
+            if *state == Local::Running {
+                self.kept.runs.stopping(*incarnation);
+                self.processes.order(ChildOrder::Stop(*incarnation));
+            }
+        }
+        alive.is_empty() || now.since(since) >= LEAVE_LIMIT
+    }
+}

@@ -1,0 +1,147 @@
+//! Passes each delivery to its worker once, and reports the workers' results (*settlements*) in batches.
+//!
+//! The next batch grows while the last one is unconfirmed. A busy node therefore sends few messages, and an idle node
+//! delays none. If too many bytes are unconfirmed, because there is no leader or the link is slow, the runner stops
+//! reading from its workers. Their results then wait in their sockets, and none is lost.
+
+use std::collections::VecDeque;
+
+use pando_protocol::ids::Incarnation;
+use pando_protocol::mail::{Hand, Settlement};
+use pando_protocol::session::Observation;
+
+use super::{HeldSession, Runner, SessionState};
+use crate::guard::BootTime;
+use crate::messages::{ChildOrder, Processes};
+use crate::voters::Voters;
+
+/// The most settlements in one observation.
+const BATCH: usize = 1_000;
+/// The most bytes of replies and errors in one observation, unless a single one is larger. This is far below the limit
+/// of a frame.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Above this many unconfirmed bytes, the runner stops reading from its workers until half are confirmed. Results that
+/// it has already read can exceed the limit.
+const MOST_UNCONFIRMED: usize = 4 << 20;
+
+/// The deliveries and settlements of one session.
+#[derive(Debug, Default)]
+pub(super) struct SessionMail {
+    /// The number of the newest delivery that was passed on. Deliveries arrive in order, and a new leader may repeat
+    /// them.
+    newest: u64,
+    /// The settlements that have not been sent yet, in order.
+    gathered: VecDeque<Settlement>,
+    /// The size of `gathered` in bytes.
+    bytes: usize,
+    /// The observation number of the newest batch.
+    said: u64,
+    /// The number and size of each unconfirmed batch, in order.
+    on_the_way: VecDeque<(u64, usize)>,
+    /// The total size of the unconfirmed batches.
+    bytes_on_the_way: usize,
+    /// Whether reading from the workers is paused.
+    holds_workers: bool,
+}
+
+impl SessionMail {
+    /// Filters out the deliveries that were passed on before.
+    pub(super) fn fresh(&mut self, mut hands: Vec<Hand>) -> Vec<Hand> {
+        hands.retain(|hand| {
+            let is_fresh = hand.number > self.newest;
+            self.newest = self.newest.max(hand.number);
+            is_fresh
+        });
+        hands
+    }
+
+    /// The number of the newest delivery that has arrived.
+    pub(super) fn newest(&self) -> u64 {
+        self.newest
+    }
+
+    /// Notes that the cluster has applied the observations up to `through`.
+    pub(super) fn applied(&mut self, through: u64) {
+        while let Some((_, bytes)) = self.on_the_way.pop_front_if(|(number, _)| *number <= through) {
+            self.bytes_on_the_way -= bytes;
+        }
+        debug_assert!(!self.on_the_way.is_empty() || self.bytes_on_the_way == 0, "workers could stay paused for ever");
+    }
+
+    /// Decides whether reading from the workers must pause. Returns the decision only if it has changed.
+    pub(super) fn holds_workers(&mut self) -> Option<bool> {
+        let most = if self.holds_workers { MOST_UNCONFIRMED / 2 } else { MOST_UNCONFIRMED };
+        let holds = self.bytes + self.bytes_on_the_way > most;
+        (std::mem::replace(&mut self.holds_workers, holds) != holds).then_some(holds)
+    }
+
+    /// Whether reading from the workers is paused.
+    pub(super) fn is_holding_workers(&self) -> bool {
+        self.holds_workers
+    }
+
+    fn gather(&mut self, settlements: Vec<Settlement>) {
+        self.bytes += settlements.iter().map(Settlement::weight).sum::<usize>();
+        self.gathered.extend(settlements);
+    }
+
+    fn is_full(&self) -> bool {
+        self.gathered.len() >= BATCH || self.bytes >= BATCH_BYTES
+    }
+
+    /// Takes the oldest settlements, as many as fit into a batch. The first one always fits.
+    fn take(&mut self) -> Vec<Settlement> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while let Some(next) = self.gathered.front().map(Settlement::weight) {
+            if batch.len() == BATCH || (bytes + next > BATCH_BYTES && !batch.is_empty()) {
+                break;
+            }
+            bytes += next;
+            batch.extend(self.gathered.pop_front());
+        }
+        self.bytes -= bytes;
+        batch
+    }
+}
+
+impl<P: Processes> Runner<P> {
+    /// Takes the settlements of a worker. They are dropped if its session is over.
+    pub(super) fn settled(&mut self, incarnation: Incarnation, settlements: Vec<Settlement>) {
+        let now = self.processes.now();
+        let SessionState::Held(session) = &mut self.state else { return };
+        if session.runs.is_alive(incarnation) {
+            session.mail.gather(settlements);
+            session.say_settled(&self.voters, now);
+            if let Some(holds) = session.mail.holds_workers() {
+                self.processes.order(ChildOrder::HoldWorkers(holds));
+            }
+        }
+    }
+
+    /// Sends all settlements, even if earlier batches are unconfirmed.
+    pub(super) fn say_all_settled(&mut self) {
+        let now = self.processes.now();
+        let SessionState::Held(session) = &mut self.state else { return };
+        while !session.mail.gathered.is_empty() {
+            session.say_batch(&self.voters, now);
+        }
+    }
+}
+
+impl HeldSession {
+    /// Sends a batch if it is full, or if all earlier batches are confirmed.
+    pub(super) fn say_settled(&mut self, voters: &Voters, now: BootTime) {
+        while !self.mail.gathered.is_empty() && (self.mail.is_full() || !self.outbox.holds(self.mail.said)) {
+            self.say_batch(voters, now);
+        }
+    }
+
+    fn say_batch(&mut self, voters: &Voters, now: BootTime) {
+        let batch = self.mail.take();
+        let bytes = batch.iter().map(Settlement::weight).sum();
+        self.mail.said = self.observe(voters, now, Observation::Settled(batch));
+        self.mail.on_the_way.push_back((self.mail.said, bytes));
+        self.mail.bytes_on_the_way += bytes;
+    }
+}

@@ -1,0 +1,258 @@
+//! Sends beats and observations to the voters, and handles their messages.
+
+use std::time::Duration;
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::session::{LeaderWord, Observation, RunnerWord};
+
+use super::{HeldSession, Runner, SessionState};
+use crate::error::RunnerError;
+use crate::guard::{BootTime, FENCE_MARGIN};
+use crate::lease::SentBeat;
+use crate::messages::{ChildOrder, Processes};
+use crate::voters::{Heard, Voters};
+
+impl<P: Processes> Runner<P> {
+    /// Runs once in each beat period. It requests a session, or sends a beat and repeats the overdue observations.
+    pub(super) fn beat(&mut self) {
+        let now = self.processes.now();
+        // A renewal takes the call along, so that the guard wakes up only once. Without renewals the calls must go on.
+        // If beats are rare, a call one beat later would find a hung guard only when the lease has ended.
+        let may_skip_call = self.pace.beat <= self.pace.lease / 8;
+        if !(std::mem::take(&mut self.was_renewed) && may_skip_call) {
+            self.processes.order(ChildOrder::CallGuard(self.guard.call(now)));
+        }
+        match &mut self.state {
+            SessionState::Asking(_) => self.ask(now),
+            SessionState::Held(session) => {
+                // A voter that still has queued messages gets no repeats. Those messages are not lost, and copies would
+                // only queue behind them.
+                let idle = self.voters.idle();
+                session.say_beat(&self.voters, now);
+                for (number, observation) in session.outbox.overdue(now, self.pace.beat) {
+                    let to =
+                        idle.iter().filter(|voter| session.is_for(&observation, voter)).cloned().collect::<Vec<_>>();
+                    let message = RunnerWord::Observe { session: session.id, number, observation };
+                    to.iter().for_each(|voter| self.voters.say_to(voter, &message));
+                }
+            }
+        }
+    }
+
+    pub(super) fn hear(&mut self, heard: Heard) -> Result<(), RunnerError> {
+        let Some(heard) = self.hear_of_late_grant(heard)? else { return Ok(()) };
+        match heard {
+            Heard::Connected(voter) => {
+                match &mut self.state {
+                    SessionState::Asking(_) => self.beat(),
+                    SessionState::Held(session) => session.say_again(&self.voters, &voter),
+                }
+                Ok(())
+            }
+            Heard::Message(voter, message) => self.message(voter, message),
+            Heard::Changed(voter, changes, all) => {
+                if let SessionState::Held(session) = &mut self.state {
+                    session.follow(&self.voters, &voter);
+                    if changes.changed.session == session.id {
+                        self.act_on_changes(&changes, &all);
+                    }
+                }
+                Ok(())
+            }
+        }
+    }
+
+    fn message(&mut self, voter: NodeName, message: LeaderWord) -> Result<(), RunnerError> {
+        if let LeaderWord::Granted { nonce, session } = message {
+            self.granted(nonce, session);
+            return Ok(());
+        }
+        if let LeaderWord::Members(members) = message {
+            self.voters.learn(members);
+            return Ok(());
+        }
+        if let LeaderWord::Routes(routes) = message {
+            self.voters.learn_routes(pando_protocol::service::RoutingTable::new((*routes).clone()).into());
+            return Ok(());
+        }
+        if let LeaderWord::Routing(routes) = message {
+            self.voters.learn_routes(routes);
+            return Ok(());
+        }
+        if let LeaderWord::Refused { nonce: _, why } = message {
+            // The request and its refusal repeat with each beat, so only a new reason is logged.
+            if self.refusal.as_ref() != Some(&why) {
+                tracing::error!(why, "no session is granted");
+                self.refusal = Some(why);
+            }
+            return Ok(());
+        }
+        let SessionState::Held(session) = &mut self.state else { return Ok(()) };
+        // Only these two messages show who leads. A former leader may still confirm an observation, and deliveries use
+        // a stream of their own.
+        if matches!(message, LeaderWord::Answer { .. } | LeaderWord::Desired(_)) {
+            session.follow(&self.voters, &voter);
+        }
+        match message {
+            LeaderWord::Answer { session: id, number } if id == session.id => {
+                if let Some(end) = session.lease.answered(number) {
+                    self.guard.sent_kill_time(self.processes.now());
+                    self.processes.order(ChildOrder::Renew(id, end.minus(FENCE_MARGIN)));
+                    let call = self.guard.call(self.processes.now());
+                    self.processes.order(ChildOrder::CallGuard(call));
+                    self.was_renewed = true;
+                }
+            }
+            LeaderWord::Applied { session: id, through } if id == session.id => {
+                session.outbox.applied(through);
+                session.mail.applied(through);
+                session.is_known |= through > 0;
+                let now = self.processes.now();
+                session.say_settled(&self.voters, now);
+                if let Some(holds) = session.mail.holds_workers() {
+                    self.processes.order(ChildOrder::HoldWorkers(holds));
+                }
+                if session.adoption.take_if(|adoption| adoption.is_applied(through)).is_some() {
+                    self.act_again();
+                }
+            }
+            LeaderWord::Over { session: id } if id == session.id => {
+                tracing::warn!(session = %id, "the cluster says that this session is over");
+                self.session_over();
+            }
+            LeaderWord::Desired(desired) if desired.session == session.id => self.act(&desired),
+            LeaderWord::Hands { session: id, hands } if id == session.id => {
+                let fresh = session.mail.fresh(hands);
+                if !fresh.is_empty() {
+                    self.processes.order(ChildOrder::Deliver(fresh));
+                }
+            }
+            LeaderWord::Answer { .. }
+            | LeaderWord::Applied { .. }
+            | LeaderWord::Over { .. }
+            | LeaderWord::Desired(_)
+            | LeaderWord::Hands { .. } => {}
+            LeaderWord::Part(_) | LeaderWord::Changes(_) => {} // Put together where it is read.
+            LeaderWord::Granted { .. }
+            | LeaderWord::Refused { .. }
+            | LeaderWord::Members(_)
+            | LeaderWord::Routes(_)
+            | LeaderWord::Routing(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Reports an observation at once, or stores it for the next session.
+    pub(super) fn observe(&mut self, observation: Observation) {
+        let now = self.processes.now();
+        match &mut self.state {
+            SessionState::Held(session) => _ = session.observe(&self.voters, now, observation),
+            SessionState::Asking(_) => self.kept.note(observation),
+        }
+    }
+}
+
+impl HeldSession {
+    /// Notes which voter leads. A new leader gets all unconfirmed observations, because the old one may have lost them.
+    fn follow(&mut self, voters: &Voters, leader: &NodeName) {
+        if self.leader.as_ref() != Some(leader) {
+            self.leader = Some(leader.clone());
+            self.say_again(voters, leader);
+        }
+    }
+
+    /// Sends a beat. While the leader answers, only it gets the beats, so that a thousand runners cost the other voters
+    /// little. All voters get [`RunnerWord::Holds`] whenever it changes.
+    fn say_beat(&mut self, voters: &Voters, now: BootTime) {
+        let leader = self.leads(now).cloned();
+        let SentBeat { number, answered, answered_age } = self.lease.beat(now);
+        let message = RunnerWord::Beat { session: self.id, number, answered, answered_age };
+        let is_for_all = number % ALL_HEAR_EVERY == 0;
+        match leader {
+            Some(leader) if !is_for_all => voters.say_to(&leader, &message),
+            _ => voters.say(&message),
+        }
+        let holds = self.holds();
+        if is_for_all || self.said.as_ref() != Some(&holds) {
+            voters.say(&holds);
+            self.said = Some(holds);
+        }
+    }
+
+    /// Sends an observation, and returns its number. An observation about a kept run waits until the adoption was
+    /// reported, and the result is then 0.
+    ///
+    /// While the leader answers, only it gets the observation. A new leader gets all unconfirmed ones as soon as it
+    /// shows itself. An observation that stays unconfirmed for two beats goes to all voters.
+    pub(super) fn observe(&mut self, voters: &Voters, now: BootTime, observation: Observation) -> u64 {
+        if self.adoption.as_mut().is_some_and(|adoption| adoption.holds_back(&observation)) {
+            return 0;
+        }
+        self.say_held(voters, now);
+        let (number, observation) = self.outbox.push(observation, now);
+        self.say_observation(voters, now, number, observation);
+        number
+    }
+
+    /// Sends an observation together with the next one, but no later than after `patience`.
+    pub(super) fn observe_within(
+        &mut self,
+        patience: Duration,
+        voters: &Voters,
+        now: BootTime,
+        observation: Observation,
+    ) {
+        if patience.is_zero() || self.adoption.is_some() {
+            self.observe(voters, now, observation);
+        } else {
+            self.outbox.hold(observation, now, now.plus(patience));
+        }
+    }
+
+    /// Sends the delayed observations.
+    pub(super) fn say_held(&mut self, voters: &Voters, now: BootTime) {
+        for (number, observation) in self.outbox.release() {
+            self.say_observation(voters, now, number, observation);
+        }
+    }
+
+    fn say_observation(&self, voters: &Voters, now: BootTime, number: u64, observation: Observation) {
+        let leader = if is_large(&observation) { self.leader.as_ref() } else { self.leads(now) };
+        let message = RunnerWord::Observe { session: self.id, number, observation };
+        match leader {
+            Some(leader) => voters.say_to(leader, &message),
+            None => voters.say(&message),
+        }
+    }
+
+    /// The leader. Returns `None` if it is unknown, or has been silent for so long that another voter may lead.
+    fn leads(&self, now: BootTime) -> Option<&NodeName> {
+        self.leader.as_ref().filter(|_| self.lease.age(now) < self.patience)
+    }
+
+    /// Whether to repeat an observation to this voter. Large ones go only to the leader, if that is known.
+    fn is_for(&self, observation: &Observation, voter: &NodeName) -> bool {
+        !is_large(observation) || self.leader.as_ref().is_none_or(|leader| leader == voter)
+    }
+
+    /// The message that names the current session and its newest delivery.
+    fn holds(&self) -> RunnerWord {
+        RunnerWord::Holds { session: self.id, hand: self.mail.newest(), window: None }
+    }
+
+    /// Sends the session and all unconfirmed observations to a voter that may have missed them.
+    fn say_again(&self, voters: &Voters, to: &NodeName) {
+        voters.say_to(to, &self.holds());
+        for (number, observation) in self.outbox.unconfirmed() {
+            voters.say_to(to, &RunnerWord::Observe { session: self.id, number, observation: observation.clone() });
+        }
+    }
+}
+
+/// Once in this many beats, all voters get the beat and the session. An earlier message may have been lost, and the
+/// next leader should already know the session.
+const ALL_HEAR_EVERY: u64 = 25;
+
+fn is_large(observation: &Observation) -> bool {
+    matches!(observation, Observation::Settled(_))
+}

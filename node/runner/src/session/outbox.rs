@@ -1,0 +1,156 @@
+//! Stores the runner's observations until the leader confirms them, so that lost ones can be sent again.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use pando_protocol::mail::Settlement;
+use pando_protocol::session::Observation;
+
+use crate::guard::BootTime;
+
+/// The most observations that one beat sends again, so that they do not crowd out the beats.
+const SAID_AT_ONCE: usize = 256;
+/// Results get [`TRAVEL`] more time for each so many bytes that are unconfirmed. Copies would only fill a thin link.
+const TRAVEL_BYTES: usize = 64 << 10;
+/// The time in which those bytes reach the leader and the other voters over links of 10 Mbit/s.
+const TRAVEL: Duration = Duration::from_millis(250);
+/// That time doubles with each repetition, up to this limit. A new stream or another leader gets the results at once.
+const LONGEST_TRAVEL: Duration = Duration::from_secs(20);
+
+/// The numbered observations that the cluster has not confirmed.
+#[derive(Debug, Default)]
+pub struct Outbox {
+    waiting: VecDeque<SentObservation>,
+    last: u64,
+    /// The first delayed observation, and the time by which it must be sent. All later ones are delayed too.
+    held: Option<(u64, BootTime)>,
+}
+
+#[derive(Debug)]
+struct SentObservation {
+    number: u64,
+    observation: Observation,
+    /// When it was last sent.
+    at: BootTime,
+    /// How often it was sent again.
+    repeats: u32,
+}
+
+impl Outbox {
+    /// Numbers and stores an observation that the caller sends at `now`.
+    pub fn push(&mut self, observation: Observation, now: BootTime) -> (u64, Observation) {
+        self.last += 1;
+        self.waiting.push_back(SentObservation {
+            number: self.last,
+            observation: observation.clone(),
+            at: now,
+            repeats: 0,
+        });
+        (self.last, observation)
+    }
+
+    /// Numbers and stores an observation, but delays it. It is sent with the next observation, or at `until`.
+    pub fn hold(&mut self, observation: Observation, now: BootTime, until: BootTime) {
+        let (number, _) = self.push(observation, now);
+        let (first, earliest) = self.held.unwrap_or((number, until));
+        self.held = Some((first, earliest.min(until)));
+    }
+
+    /// The time by which the delayed observations must be sent.
+    pub fn held_until(&self) -> Option<BootTime> {
+        self.held.map(|(_, until)| until)
+    }
+
+    /// Returns the delayed observations in order. The caller must send them.
+    pub fn release(&mut self) -> Vec<(u64, Observation)> {
+        let Some((first, _)) = self.held.take() else { return Vec::new() };
+        let held = self.unconfirmed().skip_while(|(number, _)| *number < first);
+        held.map(|(number, observation)| (number, observation.clone())).collect()
+    }
+
+    /// Drops the observations up to `through`, which the cluster has applied.
+    pub fn applied(&mut self, through: u64) {
+        while self.waiting.front().is_some_and(|said| said.number <= through) {
+            self.waiting.pop_front();
+        }
+    }
+
+    /// The unconfirmed observations, in order.
+    pub fn unconfirmed(&self) -> impl Iterator<Item = (u64, &Observation)> {
+        self.waiting.iter().map(|said| (said.number, &said.observation))
+    }
+
+    /// Returns the oldest observations that are still unconfirmed `after` they were sent. The caller must send them
+    /// again.
+    pub fn overdue(&mut self, now: BootTime, after: Duration) -> Vec<(u64, Observation)> {
+        let mut bytes = 0;
+        let overdue = self.waiting.iter_mut().take(SAID_AT_ONCE).filter(|said| {
+            let Observation::Settled(results) = &said.observation else { return now.since(said.at) >= after };
+            bytes += results.iter().map(Settlement::weight).sum::<usize>();
+            let travel = TRAVEL * (bytes / TRAVEL_BYTES) as u32 * (1 << said.repeats.min(8));
+            now.since(said.at) >= after + travel.min(LONGEST_TRAVEL)
+        });
+        overdue
+            .map(|said| {
+                (said.at, said.repeats) = (now, said.repeats + 1);
+                (said.number, said.observation.clone())
+            })
+            .collect()
+    }
+
+    /// Whether the observation with this number is unconfirmed.
+    pub fn holds(&self, number: u64) -> bool {
+        self.waiting.front().is_some_and(|said| said.number <= number) && number <= self.last
+    }
+
+    /// Whether this session has made any observation.
+    pub fn has_spoken(&self) -> bool {
+        self.last > 0
+    }
+
+    /// Whether all observations are confirmed.
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> BootTime {
+        BootTime::after_boot(Duration::from_millis(ms))
+    }
+
+    #[test]
+    fn an_outbox_keeps_what_is_not_confirmed_in_order() {
+        let mut outbox = Outbox::default();
+        for _ in 0..3 {
+            outbox.push(Observation::Leaving, at(0));
+        }
+        outbox.applied(2);
+        assert_eq!(outbox.unconfirmed().map(|(number, _)| number).collect::<Vec<_>>(), [3]);
+    }
+
+    #[test]
+    fn a_large_result_has_time_to_travel_before_it_is_sent_again() {
+        let mut outbox = Outbox::default();
+        let message = pando_protocol::mail::Word::Done { reply: Some(vec![0; 1 << 20].into()) };
+        outbox.push(Observation::Settled(vec![Settlement { hand: 1, word: message }]), at(0));
+        let is_repeated = |ms: &u64| !outbox.overdue(at(*ms), Duration::from_millis(200)).is_empty();
+        assert_eq!((0..50_000).step_by(200).filter(is_repeated).collect::<Vec<_>>(), [4_200, 12_400, 28_600, 48_800]);
+    }
+
+    #[test]
+    fn an_outbox_says_again_what_had_its_time_and_only_so_much_at_once() {
+        let mut outbox = Outbox::default();
+        for number in 0..300 {
+            outbox.push(Observation::Leaving, at(number));
+        }
+        let numbers = |said: Vec<(u64, Observation)>| said.iter().map(|(number, _)| *number).collect::<Vec<_>>();
+        assert_eq!(numbers(outbox.overdue(at(202), Duration::from_millis(200))), [1, 2, 3]);
+        assert_eq!(numbers(outbox.overdue(at(203), Duration::from_millis(200))), [4]);
+        let all: Vec<u64> = (1..=256).collect();
+        assert_eq!(numbers(outbox.overdue(at(9_000), Duration::from_millis(200))), all);
+    }
+}

@@ -1,0 +1,91 @@
+//! Ends a session. The guard kills its processes, except for the kept runs, which the next session adopts.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use pando_protocol::ids::SessionId;
+use pando_protocol::session::{NodeRole, Observation, RunnerWord};
+
+use super::asking::PendingSession;
+use super::surviving::{Adoption, SurvivingRuns};
+use super::{HeldSession, Runner, SessionState};
+use crate::lease::loss::Circumstances;
+use crate::messages::{ChildOrder, Processes};
+
+/// The runner waits this long for the processes of an old session to be gone. It then requests a new session without
+/// that proof, if the guard answers. In that case the processes have got SIGKILL, and only the kernel holds them up.
+pub(super) const LINGER_LIMIT: Duration = Duration::from_secs(2);
+
+impl<P: Processes> Runner<P> {
+    /// Ends the session if its lease has run out.
+    pub(super) fn end_lease(&mut self) {
+        let SessionState::Held(session) = &self.state else { return };
+        if session.lease.is_over(self.processes.now()) {
+            tracing::warn!(session = %session.id, "the lease has ended: killing the children of this session");
+            self.session_over();
+        }
+    }
+
+    /// Ends the session for good. The runner starts nothing and sends nothing under it afterwards.
+    pub(super) fn session_over(&mut self) {
+        let now = self.processes.now();
+        let (not_before, after_call) = (now.plus(LINGER_LIMIT), self.guard.called());
+        let asking = PendingSession::after_session((self.dice)(), not_before, after_call);
+        // The session needs no kill time any more. The answer to the next call proves that the guard has ended it.
+        self.guard.settled_kill_time();
+        if let SessionState::Held(session) = std::mem::replace(&mut self.state, SessionState::Asking(asking)) {
+            self.processes.order(ChildOrder::EndSession(session.id));
+            if self.leaves_since.is_none() {
+                self.note_loss(&session);
+            }
+            self.lingering.insert(session.id);
+            // Further results of these workers are dropped, so there is no reason to hold them back.
+            if session.mail.is_holding_workers() {
+                self.processes.order(ChildOrder::HoldWorkers(false));
+            }
+            let HeldSession { id, runs, outbox, adoption, .. } = *session;
+            let unconfirmed: Vec<Observation> = outbox.unconfirmed().map(|(_, said)| said.clone()).collect();
+            self.kept = SurvivingRuns::of(id, runs, adoption, unconfirmed.into_iter());
+        }
+    }
+
+    fn note_loss(&mut self, session: &HeldSession) {
+        let now = self.processes.now();
+        let (unreachable, voters) = self.voters.unreachable();
+        let (pause, ran_out) = (session.lease.longest_pause(now), now >= session.lease.kill_at());
+        let disk = self.record.disk();
+        let disk = (self.facts.role == NodeRole::Voter).then(|| (disk.folder().into(), disk.delay()));
+        let (reason, why) = Circumstances { lease: self.pace.lease, pause, ran_out, unreachable, voters, disk }.judge();
+        tracing::error!(session = %session.id, reason = reason.as_str(), why, "this node lost its lease");
+        *self.losses.entry(reason).or_default() += 1;
+    }
+
+    /// Reports which kept runs this session adopts, as soon as all other processes of the older sessions are gone.
+    pub(super) fn say_kept(&mut self) {
+        let now = self.processes.now();
+        let SessionState::Held(session) = &mut self.state else { return };
+        let Some(adoption) = session.adoption.as_mut().filter(|_| self.record.is_saved()) else { return };
+        for (at, observation) in adoption.take_reports(&self.lingering).into_iter().enumerate() {
+            let (number, observation) = session.outbox.push(observation, now);
+            if at == 0 {
+                adoption.said(number);
+            }
+            self.voters.say(&RunnerWord::Observe { session: session.id, number, observation });
+        }
+    }
+
+    /// All sessions under which the cluster may count a run that this process started, and that may not have ended.
+    pub(super) fn own_sessions(&self) -> Vec<SessionId> {
+        let mut sessions = self.left();
+        if let SessionState::Held(session) = &self.state {
+            sessions.insert(session.id);
+            sessions.extend(session.adoption.iter().flat_map(Adoption::sessions));
+        }
+        sessions.into_iter().collect()
+    }
+
+    /// The sessions that are over, but may still have processes.
+    pub(super) fn left(&self) -> BTreeSet<SessionId> {
+        self.lingering.union(self.kept.sessions()).copied().collect()
+    }
+}

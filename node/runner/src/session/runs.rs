@@ -1,0 +1,389 @@
+//! The runs on this node under one session.
+
+mod cut_off;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::cause::Exit;
+use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::session::{Desired, DesiredChanges, Ending, Wanted};
+use pando_protocol::spec::ProcessSpec;
+use pando_supervision::desired::Local;
+use tokio::time::Instant;
+
+use self::cut_off::{LocalHealth, RestartMemory};
+use crate::guard::messages::Outlives;
+
+/// The runs of a session.
+#[derive(Debug, Default)]
+pub struct SessionRuns {
+    runs: BTreeMap<Incarnation, SessionRun>,
+    /// The runs that may still wait for their start. This index spares a scan of all runs.
+    delayed: BTreeSet<Incarnation>,
+    /// How the last run of each path ended.
+    exits: BTreeMap<Path, LastExit>,
+    /// The log index of the newest desired state that the runner has acted on.
+    acted_on: u64,
+    /// The runs that the cluster may have given up. Their paths, ports and slots are taken until they have ended.
+    strays: BTreeSet<Incarnation>,
+    health: LocalHealth,
+    /// The capacity of the node.
+    slots: u32,
+}
+
+/// The end of the last run of a path on this node.
+#[derive(Debug)]
+struct LastExit {
+    incarnation: Incarnation,
+    /// When it ended. The delay before the next run counts from this time.
+    at: Instant,
+    /// Its last lines of standard error. If the next run ends with the same lines, they are not sent again.
+    stderr: Option<String>,
+}
+
+#[derive(Debug)]
+struct SessionRun {
+    path: Path,
+    /// The previous run of the child, if that also ran on this node.
+    after: Option<Incarnation>,
+    /// The backoff delay before its start.
+    delay: Duration,
+    state: Local,
+    /// Its newest spec; `None` if the run never starts.
+    spec: Option<Arc<ProcessSpec>>,
+    /// Whether it outlives its session.
+    outlives: Outlives,
+    restarts: RestartMemory,
+    /// The time and the order for its start, while it waits.
+    start: Option<(Instant, Wanted)>,
+}
+
+/// A start begins this long before its delay is over. Creating the reaper and the process takes at least that long, and
+/// so did noticing the last exit. The program therefore still waits for the full delay.
+const STARTS_TAKE: Duration = Duration::from_millis(1);
+
+impl SessionRun {
+    fn new(path: Path, state: Local) -> Self {
+        let (delay, outlives, restarts) = (Duration::ZERO, Outlives::Never, RestartMemory::default());
+        Self { path, after: None, delay, state, spec: None, outlives, restarts, start: None }
+    }
+
+    /// Whether the run may start only after the log shows that the session was begun.
+    fn needs_known_session(&self) -> bool {
+        matches!(self.outlives, Outlives::Always | Outlives::Until(_))
+    }
+}
+
+impl SessionRuns {
+    /// Whether to act on a desired state. A state that is older than the last one is ignored.
+    pub fn admit(&mut self, desired: &Desired) -> bool {
+        let admitted = desired.index >= self.acted_on;
+        self.acted_on = self.acted_on.max(desired.index);
+        admitted
+    }
+
+    /// Applies the changes that lead to a desired state with `named` runs. It forgets the runs that are gone, and
+    /// returns the local state of the changed ones.
+    ///
+    /// It returns `None` and changes nothing if the caller must compare the whole state. That happens if the changes
+    /// build on another state than the last one, or if a local run would be left that the new state does not name.
+    pub fn step(&mut self, changes: &DesiredChanges, named: usize) -> Option<BTreeMap<Incarnation, (Path, Local)>> {
+        let DesiredChanges { since, changed, gone } = changes;
+        let wanted = changed.run.iter().map(|wanted| (&wanted.path, wanted.incarnation));
+        let runs: BTreeMap<&Path, Incarnation> =
+            wanted.chain(changed.end.iter().map(|ending| (&ending.path, ending.incarnation))).collect();
+        let states =
+            |(path, number): (&&Path, &Incarnation)| Some((*number, ((*path).clone(), self.state_of(*number)?)));
+        let touched: BTreeMap<_, _> = runs.iter().filter_map(states).collect();
+        let are_over = gone.iter().all(|number| self.state_of(*number) == Some(Local::Over));
+        let new = runs.len() - touched.len();
+        if *since != self.acted_on || !are_over || self.runs.len() + new != named + gone.len() {
+            return None;
+        }
+        self.acted_on = changed.index;
+        for held in gone.iter().filter_map(|number| self.runs.remove(number)) {
+            if !runs.contains_key(&held.path) {
+                self.exits.remove(&held.path);
+            }
+        }
+        Some(touched)
+    }
+
+    /// The local state of each run, as input for the plan.
+    pub fn states(&self) -> BTreeMap<Incarnation, (Path, Local)> {
+        self.runs.iter().map(|(number, held)| (*number, (held.path.clone(), held.state))).collect()
+    }
+
+    /// Forgets the ended runs that `desired` no longer names, because no later state will name them again. Also forgets
+    /// the last exit of each path that has no further run on this node.
+    pub fn forget(&mut self, desired: &Desired) {
+        let wanted = desired.run.iter().map(|wanted| (wanted.incarnation, &wanted.path));
+        let named: BTreeMap<Incarnation, &Path> =
+            wanted.chain(desired.end.iter().map(|ending| (ending.incarnation, &ending.path))).collect();
+        self.runs.retain(|number, held| held.state != Local::Over || named.contains_key(number));
+        let paths: BTreeSet<&Path> = named.into_values().chain(self.runs.values().map(|held| &held.path)).collect();
+        self.exits.retain(|path, _| paths.contains(path));
+    }
+
+    /// Plans the start of a run. Its delay counts from the exit of the previous run if that was here, and else from
+    /// `now`.
+    pub fn take_up(&mut self, wanted: Wanted, now: Instant) {
+        let due = match (&wanted.after, self.exits.get(&wanted.path)) {
+            (Some(after), Some(last)) if last.incarnation == *after => {
+                last.at + wanted.delay.saturating_sub(STARTS_TAKE)
+            }
+            _ => now + wanted.delay,
+        };
+        let (number, path, after, delay) = (wanted.incarnation, wanted.path.clone(), wanted.after, wanted.delay);
+        let outlives = Outlives::of(&wanted.spec);
+        let spec = Some(wanted.spec.clone());
+        let start = Some((due, wanted));
+        self.delayed.insert(number);
+        self.runs.insert(
+            number,
+            SessionRun { after, delay, spec, outlives, start, ..SessionRun::new(path, Local::Waiting) },
+        );
+    }
+
+    /// The spec by which a run is to be stopped, if the order to stop it names a signal and a grace period.
+    pub fn spec_for_stop(&self, ending: &Ending) -> Option<Arc<ProcessSpec>> {
+        let (stop_signal, shutdown) = ending.stop?;
+        let spec = self.runs.get(&ending.incarnation)?.spec.as_deref()?.clone();
+        Some(Arc::new(ProcessSpec { stop_signal, shutdown, ..spec }))
+    }
+
+    /// Takes over the specs of `desired`, and returns the running processes whose spec has changed.
+    pub fn adapt<'d>(&mut self, desired: &'d Desired) -> Vec<&'d Wanted> {
+        let mut changed = Vec::new();
+        for wanted in &desired.run {
+            let Some(held) = self.runs.get_mut(&wanted.incarnation) else { continue };
+            if held.spec.as_ref() == Some(&wanted.spec) {
+                continue;
+            }
+            held.spec = Some(wanted.spec.clone());
+            match (held.state, &mut held.start) {
+                (Local::Waiting, Some((_, waiting))) => waiting.spec = wanted.spec.clone(),
+                (Local::Running, _) => changed.push(wanted),
+                (Local::Waiting | Local::Stopping | Local::Over, _) => {}
+            }
+        }
+        changed
+    }
+
+    /// When the next start is due. `with_kept` includes the runs that need the session to be in the log.
+    pub fn next_start(&self, with_kept: bool) -> Option<Instant> {
+        let taken = self.taken_by_strays();
+        let waiting = self.delayed.iter().filter_map(|number| self.runs.get(number));
+        let starts =
+            waiting.filter(|held| with_kept || !held.needs_known_session()).filter_map(|held| held.start.as_ref());
+        starts.filter(|(_, wanted)| taken.as_ref().is_none_or(|taken| taken.admits(wanted))).map(|(at, _)| *at).min()
+    }
+
+    /// Takes the runs whose start is due, and marks them as running. `with_kept` is as for [`Self::next_start`].
+    pub fn take_due(&mut self, now: Instant, with_kept: bool) -> Vec<Wanted> {
+        let (mut due, mut taken) = (Vec::new(), self.taken_by_strays());
+        self.delayed.retain(|number| {
+            let Some(held) = self.runs.get_mut(number) else { return false };
+            if (with_kept || !held.needs_known_session())
+                && let Some((_, wanted)) = held
+                    .start
+                    .take_if(|(at, wanted)| *at <= now && taken.as_mut().is_none_or(|taken| taken.admit(wanted)))
+            {
+                held.state = Local::Running;
+                due.push(wanted);
+            }
+            held.start.is_some()
+        });
+        due
+    }
+
+    /// Notes that a run will never start.
+    pub fn promise(&mut self, path: &Path, number: Incarnation) {
+        self.strays.remove(&number);
+        self.health.forget(number);
+        self.runs.insert(number, SessionRun::new(path.clone(), Local::Over));
+    }
+
+    /// Notes that a run was asked to stop.
+    pub fn stopping(&mut self, number: Incarnation) {
+        if let Some(held) = self.runs.get_mut(&number) {
+            held.state = Local::Stopping;
+        }
+    }
+
+    /// Notes that all processes of a run are gone. Returns false if the run does not belong to this session. If the
+    /// last lines in `exit` equal those of the previous run, they are removed, because the cluster has them already.
+    pub fn exited(&mut self, path: &Path, number: Incarnation, at: Instant, exit: Option<&mut Exit>) -> bool {
+        let Some(held) = self.runs.get_mut(&number) else { return false };
+        held.restarts.is_wanted = held.state == Local::Running;
+        held.state = Local::Over;
+        held.start = None;
+        held.restarts.failure = self.health.ended(number);
+        self.strays.remove(&number);
+        let stderr = exit.as_ref().and_then(|exit| exit.stderr.clone());
+        let before = self.exits.insert(path.clone(), LastExit { incarnation: number, at, stderr: stderr.clone() });
+        let is_same = before.is_some_and(|before| Some(before.incarnation) == held.after && before.stderr == stderr);
+        if let Some(exit) = exit.filter(|_| is_same) {
+            exit.stderr = None;
+        }
+        true
+    }
+
+    /// Forgets all runs that do not outlive the session. A kept run stays if it is alive, if it may restart without a
+    /// session, or if it has ended and is in `unreported`. Any desired state of the next session counts as new.
+    pub fn retain_kept(&mut self, unreported: &BTreeSet<Incarnation>) {
+        self.acted_on = 0;
+        let taken = self.taken_by_strays();
+        let is_free = |(_, wanted): &(Instant, Wanted)| taken.as_ref().is_none_or(|taken| taken.admits(wanted));
+        self.runs.retain(|number, held| {
+            held.outlives != Outlives::Never
+                && match held.state {
+                    Local::Running | Local::Stopping => true,
+                    Local::Over => unreported.contains(number),
+                    Local::Waiting => {
+                        held.outlives == Outlives::AndRestarts && held.start.as_ref().is_some_and(is_free)
+                    }
+                }
+        });
+        self.strays = self.alive().into_iter().map(|(_, number, _)| number).collect();
+        let paths: BTreeSet<&Path> = self.runs.values().map(|held| &held.path).collect();
+        self.exits.retain(|path, _| paths.contains(path));
+    }
+
+    /// Whether this run is known.
+    pub fn holds(&self, number: Incarnation) -> bool {
+        self.runs.contains_key(&number)
+    }
+
+    /// Whether no run is known.
+    pub fn is_empty(&self) -> bool {
+        self.runs.is_empty()
+    }
+
+    /// All known runs.
+    pub fn listed(&self) -> BTreeMap<Incarnation, Path> {
+        self.runs.iter().map(|(number, held)| (*number, held.path.clone())).collect()
+    }
+
+    /// The local state of a run.
+    pub fn state_of(&self, number: Incarnation) -> Option<Local> {
+        self.runs.get(&number).map(|held| held.state)
+    }
+
+    /// The child of a run.
+    pub fn path_of(&self, number: Incarnation) -> Option<&Path> {
+        self.runs.get(&number).map(|held| &held.path)
+    }
+
+    /// How long a run waited before its start.
+    pub fn delay(&self, number: Incarnation) -> Duration {
+        self.runs.get(&number).map_or(Duration::ZERO, |held| held.delay)
+    }
+
+    /// Whether a run belongs to this session and has not ended.
+    pub fn is_alive(&self, number: Incarnation) -> bool {
+        self.runs.get(&number).is_some_and(|held| held.state != Local::Over)
+    }
+
+    /// The number of runs that are running or stopping.
+    pub fn count(&self) -> usize {
+        self.runs.values().filter(|held| matches!(held.state, Local::Running | Local::Stopping)).count()
+    }
+
+    /// The run of a path that is running or stopping.
+    pub fn running(&self, path: &Path) -> Option<Incarnation> {
+        let is_there = |held: &SessionRun| held.path == *path && matches!(held.state, Local::Running | Local::Stopping);
+        self.runs.iter().find(|(_, held)| is_there(held)).map(|(number, _)| *number)
+    }
+
+    /// The runs that wait, run or stop, newest first.
+    pub fn alive(&self) -> Vec<(Path, Incarnation, Local)> {
+        let alive = self.runs.iter().rev().filter(|(_, held)| held.state != Local::Over);
+        alive.map(|(number, held)| (held.path.clone(), *number, held.state)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use std::time::Duration;
+
+    use pando_protocol::ids::SessionId;
+    use pando_protocol::spec::{Command, MailboxSpec};
+
+    use super::*;
+
+    fn wanted(number: u64, after: Option<u64>, delay: u64) -> Wanted {
+        let command = Command { program: "true".into(), args: vec![] };
+        Wanted {
+            path: "/t/a".parse().unwrap(),
+            incarnation: Incarnation(number),
+            after: after.map(Incarnation),
+            delay: Duration::from_millis(delay),
+            spec: Arc::new(ProcessSpec::new(command)),
+        }
+    }
+
+    #[test]
+    fn a_delay_counts_from_the_exit_that_was_read_here() {
+        let mut runs = SessionRuns::default();
+        let start = Instant::now();
+        runs.take_up(wanted(1, None, 0), start);
+        assert_eq!(runs.take_due(start, false).len(), 1);
+        runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), start + Duration::from_millis(40), None);
+        runs.take_up(wanted(2, Some(1), 100), start + Duration::from_millis(60));
+        assert_eq!(runs.next_start(false), Some(start + Duration::from_millis(140) - STARTS_TAKE));
+    }
+
+    #[test]
+    fn a_run_that_is_over_stays_known_until_no_state_names_it() {
+        let mut runs = SessionRuns::default();
+        runs.take_up(wanted(1, None, 0), Instant::now());
+        runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), Instant::now(), None);
+        let mut desired = Desired { session: SessionId(1), index: 5, run: vec![wanted(1, None, 0)], end: vec![] };
+        runs.forget(&desired);
+        assert_eq!(runs.states().len(), 1);
+        desired.run.clear();
+        runs.forget(&desired);
+        assert_eq!(runs.states().len(), 0);
+    }
+
+    #[test]
+    fn a_run_that_waits_starts_by_the_newest_mailbox_and_one_that_runs_is_told_of_it_once() {
+        let mut runs = SessionRuns::default();
+        let told = |prefetch| {
+            let mut one = wanted(1, None, 0);
+            let mailbox = MailboxSpec { prefetch, ..MailboxSpec::default() };
+            one.spec = Arc::new(ProcessSpec { mailbox: Some(mailbox), ..one.spec.as_ref().clone() });
+            Desired { session: SessionId(1), index: 5, run: vec![one], end: vec![] }
+        };
+        runs.take_up(told(1).run.remove(0), Instant::now());
+        assert!(runs.adapt(&told(2)).is_empty());
+        assert_eq!(runs.take_due(Instant::now(), false), told(2).run);
+        assert!(runs.adapt(&told(2)).is_empty());
+        assert_eq!(runs.adapt(&told(3)), told(3).run.iter().collect::<Vec<_>>());
+        assert!(runs.adapt(&told(3)).is_empty());
+    }
+
+    #[test]
+    fn older_states_are_ignored() {
+        let mut runs = SessionRuns::default();
+        let desired = |index| Desired { session: SessionId(1), index, run: vec![], end: vec![] };
+        assert!(runs.admit(&desired(7)) && runs.admit(&desired(7)) && !runs.admit(&desired(6)));
+    }
+
+    #[test]
+    fn how_a_path_ended_is_forgotten_once_no_run_follows_here() {
+        let mut runs = SessionRuns::default();
+        runs.take_up(wanted(1, None, 0), Instant::now());
+        runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), Instant::now(), None);
+        let mut desired = Desired { session: SessionId(1), index: 5, run: vec![wanted(2, Some(1), 0)], end: vec![] };
+        runs.forget(&desired);
+        assert_eq!(runs.exits.len(), 1);
+        desired.run.clear();
+        runs.forget(&desired);
+        assert_eq!(runs.exits.len(), 0);
+    }
+}

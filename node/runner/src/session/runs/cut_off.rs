@@ -1,0 +1,206 @@
+//! Restarts kept runs while the node is cut off. After its return, new runs wait for the paths, ports and slots that
+//! these *strays* still use.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pando_protocol::human;
+use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::session::{Desired, LocalRestart, Observation, Wanted};
+use pando_protocol::spec::ProcessSpec;
+use pando_supervision::desired::Local;
+use pando_supervision::nodes::cut_off::restarts_locally;
+use pando_supervision::state::intensity::{delay, dice};
+
+use super::{SessionRun, SessionRuns};
+use crate::guard::messages::{Outlives, StopLimit};
+
+/// What decides about the next local restart of a run.
+#[derive(Debug, Default)]
+pub(super) struct RestartMemory {
+    /// Whether its process ended without a stop that the cluster or the node's shutdown had ordered.
+    pub is_wanted: bool,
+    /// The failure of the liveness check for which this node stopped its process.
+    pub failure: Option<String>,
+    /// The restarts in a row, which give the exponent of the next delay.
+    delays: u32,
+}
+
+/// The liveness of the runs with `on_disconnect = "continue"`. The workers of a pool take turns, as they do in the
+/// cluster.
+#[derive(Debug, Default)]
+pub(super) struct LocalHealth {
+    /// The runs that fail their check and have not been stopped.
+    failing: BTreeMap<Incarnation, String>,
+    /// The runs that this node is stopping, each with its failure.
+    stopped: BTreeMap<Incarnation, String>,
+    /// The runs that were stopped and have not been checked since, each with its pool or its own path.
+    turns: BTreeMap<Incarnation, Path>,
+}
+
+impl LocalHealth {
+    /// A process has ended. Returns the failure if this node stopped it. Otherwise the run loses its turn.
+    pub fn ended(&mut self, number: Incarnation) -> Option<String> {
+        self.failing.remove(&number);
+        self.stopped.remove(&number).or_else(|| self.turns.remove(&number).and(None))
+    }
+
+    pub fn forget(&mut self, number: Incarnation) {
+        self.ended(number);
+        self.turns.remove(&number);
+    }
+}
+
+/// The paths, ports and slots that strays use. A new run that needs any of them must wait.
+#[derive(Default)]
+pub(super) struct TakenByStrays {
+    strays: BTreeSet<Incarnation>,
+    paths: BTreeSet<Path>,
+    ports: BTreeSet<u16>,
+    free_slots: u32,
+}
+
+impl TakenByStrays {
+    /// Whether this run may start now. A stray that restarts has its room already.
+    pub fn admits(&self, Wanted { path, incarnation, spec, .. }: &Wanted) -> bool {
+        let has_its_ports = || fixed_ports(path, spec).all(|port| !self.ports.contains(&port));
+        self.strays.contains(incarnation)
+            || (spec.slots <= self.free_slots && !self.paths.contains(path) && has_its_ports())
+    }
+
+    /// Works like [`Self::admits`], and also takes the slots of the run.
+    pub fn admit(&mut self, wanted: &Wanted) -> bool {
+        let is_admitted = self.admits(wanted);
+        if is_admitted && !self.strays.contains(&wanted.incarnation) {
+            self.free_slots -= wanted.spec.slots;
+        }
+        is_admitted
+    }
+}
+
+impl SessionRuns {
+    /// Sets the capacity of the node.
+    pub fn set_slots(&mut self, slots: u32) {
+        self.slots = slots;
+    }
+
+    /// The cluster does not name this run any more, and it is being stopped.
+    pub fn give_up(&mut self, number: Incarnation) {
+        self.strays.insert(number);
+    }
+
+    /// Notes that the log holds these runs under the present session. Returns the limits that the guard must learn.
+    pub fn confirm(&mut self, desired: &Desired) -> Vec<(Incarnation, StopLimit)> {
+        let wanted = desired.run.iter().map(|wanted| (wanted.incarnation, Some(Outlives::of(&wanted.spec))));
+        let mut limits = Vec::new();
+        for (number, newest) in wanted.chain(desired.end.iter().map(|ending| (ending.incarnation, None))) {
+            let was_stray = self.strays.remove(&number);
+            let Some(SessionRun { outlives: Outlives::Until(limit), .. }) = self.runs.get_mut(&number) else {
+                continue;
+            };
+            // A run that is to end keeps its limit, because the cluster counts on that one.
+            let newest = if let Some(Outlives::Until(newest)) = newest { newest } else { *limit };
+            if std::mem::replace(limit, newest) != newest || was_stray {
+                limits.push((number, newest));
+            }
+        }
+        limits
+    }
+
+    /// `None` if nothing waits to start, or if there are no strays.
+    pub(super) fn taken_by_strays(&self) -> Option<TakenByStrays> {
+        if self.strays.is_empty() || self.delayed.iter().all(|number| self.strays.contains(number)) {
+            return None;
+        }
+        let mut taken = TakenByStrays { strays: self.strays.clone(), free_slots: self.slots, ..Default::default() };
+        for (number, held) in &self.runs {
+            let Some(spec) = &held.spec else { continue };
+            let is_stray = self.strays.contains(number);
+            if is_stray {
+                taken.paths.insert(held.path.clone());
+                taken.ports.extend(fixed_ports(&held.path, spec));
+            }
+            if is_stray || matches!(held.state, Local::Running | Local::Stopping) {
+                taken.free_slots = taken.free_slots.saturating_sub(spec.slots);
+            }
+        }
+        Some(taken)
+    }
+
+    /// Notes the result of a liveness check.
+    pub fn checked(&mut self, number: Incarnation, failure: Option<&String>) {
+        let continues = self.runs.get(&number).is_some_and(|held| held.outlives == Outlives::AndRestarts);
+        if continues && !self.health.stopped.contains_key(&number) {
+            self.health.forget(number);
+            self.health.failing.extend(failure.map(|why| (number, why.clone())));
+        }
+    }
+
+    /// Takes the unhealthy runs whose turn it is. The caller stops their processes.
+    pub fn take_unhealthy(&mut self) -> Vec<Incarnation> {
+        let LocalHealth { failing, stopped, turns } = &mut self.health;
+        let is_in = |number: &Incarnation, state| self.runs.get(number).is_some_and(|held| held.state == state);
+        failing.retain(|number, _| is_in(number, Local::Running));
+        if failing.is_empty() {
+            return Vec::new();
+        }
+        turns.retain(|number, _| is_in(number, Local::Running) || is_in(number, Local::Waiting));
+        let mut busy: BTreeSet<Path> = turns.values().cloned().collect();
+        let mut due = Vec::new();
+        failing.retain(|number, why| {
+            let path = &self.runs[number].path;
+            let unit = path.index().and(path.parent()).unwrap_or_else(|| path.clone());
+            let has_turn = busy.insert(unit.clone());
+            if has_turn {
+                turns.insert(*number, unit);
+                stopped.insert(*number, std::mem::take(why));
+                due.push(*number);
+            }
+            !has_turn
+        });
+        due
+    }
+
+    /// Whether this node stopped the last process of the run for failing its liveness check.
+    pub fn was_unhealthy(&self, number: Incarnation) -> bool {
+        self.runs.get(&number).is_some_and(|held| held.restarts.failure.is_some())
+    }
+
+    /// If `observation` is an exit after which this node starts the run again, this plans the start and returns its
+    /// report.
+    pub fn restart_after(&mut self, observation: Observation) -> Observation {
+        self.plan_restart(&observation).map_or(observation, |restart| Observation::Restarted(Box::new(restart)))
+    }
+
+    fn plan_restart(&mut self, observation: &Observation) -> Option<LocalRestart> {
+        let Observation::Exited { path, incarnation, exit, .. } = observation else { return None };
+        let held = self.runs.get(incarnation).filter(|held| held.state == Local::Over && held.restarts.is_wanted)?;
+        let spec = held.spec.clone().filter(|_| held.outlives == Outlives::AndRestarts)?;
+        let (restart, backoff) = **spec.local_restarts.as_ref()?;
+        let ended = self.exits.get(path).filter(|last| last.incarnation == *incarnation)?.at;
+        // The cluster may have learned of the exit, and may have assigned the next run already.
+        let has_successor = self.runs.values().any(|other| other.path == *path && other.state != Local::Over);
+        if has_successor || !restarts_locally(&spec, restart, exit, held.restarts.failure.is_some()) {
+            return None;
+        }
+        let held = self.runs.get_mut(incarnation)?;
+        if exit.healthy.is_some_and(|healthy| healthy >= backoff.reset_after) {
+            held.restarts.delays = 0;
+        }
+        let at = human::now().saturating_sub(u64::try_from(ended.elapsed().as_millis()).unwrap_or(0));
+        let delay = delay(&backoff, held.restarts.delays, dice(path, at));
+        held.restarts.delays = held.restarts.delays.saturating_add(1);
+        let (path, incarnation) = (path.clone(), *incarnation);
+        held.state = Local::Waiting;
+        held.start = Some((ended + delay, Wanted { path: path.clone(), incarnation, after: None, delay, spec }));
+        self.delayed.insert(incarnation);
+        // Until the first state of a session, the cluster may have given the run up.
+        self.strays.extend((self.acted_on == 0).then_some(incarnation));
+        let mut restart = LocalRestart::new(path, incarnation, exit.clone(), delay, at);
+        restart.failure = held.restarts.failure.take();
+        Some(restart)
+    }
+}
+
+fn fixed_ports<'a>(path: &'a Path, spec: &'a ProcessSpec) -> impl Iterator<Item = u16> + 'a {
+    spec.all_ports().filter_map(|port| port.number_at(path))
+}

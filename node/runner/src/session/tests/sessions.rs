@@ -1,0 +1,171 @@
+//! How a session is got, held and lost.
+
+use super::*;
+
+#[test]
+fn a_fenced_session_is_over_at_once_and_the_next_request_proves_it() {
+    play(Guard::Works, async |world| {
+        world.grant(FIRST).await;
+        world.pass(BEAT * 3).await;
+        world.happens(ChildEvent::Guard(FromGuard::Fenced { session: FIRST })).await;
+        world.happens(gone(FIRST)).await;
+        let request = world.grant(SECOND).await;
+        assert_eq!(request.proven_over, [FIRST]);
+        assert_eq!(world.orders(), [Order::EndSession(FIRST)]);
+        // The answers to the second session's beats are confirmed by the guard: it goes on.
+        world.pass(LEASE * 3).await;
+        world.desire(SECOND, 9, vec![wanted(5)], vec![]).await;
+        world.pass(BEAT).await;
+        assert_eq!(world.orders(), [Order::Start(5)]);
+    });
+}
+
+#[test]
+fn nothing_is_done_or_said_under_a_session_after_its_lease() {
+    play(Guard::Works, async |world| {
+        world.grant(FIRST).await;
+        world.desire(FIRST, 5, vec![wanted(1)], vec![]).await;
+        world.answers = false;
+        let messages = world.pass(LEASE + BEAT).await;
+        assert!(only_asks(&messages), "{messages:?}");
+        assert_eq!(world.orders(), [Order::Start(1), Order::EndSession(FIRST)]);
+        world.desire(FIRST, 6, vec![wanted(2)], vec![]).await;
+        world.happens(exited(1)).await;
+        let messages = world.pass(LEASE * 2).await;
+        assert!(only_asks(&messages), "{messages:?}");
+        assert_eq!(world.orders(), []);
+    });
+}
+
+#[test]
+fn a_new_session_is_asked_for_without_proof_where_the_old_ones_processes_do_not_go() {
+    play(Guard::Works, async |world| {
+        world.grant(FIRST).await;
+        world.over(FIRST).await;
+        assert_eq!(world.pass(LINGER_LIMIT - BEAT).await, []);
+        assert_eq!(world.grant(SECOND).await.proven_over, []);
+    });
+}
+
+#[test]
+fn a_session_that_is_granted_late_begins_with_its_first_answered_beat() {
+    play(Guard::Works, async |world| {
+        let request = world.asked().await;
+        world.pass(LEASE * 3).await;
+        world.answers = false;
+        world.granted(&request, FIRST).await;
+        world.desire(FIRST, 5, vec![wanted(1)], vec![]).await;
+        world.pass(LEASE / 2).await;
+        assert_eq!(world.orders(), []);
+        world.answers = true;
+        world.pass(LEASE * 2).await;
+        assert_eq!(world.orders(), [Order::Start(1)]);
+    });
+}
+
+#[test]
+fn a_late_session_whose_beats_get_no_answer_is_left_and_one_that_was_begun_never_is() {
+    play(Guard::Works, async |world| {
+        let first = world.asked().await;
+        let asked = world.pass(LEASE * 3).await;
+        let is_newer = |message: &RunnerWord| matches!(message, RunnerWord::Ask(later) if later.nonce != first.nonce);
+        assert!(asked.iter().any(is_newer), "{asked:?}");
+        world.answers = false;
+        world.granted(&first, FIRST).await;
+        let messages = world.pass(LEASE + BEAT * 2).await;
+        world.answers = true;
+        let left = RunnerWord::Observe { session: FIRST, number: 1, observation: Observation::Left };
+        assert_eq!(messages.iter().filter(|message| **message == left).count(), 1, "{messages:?}");
+        // Not begun, whatever it is told to run.
+        world.desire(FIRST, 5, vec![wanted(1)], vec![]).await;
+        let request = world.grant(SECOND).await;
+        assert_eq!(request.proven_over, []);
+        world.granted(&request, SECOND).await;
+        assert_eq!(world.pass(BEAT).await, []);
+        world.over(SECOND).await;
+        world.granted(&request, SECOND).await;
+        let messages = world.pass(LINGER_LIMIT + BEAT * 2).await;
+        assert!(only_asks(&messages), "its processes may be there: {messages:?}");
+        assert_eq!(world.orders(), [Order::EndSession(SECOND)]);
+    });
+}
+
+#[test]
+fn a_late_session_that_was_declined_gets_no_beat_if_it_is_granted_again() {
+    play(Guard::Works, async |world| {
+        let first = world.asked().await;
+        let newer = |message| {
+            if let RunnerWord::Ask(later) = message { (later.nonce != first.nonce).then_some(later) } else { None }
+        };
+        let second = world.pass(LEASE * 2).await.into_iter().find_map(newer).expect("a second request");
+        world.answers = false;
+        world.granted(&first, FIRST).await;
+        world.granted(&second, SECOND).await;
+        world.over(FIRST).await;
+        world.granted(&second, SECOND).await;
+        let messages = world.pass(LEASE).await;
+        assert!(messages.contains(&RunnerWord::Observe { session: SECOND, number: 1, observation: Observation::Left }));
+        assert!(
+            !messages.iter().any(|message| matches!(message, RunnerWord::Beat { session: SECOND, .. })),
+            "{messages:?}"
+        );
+    });
+}
+
+#[test]
+fn an_observation_is_said_again_until_it_is_applied() {
+    play(Guard::Works, async |world| {
+        world.runs(&[1]).await;
+        world.happens(exited(1)).await;
+        for _ in 0..3 {
+            let (session, number, observation) = world.observed().await;
+            assert!(session == FIRST && number == 1 && matches!(observation, Observation::Exited { .. }));
+        }
+        world.applied(FIRST, 1).await;
+        assert_eq!(world.pass(LEASE).await, []);
+    });
+}
+
+#[test]
+fn the_other_voters_hear_of_few_beats_until_the_leader_falls_silent() {
+    play(Guard::Works, async |world| {
+        world.runs(&[1]).await;
+        let mut pass = async |beats: u32| {
+            while world.beside.try_recv().is_ok() {}
+            world.pass(BEAT * beats).await;
+            let mut heard = 0;
+            while let Ok(message) = world.beside.try_recv() {
+                heard += u32::from(matches!(message, RunnerWord::Beat { .. }));
+            }
+            world.answers = false;
+            heard
+        };
+        assert_eq!(pass(50).await, 2);
+        assert!(pass(8).await >= 5, "another one may lead");
+    });
+}
+
+#[test]
+fn that_a_child_runs_again_after_its_delay_is_told_with_what_happens_next_or_after_a_quarter_of_that_delay() {
+    play(Guard::Works, async |world| {
+        const DELAY: Duration = BEAT;
+        world.grant(FIRST).await;
+        for (number, index) in [(1, 5), (2, 6)] {
+            world.desire(FIRST, index, vec![Wanted { delay: DELAY, ..wanted(number) }], vec![]).await;
+            world.pass(DELAY).await;
+            world.happens(started(number)).await;
+            assert_eq!(world.pass(DELAY / 8).await, [], "it may fail again");
+            if number == 1 {
+                world.happens(exited(number)).await;
+                let messages = world.pass(DELAY / 16).await;
+                let is_first = |message: &RunnerWord| {
+                    matches!(message, RunnerWord::Observe { number: 1, observation: Observation::Started { .. }, .. })
+                };
+                assert!(messages.len() == 2 && is_first(&messages[0]), "{messages:?}");
+                world.applied(FIRST, 2).await;
+            }
+        }
+        let messages = world.pass(DELAY / 4).await;
+        assert!(matches!(messages[..], [RunnerWord::Observe { number: 3, .. }]), "{messages:?}");
+    });
+}

@@ -1,0 +1,305 @@
+//! The connection to one run of a worker.
+//!
+//! ```text
+//!   run table ── begun, deliveries, stop, ended ──► [WorkerTask: WorkerState] ══ socket ══ worker
+//!             ◄─ ready, settled, kill, stop sent, closed ──┘
+//! ```
+//!
+//! The state decides. The task reads and writes many lines at a time, and never waits for the worker. A worker may have
+//! to wait for the task: while too many results are unconfirmed, the task reads nothing and the worker's timeouts pause.
+
+pub mod socket;
+pub mod state;
+mod window;
+
+use std::io;
+use std::time::Duration;
+
+use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::mail::{Hand, Settlement, Word};
+use pando_protocol::worker::{Lines, MAX_LINE};
+use tokio::io::Interest;
+use tokio::net::UnixStream;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout};
+use tracing::Instrument;
+
+use self::socket::WorkerSocket;
+use self::state::{Outputs, WorkerLimits, WorkerState};
+use crate::deadline::until;
+use crate::messages::{Reporter, RunReport};
+use crate::traces::Handling;
+
+/// Bytes that are read at once.
+const READ_BYTES: usize = 64 << 10;
+/// Reads before anything else has its turn: more than a socket holds.
+const READS_AT_ONCE: usize = 16;
+/// What was written before the tree of a run was gone is read within this. Only a process outside the tree that was given the
+/// socket can hold it open longer.
+const DRAIN_LIMIT: Duration = Duration::from_millis(100);
+
+enum WorkerOrder {
+    Limits(WorkerLimits),
+    Begun,
+    Deliver(Vec<Hand>),
+    Stop(Option<Duration>),
+    Ended,
+}
+
+/// Controls the connection to a worker. Dropping it ends the connection.
+#[derive(Debug)]
+pub struct WorkerHandle {
+    orders: mpsc::UnboundedSender<WorkerOrder>,
+}
+
+impl WorkerHandle {
+    /// Waits for the worker on a socket. While it is `held_up` the worker is not read, unless it stops.
+    pub fn open(
+        socket: WorkerSocket,
+        limits: WorkerLimits,
+        path: &Path,
+        incarnation: Incarnation,
+        report: Reporter,
+        held_up: watch::Receiver<bool>,
+        handling: Handling,
+    ) -> Self {
+        // As many as the cluster has handed out, which it bounds.
+        let (orders, received) = mpsc::unbounded_channel();
+        let state = WorkerState::new(limits);
+        let connection = SocketState::Awaited(socket);
+        let (lines, out) = (Lines::of(MAX_LINE), Vec::new());
+        let task = WorkerTask { incarnation, report, state, handling, held_up, connection, lines, out, written: 0 };
+        tokio::spawn(task.run(received).instrument(tracing::warn_span!("worker", %path, %incarnation)));
+        Self { orders }
+    }
+
+    /// The spec of the run says something else from now on.
+    pub fn change(&self, limits: WorkerLimits) {
+        self.order(WorkerOrder::Limits(limits));
+    }
+
+    /// The process has begun.
+    pub fn begun(&self) {
+        self.order(WorkerOrder::Begun);
+    }
+
+    /// Messages for the worker.
+    pub fn deliver(&self, deliveries: Vec<Hand>) {
+        self.order(WorkerOrder::Deliver(deliveries));
+    }
+
+    /// The worker is to stop. [`RunReport::StopSent`] follows, with this grace.
+    pub fn stop(&self, most: Option<Duration>) {
+        self.order(WorkerOrder::Stop(most));
+    }
+
+    /// The whole tree of the run is gone. [`RunReport::Closed`] follows.
+    pub fn ended(&self) {
+        self.order(WorkerOrder::Ended);
+    }
+
+    /// The task ends only by [`WorkerOrder::Ended`] or without this handle.
+    fn order(&self, order: WorkerOrder) {
+        _ = self.orders.send(order);
+    }
+}
+
+enum SocketState {
+    Awaited(WorkerSocket),
+    Open(UnixStream),
+    /// The worker says nothing any more.
+    Closed,
+}
+
+struct WorkerTask {
+    incarnation: Incarnation,
+    report: Reporter,
+    state: WorkerState,
+    handling: Handling,
+    held_up: watch::Receiver<bool>,
+    connection: SocketState,
+    lines: Lines,
+    /// Lines that are on their way, from `written` on.
+    out: Vec<u8>,
+    written: usize,
+}
+
+enum Wakeup {
+    Order(Option<WorkerOrder>),
+    HeldUp,
+    Time,
+    Connected(io::Result<UnixStream>),
+    Ready,
+}
+
+impl WorkerTask {
+    async fn run(mut self, mut orders: mpsc::UnboundedReceiver<WorkerOrder>) {
+        loop {
+            let held_up = *self.held_up.borrow_and_update();
+            self.state.hold_up(held_up, Instant::now());
+            self.write();
+            let wants_room = self.written < self.out.len();
+            let input = tokio::select! {
+                biased;
+                order = orders.recv() => Wakeup::Order(order),
+                Ok(()) = self.held_up.changed() => Wakeup::HeldUp,
+                () = until(self.state.deadline()) => Wakeup::Time,
+                connected = accepted(&self.connection) => Wakeup::Connected(connected),
+                () = ready(&self.connection, !self.state.is_held_up(), wants_room) => Wakeup::Ready,
+            };
+            match input {
+                Wakeup::Order(None) => return,
+                Wakeup::HeldUp => {}
+                Wakeup::Order(Some(WorkerOrder::Limits(limits))) => self.state.change(limits),
+                Wakeup::Order(Some(WorkerOrder::Begun)) => self.state.begun(Instant::now()),
+                Wakeup::Order(Some(WorkerOrder::Deliver(mut deliveries))) => {
+                    let probes = deliveries.extract_if(.., |hand| hand.is_probe());
+                    let answers: Vec<_> =
+                        probes.map(|probe| Settlement { hand: probe.number, word: Word::Untouched }).collect();
+                    if !answers.is_empty() {
+                        self.report(RunReport::Settled(answers));
+                    }
+                    self.handling.hand(&mut deliveries);
+                    self.state.deliver(deliveries, Instant::now());
+                }
+                Wakeup::Order(Some(WorkerOrder::Stop(most))) => {
+                    self.state.stop();
+                    self.write();
+                    self.report(RunReport::StopSent(most));
+                }
+                Wakeup::Order(Some(WorkerOrder::Ended)) => return self.end().await,
+                // What was said in time counts, also where this process was held up meanwhile.
+                Wakeup::Time => {
+                    self.read();
+                    let mut outputs = Outputs::default();
+                    self.state.judge(Instant::now(), &mut outputs);
+                    self.report_all(outputs);
+                }
+                // One connection a run: the socket goes with the wait for it.
+                Wakeup::Connected(Ok(stream)) => self.connection = SocketState::Open(stream),
+                Wakeup::Connected(Err(error)) => {
+                    tracing::warn!(incarnation = %self.incarnation, %error, "cannot accept the connection of a worker");
+                    self.close();
+                }
+                Wakeup::Ready if self.state.is_held_up() => {}
+                Wakeup::Ready => self.read(),
+            }
+        }
+    }
+
+    /// Reads what is there.
+    fn read(&mut self) {
+        for _ in 0..READS_AT_ONCE {
+            let SocketState::Open(stream) = &self.connection else { return };
+            let mut bytes = [0; READ_BYTES];
+            match stream.try_read(&mut bytes) {
+                Ok(0) => return self.close(),
+                Ok(count) => self.hear(&bytes[..count]),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                Err(_) => return self.close(),
+            }
+        }
+    }
+
+    fn hear(&mut self, bytes: &[u8]) {
+        let (now, mut outputs) = (Instant::now(), Outputs::default());
+        self.lines.push(bytes);
+        while let Some(line) = self.lines.next_line() {
+            self.state.hear(line, now, &mut outputs);
+        }
+        self.report_all(outputs);
+    }
+
+    /// Writes what the worker takes.
+    fn write(&mut self) {
+        let SocketState::Open(stream) = &self.connection else { return };
+        loop {
+            if self.written == self.out.len() {
+                if let Some(begun) = self.state.written(Instant::now()) {
+                    self.handling.begun(&[begun]);
+                }
+                self.out.clear();
+                self.out.shrink_to(READ_BYTES);
+                self.written = 0;
+                self.state.write(&mut self.out);
+                if self.out.is_empty() {
+                    return;
+                }
+            }
+            match stream.try_write(&self.out[self.written..]) {
+                Ok(count) => self.written += count,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                // It hears nothing any more; what it has said is still read, to its end.
+                Err(_) => {
+                    self.state.closed(Instant::now());
+                    self.out.clear();
+                    self.written = 0;
+                    return;
+                }
+            }
+        }
+    }
+
+    fn close(&mut self) {
+        self.lines.finish();
+        self.hear(&[]);
+        self.connection = SocketState::Closed;
+        self.state.closed(Instant::now());
+    }
+
+    /// Reads what the worker said before it was gone, and ends.
+    async fn end(mut self) {
+        let rest = timeout(DRAIN_LIMIT, async {
+            while matches!(self.connection, SocketState::Open(_)) {
+                ready(&self.connection, true, false).await;
+                self.read();
+            }
+        });
+        _ = rest.await;
+        self.handling.ended();
+        let remains = self.state.remains();
+        self.report(RunReport::Closed(remains));
+    }
+
+    fn report_all(&mut self, outputs: Outputs) {
+        let Outputs { ready, begun, settlements, verdict } = outputs;
+        self.handling.begun(&begun);
+        self.handling.settled(&settlements);
+        if let Some(readiness) = ready {
+            self.report(RunReport::WorkerReady(readiness));
+        }
+        if !settlements.is_empty() {
+            self.report(RunReport::Settled(settlements));
+        }
+        if let Some(verdict) = verdict {
+            self.report(RunReport::Kill(verdict));
+        }
+    }
+
+    /// Nobody hears it where the node leaves.
+    fn report(&self, word: RunReport) {
+        _ = self.report.send((self.incarnation, word));
+    }
+}
+
+async fn accepted(connection: &SocketState) -> io::Result<UnixStream> {
+    match connection {
+        SocketState::Awaited(socket) => socket.accept().await,
+        SocketState::Open(_) | SocketState::Closed => std::future::pending().await,
+    }
+}
+
+/// Returns when something can be read or written, where that is wanted.
+async fn ready(connection: &SocketState, wants_words: bool, wants_room: bool) {
+    let SocketState::Open(stream) = connection else { return std::future::pending().await };
+    let interest = match (wants_words, wants_room) {
+        (true, true) => Interest::READABLE | Interest::WRITABLE,
+        (true, false) => Interest::READABLE,
+        (false, true) => Interest::WRITABLE,
+        (false, false) => return std::future::pending().await,
+    };
+    _ = stream.ready(interest).await;
+}
+
+#[cfg(test)]
+mod tests;

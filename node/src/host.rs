@@ -1,0 +1,123 @@
+//! What a node needs from the operating system, beside threads and sockets. A simulator brings its own.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use pando_protocol::client::identity::Identity;
+use pando_protocol::ids::SessionId;
+use pando_protocol::session::ObituaryReply;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::disk::remedy;
+use crate::guard::cgroups::Cgroups;
+use crate::guard::messages::Configuration;
+use crate::guard::{GuardLock, ObituaryContext, deliver, mark, sweep};
+use crate::runner::children::{Machine, ThisMachine};
+use crate::runner::record::scope::ProcessScope;
+use crate::threads::Pool;
+use crate::transport;
+
+/// The guard and the reapers of an earlier node process have this long to release the data folder.
+const LOCK_LIMIT: Duration = Duration::from_secs(10);
+
+/// The operating system of a node.
+pub trait Host: Send + Sync {
+    /// Locks the data folder, and kills what an earlier node process has left. Both together prove that nothing runs
+    /// under its sessions. Returns the lock, the mark for the processes of children, and the scope of that proof.
+    /// This blocks the calling thread.
+    ///
+    /// # Errors
+    /// Another process has the folder, or a process of an earlier run does not die.
+    fn take_folder(&self, data: &Path) -> Result<(GuardLock, String, ProcessScope)>;
+
+    /// Prepares the cgroups for children.
+    fn cgroups(&self, mark: &str) -> Cgroups;
+
+    /// The id of the node process.
+    fn pid(&self) -> u32;
+
+    /// The machine on which children run.
+    fn machine(&self) -> Arc<dyn Machine>;
+
+    /// The name of each signal that asks the node to shut down.
+    ///
+    /// # Errors
+    /// The system refuses a signal handler.
+    fn stop_signals(&self) -> io::Result<BoxStream<'static, &'static str>>;
+
+    /// Tells a voter that nothing is left of these sessions, in place of a guard that was lost.
+    fn report_loss(&self, configuration: Configuration, sessions: Vec<SessionId>) -> BoxFuture<'static, ()>;
+}
+
+/// The real operating system.
+#[derive(Debug)]
+pub struct Linux;
+
+impl Host for Linux {
+    #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
+    fn take_folder(&self, data: &Path) -> Result<(GuardLock, String, ProcessScope)> {
+        let lock = GuardLock::acquire(data, LOCK_LIMIT).context("cannot lock the data folder")?;
+        let mark = mark(data).map_err(|error| {
+            let advice = format!("cannot mark {}: {}, then start the node again", data.display(), remedy(&error));
+            anyhow::Error::new(error).context(advice)
+        })?;
+        let killed = sweep(&mark).context("processes of a former run of this node do not die")?;
+        if killed > 0 {
+            tracing::warn!(killed, "killed processes that a former run of this node had left");
+        }
+        let scope = ProcessScope::here(&lock).context("cannot tell where this node runs")?;
+        Ok((lock, mark, scope))
+    }
+
+    fn cgroups(&self, mark: &str) -> Cgroups {
+        Cgroups::prepare(mark)
+    }
+
+    fn pid(&self) -> u32 {
+        std::process::id()
+    }
+
+    fn machine(&self) -> Arc<dyn Machine> {
+        Arc::new(ThisMachine)
+    }
+
+    fn stop_signals(&self) -> io::Result<BoxStream<'static, &'static str>> {
+        let listen = |kind, name| {
+            let mut signals = signal(kind)?;
+            io::Result::Ok(stream::poll_fn(move |context| signals.poll_recv(context)).map(move |()| name))
+        };
+        Ok(stream::select(listen(SignalKind::terminate(), "SIGTERM")?, listen(SignalKind::interrupt(), "SIGINT")?)
+            .boxed())
+    }
+
+    fn report_loss(&self, configuration: Configuration, sessions: Vec<SessionId>) -> BoxFuture<'static, ()> {
+        Box::pin(Pool::Work.blocking(move || {
+            for session in sessions {
+                match deliver(&configuration, session, "its guard was lost", &mut report_death) {
+                    Ok(reply) => {
+                        tracing::info!(%session, ?reply, "told the cluster that no process of this session is left");
+                    }
+                    Err(why) => {
+                        tracing::warn!(%session, why, "could not tell the cluster that no process of this session is left");
+                    }
+                }
+            }
+        }))
+    }
+}
+
+/// Tells a voter that everything which ran under a session is gone. Blocking, without a runtime: the guard calls it too.
+///
+/// # Errors
+/// What kept the reply from coming.
+#[expect(clippy::disallowed_methods, reason = "after all children are gone")]
+pub fn report_death(context: &ObituaryContext<'_>) -> io::Result<ObituaryReply> {
+    let identity = Identity::load(context.identity).map_err(io::Error::other)?;
+    let voter = context.voter;
+    transport::obituary::send(&identity, voter.cluster, &voter.address, &voter.name, context.obituary, context.limit)
+}

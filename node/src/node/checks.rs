@@ -1,0 +1,30 @@
+//! Starts the checks that find the troubles of a node.
+
+use pando_protocol::ids::NodeName;
+
+use crate::control::Control;
+use crate::deadline::until_stopped;
+use crate::resources::Resources;
+use crate::runner::RunnerHandle;
+use crate::troubles::{clocks, local, ports, reporting};
+
+/// Runs the checks of a node, and reports what they find, until the node stops. An agent has no `control`.
+pub fn watch(
+    resources: &Resources,
+    control: Option<Control>,
+    runner: RunnerHandle,
+) -> impl Future<Output = ()> + use<> {
+    let Resources { config, disk, troubles, peers, directory, tuning, stop, .. } = resources;
+    let (own, routes) = (&config.name, directory.routes());
+    let is_used = move |node: &NodeName| routes.borrow().node(node).is_some();
+    // Voters refuse the questions of a node that has not joined yet.
+    let is_member = directory.knows(own);
+    let has_joined = move || is_member || runner.presence().session.is_some();
+    let all = futures_util::future::join4(
+        local::look(own.clone(), disk.clone(), troubles.clone()),
+        clocks::compare(own.clone(), control.clone(), has_joined, troubles.clone(), peers.clone(), directory.clone()),
+        ports::check(own.clone(), control, is_used, troubles.clone(), peers.clone(), tuning.dial),
+        reporting::report(own.clone(), troubles.clone(), peers.clone(), directory.clone()),
+    );
+    until_stopped(stop, all)
+}

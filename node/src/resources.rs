@@ -1,0 +1,201 @@
+//! What all parts of a node share: its identity, its data folder, its sockets and its view of the other nodes.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use pando_protocol::client::identity::{Identity, IdentityFiles, Role};
+use pando_protocol::client::quic::Tuning;
+use pando_protocol::session::Build;
+use rand::Rng;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::builds;
+use crate::cluster_id;
+use crate::config::{Config, NetworkProfile};
+use crate::deadline::until_stopped;
+use crate::directory::Directory;
+use crate::disk::Disk;
+use crate::guard::cgroups::Cgroups;
+use crate::guard::{GuardLock, ownership};
+use crate::host::Host;
+use crate::http::HttpPorts;
+use crate::memory::Memory;
+use crate::runner::files::NodeFiles;
+use crate::runner::record::SessionRecord;
+use crate::storage::identity::DataFolder;
+use crate::threads::Pool;
+use crate::traces::Traces;
+use crate::transport::node_port::{self, NodeListener};
+use crate::transport::{Credentials, Peers};
+use crate::troubles::Troubles;
+use crate::upgrade::Upgrade;
+
+/// What all parts of a node share.
+pub struct Resources {
+    /// The node's configuration.
+    pub config: Config,
+    /// Its operating system.
+    pub host: Arc<dyn Host>,
+    /// The name of its cluster.
+    pub cluster: String,
+    /// Its data folder.
+    pub folder: DataFolder,
+    /// The disk of that folder.
+    pub disk: Disk,
+    /// Its cgroups.
+    pub cgroups: Cgroups,
+    /// Its build, as it announces it.
+    pub build: Build,
+    /// Whether it is about to switch to the installed program.
+    pub upgrade: Upgrade,
+    /// Its QUIC endpoint.
+    pub endpoint: quinn::Endpoint,
+    /// The timeouts of its connections.
+    pub tuning: Tuning,
+    /// Its current certificate.
+    pub credentials: Credentials,
+    /// Its connections to other nodes.
+    pub peers: Peers,
+    /// The voters that it knows.
+    pub directory: Directory,
+    /// The files of specs.
+    pub files: NodeFiles,
+    /// Its memory limit.
+    pub memory: Memory,
+    /// Where its traces go.
+    pub traces: Traces,
+    /// The troubles that it knows of.
+    pub troubles: Troubles,
+    /// The clients of services that connect to it.
+    pub service_counts: crate::services::ServiceCounts,
+    /// Ends all its tasks.
+    pub stop: CancellationToken,
+}
+
+impl Resources {
+    /// Takes over the data folder and opens the QUIC endpoint. Adds the tasks that keep the resources current.
+    ///
+    /// # Errors
+    /// If the identity, the data folder or the address cannot be used.
+    pub async fn open(config: Config, host: Arc<dyn Host>, tasks: &mut JoinSet<()>) -> Result<(Self, FolderClaim)> {
+        let (files, identity) = own_identity(&config)?;
+        let disk = Disk::new(&config.data);
+        let claim = FolderClaim::take(&config, host.clone(), &disk).await?;
+        let cgroups = host.cgroups(&claim.mark);
+        let build = Build { enforces: Some(cgroups.enforcement.clone()), ..builds::own(config.rules) };
+        let cluster = identity.cluster().to_owned();
+        let folder = DataFolder::open(&config.data, &cluster, &config.name, || rand::rng().next_u64())
+            .context("cannot use the data folder")?;
+        if let Err(error) = ownership::hide_private_data(&config.data) {
+            let data = config.data.display();
+            tracing::warn!(%error, "other users may be able to read the specs and messages in {data}: make this user their owner");
+        }
+        if let Some(warning) = config.family_warning() {
+            tracing::warn!("{warning}");
+        }
+        let tuning = match config.network {
+            NetworkProfile::Lan => Tuning::lan(),
+            NetworkProfile::Wan => Tuning::wan(),
+        };
+        let bound = node_port::bind(&identity, config.listen, &tuning)
+            .with_context(|| format!("cannot listen on {}, UDP", config.listen))?;
+        tracing::info!(
+            node = %config.name, cluster, raft_id = folder.raft_id(), listen = %config.listen, http = ?config.http,
+            send_buffer = bound.send_buffer, receive_buffer = bound.receive_buffer, "the node starts"
+        );
+        let (credentials, renewal) =
+            Credentials::renewable(config.identity.clone(), (files, identity), bound.endpoint.clone(), tuning.clone());
+        let peers = Peers::new(bound.endpoint.clone(), credentials.clone(), &tuning);
+        let traces = traces_of(&config, &cluster).await?;
+        let stop = CancellationToken::new();
+        tasks.spawn(until_stopped(&stop, renewal.run()));
+        tasks.spawn(until_stopped(&stop, disk.clone().watch()));
+        let directory = Directory::open(&config.data, config.voters.clone());
+        tasks.spawn(directory.clone().keep(disk.clone(), stop.clone()));
+        cluster_id::load(&config, &directory, peers.affiliation())?;
+        tasks.spawn(until_stopped(&stop, cluster_id::keep(peers.affiliation().clone(), &directory, disk.clone())));
+        let memory = Memory::new(config.memory_limit);
+        tracing::info!(limit = %memory.reading(), "the memory of this node");
+        let files = NodeFiles::new(&config.data).connected(config.name.clone(), peers.clone(), directory.clone());
+        let endpoint = bound.endpoint;
+        Ok((
+            Self {
+                config,
+                host,
+                cluster,
+                folder,
+                disk,
+                cgroups,
+                build,
+                upgrade: Upgrade::default(),
+                endpoint,
+                tuning,
+                credentials,
+                peers,
+                directory,
+                files,
+                memory,
+                traces,
+                troubles: Troubles::default(),
+                service_counts: Default::default(),
+                stop,
+            },
+            claim,
+        ))
+    }
+}
+
+/// The exclusive use of a data folder. No process of an earlier run on this folder is left.
+pub struct FolderClaim {
+    /// The lock, which the guard will share.
+    pub lock: GuardLock,
+    /// The mark for the processes of children.
+    pub mark: String,
+    /// The sessions of earlier runs, which are now proven to be over.
+    pub record: SessionRecord,
+}
+
+impl FolderClaim {
+    #[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
+    async fn take(config: &Config, host: Arc<dyn Host>, disk: &Disk) -> Result<Self> {
+        let data = config.data.clone();
+        let (lock, mark, here) = Pool::Work.blocking(move || host.take_folder(&data)).await?;
+        let record = SessionRecord::open(&config.data, here)
+            .with_context(|| format!("cannot read the sessions of this node in {}", config.data.display()))?;
+        Ok(Self { lock, mark, record: record.on(disk.clone()) })
+    }
+}
+
+/// Opens the TCP port for other nodes, and the HTTP ports if there are any.
+pub(crate) async fn listen(config: &Config, cluster: &str) -> Result<(NodeListener, Option<HttpPorts>)> {
+    let tcp = NodeListener::open(config.listen).with_context(|| format!("cannot listen on {}, TCP", config.listen))?;
+    Ok((tcp, HttpPorts::open(config.http, config.https.as_ref(), config.http_rate, &config.identity, cluster).await?))
+}
+
+#[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
+async fn traces_of(config: &Config, cluster: &str) -> Result<Traces> {
+    let Some(collector) = config.collector.clone() else { return Ok(Traces::off()) };
+    let (cluster, node) = (cluster.to_owned(), config.name.clone());
+    let traces = tokio::task::spawn_blocking(move || Traces::to(&collector, &cluster, &node)).await?;
+    traces.map_err(anyhow::Error::msg).context("cannot send traces")
+}
+
+/// Reads the certificate, and checks that it belongs to this node.
+#[expect(clippy::disallowed_methods, reason = "at the start of a node, before any lease")]
+pub(crate) fn own_identity(config: &Config) -> Result<(IdentityFiles, Identity)> {
+    let files = IdentityFiles::read(&config.identity).context("cannot use the identity of this node")?;
+    let identity = Identity::from_files(&files).context("cannot use the identity of this node")?;
+    if identity.role() != Role::Node || *identity.name() != config.name {
+        bail!(
+            "the certificate in {} is for {} with the role {}, but this node is {}: make its own certificate with \
+             `pando certs --node {}`",
+            config.identity.display(),
+            identity.name(),
+            identity.role().as_str(),
+            config.name,
+            config.name
+        );
+    }
+    Ok((files, identity))
+}

@@ -1,0 +1,62 @@
+//! Tests that need both halves of a session: the leader's and the runner's.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::codec::FRAME_LIMIT;
+use pando_protocol::ids::{Incarnation, SessionId};
+use pando_protocol::message::Channel;
+use pando_protocol::session::{Desired, Ending, LeaderWord, Wanted};
+use pando_protocol::spec::{Command, ProcessSpec};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::directory::Directory;
+use crate::runner::voters::{Heard, connect};
+use crate::sessions::stream;
+use crate::transport::IncomingStream;
+use crate::transport::detour::Detours;
+use crate::transport::fixture::{Cluster, LIMIT};
+
+const SESSION: SessionId = SessionId(1);
+
+#[tokio::test]
+async fn what_should_run_arrives_whole_where_no_frame_takes_all_of_it() {
+    let cluster = Cluster::new("grove");
+    let (near, mut far) = (cluster.node("n1"), cluster.node("n2"));
+    let directory = Directory::new(BTreeMap::from([("n2".parse().unwrap(), far.address.clone())]));
+    let stop = CancellationToken::new();
+    let (_voters, mut heard, _tasks) =
+        connect(None, &crate::builds::own(1), &near.peers, &directory, &Detours::default(), LIMIT, &stop);
+    let mut streams: Vec<IncomingStream> = Vec::new();
+    while streams.len() < 3 {
+        streams.push(timeout(LIMIT, far.streams.recv()).await.expect("three streams").unwrap());
+    }
+    let at = streams.iter().position(|stream| stream.channel == Channel::Session).unwrap();
+    let session = streams.remove(at);
+    let command = Command { program: "true".into(), args: vec!["x".repeat(FRAME_LIMIT / 10)] };
+    let spec = Arc::new(ProcessSpec::new(command));
+    let path = |number: u64| format!("/t/a{number}").parse().unwrap();
+    let run = (0..25).map(|number| {
+        let (path, incarnation, spec) = (path(number), Incarnation(number), spec.clone());
+        Wanted { path, incarnation, after: None, delay: Duration::ZERO, spec }
+    });
+    let end = (25..30).map(|number| Ending { path: path(number), incarnation: Incarnation(number), stop: None });
+    let word = LeaderWord::Desired(Desired { session: SESSION, index: 7, run: run.collect(), end: end.collect() });
+    let (say, said) = mpsc::channel(1);
+    tokio::spawn(stream::write(session.writer, said));
+    for _ in 0..2 {
+        say.send(word.clone()).await.unwrap();
+        let next = async {
+            loop {
+                if let Heard::Message(_, word) = heard.recv().await.expect("a word") {
+                    return word;
+                }
+            }
+        };
+        assert_eq!(timeout(LIMIT, next).await.expect("it is told"), word);
+    }
+    stop.cancel();
+}

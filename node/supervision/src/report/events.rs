@@ -1,0 +1,86 @@
+//! Makes the sentence of an event from its values. The wording is no part of the state, so any release may change it.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::sentences::NORMAL_END;
+use pando_protocol::timestamp;
+
+use crate::command::Event;
+use crate::state::event_facts::{EventFacts, JobObstacle, Recovery};
+use crate::state::text::human;
+
+impl Event {
+    /// What has happened, in a sentence.
+    pub fn sentence(&self) -> Cow<'_, str> {
+        let Some(facts) = &self.facts else { return self.stored_text.as_str().into() };
+        let (path, node) = (self.path.as_ref().map(Path::as_str), self.node.as_ref().map(NodeName::as_str));
+        sentence(facts, path.unwrap_or_default(), node.unwrap_or_default()).into()
+    }
+}
+
+fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
+    match facts {
+        // `pando spawn --wait` looks for these last words.
+        EventFacts::EndedNormally { cause } => format!("{path} ended on {node}: {cause}{NORMAL_END}"),
+        EventFacts::NoLongerReady { failure } => {
+            format!("{path} is no longer ready on {node}: the readiness check {failure}")
+        }
+        EventFacts::ReadyAgain => format!("{path} is ready again on {node}"),
+        EventFacts::UnreachableUntilReplaced { wait } => format!(
+            "{path} is unreachable: {node} is silent, and the child is replaced in {} unless {node} returns",
+            human(*wait)
+        ),
+        EventFacts::TakenBack { incarnation } => {
+            format!("{path} goes on on {node} as incarnation {incarnation}: no replacement had started")
+        }
+        EventFacts::RestartedLocally { count, cause } => {
+            let times = if *count > 1 { format!(" {count} times") } else { String::new() };
+            format!("{path} was restarted{times} by {node}, which was cut off: {cause}")
+        }
+        EventFacts::WorkerSick { mailbox, messages, error } => format!(
+            "{path} is sick: it failed or crashed on {messages} different messages of {mailbox} in a row. It gets one \
+             message at a time until it succeeds. The last error: {error}"
+        ),
+        EventFacts::WorkerWell { mailbox, recovery, dead_letters, since } => {
+            let reason = match recovery {
+                Recovery::Succeeded => "handled a message",
+                Recovery::Replaced => "was stopped or replaced",
+            };
+            format!("{path} is no longer sick: it {reason}{}", redrive_hint(mailbox, *dead_letters, *since))
+        }
+        EventFacts::JobRun => format!("{path} was run by an operator"),
+        EventFacts::JobPaused => format!("the schedule of {path} was paused by an operator"),
+        EventFacts::JobResumed => format!("the schedule of {path} was resumed by an operator"),
+        EventFacts::JobSkips { time, obstacle } => {
+            format!("{path} skips its times from {} on, because {obstacle}", timestamp::to_second(*time))
+        }
+        EventFacts::JobFailed { time, cause } => {
+            let time = time.map(|time| format!(" for {}", timestamp::to_second(time))).unwrap_or_default();
+            format!("{path}: the run{time} has failed: {cause}")
+        }
+    }
+}
+
+fn redrive_hint(mailbox: &Path, dead_letters: u64, since: u64) -> String {
+    let letters = match dead_letters {
+        0 => return String::new(),
+        1 => format!("1 message of {mailbox} became a dead letter"),
+        _ => format!("{dead_letters} messages of {mailbox} became dead letters"),
+    };
+    let since = timestamp::full(since);
+    format!(". {letters} meanwhile: `pando dead-letters redrive {mailbox} --cause attempts --since {since}`")
+}
+
+impl fmt::Display for JobObstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Stopped => "an operator has stopped it",
+            Self::SupervisorDown => "its supervisor is not up",
+            Self::Running => "its last run has not ended",
+            Self::Waiting => "its last run still waits to start",
+            Self::Postponed => "it waits for other children of its tree to end",
+        })
+    }
+}

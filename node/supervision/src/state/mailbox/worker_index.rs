@@ -1,0 +1,57 @@
+//! Finds the workers of a mailbox that need special care, so that no delivery scans a large pool.
+
+use std::time::Duration;
+
+use imbl::OrdSet;
+use pando_protocol::ids::Path;
+
+use super::{Mailbox, Worker};
+
+/// Derived from the workers of a mailbox. Snapshots do not store it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct WorkerIndex {
+    /// The sick workers that can take a message now.
+    pub(crate) sick_and_free: OrdSet<Path>,
+    /// The workers that are not sick, and get nothing beside the messages that they hold.
+    pub(crate) taken: OrdSet<Path>,
+    /// The workers that get no messages until a run has lasted a second.
+    pub(crate) quiet: OrdSet<Path>,
+    /// When the pauses of workers end.
+    pub(crate) pause_ends: OrdSet<(Duration, Path)>,
+}
+
+impl WorkerIndex {
+    /// Builds the index from all workers.
+    pub fn of(mailbox: &Mailbox) -> Self {
+        let mut index = Self::default();
+        mailbox.workers.iter().for_each(|(path, worker)| index.set(path, worker, true));
+        index
+    }
+
+    /// Adds or removes the entries that a worker in this state has.
+    pub(crate) fn set(&mut self, path: &Path, worker: &Worker, is_listed: bool) {
+        let is_alone = worker.run.as_ref().is_some_and(|run| run.alone);
+        let is_idle = worker.is_ready() && !is_alone && worker.held() == 0 && !worker.is_paused();
+        for (set, belongs) in [
+            (&mut self.sick_and_free, worker.is_watched() && is_idle),
+            (&mut self.taken, is_alone && !worker.is_sick()),
+            (&mut self.quiet, worker.quiet.is_some()),
+        ] {
+            if belongs {
+                list(set, path.clone(), is_listed);
+            }
+        }
+        let quiet = worker.quiet.as_ref().and_then(|quiet| quiet.until);
+        for end in quiet.into_iter().chain(worker.setbacks.as_ref().and_then(|setbacks| setbacks.paused_until)) {
+            list(&mut self.pause_ends, (end, path.clone()), is_listed);
+        }
+    }
+}
+
+fn list<T: Ord + Clone>(set: &mut OrdSet<T>, entry: T, is_listed: bool) {
+    if is_listed {
+        set.insert(entry);
+    } else {
+        set.remove(&entry);
+    }
+}

@@ -1,0 +1,196 @@
+//! The table of features: every field, spec key and command that was added, and the version of the rules that brought it.
+//!
+//! To add a field to a struct that is sent or stored, give it a row here and name that row at the field:
+//!
+//! ```text
+//!   #[serde(default, with = "added::Nice")]
+//!   pub nice: i8,
+//! ```
+//!
+//! Data without the field gives it the default value of its type. The codec, the gate before the log and the placement of
+//! children all read this table, so nothing else has to check versions. A row serves one field. Its number and the type of
+//! its field never change after a release.
+
+pub(crate) use super::field::MARK;
+use super::field::fields;
+pub use super::field::{Feature, Field, FieldKind};
+
+fields! {
+    // Nodes and versions: 1 to 19.
+    1 NodeRules: Detail since 4, "the version that a node knows";
+    2 Builds: Detail since 4, "the builds of the nodes";
+    3 ClusterRules: Detail since 4, "the version that the cluster uses";
+    4 NodesTooOld: Detail since 4, "the nodes that are too old for a request";
+
+    // Supervision: 20 to 39.
+    20 Handover: Detail since 4, "the order of removed and added children";
+    21 WaitsFor: Detail since 4, "what a changed child waits for";
+    22 RunStop: Detail since 4, "the changed stop signal and grace period of a run";
+    23 EndingStop: Detail since 4, "the signal and grace period of a stop";
+    24 Exits: Detail since 4, "the counts of exits by kind";
+    25 FailingFor: Detail since 4, "since when a node cannot start a child";
+    26 AvoidedNodes: Detail since 4, "the nodes that a child avoids";
+    27 NodeStartFailures: Detail since 4, "the programs that a node cannot start";
+
+    // Processes: 40 to 59.
+    40 LeftBehind: Detail since 4, "the number of processes left behind";
+    41 ProbeFailure: Detail since 4, "the reason why a probe failed";
+
+    // Mailboxes: 60 to 79.
+    60 MessageNumbers: Detail since 4, "the message numbers that are in use";
+    61 MailThrottle: Detail since 4, "the recent events of a mailbox";
+    62 WorkerFailures: Detail since 4, "the failures of a worker";
+    63 SentDuplicates: Detail since 4, "the states of messages that were sent again";
+    64 RefusedLine: Detail since 4, "the last line of a worker that was refused";
+    65 DeliveryWindow: Detail since 5, "the memory of a node for delivered messages";
+    66 Unstarted: Detail since 7, "the messages that a dying worker had not started";
+    67 Searcher: Detail since 7, "the worker that searches for a poison message";
+    68 NextLastAttempt: Detail since 7, "the time of the next last attempt at a sick worker";
+    69 MessageSuspicion: Detail since 7, "the part of a message in a crash";
+    70 WorkerSetbacks: Detail since 7, "the failures and crashes of a worker";
+    71 WorkerQuiet: Detail since 7, "the test of a worker without messages";
+    72 RunHasHandled: Detail since 7, "whether a run has handled a message";
+    73 DeliveryIsProbe: Detail since 7, "a delivery that only tests its node";
+    74 FreeRestarts: Detail since 7, "the restarts that no budget paid for";
+
+    // Logs: 80 to 99.
+    80 LogCallOptions: Detail since 4, "the options of a client's request for logs";
+    81 LogPeerOptions: Detail since 4, "the options of a node's request for logs";
+    82 LogLinePath: Detail since 4, "the child that wrote a log line";
+    83 LogLineContinues: Detail since 4, "log lines in several parts";
+    84 LogLinePosition: Detail since 4, "the position of a log line";
+    85 RedirectStderr: Demand since 4, "the spec key redirect_stderr";
+
+    // Health checks and notifications: 100 to 119.
+    100 ReadyNetwork: Demand since 5, "the spec keys ready.http and ready.tcp";
+    101 AliveKey: Demand since 5, "the spec key alive";
+    102 PortKey: Demand since 5, "the spec key port";
+    103 ReloadSignal: Demand since 5, "the spec key reload_signal";
+    104 RunFailing: Detail since 5, "the failing liveness check of a run";
+    105 PoolRecovering: Detail since 5, "the unhealthy workers of a pool";
+    106 RowLive: Detail since 5, "the status and resource usage of a child";
+
+    // Limits, users and secrets: 120 to 139.
+    120 LimitKeys: Demand since 5, "a resource limit";
+    121 RunAsKeys: Demand since 5, "the spec keys user and group";
+    122 UmaskKey: Demand since 5, "the spec key umask";
+    123 EnvFiles: Demand since 5, "a variable from a file";
+    124 BuildEnforces: Detail since 5, "the limits that a node announces";
+    125 KnownEnforces: Detail since 5, "the limits that the leader records for a node";
+    126 NodeEnforces: Detail since 5, "the limits that a node can enforce";
+    127 RowEnforces: Detail since 5, "the limits that a node shows";
+    128 ExitLimit: Detail since 5, "the limit that a run reached";
+
+    // Rolling updates, dependencies and isolation: 140 to 179.
+    140 UpdateKey: Demand since 5, "the spec key update";
+    141 AfterKey: Demand since 5, "the spec key after";
+    142 WhenSpentKey: Demand since 5, "the spec key when_spent";
+    143 RunGate: Detail since 5, "whether a run waits for a dependency";
+    144 DifferencePace: Detail since 5, "the pace of a change";
+    145 SettledUpdating: Detail since 5, "whether a rolling update is in progress";
+    146 SettledStuck: Detail since 5, "a halted update or a failed child";
+    147 SettledReverted: Detail since 5, "the reason for an automatic revert";
+    148 ExplainedUpdate: Detail since 5, "the progress of a rolling update";
+
+    // Files, and children that take nodes down: 180 to 189.
+    180 Files: Demand since 5, "the spec key files";
+    181 MaxNodeLosses: Demand since 5, "the spec key max_node_losses";
+    182 FatalRuns: Detail since 5, "the evidence that a child takes nodes down";
+    183 WatchedLosses: Detail since 5, "the recent node losses and their suspects";
+
+    // Backups and upgrades: 190 to 199.
+
+    // Cluster ids: 310 to 329.
+    310 StateClusterId: Detail since 7, "the id that the state gives its cluster";
+
+    // Tokens and the HTTP API: 200 to 219.
+    200 WriteAuthor: Detail since 5, "the author of a change";
+    201 EventAuthor: Detail since 5, "the author of a stored event";
+    202 EventRowAuthor: Detail since 5, "the author of an event";
+    203 EventIsRoutine: Detail since 7, "whether an event belongs to a routine request";
+    204 MemberOperator: Detail since 7, "who has stopped or restarted a member";
+    205 EventValues: Detail since 7, "the values of a stored event";
+
+    // Children on demand: 250 to 269.
+    250 OnDemandKeys: Demand since 5, "a template or a task";
+    251 MaxChildren: Detail since 5, "the size limit of a template";
+    252 LogNode: Detail since 5, "the node whose logs are asked for";
+    253 SettledTemplate: Detail since 5, "whether a template takes children";
+
+    // The web page: 220 to 229.
+
+    // Ports and services: 230 to 249.
+    230 PortsKey: Demand since 5, "the spec key ports";
+    231 ServiceKey: Demand since 5, "the spec key service";
+    232 CheckedPort: Demand since 5, "a check of a named port";
+    233 RowUnserved: Detail since 5, "the service addresses that a node cannot serve";
+
+    // Scheduled messages: 270 to 289.
+    270 ScheduleKey: Demand since 5, "the spec key mailbox.schedule";
+    271 SentDue: Detail since 5, "the time for which messages were scheduled";
+    272 ScheduledDuplicates: Detail since 5, "the scheduled messages that were sent again";
+    273 RowScheduled: Detail since 5, "the number of scheduled messages";
+    274 RowSchedules: Detail since 5, "the cron schedules of a mailbox";
+    275 MessageDue: Detail since 5, "the time for which a message is scheduled";
+    276 PlanFailedAt: Detail since 6, "the time at which a schedule could not be planned";
+
+    // Children during an outage: 290 to 309.
+    290 ContinueKey: Demand since 7, "on_disconnect = \"continue\"";
+    291 StopAfterKey: Demand since 7, "the spec key on_disconnect.stop_after";
+    292 LocalRestarts: Detail since 7, "how a node restarts a child while it is cut off";
+    293 RunOutage: Detail since 7, "what an outage means for a run";
+    294 PendingCopy: Detail since 7, "the copy of a waiting child that may still run";
+    295 SessionSilence: Detail since 7, "how long a session was silent when its lease ended";
+
+    // Jobs: 330 to 359.
+    330 JobKeys: Demand since 7, "a child with job or cron";
+    331 JobProgress: Detail since 7, "the runs of a job";
+    332 JobSchedule: Detail since 7, "whether a schedule belongs to a job";
+    333 PassedJobs: Detail since 7, "the jobs that a child no longer waits for";
+
+    // Clients of services, options of checks, and streams of tasks: 380 to 399.
+    380 AllowKey: Demand since 7, "the spec key service.allow";
+    381 ProxyProtocolKey: Demand since 7, "the spec key service.proxy_protocol";
+    382 CheckOptionKeys: Demand since 7, "the spec keys headers, ready.timeout and ready.every";
+    383 RunUnready: Detail since 7, "the failing readiness check of a run that was ready";
+    384 AttachedTask: Demand since 7, "passing on the input and output of a task";
+}
+
+/// The command with which the leader records the version of a node.
+pub const NODE_KNOWS: Feature = Feature { since: 4, name: "recording the version of a node" };
+
+/// The command that grants a session and records the version of its node at once.
+pub const KNOWN_SESSIONS: Feature = Feature { since: 7, name: "granting a session with the version of its node" };
+
+/// The requests and commands about scheduled messages.
+pub const SCHEDULING: Feature = Feature { since: 5, name: "scheduling messages" };
+
+/// Remembering the times that pass while a schedule cannot be planned.
+pub const OWED_TIMES: Feature = Feature { since: 6, name: "keeping the times of a schedule that cannot be planned" };
+
+/// The command that gives a cluster its id.
+pub const CLUSTER_ID: Feature = Feature { since: 7, name: "giving the cluster an id" };
+
+/// The requests about tokens.
+pub const TOKENS: Feature = Feature { since: 5, name: "using tokens" };
+/// The requests that move the files of a spec.
+pub const FILES: Feature = Feature { since: 5, name: "the spec key files" };
+/// The request with which a node restarts with its installed program.
+pub const UPGRADE: Feature = Feature { since: 5, name: "upgrading a node" };
+
+/// The part of [`NODE_KNOWS`] that says what the node can enforce.
+pub const LIMITS_KNOWN: Feature = Feature { since: 5, name: "recording the limits of a node" };
+
+/// The routes that the leader sends to the nodes, and the questions about ports.
+pub const SERVICES: Feature = Feature { since: 5, name: "showing the ports of children" };
+
+/// The command with which a new leader restarts the waits of `stop_after`.
+pub const FRESH_COUNTDOWNS: Feature = Feature { since: 7, name: "restarting the waits of stop_after" };
+/// The end of a session that says for how long its lease was not renewed.
+pub const TIMED_SILENCE: Feature = Feature { since: 7, name: "recording how long a node was silent" };
+
+/// The routes that also say which clients a service takes.
+pub const SERVICE_TERMS: Feature = Feature { since: 7, name: "the terms of a service" };
+
+/// The call behind `pando reload`.
+pub const RELOAD: Feature = Feature { since: 5, name: "reloading a child" };

@@ -1,0 +1,44 @@
+//! Clusters of real `pando-node` processes under signals, partitions, and full or frozen disks.
+//!
+//! These tests are one program because they mostly wait, and Cargo runs one program after another.
+
+mod cases;
+mod causes;
+mod clocks;
+mod disasters;
+mod disks;
+mod drains;
+mod endpoints;
+mod failover;
+mod files;
+mod frozen;
+mod groups;
+mod health;
+mod kills;
+mod lease_losses;
+mod mail;
+mod mass;
+mod members;
+mod nodes;
+mod outages;
+mod partition;
+mod poison;
+mod processes;
+mod quorum;
+mod relay;
+mod releases;
+mod renewal;
+mod restarts;
+mod rotation;
+mod sessions;
+mod silent_leader;
+mod slow;
+mod snapshots;
+mod suspects;
+mod time;
+mod top;
+mod traces;
+mod upgrade;
+mod versions;
+mod wan;
+mod writes;

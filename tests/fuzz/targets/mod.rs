@@ -1,0 +1,62 @@
+//! The fuzz targets. Bad input must give an error, and never a panic, a hang or a huge allocation.
+//!
+//! `.ci/fuzz` runs them under libFuzzer. The test program `wire` includes this module too, and runs them on their seeds.
+
+mod codec;
+mod dns;
+mod notify;
+mod samples;
+mod spec;
+mod storage;
+mod worker;
+
+use std::path::Path;
+
+use pando_protocol::codec::{FRAME_LIMIT, MEMORY_FACTOR};
+
+use super::{peak_while, peer, raft, runner, storage as files};
+
+pub const TARGETS: [Target; 6] = [
+    Target { name: "codec", parsers: codec::PARSERS },
+    Target { name: "spec", parsers: spec::PARSERS },
+    Target { name: "worker", parsers: worker::PARSERS },
+    Target { name: "storage", parsers: storage::PARSERS },
+    Target { name: "dns", parsers: dns::PARSERS },
+    Target { name: "notify", parsers: notify::PARSERS },
+];
+
+/// The most memory that one input may take. The codec allows as much for a full frame, and inputs are far smaller.
+const MOST_BYTES: usize = FRAME_LIMIT * MEMORY_FACTOR;
+
+/// The parsers of one subject. The first byte of an input chooses one, which gets the other bytes.
+pub struct Target {
+    pub name: &'static str,
+    parsers: &'static [Parser],
+}
+
+struct Parser {
+    name: &'static str,
+    /// Returns whether the parser has accepted the bytes, and panics if a property does not hold.
+    read: fn(&[u8]) -> bool,
+    /// Gets the folder of the project and the name of the parser.
+    seeds: fn(&Path, &str) -> Vec<Vec<u8>>,
+}
+
+impl Target {
+    /// Returns whether the input was accepted.
+    pub fn run(&self, input: &[u8]) -> bool {
+        let Some((choice, bytes)) = input.split_first() else { return false };
+        let parser = &self.parsers[usize::from(*choice) % self.parsers.len()];
+        let (is_accepted, peak) = peak_while(|| (parser.read)(bytes));
+        assert!(peak <= MOST_BYTES, "{} took {peak} bytes of memory for {} bytes", parser.name, bytes.len());
+        is_accepted
+    }
+
+    /// The name of each parser, with inputs for [`Self::run`].
+    pub fn seeds(&self, project: &Path) -> impl Iterator<Item = (&'static str, Vec<Vec<u8>>)> {
+        (0u8..).zip(self.parsers).map(move |(choice, parser)| {
+            let seeds = (parser.seeds)(project, parser.name);
+            (parser.name, seeds.iter().map(|seed| [&[choice], &seed[..]].concat()).collect())
+        })
+    }
+}

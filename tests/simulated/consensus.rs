@@ -1,0 +1,47 @@
+//! Written schedules for elections, replication and the replacement of voters. Seed 2 has three voters, and n1 leads.
+
+use crate::{assert_in_order, simulate};
+
+/// The shortest election timeout, in milliseconds. An election that ends sooner did not wait for it.
+const ELECTION_TIMEOUT: u64 = 150;
+/// The lease, in milliseconds.
+const LEASE: u64 = 2_000;
+
+/// The virtual time and the node of the first line with this text, from the first fault on.
+#[track_caller]
+fn first<'t>(trace: &'t str, text: &str) -> (u64, &'t str) {
+    let line = trace.lines().skip_while(|line| !line.contains("FAULT")).find(|line| line.contains(text));
+    let mut words = line.unwrap_or_else(|| panic!("`{text}` is missing in:\n{trace}")).split_whitespace();
+    (words.next().unwrap().parse().unwrap(), words.next().unwrap().trim_end_matches(':'))
+}
+
+#[test]
+fn a_dead_leader_is_replaced_before_any_timeout_although_the_first_candidate_lacks_the_last_entry() {
+    // The client sends a message at 300 ms, and n2 does not get its entry.
+    let trace = simulate("--seeds 2 --seconds 2 --faults 290+30:one-way:n1:2 320+500:kill:n1");
+    let ((killed, _), (elected, winner)) = (first(&trace, ":kill:"), first(&trace, "this node leads"));
+    assert_eq!((first(&trace, "taking over").1, winner), ("n2", "n3"), "{trace}");
+    assert!(elected - killed < ELECTION_TIMEOUT, "{trace}");
+}
+
+#[test]
+fn a_leader_that_is_only_silent_is_left_to_the_election_timeout() {
+    let trace = simulate("--seeds 2 --seconds 2 --faults 0+1000:pause:leader");
+    let ((paused, _), (elected, _)) = (first(&trace, "FAULT"), first(&trace, "this node leads"));
+    assert!(elected - paused >= ELECTION_TIMEOUT && !trace.contains("taking over"), "{trace}");
+}
+
+#[test]
+fn followers_whose_disks_hang_confirm_their_leader_and_commit_nothing() {
+    let trace = simulate("--seeds 2 --seconds 4 --faults 0+3900:freeze:n2 0+3900:freeze:n3");
+    assert_in_order(&trace, &["the leader n1 has committed nothing for 3", "all faults have ended"]);
+    assert!(!trace.contains("no leader is known") && !trace.contains("silent beyond its lease"), "{trace}");
+}
+
+#[test]
+fn a_wiped_voter_is_replaced_only_when_nothing_can_run_under_its_old_session() {
+    let trace = simulate("--seeds 2 --seconds 2 --faults 0+1:wipe:n2");
+    assert_in_order(&trace, &["a member has lost its data", "its session ends", "step=Learn", "step=Vote"]);
+    let ((noticed, _), (added, _)) = (first(&trace, "a member has lost its data"), first(&trace, "step=Learn"));
+    assert!(added - noticed >= LEASE, "{trace}");
+}

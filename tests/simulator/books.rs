@@ -1,0 +1,30 @@
+//! What really happened, as children and clients saw it. The checks compare the cluster's state with this.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pando_protocol::ids::SessionId;
+
+#[derive(Debug, Default)]
+pub struct Books {
+    /// How many messages clients have tried to send.
+    pub offered: u64,
+    /// The names of the messages that the cluster has acknowledged.
+    pub acknowledged: BTreeSet<String>,
+    /// The names of the messages that a worker has finished.
+    pub handled: BTreeSet<String>,
+    /// How often each poison message has crashed a worker.
+    pub poisonings: BTreeMap<String, u32>,
+    /// How often the program `crasher` has crashed.
+    pub crashes: u32,
+    /// The crashes of this millisecond.
+    pub new_crashes: Vec<Crash>,
+    /// The machine and path of each healthy child that was stopped or killed in this millisecond.
+    pub interrupted: Vec<(usize, String)>,
+}
+
+#[derive(Debug)]
+pub struct Crash {
+    /// The name of the poison message. The program `crasher` has none.
+    pub message: Option<String>,
+    pub session: SessionId,
+}

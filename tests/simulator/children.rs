@@ -1,0 +1,148 @@
+//! The played programs. The first word of a command says what the program does.
+
+use std::collections::VecDeque;
+use std::ffi::OsStr;
+use std::io::{Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use pando_node::guard::messages::{EndedHow, RunEnding, StartOrder};
+use pando_protocol::ids::SessionId;
+use pando_protocol::spec::Signal;
+use serde_json::{Value, json};
+
+use crate::books::{Books, Crash};
+use crate::surroundings::trace;
+
+/// How long a program takes to obey its stop signal.
+const STOP_MS: u64 = 30;
+
+/// A running program.
+pub struct Child {
+    pub path: String,
+    program: String,
+    session: SessionId,
+    began: u64,
+    /// When and how it will end, and whether that is by our SIGKILL.
+    end: Option<(u64, EndedHow, bool)>,
+    worker: Option<Worker>,
+    _output: Vec<OwnedFd>,
+}
+
+/// A worker that handles one message at a time.
+struct Worker {
+    socket: UnixStream,
+    unread: Vec<u8>,
+    /// The id and the name of each message that it holds.
+    waiting: VecDeque<(Value, String)>,
+    /// When it will be done with the first of them.
+    busy_until: Option<u64>,
+}
+
+impl Child {
+    pub fn start(order: &StartOrder, output: Vec<OwnedFd>, now: u64) -> Self {
+        let path = order.environment.iter().find_map(|variable| variable.strip_prefix(b"PANDO_PATH="));
+        let path = String::from_utf8_lossy(path.expect("every child gets its path")).into_owned();
+        let program = order.command[0].clone();
+        // The program `crasher` runs for as many milliseconds as its argument says.
+        let runs_for = order.command.get(1).map(|word| word.parse::<u64>().expect("a number"));
+        let end = runs_for.map(|runs_for| (now + runs_for, EndedHow::Code(1), false));
+        let worker = order.confinement.worker_socket.as_deref().and_then(Worker::connect);
+        Self { path, program, session: order.session, began: now, end, worker, _output: output }
+    }
+
+    /// Whether nobody has told it to end, and it does not plan to.
+    pub fn is_steady(&self) -> bool {
+        self.end.is_none()
+    }
+
+    pub fn stop(&mut self, signal: Signal, now: u64) {
+        self.end_at(now + STOP_MS, EndedHow::Signal(signal), false);
+    }
+
+    pub fn kill(&mut self, at: u64) {
+        self.end_at(at, EndedHow::Signal(Signal::KILL), true);
+    }
+
+    fn end_at(&mut self, at: u64, how: EndedHow, is_killed: bool) {
+        if self.end.as_ref().is_none_or(|(planned, ..)| at < *planned) {
+            self.end = Some((at, how, is_killed));
+        }
+    }
+
+    /// Lets it run for a millisecond. Returns its ending if it is over.
+    pub fn step(&mut self, now: u64, books: &mut Books) -> Option<RunEnding> {
+        if let Some(poison) = self.worker.as_mut().and_then(|worker| worker.work(now, books)) {
+            books.new_crashes.push(Crash { message: Some(poison), session: self.session });
+            self.end_at(now, EndedHow::Code(1), false);
+        }
+        let (_, how, is_killed) = self.end.take_if(|(at, ..)| *at <= now)?;
+        if self.program == "crasher" && how == EndedHow::Code(1) {
+            books.crashes += 1;
+            books.new_crashes.push(Crash { message: None, session: self.session });
+        }
+        Some(RunEnding { ran: Duration::from_millis(now - self.began), ..RunEnding::without_details(how, is_killed) })
+    }
+}
+
+impl Worker {
+    /// The socket is gone if the node has died meanwhile.
+    fn connect(path: &[u8]) -> Option<Self> {
+        let socket = UnixStream::connect(OsStr::from_bytes(path)).ok()?;
+        socket.set_nonblocking(true).expect("a socket can be made non-blocking");
+        let mut worker = Self { socket, unread: Vec::new(), waiting: VecDeque::new(), busy_until: None };
+        worker.send(&json!({"type": "ready", "starts": true, "prefetch": 3}));
+        Some(worker)
+    }
+
+    fn send(&mut self, line: &Value) {
+        // A node that is gone reads nothing.
+        _ = self.socket.write_all(format!("{line}\n").as_bytes());
+    }
+
+    /// Works for a millisecond. If a poison message ends the process, this returns its name.
+    fn work(&mut self, now: u64, books: &mut Books) -> Option<String> {
+        self.read();
+        let (id, name) = self.waiting.front().cloned()?;
+        match self.busy_until {
+            None => {
+                self.send(&json!({"type": "started", "id": id}));
+                self.busy_until = Some(now + if name.starts_with("slow") { 1_200 } else { 15 });
+            }
+            Some(until) if now < until => {}
+            Some(_) if name.starts_with("poison") => {
+                trace(format!("{name} crashes its worker"));
+                *books.poisonings.entry(name.clone()).or_default() += 1;
+                return Some(name);
+            }
+            Some(_) => {
+                self.send(&json!({"type": "done", "id": id}));
+                if name.starts_with("large") {
+                    trace("a large message is handled");
+                }
+                books.handled.insert(name);
+                (self.busy_until, _) = (None, self.waiting.pop_front());
+            }
+        }
+        None
+    }
+
+    fn read(&mut self) {
+        let known = self.unread.len();
+        // The usual error says that nothing more has arrived.
+        _ = self.socket.read_to_end(&mut self.unread);
+        if !self.unread[known..].contains(&b'\n') {
+            return;
+        }
+        while let Some(length) = self.unread.iter().position(|byte| *byte == b'\n') {
+            let line: Value = serde_json::from_slice(&self.unread[..length]).expect("the node sends lines of JSON");
+            self.unread.drain(..=length);
+            assert_ne!(line["type"], "error", "the node refused a correct line: {line}");
+            if let Some(name) = line["payload"].as_str().and_then(|payload| payload.split(' ').next()) {
+                self.waiting.push_back((line["id"].clone(), name.to_owned()));
+            }
+        }
+    }
+}

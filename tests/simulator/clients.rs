@@ -1,0 +1,154 @@
+//! The clients of a run: they apply the specs, send messages and act as the operator, all with the shipped client.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+
+use pando_protocol::client::Client;
+use pando_protocol::client::identity::Identity;
+use pando_protocol::client::quic::{self, Tuning};
+use pando_protocol::ids::NodeName;
+use pando_protocol::mail::NewMessage;
+use pando_protocol::message::{Call, Change, MemberChange};
+use pando_protocol::spec_file::{self, Format};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use crate::books::Books;
+use crate::machine::identity_folder;
+use crate::network::{address, udp};
+use crate::process::Process;
+use crate::surroundings::trace;
+
+/// The budget of the program `crasher`.
+pub const MAX_RESTARTS: u32 = 8;
+/// The attempts that a message gets.
+pub const MAX_ATTEMPTS: u32 = 2;
+/// The node losses that a message may cause.
+pub const MAX_NODE_LOSSES: u32 = 2;
+/// The children that must run at the end: three servers and two workers.
+pub const STEADY_CHILDREN: usize = 5;
+const MAILBOX: &str = "/mail/worker";
+
+const CALL_LIMIT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The crashing child spends its budget in about half of `seconds`.
+fn specs(seconds: u64) -> [String; 3] {
+    let tree = |name: &str, budget: u32, child: &str| {
+        format!(
+            r#"name = "{name}"
+            intensity = {{ max_restarts = {budget}, within = "1h" }}
+            when_spent = "hold"
+            [[children]]
+            max_node_losses = "unlimited"
+            backoff = {{ base = "20ms", cap = "100ms" }}
+            {child}"#
+        )
+    };
+    let pool =
+        |id: &str, count: u32| format!("id = '{id}'\ncommand = ['{id}']\ncount = {count}\nplace.spread = 'host'\n");
+    let limits = format!("max_attempts = {MAX_ATTEMPTS}, max_node_losses = {MAX_NODE_LOSSES}");
+    let mailbox = format!("mailbox = {{ {limits}, retry_delay = '50ms', suspect_after = 100 }}");
+    [
+        tree("site", 0, &pool("server", 3)),
+        tree("mail", 0, &(pool("worker", 2) + &mailbox)),
+        tree("budget", MAX_RESTARTS, &format!("id = 'crasher'\ncommand = ['crasher', '{}']", seconds * 50)),
+    ]
+}
+
+pub struct Clients {
+    process: Process,
+    client: Arc<Client>,
+    tasks: Vec<JoinHandle<()>>,
+    /// The names of acknowledged messages.
+    acknowledged: (Sender<String>, Receiver<String>),
+}
+
+impl Clients {
+    /// Starts the clients on the machine after the last node.
+    pub fn start(nodes: usize, folder: &Path) -> Self {
+        let identity = Identity::load(&identity_folder(folder, "admin")).expect("the admin's identity");
+        let process = Process::new();
+        let connect = process.spawn(async move {
+            let endpoint = quic::bind_dialler(&identity, &Tuning::client()).expect("a UDP socket").endpoint;
+            endpoint.rebind_abstract(udp::open(nodes)).expect("a played socket");
+            let endpoints = (0..nodes).map(|node| address(node).to_string()).collect();
+            Client::new(identity, endpoints).expect("endpoints").with_socket(endpoint)
+        });
+        let client = Arc::new(process.result(connect).expect("a client"));
+        Self { process, client, tasks: Vec::new(), acknowledged: channel() }
+    }
+
+    pub fn apply_specs(&mut self, seconds: u64) {
+        for text in specs(seconds) {
+            let spec = spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|wrong| panic!("{wrong}"));
+            self.act(|client| insist(client, Change::Apply(spec)));
+        }
+    }
+
+    fn act<F: Future<Output = ()> + Send + 'static>(&mut self, task: impl FnOnce(Arc<Client>) -> F) {
+        self.tasks.push(self.process.spawn(task(self.client.clone())));
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
+    pub fn step(&mut self, books: &mut Books) {
+        self.process.run(1);
+        self.tasks.retain(|task| !task.is_finished());
+        books.acknowledged.extend(self.acknowledged.1.try_iter());
+    }
+
+    /// Sends one message. Its name begins with `kind`, which tells the worker what to do.
+    pub fn send(&mut self, kind: &str, bytes: usize, books: &mut Books) {
+        books.offered += 1;
+        let (name, acknowledged) = (format!("{kind}-{}", books.offered), self.acknowledged.0.clone());
+        let payload = format!("{name} {}", "x".repeat(bytes)).into_bytes().into();
+        let messages = vec![NewMessage { id: None, headers: Default::default(), payload }];
+        let change = Change::Send { to: MAILBOX.parse().expect("a path"), messages, asks: None };
+        self.act(async move |client| {
+            if client.change(change, CALL_LIMIT).await.is_ok() {
+                _ = acknowledged.send(name);
+            }
+        });
+    }
+
+    pub fn transfer(&mut self, to: usize) {
+        self.act(async move |client| _ = client.call(Call::Transfer { to: Some(name(to)) }, CALL_LIMIT).await);
+    }
+
+    pub fn drain(&mut self, node: usize, lasts: Duration) {
+        self.act(async move |client| {
+            let drain = async { _ = client.change(Change::Drain(name(node)), CALL_LIMIT).await };
+            tokio::join!(drain, sleep(lasts));
+            insist(client, Change::Undrain(name(node))).await;
+        });
+    }
+
+    /// Each step may be refused or time out, and the cluster must be well whichever of them took effect.
+    pub fn promote(&mut self, node: usize, lasts: Duration) {
+        self.act(async move |client| {
+            let add = MemberChange::Add { name: name(node), address: address(node).to_string() };
+            let (promote, remove) = (MemberChange::Promote(name(node)), MemberChange::Remove(name(node)));
+            for (pause, change) in [(Duration::ZERO, add), (RETRY_PAUSE * 3, promote), (lasts, remove)] {
+                sleep(pause).await;
+                let is_done = client.call(Call::Members(change.clone()), CALL_LIMIT).await.is_ok();
+                trace(format!("operator: {change:?} is done: {is_done}"));
+            }
+        });
+    }
+}
+
+fn name(node: usize) -> NodeName {
+    format!("n{}", node + 1).parse().expect("a name")
+}
+
+async fn insist(client: Arc<Client>, change: Change) {
+    while let Err(error) = client.change(change.clone(), CALL_LIMIT).await {
+        tracing::debug!(%error, "the operator tries again");
+        sleep(RETRY_PAUSE).await;
+    }
+}

@@ -1,0 +1,169 @@
+//! The guard of a machine: the shipped rules and the shipped socket, with played reapers.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use pando_node::guard::messages::{Configuration, FromGuard, FromReaper, MESSAGE_LIMIT, RunId, ToGuard, ToReaper};
+use pando_node::guard::socket::{self, Parcel};
+use pando_node::guard::{BootTime, GuardAction, GuardInput, GuardRules};
+use pando_protocol::ids::SessionId;
+
+use crate::books::Books;
+use crate::children::Child;
+use crate::schedule::Hardware;
+use crate::surroundings::{now, trace};
+
+/// A node must bear a shorter pause of its guard. Its own limit is half a lease.
+const LONG_PAUSE: Duration = Duration::from_millis(950);
+
+/// A guard with its children. It runs apart from its node, so it goes on while the node is paused or dead.
+pub struct Guard {
+    machine: usize,
+    hardware: Hardware,
+    rules: GuardRules,
+    node: Option<OwnedFd>,
+    is_killed: bool,
+    /// A paused guard reads nothing. Its reapers and children go on.
+    pub is_paused: bool,
+    /// When it last ran, on the boot clock.
+    last_ran: BootTime,
+    /// The endings that its reapers have reported meanwhile.
+    unread: Vec<GuardInput>,
+    buffer: Vec<u8>,
+    outgoing: VecDeque<Parcel>,
+    /// The descriptors of the start that is being handled.
+    output: Vec<OwnedFd>,
+    pub children: BTreeMap<RunId, Child>,
+    pub configuration: Option<Configuration>,
+    /// The sessions for its obituaries, once everything is gone.
+    pub ended: Option<Vec<SessionId>>,
+}
+
+impl Guard {
+    pub fn new(machine: usize, hardware: Hardware, node: OwnedFd) -> Self {
+        Self {
+            machine,
+            hardware,
+            rules: GuardRules::default(),
+            node: Some(node),
+            is_killed: false,
+            is_paused: false,
+            last_ran: BootTime::after_boot(Duration::ZERO),
+            unread: Vec::new(),
+            buffer: vec![0; MESSAGE_LIMIT],
+            outgoing: VecDeque::new(),
+            output: Vec::new(),
+            children: BTreeMap::new(),
+            configuration: None,
+            ended: None,
+        }
+    }
+
+    /// Kills the guard. Its reapers then kill their children, and nobody sends an obituary.
+    pub fn kill(&mut self) {
+        (self.node, self.is_killed) = (None, true);
+        let at = now() + self.hardware.kill_ms;
+        self.children.values_mut().for_each(|child| child.kill(at));
+    }
+
+    /// Whether its node has a reason to kill it: it has been silent for long, or it has missed a deadline.
+    pub fn hangs(&self, clock: BootTime) -> bool {
+        let has_missed_deadline = self.rules.next_deadline().is_some_and(|deadline| deadline <= clock);
+        self.is_paused && (self.last_ran.plus(LONG_PAUSE) <= clock || has_missed_deadline)
+    }
+
+    /// Lets the guard and its children run for a millisecond.
+    pub fn step(&mut self, clock: BootTime, books: &mut Books) {
+        let now = now();
+        let ended = self.children.iter_mut().filter_map(|(run, child)| Some((*run, child.step(now, books)?)));
+        for (run, ending) in Vec::from_iter(ended) {
+            let child = self.children.remove(&run).expect("the child has just run");
+            trace(format!("n{}: {} ends: {:?}", self.machine + 1, child.path, ending.how));
+            self.unread.push(GuardInput::Reaper(run, FromReaper::Ended(ending)));
+        }
+        if self.is_killed {
+            self.ended = self.children.is_empty().then(Vec::new);
+            return;
+        }
+        if self.is_paused {
+            return;
+        }
+        self.last_ran = clock;
+        for input in std::mem::take(&mut self.unread) {
+            self.decide(clock, input, books);
+        }
+        while let Some(input) = self.receive() {
+            self.decide(clock, input, books);
+        }
+        let late = Duration::from_millis(self.hardware.guard_late_ms);
+        if self.rules.next_deadline().is_some_and(|deadline| deadline.plus(late) <= clock) {
+            self.decide(clock, GuardInput::Tick, books);
+        }
+        while let (Some(node), Some(parcel)) = (&self.node, self.outgoing.front())
+            && socket::send(node, parcel).is_ok()
+        {
+            self.outgoing.pop_front();
+        }
+    }
+
+    fn receive(&mut self) -> Option<GuardInput> {
+        match socket::receive::<ToGuard>(self.node.as_ref()?, &mut self.buffer) {
+            Ok(Some((message, descriptors))) => {
+                match &message {
+                    ToGuard::Configure(configuration) => self.configuration = Some(configuration.clone()),
+                    ToGuard::Start(_) => self.output = descriptors,
+                    _ => {}
+                }
+                Some(GuardInput::Node(message))
+            }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
+            Ok(None) | Err(_) => {
+                self.node = None;
+                Some(GuardInput::NodeGone)
+            }
+        }
+    }
+
+    fn decide(&mut self, clock: BootTime, input: GuardInput, books: &mut Books) {
+        let mut started = Vec::new();
+        for action in self.rules.step(clock, input) {
+            match action {
+                GuardAction::Fork(order) => {
+                    let child = Child::start(&order, std::mem::take(&mut self.output), now());
+                    trace(format!("n{}: {} starts as {}", self.machine + 1, child.path, order.run));
+                    self.children.insert(order.run, child);
+                    started.push(order.run);
+                }
+                GuardAction::Refuse(_) => self.output.clear(),
+                GuardAction::Tell(message) => {
+                    if let FromGuard::Gone { session } = message {
+                        trace(format!("n{}: nothing is left of session {session}", self.machine + 1));
+                    }
+                    self.outgoing.push_back(Parcel::new(&message).expect("the guard's messages are small"));
+                }
+                GuardAction::Order(run, order) => self.order(run, &order, books),
+                // A played reaper never hangs, so its report is about to come.
+                GuardAction::KillReaper(_) | GuardAction::EndOrphans => {}
+                GuardAction::End(sessions) => self.ended = Some(sessions),
+            }
+        }
+        for run in started {
+            let pid = 1_000 + run.incarnation.0 as u32;
+            self.decide(clock, GuardInput::Reaper(run, FromReaper::Started { pid }), books);
+        }
+    }
+
+    fn order(&mut self, run: RunId, order: &ToReaper, books: &mut Books) {
+        let Some(child) = self.children.get_mut(&run) else { return };
+        if child.is_steady() && matches!(order, ToReaper::Stop { .. } | ToReaper::Kill) {
+            books.interrupted.push((self.machine, child.path.clone()));
+        }
+        match order {
+            ToReaper::Stop { signal, .. } => child.stop(*signal, now()),
+            ToReaper::Kill => child.kill(now() + self.hardware.kill_ms),
+            ToReaper::Signal(_) | ToReaper::Extend(_) => {}
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! What a played node process gets in place of Linux: its boot clock, its guard, its folder lock and its signals.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::Result;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use pando_node::guard::cgroups::Cgroups;
+use pando_node::guard::messages::Configuration;
+use pando_node::guard::{BootTime, GuardLock, LOCK_FILE};
+use pando_node::host::Host;
+use pando_node::runner::children::{ChildOptions, ChildrenError, GuardProcess, Machine};
+use pando_node::runner::record::scope::ProcessScope;
+use pando_protocol::ids::SessionId;
+use tokio_util::sync::CancellationToken;
+
+/// The link between one node process and its machine.
+#[derive(Debug, Default)]
+pub struct ProcessLink {
+    pub machine: usize,
+    /// How often the machine has lost power.
+    pub boots: u64,
+    /// The machine's boot clock in milliseconds.
+    pub clock: AtomicU64,
+    /// The guard's end of its socket, until the machine has started the guard.
+    pub guard_socket: Mutex<Option<OwnedFd>>,
+    pub kills_guard: AtomicBool,
+    /// The guard and all children are gone.
+    pub guard_ended: CancellationToken,
+    pub sigterm: CancellationToken,
+}
+
+#[derive(Debug, Clone)]
+pub struct PlayedHost(pub Arc<ProcessLink>);
+
+impl Host for PlayedHost {
+    fn take_folder(&self, data: &Path) -> Result<(GuardLock, String, ProcessScope)> {
+        // A node whose guard was lost holds its lock until its process ends, and all nodes share one process here.
+        _ = std::fs::remove_file(data.join(LOCK_FILE));
+        let ProcessLink { machine, boots, .. } = *self.0;
+        // Every other machine is a container, in which a new boot proves nothing.
+        let namespace = if machine % 2 == 0 { 0xEFFF_FFFC_u64 } else { 1 };
+        let scope = format!("{machine:08x}-0000-0000-0000-{boots:012x},1,1,{namespace},0,{:032x}", machine + 1);
+        let scope = scope.parse().expect("a scope");
+        Ok((GuardLock::acquire(data, Duration::ZERO)?, format!("{machine:032x}"), scope))
+    }
+
+    fn cgroups(&self, _: &str) -> Cgroups {
+        Cgroups::default()
+    }
+
+    fn pid(&self) -> u32 {
+        100
+    }
+
+    fn machine(&self) -> Arc<dyn Machine> {
+        Arc::new(self.clone())
+    }
+
+    fn stop_signals(&self) -> io::Result<BoxStream<'static, &'static str>> {
+        Ok(futures_util::stream::once(self.0.sigterm.clone().cancelled_owned()).map(|()| "SIGTERM").boxed())
+    }
+
+    fn report_loss(&self, configuration: Configuration, sessions: Vec<SessionId>) -> BoxFuture<'static, ()> {
+        Box::pin(crate::obituaries::send(self.0.machine, configuration, sessions))
+    }
+}
+
+impl Machine for PlayedHost {
+    fn now(&self) -> BootTime {
+        BootTime::after_boot(Duration::from_millis(self.0.clock.load(Ordering::Relaxed)))
+    }
+
+    fn start_guard(&self, _: &ChildOptions, socket: OwnedFd) -> Result<Box<dyn GuardProcess>, ChildrenError> {
+        *self.0.guard_socket.lock().expect("a lock") = Some(socket);
+        Ok(Box::new(self.clone()))
+    }
+}
+
+impl GuardProcess for PlayedHost {
+    fn kill(&mut self) {
+        self.0.kills_guard.store(true, Ordering::Relaxed);
+    }
+
+    fn ended(self: Box<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(self.0.guard_ended.clone().cancelled_owned())
+    }
+
+    fn clean_up(mut self: Box<Self>, lock: GuardLock, _: Vec<u32>) -> BoxFuture<'static, Option<GuardLock>> {
+        self.kill();
+        Box::pin(async move {
+            self.ended().await;
+            Some(lock)
+        })
+    }
+}

@@ -1,0 +1,230 @@
+//! One played machine: its clocks, its node process, its guard, and the service manager that starts the node.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+
+use clap::Parser;
+use pando_node::config::{Arguments, Config};
+use pando_node::control::Control;
+use pando_node::node::StartedNode;
+use pando_node::runner::children::Machine as _;
+use tokio::task::JoinHandle;
+
+use crate::books::Books;
+use crate::guard::Guard;
+use crate::host::{PlayedHost, ProcessLink};
+use crate::network::{self, address};
+use crate::process::Process;
+use crate::schedule::{Hardware, Setup};
+use crate::surroundings::{now, shared, trace, violate};
+use crate::{c_library, obituaries};
+
+/// The wall clock at the start of a run: 2030-01-01.
+pub const FIRST_WALL_MS: u64 = 1_893_456_000_000;
+/// The rules of the last release.
+const RELEASED_RULES: u32 = 6;
+/// The service manager waits this long before it starts a node again.
+const RESTART_MS: u64 = 100;
+
+/// What the current faults do to a machine.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Condition {
+    pub is_kept_down: bool,
+    pub is_paused: bool,
+    pub is_guard_paused: bool,
+    pub is_suspended: bool,
+    pub wall_ahead_ms: u64,
+}
+
+pub struct Machine {
+    index: usize,
+    pub hardware: Hardware,
+    pub condition: Condition,
+    config: Config,
+    boots: u64,
+    /// Its boot clock in milliseconds.
+    clock: u64,
+    node: Option<Node>,
+    link: Arc<ProcessLink>,
+    pub guard: Option<Guard>,
+    /// What is left of a guard that sends its obituaries.
+    last_words: Option<(Process, JoinHandle<()>)>,
+    next_start: u64,
+    last_slept: Option<u64>,
+}
+
+struct Node {
+    control: Arc<OnceLock<Control>>,
+    main: JoinHandle<anyhow::Result<()>>,
+    process: Process,
+    /// The milliseconds that it has not run for.
+    behind: u64,
+    may_end: bool,
+}
+
+/// The folder with the certificate of a node or a client.
+pub fn identity_folder(folder: &Path, name: &str) -> PathBuf {
+    folder.join(format!("{name}-identity"))
+}
+
+impl Machine {
+    pub fn new(index: usize, setup: &Setup, folder: &Path) -> Self {
+        let name = format!("n{}", index + 1);
+        let voters = Vec::from_iter((0..setup.voters).map(|voter| format!("n{}={}", voter + 1, address(voter))));
+        let flags = [
+            "run".to_owned(),
+            format!("--name={name}"),
+            format!("--data={}", folder.join(&name).display()),
+            format!("--identity={}", identity_folder(folder, &name).display()),
+            format!("--advertise={}", address(index)),
+            format!("--voters={}", voters.join(",")),
+            format!("--label=host={name}"),
+            "--http=off".to_owned(),
+        ];
+        let config = Arguments::parse_from(flags).check().expect("correct flags");
+        let rules = if setup.begins_older { RELEASED_RULES } else { config.rules };
+        Self {
+            index,
+            hardware: setup.machines[index],
+            condition: Condition::default(),
+            config: Config { rules, log_bytes: setup.log_bytes, joins: index >= setup.voters, ..config },
+            boots: 0,
+            clock: 0,
+            node: None,
+            link: Arc::default(),
+            guard: None,
+            last_words: None,
+            next_start: 0,
+            last_slept: None,
+        }
+    }
+
+    /// The control plane of its node, once that has started.
+    pub fn control(&self) -> Option<&Control> {
+        self.node.as_ref()?.control.get()
+    }
+
+    /// Whether its node has a vote. A wiped machine has lost it, even if no leader has noticed that yet.
+    pub fn votes(&self) -> bool {
+        self.control().is_some_and(|control| control.votes() && control.published.borrow().applied.is_some())
+    }
+
+    /// Whether its node runs and has not been told to go.
+    pub fn is_active(&self) -> bool {
+        let Condition { is_paused, is_suspended, .. } = self.condition;
+        self.node.as_ref().is_some_and(|node| !node.may_end) && self.control().is_some() && !is_paused && !is_suspended
+    }
+
+    /// Whether the machine sleeps, or has woken up so recently that its guard may not have killed anything yet.
+    pub fn has_just_slept(&self) -> bool {
+        self.last_slept.is_some_and(|at| now() <= at + self.hardware.guard_late_ms + self.hardware.kill_ms + 3)
+    }
+
+    pub fn kill_node(&mut self) {
+        network::udp::close(self.index);
+        self.node = None;
+        self.next_start = now() + RESTART_MS;
+    }
+
+    pub fn kill_guard(&mut self) {
+        if let Some(guard) = &mut self.guard {
+            guard.kill();
+            self.node.iter_mut().for_each(|node| node.may_end = true);
+        }
+    }
+
+    pub fn shut_down(&mut self) {
+        self.link.sigterm.cancel();
+        self.node.iter_mut().for_each(|node| node.may_end = true);
+    }
+
+    pub fn lose_power(&mut self) {
+        self.kill_node();
+        (self.guard, self.last_words, self.link) = (None, None, Arc::default());
+        self.boots += 1;
+    }
+
+    pub fn wipe(&mut self) {
+        self.lose_power();
+        std::fs::remove_dir_all(&self.config.data).expect("the data folder can be removed");
+    }
+
+    /// Lets the machine run for a millisecond of global time.
+    pub fn step(&mut self, books: &mut Books) {
+        let now = now();
+        let clock = now.saturating_add_signed(now as i64 * self.hardware.drift / 1_000_000);
+        let passed = clock - std::mem::replace(&mut self.clock, clock);
+        self.last_slept = self.condition.is_suspended.then_some(now).or(self.last_slept);
+        if self.condition.is_suspended || passed == 0 {
+            return;
+        }
+        shared().current = self.index;
+        c_library::set_wall_clock(FIRST_WALL_MS + clock + self.condition.wall_ahead_ms);
+        if self.node.is_none() && self.guard.is_none() && !self.condition.is_kept_down && now >= self.next_start {
+            self.start_node();
+        }
+        self.link.clock.store(clock, Ordering::Relaxed);
+        self.run_guard(passed, books);
+        self.run_node(passed);
+    }
+
+    fn start_node(&mut self) {
+        trace(format!("n{}: the node starts with rules {}", self.index + 1, self.config.rules));
+        self.link = Arc::new(ProcessLink { machine: self.index, boots: self.boots, ..Default::default() });
+        let (config, host) = (self.config.clone(), Arc::new(PlayedHost(self.link.clone())));
+        self.config.rules = pando_supervision::RULES;
+        let (process, control) = (Process::new(), Arc::<OnceLock<Control>>::default());
+        let shown = control.clone();
+        let main = process.spawn(async move {
+            let node = StartedNode::start(config, host).await?;
+            if let Some(control) = node.control() {
+                _ = shown.set(control);
+            }
+            node.run().await.map(drop)
+        });
+        self.node = Some(Node { control, main, process, behind: 0, may_end: false });
+    }
+
+    fn run_node(&mut self, passed: u64) {
+        let Some(node) = &mut self.node else { return };
+        node.behind += passed;
+        if !self.condition.is_paused {
+            node.process.run(std::mem::take(&mut node.behind));
+        }
+        let Some(Node { main, process, may_end, .. }) = self.node.take_if(|node| node.main.is_finished()) else {
+            return;
+        };
+        let why = process.result(main).and_then(Result::err).map(|error| format!("{error:#}"));
+        trace(format!("n{}: the node exits", self.index + 1));
+        if !may_end {
+            violate("nodes end only if they are told to", format!("n{} exits: {why:?}", self.index + 1));
+        }
+        self.kill_node();
+    }
+
+    fn run_guard(&mut self, passed: u64, books: &mut Books) {
+        if let Some(socket) = self.link.guard_socket.lock().expect("a lock").take() {
+            self.guard = Some(Guard::new(self.index, self.hardware, socket));
+        }
+        if let Some(guard) = &mut self.guard {
+            let clock = PlayedHost(self.link.clone()).now();
+            if self.link.kills_guard.swap(false, Ordering::Relaxed) {
+                guard.kill();
+                self.node.iter_mut().for_each(|node| node.may_end |= guard.hangs(clock));
+            }
+            guard.is_paused = self.condition.is_guard_paused && self.node.is_some() && !self.condition.is_paused;
+            guard.step(clock, books);
+        }
+        if let Some(guard) = self.guard.take_if(|guard| guard.ended.is_some()) {
+            self.link.guard_ended.cancel();
+            if let Some((configuration, sessions)) = guard.configuration.zip(guard.ended) {
+                let process = Process::new();
+                let sending = process.spawn(obituaries::send(self.index, configuration, sessions));
+                self.last_words = Some((process, sending));
+            }
+        }
+        self.last_words.iter_mut().for_each(|(process, _)| process.run(passed));
+        self.last_words.take_if(|(_, sending)| sending.is_finished());
+    }
+}

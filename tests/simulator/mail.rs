@@ -1,0 +1,69 @@
+//! Checks that no message is enqueued twice or lost, and that each dead letter has earned its death.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pando_protocol::ids::SessionId;
+use pando_protocol::mail::DeathKind;
+use pando_supervision::Cluster;
+
+use crate::books::Books;
+use crate::clients::{MAX_ATTEMPTS, MAX_NODE_LOSSES};
+use crate::surroundings::violate;
+
+/// What the states of a run have shown about its only mailbox.
+#[derive(Default)]
+pub struct MailHistory {
+    /// The number of each message, by its name.
+    numbers: BTreeMap<String, u64>,
+    /// The sessions that a message was delivered to, by its number.
+    holders: BTreeMap<u64, BTreeSet<SessionId>>,
+}
+
+impl MailHistory {
+    /// Reads a state that is new.
+    pub fn check(&mut self, cluster: &Cluster, books: &Books) {
+        for (number, message) in cluster.mail.values().flat_map(|mailbox| mailbox.messages.iter()) {
+            let (name, number) = (name_in(message.content.payload.bytes()), number.to_owned());
+            if self.numbers.insert(name.clone(), number).is_some_and(|known| known != number) {
+                violate("acknowledged writes stand", format!("{name} was enqueued twice"));
+            }
+        }
+        for (id, session) in cluster.nodes.values().flat_map(|node| &node.sessions) {
+            for delivery in session.deliveries.values() {
+                self.holders.entry(delivery.message).or_default().insert(*id);
+            }
+        }
+        for (name, kind) in dead_letters(cluster) {
+            let crashes = books.poisonings.get(&name).copied().unwrap_or(0);
+            let holders = self.numbers.get(&name).and_then(|number| self.holders.get(number)).into_iter().flatten();
+            let losses = holders.filter(|id| cluster.nodes.values().all(|node| node.current != Some(**id))).count();
+            let is_allowed = match kind {
+                DeathKind::Attempts => crashes >= MAX_ATTEMPTS,
+                DeathKind::NodeLosses => losses >= MAX_NODE_LOSSES as usize,
+                _ => false,
+            };
+            if !is_allowed {
+                let details = format!("{name} died of {kind:?} after {crashes} crashes and {losses} node losses");
+                violate("messages die only by the rule", details);
+            }
+        }
+    }
+}
+
+/// Checks a cluster whose mailbox is empty: each acknowledged message was handled, or is a dead letter.
+pub fn nothing_is_lost(cluster: &Cluster, books: &Books) {
+    let dead: BTreeSet<String> = dead_letters(cluster).map(|(name, _)| name).collect();
+    if let Some(lost) = books.acknowledged.iter().find(|name| !books.handled.contains(*name) && !dead.contains(*name)) {
+        violate("acknowledged writes stand", format!("the message {lost} is gone"));
+    }
+}
+
+/// The name and the cause of each dead letter.
+fn dead_letters(cluster: &Cluster) -> impl Iterator<Item = (String, DeathKind)> {
+    let letters = cluster.mail.values().flat_map(|mailbox| mailbox.dead.values());
+    letters.map(|letter| (name_in(letter.content.payload.bytes()), letter.kind))
+}
+
+fn name_in(payload: &[u8]) -> String {
+    payload.iter().take_while(|byte| **byte != b' ').map(|byte| char::from(*byte)).collect()
+}

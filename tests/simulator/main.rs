@@ -1,0 +1,105 @@
+//! Runs whole clusters of shipped nodes through schedules of faults, on virtual time. See `docs/reliability.md`.
+//!
+//! ```text
+//!   search ── one fresh process for each seed ──► world ── every millisecond: network, machines, clients, checks
+//!   machine = clocks + node process (a paused tokio runtime) + guard (the shipped rules) + played children
+//! ```
+
+mod availability;
+mod books;
+mod c_library;
+mod charges;
+mod children;
+mod clients;
+mod guard;
+mod host;
+mod machine;
+mod mail;
+mod network;
+mod obituaries;
+mod process;
+mod random;
+mod safety;
+mod schedule;
+mod search;
+mod sightings;
+mod surroundings;
+mod world;
+
+use std::fmt;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Parser;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::prelude::*;
+
+use crate::schedule::{Fault, FaultKind};
+use crate::surroundings::shared;
+
+/// Runs simulated clusters through schedules of faults, and checks Pando's promises.
+#[derive(Debug, Parser)]
+struct Arguments {
+    /// The seeds: one number, or A..B without B.
+    #[arg(long, value_parser = seeds)]
+    seeds: Range<u64>,
+    /// For how many simulated seconds faults happen.
+    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(1..=600))]
+    seconds: u64,
+    /// Uses these faults instead of those that the seed draws.
+    #[arg(long, num_args = 0.., value_name = "FAULT")]
+    faults: Option<Vec<Fault>>,
+    /// Draws only these kinds of faults.
+    #[arg(long, value_delimiter = ',', value_name = "KIND", conflicts_with = "faults")]
+    kinds: Vec<FaultKind>,
+    /// Prints the events of each run. RUST_LOG adds the logs of the nodes.
+    #[arg(long)]
+    trace: bool,
+    /// Reports failures without searching for a shorter list of faults.
+    #[arg(long)]
+    no_shrink: bool,
+    /// How many runs go on at once. The default is the number of cores.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1_024))]
+    jobs: Option<u64>,
+    /// Runs the first seed in this process, with its data in this folder.
+    #[arg(long, hide = true)]
+    run_in: Option<PathBuf>,
+}
+
+fn seeds(text: &str) -> Result<Range<u64>, String> {
+    let parse = || match text.split_once("..") {
+        Some((first, end)) => Some(first.parse().ok()?..end.parse().ok()?),
+        None => text.parse::<u64>().ok().and_then(|seed| Some(seed..seed.checked_add(1)?)),
+    };
+    parse().filter(|seeds| !seeds.is_empty()).ok_or_else(|| "write one number, or a range such as 0..200".into())
+}
+
+fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    let Some(folder) = arguments.run_in.clone() else { return search::run(&arguments) };
+    let logs = EnvFilter::try_from_default_env().ok().filter(|_| arguments.trace).map(|filter| {
+        let timer: fn(&mut Writer<'_>) -> fmt::Result = time_and_machine;
+        tracing_subscriber::fmt::layer().with_timer(timer).with_ansi(false).with_filter(filter)
+    });
+    tracing_subscriber::registry().with(sightings::layer()).with(logs).init();
+    // The main thread has drawn real random numbers for its hash maps, so the run needs a fresh thread.
+    let run = std::thread::Builder::new().stack_size(64 << 20).spawn(move || {
+        shared().prints_trace = arguments.trace;
+        // Tokio would hide the panic of a task.
+        std::panic::set_hook(Box::new(|panic| {
+            search::print_outcome(0, 0, Some(&("nothing panics", panic.to_string())));
+            std::process::exit(0);
+        }));
+        world::run(arguments.seeds.start, arguments.seconds, &arguments.faults.unwrap_or_default(), &folder);
+        let violation = shared().violation.take();
+        search::print_outcome(surroundings::now(), surroundings::digest(), violation.as_ref());
+    });
+    run.expect("a thread").join().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+fn time_and_machine(line: &mut Writer<'_>) -> fmt::Result {
+    let shared = shared();
+    write!(line, "{:>6} n{}:", shared.now, shared.current + 1)
+}

@@ -1,0 +1,78 @@
+//! The checks of safety. They hold at every moment, whatever the faults are.
+
+use std::collections::BTreeMap;
+
+use pando_node::types::LogId;
+use pando_simulation::invariants;
+use pando_supervision::Cluster;
+
+use crate::books::Books;
+use crate::charges::Charges;
+use crate::machine::Machine;
+use crate::mail::MailHistory;
+use crate::surroundings::violate;
+
+/// Remembers every state that a voter has published.
+#[derive(Default)]
+pub struct Safety {
+    states: BTreeMap<u64, (LogId, Cluster)>,
+    /// The entry that each machine had applied at the last check.
+    applied: BTreeMap<usize, LogId>,
+    charges: Charges,
+    mail: MailHistory,
+}
+
+impl Safety {
+    /// The newest state of any voter, with its index.
+    pub fn newest(&self) -> Option<(u64, &Cluster)> {
+        self.states.last_key_value().map(|(index, (_, cluster))| (*index, cluster))
+    }
+
+    pub fn check(&mut self, machines: &[Machine], books: &mut Books) {
+        no_child_runs_twice(machines);
+        for (index, machine) in machines.iter().enumerate() {
+            let Some(published) = machine.control().map(|control| control.published.borrow()) else { continue };
+            let Some(applied) = published.applied else { continue };
+            if self.applied.insert(index, applied) == Some(applied) {
+                continue;
+            }
+            if published.panics > 0 {
+                violate("nothing panics", format!("the rules panicked on n{}", index + 1));
+            }
+            self.compare(index, applied, &published.cluster, books);
+        }
+        if let Some((_, newest)) = self.states.values().next_back() {
+            books.new_crashes.drain(..).for_each(|crash| self.charges.check(crash, newest));
+        }
+    }
+
+    fn compare(&mut self, machine: usize, applied: LogId, cluster: &Cluster, books: &Books) {
+        let before = self.states.range(..applied.index).next_back().map(|(_, (id, _))| *id);
+        let after = self.states.range(applied.index + 1..).next().map(|(_, (id, _))| *id);
+        let is_in_order = before < Some(applied) && after.is_none_or(|after| applied < after);
+        let known = self.states.get(&applied.index);
+        if !is_in_order || known.is_some_and(|(id, known)| *id != applied || known != cluster) {
+            violate("voters agree", format!("n{} has another history at entry {applied}", machine + 1));
+        }
+        if known.is_none() {
+            if let Err(broken) = invariants::check(cluster) {
+                violate("the state is consistent", format!("at entry {applied}: {}", broken.join("; ")));
+            }
+            self.mail.check(cluster, books);
+            self.charges.note(cluster);
+            self.states.insert(applied.index, (applied, cluster.clone()));
+        }
+    }
+}
+
+/// A child on a suspended machine does not run. It must be killed before it does again, which takes a moment.
+fn no_child_runs_twice(machines: &[Machine]) {
+    let mut running = BTreeMap::new();
+    for (index, machine) in machines.iter().enumerate().filter(|(_, machine)| !machine.has_just_slept()) {
+        for child in machine.guard.iter().flat_map(|guard| guard.children.values()) {
+            if let Some(other) = running.insert(&child.path, index) {
+                violate("no child runs twice", format!("{} runs on n{} and n{}", child.path, other + 1, index + 1));
+            }
+        }
+    }
+}

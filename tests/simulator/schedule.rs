@@ -1,0 +1,254 @@
+//! What a seed decides before a run: the shape of the cluster and the list of faults.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::random::Random;
+
+/// The latest end of a written fault, in milliseconds.
+const LATEST_END_MS: u64 = 600_000;
+
+/// The shape of a cluster. The voters come first. The last machine is an agent that may be made a voter.
+#[derive(Debug, Clone)]
+pub struct Setup {
+    pub voters: usize,
+    pub machines: Vec<Hardware>,
+    /// Whether nodes begin with the rules of the last release. Each gets the newest rules with its next start.
+    pub begins_older: bool,
+    /// A small log makes voters take and send snapshots.
+    pub log_bytes: u64,
+}
+
+/// How one machine differs from the others, within what the manual assumes.
+#[derive(Debug, Clone, Copy)]
+pub struct Hardware {
+    /// How much too fast its clock is, in millionths.
+    pub drift: i64,
+    /// How late its guard wakes up for a deadline.
+    pub guard_late_ms: u64,
+    /// How long SIGKILL takes.
+    pub kill_ms: u64,
+    pub sync_ms: u64,
+}
+
+impl Setup {
+    pub fn of(seed: u64) -> Self {
+        let mut random = Random::new(seed, 2);
+        let voters = random.pick(&[3, 3, 3, 5]);
+        let machines = (0..=voters).map(|_| Hardware {
+            drift: random.within(0..1_001) as i64 - 500,
+            guard_late_ms: random.pick(&[0, 0, 20, 95]),
+            kill_ms: random.pick(&[1, 5, 35]),
+            sync_ms: random.pick(&[1, 2, 8]),
+        });
+        let machines = machines.collect();
+        Self { voters, machines, begins_older: random.percent(20), log_bytes: random.pick(&[2 << 10, 64 << 20]) }
+    }
+}
+
+/// The kinds of faults. `value` is the number in a [`Fault`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FaultKind {
+    /// SIGKILL to the node process. Its guard lives on.
+    Kill,
+    /// SIGKILL to the guard.
+    KillGuard,
+    /// The machine loses power, and with it all unsynced writes.
+    Power,
+    /// The machine comes back with an empty data folder.
+    Wipe,
+    /// SIGTERM to the node process.
+    Shutdown,
+    /// SIGSTOP to the node process.
+    Pause,
+    /// SIGSTOP to the guard. It continues if its node stops running, because Pando promises nothing if both hang.
+    PauseGuard,
+    /// The whole machine sleeps. Only its boot clock and its wall clock go on.
+    Suspend,
+    /// The machine reaches nobody.
+    Isolate,
+    /// The machine and machine number `value` do not reach each other.
+    Cut,
+    /// The machine's packets do not reach machine number `value`.
+    OneWay,
+    /// The machine loses, repeats and reorders `value` percent of its packets.
+    Loss,
+    /// The machine sends `value` Mbit/s.
+    Thin,
+    /// Each fsync takes `value` milliseconds.
+    SlowDisk,
+    /// No write ends.
+    Freeze,
+    /// The wall clock is `value` seconds ahead.
+    ClockJump,
+    /// A client sends a message of `value` kilobytes.
+    Large,
+    /// An operator makes the machine the leader.
+    Transfer,
+    /// An operator drains the machine.
+    Drain,
+    /// An operator makes the agent a voter, and removes it again at the end.
+    Promote,
+}
+
+const KINDS: [(FaultKind, &str); 20] = [
+    (FaultKind::Kill, "kill"),
+    (FaultKind::KillGuard, "kill-guard"),
+    (FaultKind::Power, "power"),
+    (FaultKind::Wipe, "wipe"),
+    (FaultKind::Shutdown, "shutdown"),
+    (FaultKind::Pause, "pause"),
+    (FaultKind::PauseGuard, "pause-guard"),
+    (FaultKind::Suspend, "suspend"),
+    (FaultKind::Isolate, "isolate"),
+    (FaultKind::Cut, "cut"),
+    (FaultKind::OneWay, "one-way"),
+    (FaultKind::Loss, "loss"),
+    (FaultKind::Thin, "thin"),
+    (FaultKind::SlowDisk, "slow-disk"),
+    (FaultKind::Freeze, "freeze"),
+    (FaultKind::ClockJump, "clock-jump"),
+    (FaultKind::Large, "large"),
+    (FaultKind::Transfer, "transfer"),
+    (FaultKind::Drain, "drain"),
+    (FaultKind::Promote, "promote"),
+];
+
+/// The machines that a fault hits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Target {
+    Machine(usize),
+    /// The machine that leads when the fault begins, or that led last.
+    Leader,
+    All,
+}
+
+/// One fault, written as `AT+LASTS:KIND:TARGET:VALUE`. Times are milliseconds after the cluster first became ready.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fault {
+    pub at: u64,
+    pub lasts: u64,
+    pub kind: FaultKind,
+    pub target: Target,
+    pub value: u64,
+}
+
+/// Draws the faults of a seed. All of them end within `seconds`. If `only` is empty, the seed chooses the kinds.
+pub fn draw(seed: u64, seconds: u64, only: &[FaultKind]) -> Vec<Fault> {
+    use FaultKind::*;
+    let (mut random, machines, end) = (Random::new(seed, 3), Setup::of(seed).machines.len() as u64, seconds * 1_000);
+    // Each seed uses only some kinds, so that rare combinations come up often.
+    let mut kinds: Vec<FaultKind> = KINDS.iter().map(|(kind, _)| *kind).filter(|_| random.percent(30)).collect();
+    kinds.push(random.pick(&[Kill, Power, Isolate, Pause]));
+    let kinds = if only.is_empty() { &kinds } else { only };
+    let mut faults: Vec<Fault> = Vec::new();
+    for _ in 0..random.within(2..3 + seconds / 2) {
+        let kind = random.pick(kinds);
+        // A second change of the members could rightly leave the cluster without a majority for good.
+        if matches!(kind, Wipe | Promote) && faults.iter().any(|fault| matches!(fault.kind, Wipe | Promote)) {
+            continue;
+        }
+        let is_lasting = matches!(kind, Thin | SlowDisk | Loss) && random.percent(60);
+        let at = if is_lasting { 0 } else { random.within(0..end * 3 / 4) };
+        // A fault may end before an election, before the lease, around the end of the lease, or long after it.
+        let (shortest, longest) = random.pick(&[(1, 300), (300, 1_700), (1_700, 3_000), (3_000, 6_000)]);
+        let lasts = if is_lasting { end } else { random.within(shortest..longest).min(end - at) };
+        let may_hit_all = matches!(kind, Kill | Power | Shutdown | Isolate | Thin | SlowDisk | Freeze);
+        let target = match random.within(0..10) {
+            _ if may_hit_all && is_lasting => Target::All,
+            0 if may_hit_all => Target::All,
+            1..=3 if kind != Transfer => Target::Leader,
+            _ => Target::Machine(random.within(0..machines) as usize),
+        };
+        let value = match kind {
+            Cut | OneWay => random.within(1..machines + 1),
+            Loss => random.pick(&[1, 3, 10]),
+            Thin => random.pick(&[10, 30, 100]),
+            SlowDisk => random.pick(&[40, 120, 250]),
+            ClockJump => random.pick(&[2, 7_200]),
+            Large => random.pick(&[200, 1_000]),
+            _ => 0,
+        };
+        faults.push(Fault { at, lasts, kind, target, value });
+        if kind == Thin {
+            faults.push(Fault { at: at + lasts / 8, lasts: 1, kind: Large, target, value: 1_000 });
+        }
+    }
+    faults.sort_by_key(|fault| fault.at);
+    faults
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = KINDS.iter().find(|(kind, _)| *kind == self.kind).map_or("", |(_, name)| name);
+        let target = match self.target {
+            Target::Machine(index) => format!("n{}", index + 1),
+            Target::Leader => "leader".into(),
+            Target::All => "all".into(),
+        };
+        write!(f, "{}+{}:{kind}:{target}", self.at, self.lasts)?;
+        if self.value > 0 { write!(f, ":{}", self.value) } else { Ok(()) }
+    }
+}
+
+impl FromStr for Fault {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parse = || {
+            let mut parts = text.split(':');
+            let ((at, lasts), kind) = (parts.next()?.split_once('+')?, parts.next()?.parse().ok()?);
+            let target = match parts.next()? {
+                "leader" => Target::Leader,
+                "all" => Target::All,
+                machine => Target::Machine(machine.strip_prefix('n')?.parse::<usize>().ok()?.checked_sub(1)?),
+            };
+            let value = parts.next().map_or(Some(0), |value| value.parse().ok())?;
+            let fault = Self { at: at.parse().ok()?, lasts: lasts.parse().ok()?, kind, target, value };
+            parts.next().is_none().then_some(fault)
+        };
+        let fault = parse().ok_or_else(|| format!("write a fault like 500+3000:slow-disk:n2:120; {}", all_kinds()))?;
+        match fault.kind.largest_value() {
+            _ if fault.lasts == 0 || fault.at.saturating_add(fault.lasts) > LATEST_END_MS => {
+                Err(format!("a fault must last at least 1 ms, and end within {LATEST_END_MS} ms"))
+            }
+            0 if fault.value > 0 => Err("this kind takes no number: remove it".into()),
+            most if most > 0 && !(1..=most).contains(&fault.value) => {
+                Err(format!("this kind needs a number from 1 to {most} after its target"))
+            }
+            _ => Ok(fault),
+        }
+    }
+}
+
+impl Fault {
+    /// How many machines a cluster needs for this fault.
+    pub fn needed_machines(&self) -> usize {
+        let other = if matches!(self.kind, FaultKind::Cut | FaultKind::OneWay) { self.value as usize } else { 0 };
+        other.max(if let Target::Machine(index) = self.target { index + 1 } else { 0 })
+    }
+}
+
+impl FaultKind {
+    /// This is 0 if the kind takes no number.
+    fn largest_value(self) -> u64 {
+        match self {
+            Self::Cut | Self::OneWay | Self::Loss => 100,
+            Self::Large => 1_000,
+            Self::Thin | Self::SlowDisk | Self::ClockJump => 1_000_000,
+            _ => 0,
+        }
+    }
+}
+
+impl FromStr for FaultKind {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        KINDS.iter().find(|(_, name)| *name == text).map(|(kind, _)| *kind).ok_or_else(all_kinds)
+    }
+}
+
+fn all_kinds() -> String {
+    format!("the kinds are {}", KINDS.map(|(_, name)| name).join(", "))
+}

@@ -1,0 +1,147 @@
+//! Runs each seed in a fresh process, shrinks the faults of a failure, and sums up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::{Command, ExitCode, Stdio};
+use std::sync::Mutex;
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Arguments;
+use crate::schedule::{self, Fault, Setup};
+use crate::sightings::{self, SITUATIONS};
+
+/// A run that has used this many seconds of processor time counts as a livelock.
+const PROCESSOR_LIMIT: u64 = 300;
+/// So many seeds surely include the smallest cluster.
+const CHECKED_SEEDS: usize = 1_000;
+/// A search with this many random schedules must reach every situation.
+const BROAD_SEARCH: u64 = 200;
+
+/// The last line that a run prints.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Outcome {
+    milliseconds: u64,
+    digest: u64,
+    situations: BTreeSet<String>,
+    /// The broken promise and the details.
+    violation: Option<(String, String)>,
+}
+
+pub fn print_outcome(milliseconds: u64, digest: u64, violation: Option<&(&str, String)>) {
+    let violation = violation.map(|(promise, details)| ((*promise).to_owned(), details.clone()));
+    println!("{}", serde_json::json!(Outcome { milliseconds, digest, situations: sightings::seen(), violation }));
+}
+
+#[derive(Default)]
+struct Totals {
+    schedules: u64,
+    milliseconds: u64,
+    failures: u64,
+    /// How many schedules have reached each situation.
+    situations: BTreeMap<String, u64>,
+    digest: u64,
+}
+
+pub fn run(arguments: &Arguments) -> ExitCode {
+    crate::c_library::end_with_closed_output();
+    let needed = arguments.faults.iter().flatten().map(Fault::needed_machines).max();
+    let is_too_small = |seed: &u64| Some(Setup::of(*seed).machines.len()) < needed;
+    if let Some(seed) = arguments.seeds.clone().take(CHECKED_SEEDS).find(is_too_small) {
+        let nodes = Setup::of(seed).machines.len();
+        eprintln!("error: a fault names a node that seed {seed} does not have; use n1 to n{nodes}, or another seed");
+        return ExitCode::from(2);
+    }
+    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+    let jobs = arguments.jobs.unwrap_or(cores).min(arguments.seeds.end - arguments.seeds.start);
+    let (seeds, totals, began) = (Mutex::new(arguments.seeds.clone()), Mutex::new(Totals::default()), Instant::now());
+    let next_seed = || seeds.lock().expect("a lock").next();
+    std::thread::scope(|threads| {
+        for _ in 0..jobs {
+            threads.spawn(|| {
+                while let Some(seed) = next_seed() {
+                    let outcome = try_seed(arguments, seed);
+                    let mut totals = totals.lock().expect("a lock");
+                    totals.schedules += 1;
+                    totals.milliseconds += outcome.milliseconds;
+                    totals.failures += u64::from(outcome.violation.is_some());
+                    totals.digest ^= outcome.digest;
+                    for name in outcome.situations {
+                        *totals.situations.entry(name).or_default() += 1;
+                    }
+                }
+            });
+        }
+    });
+    let Totals { schedules, milliseconds, failures, situations, digest } = totals.into_inner().expect("a lock");
+    let reached = SITUATIONS.map(|(name, _)| format!("{name} {}", situations.get(name).unwrap_or(&0)));
+    println!("schedules that reached a situation: {}", reached.join(", "));
+    let is_broad = schedules >= BROAD_SEARCH && arguments.faults.is_none() && arguments.kinds.is_empty();
+    let has_gap = is_broad && situations.len() < SITUATIONS.len();
+    if has_gap {
+        println!(
+            "the search fails because it missed a situation: check its log line in sightings.rs, or add --seconds"
+        );
+    }
+    let simulated = milliseconds as f64 / 1_000.0;
+    let speed = simulated / began.elapsed().as_secs_f64() / jobs as f64;
+    println!(
+        "{schedules} schedules, {failures} failed, digest {digest:016x}, {simulated:.0} simulated seconds, {speed:.1} per \
+         second and job"
+    );
+    if failures == 0 && !has_gap { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn try_seed(arguments: &Arguments, seed: u64) -> Outcome {
+    let seconds = arguments.seconds;
+    let mut faults = arguments.faults.clone().unwrap_or_else(|| schedule::draw(seed, seconds, &arguments.kinds));
+    let outcome = run_once(seed, seconds, &faults, arguments.trace);
+    let Some((promise, mut details)) = outcome.violation.clone() else { return outcome };
+    // Dropping one fault can make an earlier one needless, so the search repeats until no fault can go.
+    let mut kept = if arguments.no_shrink { faults.len() } else { 0 };
+    while kept < faults.len() {
+        let (last, rest) = faults.split_last().expect("a fault");
+        let (last, rest) = (*last, rest.to_vec());
+        match run_once(seed, seconds, &rest, false).violation.filter(|(broken, _)| *broken == promise) {
+            Some((_, shorter)) => (faults, details, kept) = (rest, shorter, 0),
+            None => (faults, kept) = ([vec![last], rest].concat(), kept + 1),
+        }
+    }
+    faults.sort_by_key(|fault| fault.at);
+    let faults: String = faults.iter().map(|fault| format!(" {fault}")).collect();
+    println!(
+        "seed {seed} breaks \"{promise}\": {details}\n  \
+         cargo run --release -p pando-tests --bin simulate -- --seeds {seed} --seconds {seconds} --trace --faults{faults}"
+    );
+    outcome
+}
+
+fn run_once(seed: u64, seconds: u64, faults: &[Fault], prints_trace: bool) -> Outcome {
+    // The played disks are folders in memory.
+    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a temporary folder");
+    // Faults of the same millisecond begin in an order that does not depend on the list.
+    let mut faults = Vec::from_iter(faults.iter().map(Fault::to_string));
+    faults.sort();
+    let output = Command::new("sh")
+        .args(["-c", &format!(r#"ulimit -t {PROCESSOR_LIMIT} && exec "$@""#), "sh"])
+        .arg(std::env::current_exe().expect("the path of this program"))
+        .args(["--seeds", &seed.to_string(), "--seconds", &seconds.to_string(), "--run-in"])
+        .arg(folder.path())
+        .args(prints_trace.then_some("--trace"))
+        .arg("--faults")
+        .args(faults)
+        .env_clear()
+        .envs(std::env::var("RUST_LOG").map(|filter| ("RUST_LOG", filter)))
+        .stderr(Stdio::inherit())
+        .output()
+        .expect("this program can start itself");
+    let text = String::from_utf8_lossy(&output.stdout);
+    let (trace, last) = text.trim_end().rsplit_once('\n').unwrap_or(("", &text));
+    if prints_trace {
+        println!("{trace}");
+    }
+    serde_json::from_str(last).unwrap_or_else(|_| {
+        let violation = Some(("the run ends".into(), format!("its process ended with {}", output.status)));
+        Outcome { violation, ..Outcome::default() }
+    })
+}

@@ -1,0 +1,50 @@
+//! Notes which rare situations a run has reached. A search that reaches none of one kind proves nothing about it.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Mutex;
+
+use tracing::field::Field;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::Layer;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::Context;
+use tracing_subscriber::registry::LookupSpan;
+
+/// The name of each situation, and the beginning of the log line that shows it.
+pub const SITUATIONS: [(&str, &str); 8] = [
+    ("takeover", "taking over"),
+    ("obituary", "obituary"),
+    ("expired lease", "silent beyond its lease"),
+    ("fence", "no beat was answered in time"),
+    ("hung guard", "the guard is killed"),
+    ("snapshot", "replaced the state with a snapshot"),
+    ("member change", "the membership is changed"),
+    ("replaced voter", "a member that lost its data is replaced"),
+];
+
+static SEEN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+/// The names of the situations that this run has reached.
+pub fn seen() -> BTreeSet<String> {
+    SEEN.lock().expect("a lock").clone()
+}
+
+/// Reads the logs of the nodes.
+pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
+    Sightings.with_filter(Targets::new().with_target("pando_node", Level::INFO))
+}
+
+struct Sightings;
+
+impl<S: Subscriber> Layer<S> for Sightings {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+            if field.name() == "message" {
+                let line = format!("{value:?}");
+                let shown = SITUATIONS.iter().filter(|(_, beginning)| line.starts_with(beginning));
+                SEEN.lock().expect("a lock").extend(shown.map(|(name, _)| (*name).to_owned()));
+            }
+        });
+    }
+}

@@ -1,0 +1,114 @@
+//! The network, the disks and the time that all machines of a run share, and the node's way to them.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use pando_node::played::{Connections, PlayedStream, Surroundings, Work};
+use quinn::AsyncUdpSocket;
+
+use crate::network::{self, Network};
+use crate::random::Random;
+
+/// The state that the code of a node can reach.
+pub struct Shared {
+    /// The global time in milliseconds. No machine can read it.
+    pub now: u64,
+    /// The machine whose code runs.
+    pub current: usize,
+    pub network: Network,
+    pub disks: Vec<PlayedDisk>,
+    pub random: Random,
+    /// Sums up every packet and every event. Two runs of one seed must agree on it.
+    pub digest: DefaultHasher,
+    pub prints_trace: bool,
+    /// The first broken promise, as its name and the details.
+    pub violation: Option<(&'static str, String)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct PlayedDisk {
+    pub sync_ms: u64,
+    pub is_frozen: bool,
+}
+
+/// A process has one run, so one value serves all machines.
+pub fn shared() -> MutexGuard<'static, Shared> {
+    static SHARED: LazyLock<Mutex<Shared>> = LazyLock::new(|| {
+        Mutex::new(Shared {
+            now: 0,
+            current: 0,
+            network: Network::default(),
+            disks: Vec::new(),
+            random: Random::new(0, 0),
+            digest: DefaultHasher::new(),
+            prints_trace: false,
+            violation: None,
+        })
+    });
+    SHARED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The global time in milliseconds.
+pub fn now() -> u64 {
+    shared().now
+}
+
+/// Adds an event to the trace.
+pub fn trace(event: impl AsRef<str>) {
+    let (mut shared, event) = (shared(), event.as_ref());
+    (shared.now, event).hash(&mut shared.digest);
+    if shared.prints_trace {
+        println!("{:>6} {event}", shared.now);
+    }
+}
+
+/// The digest of the run so far.
+pub fn digest() -> u64 {
+    shared().digest.finish()
+}
+
+/// Ends the run after this millisecond, because a promise is broken.
+pub fn violate(promise: &'static str, details: String) {
+    let mut shared = shared();
+    let details = format!("at {} ms, {details}", shared.now);
+    shared.violation.get_or_insert((promise, details));
+}
+
+/// What the nodes get in place of threads and sockets.
+pub struct Played;
+
+impl Surroundings for Played {
+    fn wait(&self, work: Work) -> BoxFuture<'static, ()> {
+        let (machine, takes) = {
+            let mut shared = shared();
+            let sync_ms = shared.disks[shared.current].sync_ms;
+            let jitter = shared.random.within(0..2);
+            (shared.current, jitter + if work == Work::Write { sync_ms } else { 0 })
+        };
+        Box::pin(async move {
+            tokio::time::sleep(Duration::from_millis(takes)).await;
+            while work == Work::Write && shared().disks[machine].is_frozen {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        })
+    }
+
+    fn udp_socket(&self) -> Arc<dyn AsyncUdpSocket> {
+        let machine = shared().current;
+        network::udp::open(machine)
+    }
+
+    fn listen(&self) -> Connections {
+        let machine = shared().current;
+        network::tcp::listen(machine)
+    }
+
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn PlayedStream>>> {
+        let machine = shared().current;
+        Box::pin(network::tcp::connect(machine, address))
+    }
+}

@@ -1,0 +1,244 @@
+//! One run: starts a cluster, applies the faults of a schedule, heals everything and waits until all is well.
+
+use std::path::Path;
+use std::time::Duration;
+
+use pando_node::control::Control;
+use pando_protocol::client::certs::Authority;
+use pando_protocol::client::identity::Role;
+
+use crate::availability::Availability;
+use crate::books::Books;
+use crate::clients::{Clients, MAX_RESTARTS, STEADY_CHILDREN};
+use crate::machine::{Condition, FIRST_WALL_MS, Machine, identity_folder};
+use crate::network::{NetworkPort, tcp, udp};
+use crate::random::Random;
+use crate::safety::Safety;
+use crate::schedule::{Fault, FaultKind, Setup, Target};
+use crate::surroundings::{Played, PlayedDisk, now, shared, trace, violate};
+use crate::{c_library, mail};
+
+/// After its start, and after the last fault has ended, a cluster must be well within this many milliseconds.
+const RECOVERY_MS: u64 = 15_000;
+/// A client sends a message this often while the faults last.
+const SEND_EVERY_MS: u64 = 150;
+
+/// What a run waits for while no fault is in effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// All nodes are up.
+    Joining,
+    /// All children run, too.
+    Starting,
+    /// All messages are handled and the budget of the crashing child is spent, too.
+    Recovering,
+}
+
+struct World {
+    machines: Vec<Machine>,
+    clients: Clients,
+    books: Books,
+    safety: Safety,
+    availability: Availability,
+    /// The faults in effect: the end, the fault and the machine of each.
+    active: Vec<(u64, Fault, usize)>,
+}
+
+/// Runs one schedule in an empty folder. A process can do this only once. The result is in [`shared`].
+pub fn run(seed: u64, seconds: u64, faults: &[Fault], folder: &Path) {
+    let mut world = World::new(seed, folder);
+    world.run_until_well(Phase::Joining);
+    world.clients.apply_specs(seconds);
+    world.run_until_well(Phase::Starting);
+    world.availability.forget_the_past();
+    let (began, mut random) = (now(), Random::new(seed, 5));
+    let end = faults.iter().map(|fault| fault.at + fault.lasts).fold(seconds * 1_000, u64::max);
+    for time in (0..=end).take_while(|_| shared().violation.is_none()) {
+        faults.iter().filter(|fault| fault.at == time).for_each(|fault| world.begin(*fault));
+        if world.active.extract_if(.., |(end, ..)| *end <= began + time).count() > 0 {
+            world.apply_conditions();
+        }
+        if time % SEND_EVERY_MS == 0 {
+            let kind = match random.within(0..50) {
+                0 => "poison",
+                1 => "slow",
+                _ => "quick",
+            };
+            world.clients.send(kind, 20, &mut world.books);
+        }
+        world.step(true);
+    }
+    trace("all faults have ended");
+    world.run_until_well(Phase::Recovering);
+    // Nodes have nothing to say at their end, and the process exits next.
+    std::mem::forget(world);
+}
+
+impl World {
+    fn new(seed: u64, folder: &Path) -> Self {
+        c_library::seed(seed);
+        c_library::set_wall_clock(FIRST_WALL_MS);
+        pando_node::played::install(&Played);
+        shared().random = Random::new(seed, 4);
+        let setup = Setup::of(seed);
+        let nodes = setup.machines.len();
+        trace(format!("{setup:?}"));
+        let authority = Authority::create_or_load(&folder.join("ca"), "simulated").expect("a CA");
+        let names = (1..=nodes).map(|number| (format!("n{number}"), Role::Node));
+        for (name, role) in names.chain([("admin".to_owned(), Role::Admin)]) {
+            let place = identity_folder(folder, &name);
+            authority.issue(&name.parse().expect("a name"), role, &place).expect("a certificate");
+        }
+        let mut world = Self {
+            machines: (0..nodes).map(|index| Machine::new(index, &setup, folder)).collect(),
+            clients: Clients::start(nodes, folder),
+            books: Books::default(),
+            safety: Safety::default(),
+            availability: Availability::new(nodes),
+            active: Vec::new(),
+        };
+        world.apply_conditions();
+        world
+    }
+
+    fn step(&mut self, is_sending: bool) {
+        {
+            let mut shared = shared();
+            shared.now += 1;
+            udp::deliver(&mut shared);
+            tcp::deliver(&mut shared);
+        }
+        for machine in &mut self.machines {
+            machine.step(&mut self.books);
+        }
+        shared().current = self.machines.len();
+        c_library::set_wall_clock(FIRST_WALL_MS + now());
+        self.clients.step(&mut self.books);
+        self.safety.check(&self.machines, &mut self.books);
+        let Some((applied, cluster)) = self.safety.newest() else { return };
+        for (name, _) in cluster.nodes.iter().filter(|(_, node)| node.drained) {
+            self.availability.excuse(name.as_str()[1..].parse::<usize>().expect("a number") - 1, now());
+        }
+        self.availability.check(&self.machines, applied, is_sending, &mut self.books);
+    }
+
+    fn run_until_well(&mut self, phase: Phase) {
+        let deadline = now() + RECOVERY_MS;
+        while shared().violation.is_none() {
+            let Some(missing) = self.what_is_missing(phase) else {
+                trace("all is well");
+                return self
+                    .safety
+                    .newest()
+                    .into_iter()
+                    .for_each(|(_, state)| mail::nothing_is_lost(state, &self.books));
+            };
+            if now() >= deadline {
+                violate("the cluster recovers", missing);
+            }
+            (0..20).for_each(|_| self.step(false));
+        }
+    }
+
+    fn what_is_missing(&self, phase: Phase) -> Option<String> {
+        let Some((newest, cluster)) = self.safety.newest() else { return Some("nothing is committed".into()) };
+        let children =
+            self.machines.iter().flat_map(|machine| &machine.guard).flat_map(|guard| guard.children.values());
+        let (steady, ending): (Vec<_>, Vec<_>) = children.partition(|child| child.is_steady());
+        let up = cluster.nodes.values().filter(|node| node.current.is_some()).count();
+        let waiting: usize = cluster.mail.values().map(|mailbox| mailbox.messages.len()).sum();
+        let is_current = |machine: &&Machine| {
+            let applied = |control: &Control| control.published.borrow().applied;
+            machine
+                .control()
+                .is_some_and(|control| control.votes() && applied(control).is_some_and(|id| id.index == newest))
+        };
+        let voters = self.machines.iter().filter(is_current).count();
+        let (crashes, is_last) = (self.books.crashes, phase == Phase::Recovering);
+        Some(match () {
+            () if up < self.machines.len() || !self.machines.iter().all(Machine::is_active) => {
+                format!("{up} nodes are up")
+            }
+            () if voters < self.machines.len() - 1 => format!("{voters} voters have caught up"),
+            () if phase == Phase::Joining => return None,
+            () if steady.len() != STEADY_CHILDREN => format!("{} of {STEADY_CHILDREN} children run", steady.len()),
+            () if !self.clients.is_idle() => "a client still waits".into(),
+            () if waiting > 0 => format!("{waiting} messages are not handled"),
+            () if is_last && crashes <= MAX_RESTARTS => {
+                format!("a budget of {MAX_RESTARTS} ended after {crashes} crashes")
+            }
+            () if is_last && !ending.is_empty() => format!("{} still runs", ending[0].path),
+            () => return None,
+        })
+    }
+
+    fn begin(&mut self, fault: Fault) {
+        let (nodes, lasts) = (self.machines.len(), Duration::from_millis(fault.lasts));
+        let targets = match fault.target {
+            _ if fault.kind == FaultKind::Large => 0..1,
+            _ if fault.kind == FaultKind::Promote => nodes - 1..nodes,
+            Target::Machine(index) => index..index + 1,
+            Target::Leader => self.availability.leader..self.availability.leader + 1,
+            Target::All => 0..nodes,
+        };
+        for index in targets {
+            trace(format!("FAULT {fault} hits n{}", index + 1));
+            let machine = &mut self.machines[index];
+            match fault.kind {
+                FaultKind::Kill => machine.kill_node(),
+                FaultKind::KillGuard => machine.kill_guard(),
+                FaultKind::Power => machine.lose_power(),
+                FaultKind::Wipe => machine.wipe(),
+                FaultKind::Shutdown => machine.shut_down(),
+                FaultKind::Large => self.clients.send("large", fault.value as usize * 1_000, &mut self.books),
+                FaultKind::Drain => self.clients.drain(index, lasts),
+                FaultKind::Promote => self.clients.promote(index, lasts),
+                FaultKind::Transfer => {
+                    self.clients.transfer(index);
+                    if machine.votes() && index != self.availability.leader {
+                        self.availability.expect_election(&self.machines);
+                    }
+                }
+                _ => {}
+            }
+            self.active.push((now() + fault.lasts, fault, index));
+        }
+        self.apply_conditions();
+    }
+
+    /// Derives the state of machines, disks and links from the faults in effect.
+    fn apply_conditions(&mut self) {
+        self.availability.note_change();
+        let (mut shared, nodes) = (shared(), self.machines.len());
+        let healthy = |machine: &Machine| PlayedDisk { sync_ms: machine.hardware.sync_ms, is_frozen: false };
+        shared.disks = self.machines.iter().map(healthy).collect();
+        shared.network.ports = vec![NetworkPort::default(); nodes + 1];
+        shared.network.cuts.clear();
+        self.machines.iter_mut().for_each(|machine| machine.condition = Condition::default());
+        for (_, Fault { kind, value, .. }, index) in self.active.iter().copied() {
+            let (condition, other) = (&mut self.machines[index].condition, (value as usize).saturating_sub(1));
+            match kind {
+                FaultKind::Kill | FaultKind::Shutdown => condition.is_kept_down = true,
+                FaultKind::Power | FaultKind::Wipe => {
+                    (condition.is_kept_down, shared.network.ports[index].is_down) = (true, true);
+                }
+                FaultKind::Pause => condition.is_paused = true,
+                FaultKind::PauseGuard => condition.is_guard_paused = true,
+                FaultKind::Suspend => (condition.is_suspended, shared.network.ports[index].is_down) = (true, true),
+                FaultKind::Isolate => shared.network.ports[index].is_down = true,
+                FaultKind::Cut => shared.network.cuts.extend([(index, other), (other, index)]),
+                FaultKind::OneWay => shared.network.cuts.extend([(index, other)]),
+                FaultKind::Loss => shared.network.ports[index].loss_percent = value,
+                FaultKind::Thin => shared.network.ports[index].megabits = Some(value),
+                FaultKind::SlowDisk => shared.disks[index].sync_ms = value,
+                FaultKind::Freeze => shared.disks[index].is_frozen = true,
+                FaultKind::ClockJump => condition.wall_ahead_ms = value * 1_000,
+                FaultKind::KillGuard
+                | FaultKind::Large
+                | FaultKind::Transfer
+                | FaultKind::Drain
+                | FaultKind::Promote => {}
+            }
+        }
+    }
+}
