@@ -1,6 +1,7 @@
 //! One node process: started, killed, stopped, paused, and looked at from outside.
 
 use std::fs;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -285,15 +286,21 @@ fn has_active_thread(pid: u32) -> bool {
 /// The processes whose environment carries a mark.
 pub fn marked_processes(mark: &str) -> Vec<u32> {
     let wanted = format!("PANDO_MARK={mark}");
+    let mut buffer = vec![0; LARGEST_ENVIRONMENT];
     let carries = |pid: &u32| {
-        let is_marked = environment_of(*pid).split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes());
+        let environment = environment_of(*pid, &mut buffer);
+        let is_marked = environment.split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes());
         is_marked && state_of(*pid).is_some_and(|state| state != 'Z')
     };
     processes().into_iter().filter(carries).collect()
 }
 
+/// Linux allows this many bytes for arguments and environment together, with the usual stack size.
+const LARGEST_ENVIRONMENT: usize = 2 << 20;
+
 /// Linux shows an empty environment while a process is in `exec`, so this function waits for the end of that call.
-fn environment_of(pid: u32) -> Vec<u8> {
+/// It reads with one system call, because an `exec` between two reads would cut the environment short.
+fn environment_of(pid: u32, buffer: &mut [u8]) -> &[u8] {
     let should_have_one = || {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         let fields = Vec::from_iter(stat.rsplit(')').next().unwrap_or_default().split_whitespace());
@@ -301,13 +308,13 @@ fn environment_of(pid: u32) -> Vec<u8> {
         matches!([20, 23, 47, 48].map(|field| fields.get(field)), [Some(memory), Some(code), Some(start), Some(end)]
             if *memory != "0" && (*code == "0" || start != end))
     };
-    for _ in 0..1_000 {
-        match fs::read(format!("/proc/{pid}/environ")) {
-            Ok(bytes) if bytes.is_empty() && should_have_one() => std::thread::sleep(Duration::from_millis(1)),
-            read => return read.unwrap_or_default(),
+    for _ in 0..10_000 {
+        match fs::File::open(format!("/proc/{pid}/environ")).and_then(|mut file| file.read(buffer)) {
+            Ok(0) if should_have_one() => std::thread::sleep(Duration::from_millis(1)),
+            read => return &buffer[..read.unwrap_or(0)],
         }
     }
-    Vec::new()
+    &[]
 }
 
 /// The children of a process.
@@ -363,6 +370,8 @@ mod tests {
     fn a_process_is_found_while_it_replaces_its_program() {
         let (mark, script) = (format!("exec-{}", std::process::id()), r#"exec sh -c "$0" "$0""#);
         let mut child = Command::new("sh").args(["-c", script, script]).env("PANDO_MARK", &mark).spawn().unwrap();
+        // Until its first `exec` is complete, the child shows the environment of this process.
+        wait_until_blocking("the process", SOON, || marked_processes(&mark), |found| !found.is_empty());
         let missed = (0..100).filter(|_| marked_processes(&mark).is_empty()).count();
         child.kill().unwrap();
         child.wait().unwrap();
