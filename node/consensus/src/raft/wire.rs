@@ -21,7 +21,7 @@ use bytes::Bytes;
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::Members;
 use pando_supervision::Batch;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 pub use self::conversions::{
     append_answer, append_header, append_request, append_result, entry_frame, entry_in, transfer_answer,
@@ -52,7 +52,16 @@ pub struct LogId {
     /// The leader that wrote it.
     pub leader: TermLeader,
     /// The index, counted from 0.
+    #[serde(deserialize_with = "possible_index")]
     pub index: u64,
+}
+
+/// Refuses the largest index in any message. No log reaches it, and every receiver computes the index that follows.
+fn possible_index<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    match u64::deserialize(deserializer)? {
+        u64::MAX => Err(serde::de::Error::custom(format_args!("no entry can have the index {}", u64::MAX))),
+        index => Ok(index),
+    }
 }
 
 /// A vote.

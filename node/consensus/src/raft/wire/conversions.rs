@@ -333,6 +333,17 @@ mod tests {
     }
 
     #[test]
+    fn the_largest_index_is_refused_in_an_entry_and_in_an_answer() {
+        for (index, is_possible) in [(u64::MAX - 1, true), (u64::MAX, false)] {
+            let entry = types::Entry { log_id: log_id(index), payload: EntryPayload::Blank };
+            let body = entry_frame(&entry).unwrap().split_off(codec::LENGTH_BYTES);
+            assert_eq!(entry_in(&body).is_ok(), is_possible);
+            let body = codec::encode::<FRAME_LIMIT>(&AppendAnswer::Conflict(log_id(index).into())).unwrap();
+            assert_eq!(codec::decode::<AppendAnswer, FRAME_LIMIT>(&body).is_ok(), is_possible);
+        }
+    }
+
+    #[test]
     fn a_membership_without_its_voters_is_senseless() {
         let broken = Membership { configs: vec![BTreeSet::from([1])], nodes: BTreeMap::new() };
         assert!(types::Membership::try_from(broken).is_err());
