@@ -66,6 +66,33 @@ fn a_node_that_is_cut_off_kills_its_children_although_its_guard_hangs() {
 }
 
 #[test]
+fn a_node_that_has_slept_kills_its_children_although_its_guard_hangs() {
+    // The first node wakes up just before the end of its lease, and the second one long after it.
+    for arguments in [
+        "--seeds 1057 --seconds 8 --faults 1440+4997:pause-guard:n1 2339+1926:suspend:leader",
+        "--seeds 2 --seconds 1 --faults 0+4000:pause-guard:n1 100+3000:suspend:n1",
+    ] {
+        assert_in_order(&simulate(arguments), &["the lease has ended", "the guard did not confirm", "ends: Signal"]);
+    }
+}
+
+#[test]
+fn a_node_that_has_slept_keeps_a_guard_that_works() {
+    let trace = simulate("--seeds 2 --seconds 1 --faults 100+3000:suspend:n1");
+    assert_in_order(&trace, &["silent beyond its lease", "n1: nothing is left of session", "a session is granted"]);
+    assert!(!trace.contains("the guard is killed"), "{trace}");
+}
+
+#[test]
+fn a_crash_that_has_no_payer_at_the_switch_to_version_7_costs_no_attempt() {
+    // Each voter knows version 7 after its restart. A message has two attempts.
+    let faults = "721+3082:pause-guard:n3 1792+233:kill-guard:n2 2369+67:transfer:n1 5812+2188:pause-guard:n1";
+    let trace = simulate(&format!("--seeds 1022 --seconds 8 --faults {faults}"));
+    let crash = "poison-54 crashes its worker";
+    assert_in_order(&trace, &[crash, "switching the cluster to them version=7", crash, crash]);
+}
+
+#[test]
 fn neither_the_start_nor_a_long_election_excuses_a_killed_child() {
     // No cluster can bear this loss, but lost packets excuse nothing.
     for fault in ["600+150:pause:leader", "0+4000:kill:leader"] {

@@ -26,6 +26,10 @@ pub const FIRST_WALL_MS: u64 = 1_893_456_000_000;
 const RELEASED_RULES: u32 = 6;
 /// The service manager waits this long before it starts a node again.
 const RESTART_MS: u64 = 100;
+/// A node that wakes up after its lease must kill a hung guard within this many milliseconds. Its timers stand still
+/// during the sleep, so it may notice only at its next beat. It then waits for 100 ms, in ten steps that may each be a
+/// millisecond late.
+const HUNG_GUARD_MS: u64 = 200 + 115;
 
 /// What the current faults do to a machine.
 #[derive(Debug, Clone, Copy, Default)]
@@ -52,6 +56,8 @@ pub struct Machine {
     last_words: Option<(Process, JoinHandle<()>)>,
     next_start: u64,
     last_slept: Option<u64>,
+    /// Whether its guard was paused when its last sleep ended, or just after that.
+    woke_without_guard: bool,
 }
 
 struct Node {
@@ -97,6 +103,7 @@ impl Machine {
             last_words: None,
             next_start: 0,
             last_slept: None,
+            woke_without_guard: false,
         }
     }
 
@@ -116,9 +123,11 @@ impl Machine {
         self.node.as_ref().is_some_and(|node| !node.may_end) && self.control().is_some() && !is_paused && !is_suspended
     }
 
-    /// Whether the machine sleeps, or has woken up so recently that its guard may not have killed anything yet.
+    /// Whether the machine sleeps, or has woken up so recently that its guard may not have killed anything yet. If
+    /// that guard hangs, the node must first wait for it.
     pub fn has_just_slept(&self) -> bool {
-        self.last_slept.is_some_and(|at| now() <= at + self.hardware.guard_late_ms + self.hardware.kill_ms + 3)
+        let late = self.hardware.guard_late_ms + if self.woke_without_guard { HUNG_GUARD_MS } else { 0 };
+        self.last_slept.is_some_and(|at| now() <= at + late + self.hardware.kill_ms + 3)
     }
 
     pub fn kill_node(&mut self) {
@@ -156,6 +165,8 @@ impl Machine {
         let clock = now.saturating_add_signed(now as i64 * self.hardware.drift / 1_000_000);
         let passed = clock - std::mem::replace(&mut self.clock, clock);
         self.last_slept = self.condition.is_suspended.then_some(now).or(self.last_slept);
+        self.woke_without_guard &= !self.condition.is_suspended;
+        self.woke_without_guard |= self.condition.is_guard_paused && self.has_just_slept();
         if self.condition.is_suspended || passed == 0 {
             return;
         }

@@ -64,6 +64,7 @@ fn dead_letters(cluster: &Cluster) -> impl Iterator<Item = (String, DeathKind)> 
     letters.map(|letter| (name_in(letter.content.payload.bytes()), letter.kind))
 }
 
-fn name_in(payload: &[u8]) -> String {
+/// The name of a message.
+pub fn name_in(payload: &[u8]) -> String {
     payload.iter().take_while(|byte| **byte != b' ').map(|byte| char::from(*byte)).collect()
 }

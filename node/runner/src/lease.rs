@@ -12,7 +12,7 @@ use crate::guard::{BootTime, FENCE_MARGIN};
 
 /// After the kill time, the guard has this long to report the fence. The promise that no child runs twice assumes that
 /// the guard is scheduled within 100 ms.
-const FENCE_PATIENCE: Duration = Duration::from_millis(100);
+pub(crate) const FENCE_PATIENCE: Duration = Duration::from_millis(100);
 /// The most unanswered beats to remember. An answer to an older beat would come too late to renew the lease.
 const BEATS_KEPT: usize = 256;
 /// The peak age of a lease is remembered for this long, so that a scrape once a minute sees every near miss.

@@ -256,7 +256,7 @@ impl<P: Processes> Runner<P> {
             }
             // Guard and lease are checked before any action. A process that was paused resumes here, and its session
             // may be over.
-            if let Some(silence) = self.silence() {
+            if let Some(silence) = self.silence(matches!(input, RunnerInput::Time)) {
                 return Err(self.without_guard(silence, &mut feeds.children).await);
             }
             self.end_lease();
@@ -289,13 +289,14 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// The time of the next timer: a beat, a check of the lease, a delayed report or a start.
+    /// The time of the next timer: a beat, a check of the lease or the fence, a delayed report or a start.
     fn wake(&self, beat_at: Instant) -> Instant {
-        let SessionState::Held(session) = &self.state else {
-            let restarts = self.kept.runs.next_start(false).filter(|_| self.leaves_since.is_none());
-            return restarts.into_iter().fold(beat_at, Instant::min);
-        };
         let now = self.processes.now();
+        let SessionState::Held(session) = &self.state else {
+            let look = self.guard.next_look().map(|look| Instant::now() + look.since(now));
+            let restarts = self.kept.runs.next_start(false).filter(|_| self.leaves_since.is_none());
+            return restarts.into_iter().chain(look).fold(beat_at, Instant::min);
+        };
         let held = session.outbox.held_until();
         let look = Instant::now() + held.into_iter().fold(session.lease.next_look(now), BootTime::min).since(now);
         // A node that shuts down starts no more runs.

@@ -26,7 +26,7 @@ use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
-use openraft::{AnyError, OptionalSend};
+use openraft::{AnyError, EntryPayload, OptionalSend};
 use pando_protocol::client::frames::{FrameReader, FrameWriter, Traffic};
 use pando_protocol::codec;
 use pando_protocol::ids::NodeName;
@@ -36,7 +36,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::runtime::with_own_limit;
-use super::types::{CommittedLeaderId, LogId, RaftId, Types, Vote, Voter};
+use super::types::{CommittedLeaderId, Entry, LogId, RaftId, Types, Vote, Voter};
 use super::votes::Election;
 use super::wire::{self, Answer, AppendAnswer, Chunk, Envelope, Request, SnapshotHeader, SnapshotProgress};
 use crate::instruments::Progress;
@@ -191,15 +191,68 @@ impl Link {
     {
         let (writer, reader) = self.open(Channel::RaftAppend, self.deadlines.open).await?;
         let (sent, watch) = (Arc::new(AppendCounts::default()), self.watch(&writer));
+        // Only the first append of a stream can repeat entries, because each later one continues the one before it.
+        let mut first = Some(self.duplicate());
+        let requests = Box::pin(requests.then(move |request| {
+            let link = first.take();
+            async move {
+                match link {
+                    Some(link) => link.without_known_entries(request).await,
+                    None => request,
+                }
+            }
+        }));
         let sending =
             AbortOnDropHandle::new(tokio::spawn(send_appends(self.to, requests, writer, sent.clone(), self.deadlines)));
         let answers = AppendAnswers { reader, sent, received: 0, withheld: None, watch, _sending: sending };
         Ok(Box::pin(stream::unfold(Some(answers), |answers| async { answers?.next().await })))
     }
 
+    /// Shortens a large append if the follower already has most of it.
+    ///
+    /// A new leader searches for the end of each follower's log with appends that carry entries. It renews no lease
+    /// before that search has ended, and on a thin link one large entry can take as long as a lease.
+    async fn without_known_entries(&self, mut request: AppendEntriesRequest<Types>) -> AppendEntriesRequest<Types> {
+        let Some(position) = last_worth_a_question(&request.entries) else { return request };
+        let prev_log_id = Some(request.entries[position].log_id);
+        let question = AppendEntriesRequest { prev_log_id, entries: Vec::new(), ..request };
+        // Any other result is left to the whole append, whose answer openraft gets.
+        if let Ok(Ok(AppendAnswer::Matches(_))) = timeout(self.deadlines.silence, self.ask(&question)).await {
+            request.entries.drain(..=position);
+            request.prev_log_id = prev_log_id;
+        }
+        request
+    }
+
+    /// Sends one append on a stream of its own, because a conflict ends a stream.
+    async fn ask(&self, question: &AppendEntriesRequest<Types>) -> io::Result<AppendAnswer> {
+        let (mut writer, mut reader) = self.open(Channel::RaftAppend, self.deadlines.open).await?;
+        writer.send_unchanged(&encode(self.to, question)?).await?;
+        writer.finish();
+        Ok(reader.expect::<AppendAnswer>().await?)
+    }
+
+    /// Another client for the same voter and lane.
+    fn duplicate(&self) -> Self {
+        let (peers, name, address) = (self.peers.clone(), self.name.clone(), self.address.clone());
+        let (election, progress) = (self.election.clone(), self.progress.clone());
+        Self { peers, name, address, election, progress, heartbeats: None, ..*self }
+    }
+
     fn watch(&self, writer: &FrameWriter) -> TransferWatch {
         TransferWatch { traffic: writer.traffic(), progress: self.progress.clone(), limit: self.deadlines.silence }
     }
+}
+
+/// The position of the last entry from which on the entries exceed [`SENT_UNASKED`].
+fn last_worth_a_question(entries: &[Entry]) -> Option<usize> {
+    let mut bytes = 0;
+    entries.iter().rposition(|entry| {
+        if let EntryPayload::Normal(batch) = &entry.payload {
+            bytes += batch.bytes().len();
+        }
+        bytes > SENT_UNASKED
+    })
 }
 
 /// Waits for the answers to appends or to a snapshot, for as long as the transfer moves.
@@ -520,6 +573,9 @@ const LOOK: Duration = Duration::from_secs(1);
 const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(50);
 /// If heartbeats are rarer, an empty append waits this long for another append to replace it.
 const COMMIT_WAITS: Duration = Duration::from_millis(5);
+/// The first append of a stream may carry this many bytes that the follower may already have. They take 26 ms at
+/// 10 Mbit/s. For more, the leader spends a round trip to ask.
+const SENT_UNASKED: usize = 32 << 10;
 /// The pause between two attempts to reach a voter that does not answer.
 const BACKOFF: Duration = Duration::from_millis(100);
 

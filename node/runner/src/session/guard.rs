@@ -26,7 +26,9 @@ impl<P: Processes> Runner<P> {
                 tracing::warn!(%session, "no beat was answered in time: the guard has killed what ran under this session");
                 self.session_over();
             }
+            ChildEvent::Guard(FromGuard::Fenced { session }) => self.guard.fenced(*session),
             ChildEvent::Guard(FromGuard::Gone { session }) => {
+                self.guard.fenced(*session);
                 if self.holds(*session) {
                     self.session_over();
                 }
@@ -38,11 +40,15 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Returns the message that the guard has failed to send in time, if any.
-    pub(super) fn silence(&mut self) -> Option<Silence> {
+    /// Returns the message that the guard has failed to send in time, if any. `is_idle` says that no event waits to be
+    /// read.
+    pub(super) fn silence(&mut self, is_idle: bool) -> Option<Silence> {
         let now = self.processes.now();
         if self.guard.is_silent(now) {
             return Some(Silence::Unanswered(self.guard.patience()));
+        }
+        if is_idle && self.guard.fence_is_overdue(now) {
+            return Some(Silence::Unfenced);
         }
         let SessionState::Held(session) = &mut self.state else { return None };
         session.lease.fence_is_missing(now).then_some(Silence::Unfenced)

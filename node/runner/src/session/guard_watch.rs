@@ -5,11 +5,21 @@
 //!
 //! The guard handles messages in order. So the report of a start shows that it is still working through the messages
 //! before a call.
+//!
+//! A node that was paused may find its lease over before it has read the report of the fence. The guard then still owes
+//! that report, and has much less time for it than for other answers.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use pando_protocol::ids::SessionId;
+
 use crate::guard::BootTime;
+use crate::lease::FENCE_PATIENCE;
+
+/// The node looks this often for an owed fence, spread over [`FENCE_PATIENCE`]. It counts looks instead of time, so
+/// that a further pause of the node costs the guard only one of them.
+const FENCE_LOOKS: u32 = 10;
 
 /// The answers that the guard owes, and since when.
 #[derive(Debug)]
@@ -26,13 +36,31 @@ pub struct GuardWatch {
     answered: u64,
     /// The time of the last check.
     judged: BootTime,
+    fence: Option<OwedFence>,
+}
+
+/// The fence of a session whose lease has run out, until the guard reports it.
+#[derive(Debug)]
+struct OwedFence {
+    session: SessionId,
+    looks: u32,
+    next_look: BootTime,
 }
 
 impl GuardWatch {
     /// Watches a guard that has just started. It may take half a lease for each answer.
     pub fn new(lease: Duration, now: BootTime) -> Self {
         let (patience, pause) = (lease / 2, lease / 3);
-        Self { patience, pause, unconfirmed_since: None, calls: VecDeque::new(), called: 0, answered: 0, judged: now }
+        Self {
+            patience,
+            pause,
+            unconfirmed_since: None,
+            calls: VecDeque::new(),
+            called: 0,
+            answered: 0,
+            judged: now,
+            fence: None,
+        }
     }
 
     /// Notes a new call, and returns its number.
@@ -91,6 +119,29 @@ impl GuardWatch {
         }
         let oldest = self.calls.front().map(|(_, since)| *since);
         self.unconfirmed_since.into_iter().chain(oldest).any(|since| now.since(since) >= self.patience)
+    }
+
+    /// Notes that the lease of a session has run out, and that the guard has not reported its fence yet.
+    pub fn expect_fence(&mut self, session: SessionId, now: BootTime) {
+        self.fence = Some(OwedFence { session, looks: 0, next_look: now.plus(FENCE_PATIENCE / FENCE_LOOKS) });
+    }
+
+    /// Notes that the guard has killed the runs of a session.
+    pub fn fenced(&mut self, session: SessionId) {
+        self.fence.take_if(|fence| fence.session == session);
+    }
+
+    /// When the caller must next call [`Self::fence_is_overdue`].
+    pub fn next_look(&self) -> Option<BootTime> {
+        self.fence.as_ref().map(|fence| fence.next_look)
+    }
+
+    /// Whether the guard has had its time for an owed fence. The caller must have read all events that were waiting.
+    pub fn fence_is_overdue(&mut self, now: BootTime) -> bool {
+        let Some(fence) = self.fence.as_mut().filter(|fence| now >= fence.next_look) else { return false };
+        fence.looks += 1;
+        fence.next_look = now.plus(FENCE_PATIENCE / FENCE_LOOKS);
+        fence.looks >= FENCE_LOOKS
     }
 
     fn owe_since(&mut self, now: BootTime) {
@@ -168,5 +219,18 @@ mod tests {
         assert_eq!(silent(&mut watch, 100, 300), None);
         assert!(!watch.is_silent(at(60_000)), "the word may wait to be read");
         assert_eq!(silent(&mut watch, 60_100, 90_000), Some(61_000));
+    }
+
+    #[test]
+    fn an_owed_fence_is_overdue_after_the_node_has_run_for_a_tenth_of_a_second() {
+        let overdue = |watch: &mut GuardWatch, from, until| (from..until).find(|ms| watch.fence_is_overdue(at(*ms)));
+        let mut watch = GuardWatch::new(LEASE, at(0));
+        watch.expect_fence(SessionId(2), at(5_000));
+        watch.fenced(SessionId(1));
+        assert_eq!(overdue(&mut watch, 5_000, 6_000), Some(5_100));
+        watch.expect_fence(SessionId(3), at(7_000));
+        assert_eq!(overdue(&mut watch, 60_000, 61_000), Some(60_090), "a pause counts as one look");
+        watch.fenced(SessionId(3));
+        assert_eq!((overdue(&mut watch, 61_000, 62_000), watch.next_look()), (None, None));
     }
 }

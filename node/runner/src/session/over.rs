@@ -20,7 +20,10 @@ impl<P: Processes> Runner<P> {
     /// Ends the session if its lease has run out.
     pub(super) fn end_lease(&mut self) {
         let SessionState::Held(session) = &self.state else { return };
-        if session.lease.is_over(self.processes.now()) {
+        let now = self.processes.now();
+        if session.lease.is_over(now) {
+            // A report of the fence would have ended the session already.
+            self.guard.expect_fence(session.id, now);
             tracing::warn!(session = %session.id, "the lease has ended: killing the children of this session");
             self.session_over();
         }
