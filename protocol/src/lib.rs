@@ -28,6 +28,7 @@ pub mod input;
 pub mod job;
 #[cfg(feature = "json")]
 pub mod json;
+pub mod keyed;
 pub mod live;
 pub mod logs;
 pub mod mail;
