@@ -157,6 +157,10 @@ async fn assert_stored_content(folder: &TempDir, ask: impl AsyncFn(Query) -> Val
         if then["schedules"] != json!([]) {
             changing.extend(["enqueued", "done", "waiting", "in_flight", "bytes", "redelivered"]);
         }
+        // A greeter holds only a reply, and the cluster forgets that after a minute.
+        if then["path"].as_str().unwrap().ends_with("/greeter") && now["bytes"] == 0 {
+            changing.push("bytes");
+        }
         assert_holds("mailbox", now, &without(&then, &changing));
     }
     assert_holds("tokens", &ask(Query::Tokens(None)).await, &json!(each("tokens.json")));
