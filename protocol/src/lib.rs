@@ -13,6 +13,8 @@
 pub mod added;
 pub mod backup;
 pub mod cause;
+#[cfg(feature = "worker")]
+pub mod child;
 #[cfg(feature = "client")]
 pub mod client;
 pub mod codec;
