@@ -14,6 +14,8 @@ pub const MAX_KEY: usize = 256;
 pub const MAX_STATE: usize = 64 << 10;
 /// The most that the reply, the state and the follow-ups of one `done` may weigh together.
 pub const MAX_EFFECTS: usize = 2 << 20;
+/// What a header of a follow-up weighs beside its name and value. Without it, many tiny headers could overflow a frame.
+const HEADER_OVERHEAD: usize = 18;
 
 /// Checks a key.
 ///
@@ -59,7 +61,9 @@ impl Effects {
     /// What counts against [`MAX_EFFECTS`].
     pub fn weight(&self) -> usize {
         let state = if let StateChange::Replace(state) = &self.state { state.len() } else { 0 };
-        let follow_ups = self.follow_ups.iter().map(|one| one.to.as_str().len() + one.message.weight() as usize);
+        let follow_ups = self.follow_ups.iter().map(|FollowUp { to, message, .. }| {
+            to.as_str().len() + message.weight() as usize + message.headers.len() * HEADER_OVERHEAD
+        });
         self.reply.as_ref().map_or(0, Payload::len) + state + follow_ups.sum::<usize>()
     }
 
