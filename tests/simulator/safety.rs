@@ -44,7 +44,8 @@ impl Safety {
             self.compare(index, applied, &published.cluster, books);
         }
         if let Some((_, newest)) = self.states.values().next_back() {
-            books.has_keys = newest.head.rules >= KEYS.since && newest.nodes.values().all(|node| node.rules >= KEYS.since);
+            books.has_keys =
+                newest.head.rules >= KEYS.since && newest.nodes.values().all(|node| node.rules >= KEYS.since);
             books.new_crashes.drain(..).for_each(|crash| self.charges.check(crash, newest));
         }
     }

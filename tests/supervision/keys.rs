@@ -295,7 +295,8 @@ fn state_is_listed_backed_up_and_never_deleted_by_accident() {
     actors.say("a1", store("1"));
     actors.say("b1", store("2"));
     let list = |after| report::keys(&actors.0.cluster, &path(WORKER), after, 2, true).unwrap().0;
-    let rows: Vec<_> = [list(""), list("b")].concat().into_iter().map(|row| (row.key, row.bytes, row.messages)).collect();
+    let rows: Vec<_> =
+        [list(""), list("b")].concat().into_iter().map(|row| (row.key, row.bytes, row.messages)).collect();
     assert_eq!(rows, [("a".into(), Some(1), 0), ("b".into(), Some(1), 1), ("c".into(), None, 1)]);
     let saved = from_parts(parts(&backup::portable(actors.0.cluster.clone(), 1))).unwrap();
     assert_eq!(saved.mailbox(&path(WORKER)).unwrap().keys, actors.mailbox(WORKER).keys);

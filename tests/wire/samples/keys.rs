@@ -53,7 +53,10 @@ pub fn compare(golden: &mut Golden) {
     golden.values("KeyResults", &words);
 
     let part = Part::KeyState(path(), "alice".into(), "state".into());
-    golden.values("KeyVariants", &[(part, State::Behind(300), Chore::DeleteStates, DeathKind::Expired, LeaderWord::Rules(7))]);
+    golden.values(
+        "KeyVariants",
+        &[(part, State::Behind(300), Chore::DeleteStates, DeathKind::Expired, LeaderWord::Rules(7))],
+    );
     let label = MessageLabel { key: Some("alice".into()), expires: Some(time), ..MessageLabel::default() };
     golden.values("KeyedContent", &[Content::new("hello".into(), label, time, 2)]);
     golden.values("KeyFacts", &[Some("alice".into()), None].map(|first| EventFacts::StatesDeleted { count: 2, first }));

@@ -35,7 +35,10 @@ fn check(mailbox: &Mailbox) -> Result<(), Broken> {
     }
     let bytes = keys.states.iter().map(|(key, state)| state_weight(key, state)).sum();
     if (behind, held, bytes) != (keys.behind, keys.held, keys.state_bytes) {
-        return Err(format!("{behind} behind, {held} held and {bytes} bytes are counted as {:?}", mailbox.key_summary()));
+        return Err(format!(
+            "{behind} behind, {held} held and {bytes} bytes are counted as {:?}",
+            mailbox.key_summary()
+        ));
     }
     let must_wake = !mailbox.overfull_targets.is_empty() || !mailbox.queues.expiring.is_empty();
     if must_wake && mailbox.wake.is_none() {

@@ -246,7 +246,11 @@ pub(super) fn suspects_are_kept_apart(cluster: &Cluster) -> Result<(), Broken> {
 /// Only one node may run dry for a trial, and only one worker for suspects. All others keep their full speed.
 pub(super) fn nothing_waits_that_a_free_worker_could_take(cluster: &Cluster) -> Result<(), Broken> {
     each_today(cluster, |_, mailbox| {
-        if mailbox.paused || mailbox.closed.is_some() || !mailbox.sweeps.is_empty() || !mailbox.overfull_targets.is_empty() {
+        if mailbox.paused
+            || mailbox.closed.is_some()
+            || !mailbox.sweeps.is_empty()
+            || !mailbox.overfull_targets.is_empty()
+        {
             return Ok(());
         }
         let Queues { fresh, again, risky, suspects, culprits, .. } = &mailbox.queues;

@@ -279,7 +279,11 @@ impl Books {
                 self.die(number, DeathKind::Closed);
                 self.reach("died with its mailbox");
             }
-            Chore::Review | Chore::PurgeDead | Chore::CancelScheduled | Chore::SetAsideScheduled | Chore::DeleteStates => {}
+            Chore::Review
+            | Chore::PurgeDead
+            | Chore::CancelScheduled
+            | Chore::SetAsideScheduled
+            | Chore::DeleteStates => {}
         }
     }
 
