@@ -36,7 +36,7 @@ def enter_private_network() -> None:
 
 
 class Terminal:
-    """A folder with `examples` and `target/debug`, like a checkout, and the servers that were started in it."""
+    """A folder with `examples`, `protocol` and `target/debug`, like a checkout, and the servers that were started in it."""
 
     def __init__(self, home: Path, programs: Path) -> None:
         self.home = home
@@ -44,6 +44,7 @@ class Terminal:
         self.environment = {"HOME": str(home), "PATH": f"{programs}:{os.environ['PATH']}", "LANG": "C.UTF-8"}
         home.chmod(0o711)  # Children with another user have their folders below it.
         (home / "examples").symlink_to(REPOSITORY / "examples")
+        (home / "protocol").symlink_to(REPOSITORY / "protocol")
         (home / "target").mkdir()
         (home / "target/debug").symlink_to(programs)
 

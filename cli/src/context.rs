@@ -50,6 +50,8 @@ pub struct Environment {
     pub context: Option<OsString>,
     /// `PANDO_HOME`.
     pub pando_home: Option<OsString>,
+    /// `PANDO_NODE_SOCKET`, which a child has.
+    pub node_socket: Option<OsString>,
     /// `XDG_CONFIG_HOME`.
     pub config_home: Option<OsString>,
     /// `XDG_STATE_HOME`.
@@ -67,6 +69,7 @@ impl Environment {
             identity: read("PANDO_IDENTITY"),
             context: read("PANDO_CONTEXT"),
             pando_home: read("PANDO_HOME"),
+            node_socket: read(pando_protocol::child::SOCKET_VARIABLE),
             config_home: read("XDG_CONFIG_HOME"),
             state_home: read("XDG_STATE_HOME"),
             home: read("HOME"),
@@ -239,6 +242,12 @@ fn named_in_file(name: &str, environment: &Environment) -> Result<Context, Failu
 }
 
 fn nothing_known(environment: &Environment) -> Failure {
+    if environment.node_socket.is_some() {
+        return Failure::unreached(anyhow!(
+            "no cluster is known: a child can use only `pando send` and `pando ask` through its node; for other commands, \
+             name the cluster with --endpoints HOST:PORT --identity DIR"
+        ));
+    }
     let file = environment.context_file().map(|file| file.display().to_string()).unwrap_or_default();
     Failure::unreached(anyhow!(
         "no cluster is known: no --endpoints, no PANDO_ENDPOINTS, and no context in {file}; `pando dev` starts a cluster here, \

@@ -21,6 +21,7 @@ mod message_text;
 mod output;
 #[cfg(test)]
 mod scripted_node;
+mod sender;
 mod stderr;
 mod terminal;
 mod values;

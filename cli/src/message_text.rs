@@ -2,8 +2,10 @@
 
 use std::fmt::Write;
 
-use pando_protocol::mail::{AttemptEnd, AttemptRow, Headers};
+use pando_protocol::keyed::Marks;
+use pando_protocol::mail::{AttemptEnd, AttemptRow, Headers, Shown};
 use pando_protocol::safe_text::one_line;
+use pando_protocol::schedule::describe_due;
 
 use crate::human;
 use crate::output::Style;
@@ -19,15 +21,36 @@ pub fn preview(payload: &str) -> String {
     one_line(&preview).to_string()
 }
 
-/// The headers and the payload.
-pub fn content(headers: &Headers, payload: &str, base64: Option<&str>, bytes: u64, colour: bool) -> String {
-    let mut text = String::new();
-    for (name, value) in headers {
+/// The key in the headers of a row. It is empty if the message has none.
+pub fn key(headers: &Headers) -> String {
+    Marks::take_from(&mut headers.clone()).key.unwrap_or_default()
+}
+
+/// The key, the expiry, the headers, the payload, and the state that the message met.
+pub fn content(headers: &Headers, payload: &str, base64: Option<&str>, bytes: u64, now: u64, colour: bool) -> String {
+    let (mut text, mut headers) = (String::new(), headers.clone());
+    let Marks { key, state, expires, .. } = Marks::take_from(&mut headers);
+    text.extend(key.map(|key| format!("  key: {}\n", one_line(&key))));
+    text.extend(expires.map(|time| format!("  expiry: {}\n", describe_due(time, now))));
+    for (name, value) in &headers {
         text.push_str(&format!("  header {}: {}\n", one_line(name), one_line(value)));
     }
-    let title = format!("{}, {}", if base64.is_some() { "base64" } else { "payload" }, human::count(bytes, "byte"));
-    text.push_str(&format!("\n{}\n", Style::Dim.paint(&title, colour)));
-    quote(&mut text, "  ", base64.unwrap_or(payload));
+    let title = if base64.is_some() { "base64" } else { "payload" };
+    text.push_str(&block(title, bytes, base64.unwrap_or(payload), colour));
+    if let Some(state) = state {
+        let (title, shown) = match state.shown() {
+            Shown::Text(shown) => ("state that it met", shown),
+            Shown::Base64(shown) => ("state that it met, as base64", shown),
+        };
+        text.push_str(&block(title, state.len() as u64, &shown, colour));
+    }
+    text
+}
+
+fn block(title: &str, bytes: u64, shown: &str, colour: bool) -> String {
+    let title = format!("{title}, {}", human::count(bytes, "byte"));
+    let mut text = format!("\n{}\n", Style::Dim.paint(&title, colour));
+    quote(&mut text, "  ", shown);
     text
 }
 

@@ -15,7 +15,7 @@ pub struct LeftoverFlags {
     /// If this removes a mailbox, keep its messages as dead letters
     #[arg(long, conflicts_with = "purge")]
     dead_letter: bool,
-    /// If this removes a mailbox, delete its messages and dead letters
+    /// If this removes a mailbox, delete its messages, dead letters and state
     #[arg(long)]
     purge: bool,
 }

@@ -27,7 +27,7 @@ use pando_supervision::{Batch, Cluster, Command, Stamp, apply};
 
 use crate::directory::{self, Directory, KnownMembers};
 use crate::memory::capacity::Capacity;
-use crate::peer::{PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall, PeerItem};
+use crate::peer::{AwaitedReply, PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall, PeerItem};
 use crate::raft::sealed::Sealed;
 use crate::raft::types::{self, Types};
 use crate::raft::wire::{
@@ -153,8 +153,11 @@ fn words_between_nodes(golden: &mut Golden) {
         task(StreamStep::Read(300)),
         task(StreamStep::Write(300, vec![0, 255].into())),
         task(StreamStep::Close),
+        PeerCall::Replies,
     ];
     golden.values("PeerCall", &calls);
+    let awaited = AwaitedReply { of: "/shop/orders".parse().unwrap(), number: 300, by: "till".parse().unwrap() };
+    golden.values("AwaitedReply", &[awaited]);
     let limits = ResourceLimits { memory: Some(1), millicores: Some(2), processes: Some(3), open_files: Some(4) };
     let usage = Some(ResourceUsage { memory_bytes: 5, cpu_ms: 6, cpu_percent: 7, limits });
     let live = LiveRun { status: Some("busy".into()), reloading: true, stopping: false, reloads: Some(8), usage };

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::obituary::{obituary_limit, tell_guard, voters_to_tell};
-use crate::api::Api;
+use crate::api::{Api, NodeSocket};
 use crate::config::Config;
 use crate::control::Control;
 use crate::deadline::until_stopped;
@@ -91,7 +91,11 @@ impl StartedNode {
             let follow = crate::telemetry::traces::follow(control, resources.traces.clone(), resources.cluster.clone());
             tasks.spawn_on(until_stopped(stop, follow), &Pool::Work.handle());
         }
-        let runner = RunnerParts::start(claim, sessions.clone(), &resources, &mut tasks).await?;
+        // Played children have no processes that could connect.
+        let node_socket = crate::played::surroundings().is_none().then(NodeSocket::open).transpose();
+        let node_socket = node_socket.context("cannot open the socket through which children send")?;
+        let socket_name = node_socket.as_ref().map(|socket| socket.name().to_owned());
+        let runner = RunnerParts::start(claim, sessions.clone(), socket_name, &resources, &mut tasks).await?;
         tasks.spawn(checks::watch(&resources, control, runner.handle.clone()));
         let local = LocalChildren::new(
             config.name.clone(),
@@ -103,6 +107,9 @@ impl StartedNode {
         tasks.spawn(until_stopped(stop, report));
         let (api, dashboard) = serve_api(voter.as_ref(), sessions, &local, &resources, &mut tasks);
         tasks.spawn_on(services::serve(service_setup(&resources, &api), dialled, stop.clone()), &Pool::Work.handle());
+        if let Some(socket) = node_socket {
+            tasks.spawn_on(until_stopped(stop, socket.serve(api.clone())), &Pool::Work.handle());
+        }
         if let Some(dns) = dns {
             tasks.spawn_on(dns.serve(api.clone(), config.advertise.clone(), stop.clone()), &Pool::Read.handle());
         }
@@ -245,12 +252,13 @@ impl RunnerParts {
     async fn start(
         claim: FolderClaim,
         sessions: Option<SessionService>,
+        node_socket: Option<String>,
         resources: &Resources,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self> {
         let Resources { config, peers, directory, tuning, stop, .. } = resources;
         let FolderClaim { lock, mark, record } = claim;
-        let (children, events) = launch_children(resources, lock, mark).await?;
+        let (children, events) = launch_children(resources, lock, mark, node_socket).await?;
         let telling = tell_guard(children.clone(), config.name.clone(), directory.clone(), peers.affiliation().clone());
         tasks.spawn(until_stopped(stop, telling));
         let own_voter = sessions.map(|(control, lease_task)| OwnVoter {
@@ -281,6 +289,7 @@ async fn launch_children(
     resources: &Resources,
     lock: GuardLock,
     mark: String,
+    node_socket: Option<String>,
 ) -> Result<(ChildProcesses, mpsc::Receiver<ChildEvent>)> {
     let Resources { config, directory, disk, traces, files, .. } = resources;
     let mut options =
@@ -288,6 +297,7 @@ async fn launch_children(
     options.identity.clone_from(&config.identity);
     options.voters = voters_to_tell(&config.name, directory, None);
     options.obituary_limit = obituary_limit(&config.times);
+    options.node_socket = node_socket;
     options.traces = traces.clone();
     options.files = files.clone();
     options.disk = disk.clone();

@@ -4,7 +4,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::ids::{Incarnation, NodeName, Path, TokenName};
-use crate::mail::{Duplicates, Sent};
+use crate::keyed::Marks;
+use crate::mail::{DeadLetterRow, Duplicates, MessageRow, Sent, Shown};
 use crate::message::{Difference, DifferenceKind, LogLine, ViewAge};
 use crate::trouble::Trouble;
 use crate::view::{BuildRow, ClusterRow, EventRow, MemberRow, NodeRow, TreeRow, VoterRow};
@@ -58,7 +59,7 @@ pub struct ClusterJson {
     /// The random id of the cluster. Only `pando cluster status` and `/v1/cluster` show it, from version 7 of the rules on.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
-    /// Slow disks, wrong clocks and the like. Only the status has them, and only if there are any.
+    /// Slow disks, wrong clocks, stalled mailboxes and the like. Only the status has them, and only if there are any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub troubles: Vec<Trouble>,
@@ -218,6 +219,70 @@ impl SentJson {
 
 fn has_no_duplicates(duplicates: &Duplicates) -> bool {
     *duplicates == Duplicates::default()
+}
+
+/// A message that is scheduled, waits or is in flight.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = MessageRow)]
+pub struct MessageJson {
+    // Generated clients know this schema by the name of the row, so the row cannot be a schema of its own.
+    #[serde(flatten)]
+    #[schema(inline)]
+    row: MessageRow,
+    /// Its key.
+    key: Option<String>,
+    /// When it expires, in milliseconds since the Unix epoch.
+    expires: Option<u64>,
+}
+
+impl MessageJson {
+    /// The JSON of each row.
+    pub fn list(rows: Vec<MessageRow>) -> Vec<Self> {
+        rows.into_iter().map(Self::from).collect()
+    }
+}
+
+impl From<MessageRow> for MessageJson {
+    fn from(mut row: MessageRow) -> Self {
+        let Marks { key, expires, state: _ } = Marks::take_from(&mut row.headers);
+        Self { row, key, expires }
+    }
+}
+
+/// A dead letter.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = DeadLetterRow)]
+pub struct DeadLetterJson {
+    #[serde(flatten)]
+    #[schema(inline)]
+    row: DeadLetterRow,
+    /// Its key.
+    key: Option<String>,
+    /// The state that it met, if there was one and it is UTF-8.
+    state: Option<String>,
+    /// The state that it met, if it is not UTF-8.
+    state_base64: Option<String>,
+    /// Its expiry, in milliseconds since the Unix epoch.
+    expires: Option<u64>,
+}
+
+impl DeadLetterJson {
+    /// The JSON of each row.
+    pub fn list(rows: Vec<DeadLetterRow>) -> Vec<Self> {
+        rows.into_iter().map(Self::from).collect()
+    }
+}
+
+impl From<DeadLetterRow> for DeadLetterJson {
+    fn from(mut row: DeadLetterRow) -> Self {
+        let Marks { key, expires, state } = Marks::take_from(&mut row.headers);
+        let (state, state_base64) = match state.map(|state| state.shown()) {
+            Some(Shown::Text(text)) => (Some(text), None),
+            Some(Shown::Base64(encoded)) => (None, Some(encoded)),
+            None => (None, None),
+        };
+        Self { row, key, state, state_base64, expires }
+    }
 }
 
 /// A token that was just created.

@@ -13,6 +13,8 @@
 pub mod added;
 pub mod backup;
 pub mod cause;
+#[cfg(feature = "worker")]
+pub mod child;
 #[cfg(feature = "client")]
 pub mod client;
 pub mod codec;
@@ -28,6 +30,7 @@ pub mod input;
 pub mod job;
 #[cfg(feature = "json")]
 pub mod json;
+pub mod keyed;
 pub mod live;
 pub mod logs;
 pub mod mail;

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::added::table as added;
 use crate::cause::CauseClass;
 use crate::ids::{Incarnation, NodeName, Path};
+use crate::keyed::Effects;
 use crate::schedule::ScheduleRow;
 
 /// Most bytes in the payload of a message, or in a reply.
@@ -250,11 +251,15 @@ pub enum DeathKind {
     Rejected,
     /// Its mailbox was taken out of its tree, and an operator had what was in it kept.
     Closed,
+    /// It still waited for a worker when its expiry had passed.
+    Expired,
 }
 
 impl DeathKind {
-    /// Every kind, in order.
+    /// The kinds of the second release. Its length is part of its type, so it cannot grow: see [`Self::KNOWN`].
     pub const ALL: [Self; 4] = [Self::Attempts, Self::NodeLosses, Self::Rejected, Self::Closed];
+    /// Every kind that this build knows, in order.
+    pub const KNOWN: &[Self] = &[Self::Attempts, Self::NodeLosses, Self::Rejected, Self::Closed, Self::Expired];
 
     /// The stable word for it.
     pub fn as_str(self) -> &'static str {
@@ -263,6 +268,7 @@ impl DeathKind {
             Self::NodeLosses => "node_losses",
             Self::Rejected => "rejected",
             Self::Closed => "closed",
+            Self::Expired => "expired",
         }
     }
 }
@@ -334,7 +340,8 @@ impl Settlement {
     pub fn weight(&self) -> usize {
         let said = match &self.word {
             Word::Done { reply } => reply.as_ref().map_or(0, Payload::len),
-            Word::Failed { error } | Word::Rejected { error } => error.len(),
+            Word::DoneWith(effects) => effects.weight(),
+            Word::Failed { error } | Word::Rejected { error } | Word::RetryAfter { error, .. } => error.len(),
             Word::Returned | Word::Untouched => 0,
         };
         SETTLEMENT_OVERHEAD + said
@@ -366,6 +373,15 @@ pub enum Word {
     Returned,
     /// The worker never saw it: it waited for its turn at the node for too long.
     Untouched,
+    /// Like [`Self::Done`], with a change of state or with follow-ups. It needs version 7 of the rules.
+    DoneWith(Box<Effects>),
+    /// Like [`Self::Failed`], but the worker chooses the retry delay. It needs version 7 of the rules.
+    RetryAfter {
+        /// Why; at most [`MAX_FAILURE`] bytes.
+        error: String,
+        /// The delay.
+        after: Duration,
+    },
 }
 
 /// What a worker is ready for.

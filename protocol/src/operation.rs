@@ -6,6 +6,7 @@
 use crate::backup::RestoreStep;
 use crate::ids::{NodeName, Path, TreeName};
 use crate::job::JobAction;
+use crate::keyed::Sending;
 use crate::mail::{Leftover, Letters, NewMessage};
 use crate::message::Change;
 use crate::on_demand::OnDemandChange;
@@ -40,6 +41,7 @@ pub enum Operation<'a> {
     PurgeWaiting(&'a Path),
     PurgeMessages { from: &'a Path, ids: &'a [String] },
     Job(&'a Path, JobAction),
+    DeleteStates { from: &'a Path, keys: Option<&'a [String]> },
 }
 
 impl Change {
@@ -53,17 +55,37 @@ impl Change {
         if leftover == Leftover::Refuse { Self::Delete(tree) } else { Self::DeleteLeaving(tree, leftover) }
     }
 
-    /// Sends messages now or later, without asking for a reply.
+    /// Sends messages now or later without asking for a reply, in the oldest form that can say it.
     pub fn send(to: Path, messages: Vec<NewMessage>, when: Option<SendTime>) -> Self {
         match when {
+            _ if messages.iter().any(NewMessage::has_key_or_expiry) => {
+                Self::SendWith(Box::new(Sending { when, ..Sending::new(to, messages) }))
+            }
             Some(when) => Self::SendLater { to, messages, when },
             None => Self::Send { to, messages, asks: None },
         }
     }
 
+    /// Sends one message and has its reply kept for `by`, in the oldest form that can say it.
+    pub fn ask(to: Path, message: NewMessage, by: NodeName) -> Self {
+        if message.has_key_or_expiry() {
+            return Self::SendWith(Box::new(Sending { asks: Some(by), ..Sending::new(to, vec![message]) }));
+        }
+        Self::Send { to, messages: vec![message], asks: Some(by) }
+    }
+
     /// Forgets a node. With `is_dead` the operator confirms that its machine is gone.
     pub fn remove_node(node: NodeName, is_dead: bool) -> Self {
         if is_dead { Self::RemoveDeadNode(node) } else { Self::RemoveNode(node) }
+    }
+
+    /// The target and the messages, if this change sends some.
+    pub fn sending_mut(&mut self) -> Option<(&Path, &mut Vec<NewMessage>)> {
+        match self {
+            Self::Send { to, messages, .. } | Self::SendLater { to, messages, .. } => Some((to, messages)),
+            Self::SendWith(sending) => Some((&sending.to, &mut sending.messages)),
+            _ => None,
+        }
     }
 
     /// What this change means.
@@ -87,6 +109,11 @@ impl Change {
             Self::Undrain(node) => Operation::Undrain(node),
             Self::Send { to, messages, asks } => Operation::Send { to, messages, asks: asks.as_ref(), when: None },
             Self::SendLater { to, messages, when } => Operation::Send { to, messages, asks: None, when: Some(*when) },
+            Self::SendWith(sending) => {
+                let Sending { to, messages, asks, when, child: _ } = sending.as_ref();
+                Operation::Send { to, messages, asks: asks.as_ref(), when: *when }
+            }
+            Self::DeleteStates { from, keys } => Operation::DeleteStates { from, keys: keys.as_deref() },
             Self::CancelScheduled { from, ids } => Operation::CancelScheduled { from, ids: ids.as_deref() },
             Self::Token(change) => Operation::Token(change),
             Self::Restore(step) => Operation::Restore(step),

@@ -290,6 +290,9 @@ pub enum LeaderWord {
     Routes(Arc<ServiceRoutes>),
     /// Takes the place of [`Self::Routes`] for runners that know version 7 of the rules.
     Routing(Arc<RoutingTable>),
+    /// The version of the rules that the cluster uses. It comes before the first [`Self::Hands`] under that version. Only
+    /// runners that know version 7 of the rules get this.
+    Rules(u32),
 }
 
 impl LeaderWord {

@@ -249,6 +249,9 @@ pub struct ProcessSpec {
     /// Set if it runs to its end, once or on a schedule.
     #[serde(default, with = "added::JobKeys")]
     pub job: Option<Box<JobSpec>>,
+    /// Further mailboxes to which it may send. A path also stands for all mailboxes below it.
+    #[serde(default, with = "added::SendsToKey")]
+    pub sends_to: BTreeSet<Path>,
 }
 
 /// A program and its arguments.
@@ -495,6 +498,7 @@ impl ProcessSpec {
             max_node_losses: None,
             local_restarts: None,
             job: None,
+            sends_to: BTreeSet::new(),
             alive: None,
             port: None,
             ports: Box::default(),

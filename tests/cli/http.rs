@@ -4,6 +4,7 @@ mod access;
 mod client;
 mod document;
 mod input;
+mod keys;
 mod limits;
 mod routes;
 mod streams;

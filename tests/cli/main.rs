@@ -9,14 +9,17 @@ use serde_json::Value;
 
 mod addresses;
 mod backups;
+mod bank;
 mod changing;
 mod dev;
 mod dns;
 mod exit_codes;
 mod failed_messages;
+mod from_child;
 mod health_checks;
 mod http;
 mod jobs;
+mod keys;
 #[path = "../outside/literals.rs"]
 mod literals;
 mod logs;

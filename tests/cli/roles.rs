@@ -6,7 +6,7 @@ use pando_tests::cluster::{Cluster, Options};
 use super::{Ran, TREE, apply_with_mailboxes, pando, spec_file};
 
 /// Every verb that reads.
-const READING: [&str; 24] = [
+const READING: [&str; 25] = [
     "tree",
     "status",
     "explain /t/stay",
@@ -29,11 +29,12 @@ const READING: [&str; 24] = [
     "schedule ls",
     "mailbox show /t/fed",
     "mailbox ls /t/fed --messages",
+    "state ls /t/fed",
     "dead-letters ls /t/fed",
     "dead-letters redrive /t/fed --dry-run",
 ];
 /// Every verb that only an admin may use.
-const CHANGING: [&str; 38] = [
+const CHANGING: [&str; 40] = [
     "apply t.toml",
     "delete t",
     "delete t --purge",
@@ -57,6 +58,8 @@ const CHANGING: [&str; 38] = [
     "mailbox pause /t/fed",
     "mailbox resume /t/fed",
     "schedule cancel /t/fed --all",
+    "state delete /t/fed alice --yes",
+    "state delete /t/fed --all --yes",
     "mailbox purge /t/fed --yes",
     "mailbox purge /t/fed --id x --yes",
     "dead-letters redrive /t/fed --id x",
@@ -74,14 +77,15 @@ const CHANGING: [&str; 38] = [
     "apply t.toml --dead-letter",
 ];
 /// Every verb that puts messages into mailboxes.
-const PRODUCING: [&str; 4] = [
+const PRODUCING: [&str; 5] = [
     "send /t/fed hello --delay 1h",
     "send /t/fed hello",
+    "send /t/fed hello --key alice",
     "send /t/fed --lines t.toml",
     "ask /t/fed hello --timeout 0s",
 ];
-/// Every verb that asks no cluster, and those that need a terminal, a browser, a backup, a dead letter or a message.
-const OTHERS: [&str; 12] = [
+/// Every verb that asks no cluster, and those that need a terminal, a browser, a backup, a dead letter, a message or a state.
+const OTHERS: [&str; 13] = [
     "certs renew",
     "completions",
     "dev kill",
@@ -94,6 +98,7 @@ const OTHERS: [&str; 12] = [
     "cluster snapshot restore",
     "dead-letters show",
     "mailbox show-message",
+    "state show",
 ];
 /// A worker, to be added to [`TREE`].
 const FED: &str = r#"
@@ -165,6 +170,7 @@ async fn a_producer_sends_and_asks_and_does_nothing_else() {
         pando_as(&cluster, "till", node, "send /t/fed hello").with_code(0);
         pando_as(&cluster, "till", node, "send /t/fed hello --delay 1h").with_code(0);
         pando_as(&cluster, "till", node, "send /t/fed --lines t.toml").with_code(0);
+        pando_as(&cluster, "till", node, "ask /t/fed hello --key alice --timeout 0s").with_code(5);
         // Nobody answers, and that is all that is wrong.
         let asked = pando_as(&cluster, "till", node, "ask /t/fed hello --timeout 0s").with_code(5);
         assert!(asked.stderr.contains("the message stays in the mailbox"), "{asked:#?}");

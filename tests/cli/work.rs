@@ -39,6 +39,28 @@ async fn only_the_exit_code_of_a_handler_that_ran_decides_about_a_message() {
     assert!(pando(&cluster, "explain broken/w").stdout.contains("no-such-program"));
 }
 
+#[tokio::test]
+async fn a_script_keeps_state_for_each_key_and_a_failed_attempt_changes_nothing() {
+    let cluster = one_node().await;
+    let script = r#"
+        step=$(cat)
+        count=$(( $(cat "$PANDO_STATE") + 1 ))
+        echo $count > "$PANDO_STATE"
+        if [ "$step" = pass ]; then echo '{"to":"/t/w","key":"bob","payload":"add"}' >> "$PANDO_SEND"; fi
+        if [ "$step" = pass ] && [ "$PANDO_ATTEMPT" = 1 ]; then echo 10ms > "$PANDO_RETRY_AFTER"; exit 75; fi
+        echo "$PANDO_KEY $count"
+    "#;
+    spec_file(&cluster, "count.sh", script);
+    let (program, script) = (programs::folder().join("pando"), cluster.folder().join("count.sh"));
+    let command = format!("[{program:?}, 'work', '--', 'sh', {script:?}]");
+    let spec = format!("name = 't'\n[[children]]\nid = 'w'\ncommand = {command}\nmailbox = {{ retry_delay = '10m' }}");
+    spec_file(&cluster, "t.toml", &spec);
+    apply_with_mailboxes(&cluster, "t.toml").await.with_code(0);
+    for (line, reply) in [("alice add", "alice 1"), ("alice pass", "alice 2"), ("bob add", "bob 2")] {
+        assert_eq!(pando(&cluster, &format!("ask t/w --key {line}")).with_code(0).stdout.trim_end(), reply);
+    }
+}
+
 /// The reply in the last line of a stream, as a node reads it.
 fn reply(stream: &[u8]) -> Result<Vec<u8>, String> {
     let mut lines = Lines::of(MAX_LINE);

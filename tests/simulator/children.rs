@@ -14,6 +14,8 @@ use pando_protocol::spec::Signal;
 use serde_json::{Value, json};
 
 use crate::books::{Books, Crash};
+use crate::clients::MAILBOX;
+use crate::keys::ECHO;
 use crate::surroundings::trace;
 
 /// How long a program takes to obey its stop signal.
@@ -35,7 +37,7 @@ pub struct Child {
 struct Worker {
     socket: UnixStream,
     unread: Vec<u8>,
-    /// The id and the name of each message that it holds.
+    /// The line and the name of each message that it holds.
     waiting: VecDeque<(Value, String)>,
     /// When it will be done with the first of them.
     busy_until: Option<u64>,
@@ -56,6 +58,11 @@ impl Child {
     /// Whether nobody has told it to end, and it does not plan to.
     pub fn is_steady(&self) -> bool {
         self.end.is_none()
+    }
+
+    /// The key of the message that it is handling.
+    pub fn running_key(&self) -> Option<&str> {
+        self.worker.as_ref().filter(|worker| worker.busy_until.is_some())?.waiting.front()?.0["key"].as_str()
     }
 
     pub fn stop(&mut self, signal: Signal, now: u64) {
@@ -105,7 +112,8 @@ impl Worker {
     /// Works for a millisecond. If a poison message ends the process, this returns its name.
     fn work(&mut self, now: u64, books: &mut Books) -> Option<String> {
         self.read();
-        let (id, name) = self.waiting.front().cloned()?;
+        let (line, name) = self.waiting.front().cloned()?;
+        let id = &line["id"];
         match self.busy_until {
             None => {
                 self.send(&json!({"type": "started", "id": id}));
@@ -118,7 +126,7 @@ impl Worker {
                 return Some(name);
             }
             Some(_) => {
-                self.send(&json!({"type": "done", "id": id}));
+                self.send(&done(&line, &name));
                 if name.starts_with("large") {
                     trace("a large message is handled");
                 }
@@ -137,12 +145,26 @@ impl Worker {
             return;
         }
         while let Some(length) = self.unread.iter().position(|byte| *byte == b'\n') {
-            let line: Value = serde_json::from_slice(&self.unread[..length]).expect("the node sends lines of JSON");
+            let mut line: Value = serde_json::from_slice(&self.unread[..length]).expect("the node sends lines of JSON");
             self.unread.drain(..=length);
             assert_ne!(line["type"], "error", "the node refused a correct line: {line}");
             if let Some(name) = line["payload"].as_str().and_then(|payload| payload.split(' ').next()) {
-                self.waiting.push_back((line["id"].clone(), name.to_owned()));
+                let name = name.to_owned();
+                line["payload"].take();
+                self.waiting.push_back((line, name));
             }
         }
     }
+}
+
+/// The result of a message. `keys` explains its state and its follow-up.
+fn done(message: &Value, name: &str) -> Value {
+    let mut done = json!({"type": "done", "id": message["id"]});
+    if let Some(key) = message["key"].as_str() {
+        done["state"] = format!("{} {name}", message["state"].as_str().unwrap_or_default()).into();
+        if key != ECHO {
+            done["send"] = json!([{"to": MAILBOX, "key": ECHO, "payload": format!("{ECHO}-{name}")}]);
+        }
+    }
+    done
 }

@@ -29,7 +29,7 @@ pub const MAX_ATTEMPTS: u32 = 2;
 pub const MAX_NODE_LOSSES: u32 = 2;
 /// The children that must run at the end: three servers and two workers.
 pub const STEADY_CHILDREN: usize = 5;
-const MAILBOX: &str = "/mail/worker";
+pub const MAILBOX: &str = "/mail/worker";
 
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -106,9 +106,13 @@ impl Clients {
     pub fn send(&mut self, kind: &str, bytes: usize, books: &mut Books) {
         books.offered += 1;
         let (name, acknowledged) = (format!("{kind}-{}", books.offered), self.acknowledged.0.clone());
-        let payload = format!("{name} {}", "x".repeat(bytes)).into_bytes().into();
-        let messages = vec![NewMessage { id: None, headers: Default::default(), payload }];
-        let change = Change::Send { to: MAILBOX.parse().expect("a path"), messages, asks: None };
+        let mut message = NewMessage::of(format!("{name} {}", "x".repeat(bytes)).into_bytes());
+        // Of every eight messages, three in a row get the same one of two keys.
+        if books.has_keys && books.offered % 8 < 3 {
+            message = message.with_key(format!("key-{}", books.offered / 8 % 2));
+            books.keyed.insert(name.clone());
+        }
+        let change = Change::send(MAILBOX.parse().expect("a path"), vec![message], None);
         self.act(async move |client| {
             if client.change(change, CALL_LIMIT).await.is_ok() {
                 _ = acknowledged.send(name);

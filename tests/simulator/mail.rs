@@ -8,6 +8,7 @@ use pando_supervision::Cluster;
 
 use crate::books::Books;
 use crate::clients::{MAX_ATTEMPTS, MAX_NODE_LOSSES};
+use crate::keys;
 use crate::surroundings::violate;
 
 /// What the states of a run have shown about its only mailbox.
@@ -28,6 +29,7 @@ impl MailHistory {
                 violate("acknowledged writes stand", format!("{name} was enqueued twice"));
             }
         }
+        cluster.mail.values().for_each(|mailbox| keys::check(mailbox, &self.numbers));
         for (id, session) in cluster.nodes.values().flat_map(|node| &node.sessions) {
             for delivery in session.deliveries.values() {
                 self.holders.entry(delivery.message).or_default().insert(*id);
@@ -56,6 +58,7 @@ pub fn nothing_is_lost(cluster: &Cluster, books: &Books) {
     if let Some(lost) = books.acknowledged.iter().find(|name| !books.handled.contains(*name) && !dead.contains(*name)) {
         violate("acknowledged writes stand", format!("the message {lost} is gone"));
     }
+    keys::no_state_is_lost(cluster, books);
 }
 
 /// The name and the cause of each dead letter.

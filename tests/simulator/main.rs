@@ -13,6 +13,7 @@ mod children;
 mod clients;
 mod guard;
 mod host;
+mod keys;
 mod machine;
 mod mail;
 mod network;

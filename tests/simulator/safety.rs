@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pando_node::types::LogId;
+use pando_protocol::added::KEYS;
 use pando_simulation::invariants;
 use pando_supervision::Cluster;
 
@@ -30,6 +31,7 @@ impl Safety {
 
     pub fn check(&mut self, machines: &[Machine], books: &mut Books) {
         no_child_runs_twice(machines);
+        crate::keys::no_key_runs_twice(machines);
         for (index, machine) in machines.iter().enumerate() {
             let Some(published) = machine.control().map(|control| control.published.borrow()) else { continue };
             let Some(applied) = published.applied else { continue };
@@ -42,6 +44,8 @@ impl Safety {
             self.compare(index, applied, &published.cluster, books);
         }
         if let Some((_, newest)) = self.states.values().next_back() {
+            books.has_keys =
+                newest.head.rules >= KEYS.since && newest.nodes.values().all(|node| node.rules >= KEYS.since);
             books.new_crashes.drain(..).for_each(|crash| self.charges.check(crash, newest));
         }
     }

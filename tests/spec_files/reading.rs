@@ -112,6 +112,7 @@ fn web() -> ChildSpec {
         on_disconnect: OnDisconnect::Stop,
         local_restarts: None,
         job: None,
+        sends_to: Default::default(),
         mailbox: None,
         files: Box::default(),
         max_node_losses: None,
@@ -165,6 +166,7 @@ fn orders() -> ChildSpec {
         max_bytes: 8 << 20,
         suspect_after: 6,
         max_node_losses: 3,
+        hold_failed_keys: false,
     };
     let process = ProcessSpec { mailbox: Some(mailbox), ..ProcessSpec::new(command(&["shop-orders"])) };
     let intensity = Intensity::Limited { max_restarts: 4, within: Duration::from_secs(20) };

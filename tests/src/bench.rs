@@ -8,6 +8,7 @@
 //!                                 ├── services: addresses
 //!                                 ├── the log: commands, gaps
 //!                                 ├── mailboxes: throughput, over_http, poison, leader, memory
+//!                                 ├── actors: python, keys, asking
 //!                                 └── peers: their own daemons and clients, as processes; and the floor
 //! ```
 //!
@@ -23,6 +24,7 @@
 mod addresses;
 mod always;
 mod arguments;
+mod asking;
 mod busy;
 mod commands;
 mod cost;
@@ -31,6 +33,7 @@ mod failover;
 mod gaps;
 mod growth;
 mod idle;
+mod keys;
 mod leader;
 mod load;
 mod many;
@@ -41,6 +44,7 @@ mod overload;
 mod page;
 mod peers;
 mod poison;
+mod python;
 mod restart;
 mod rows;
 mod table;
@@ -78,6 +82,9 @@ pub fn main() -> ExitCode {
     crate::wait::be_precise();
     if std::env::var_os(SOCKET_VARIABLE).is_some() {
         return worker::main();
+    }
+    if let Some(result) = std::env::var_os(asking::RESULT_VARIABLE) {
+        return asking::main(result.as_ref());
     }
     let arguments = Arguments::parse();
     match measure(&arguments) {
@@ -145,6 +152,10 @@ async fn measure_once(subject: Subject, time: Duration) -> Measured {
         Subject::Busy => busy::run(time).await,
         Subject::Throughput => throughput::run().await,
         Subject::OverHttp => over_http::run().await,
+        Subject::Python => python::run().await,
+        Subject::Keys => keys::share().await,
+        Subject::Asking => asking::run().await,
+        Subject::MillionKeys => keys::million().await,
         Subject::Failing => poison::failing().await,
         Subject::Aborting => poison::aborting().await,
         Subject::Leader => leader::run().await,

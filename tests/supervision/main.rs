@@ -17,6 +17,7 @@ mod growth;
 mod intensity;
 mod isolation;
 mod jobs;
+mod keys;
 #[cfg(feature = "probes")]
 mod large_groups;
 mod limits;

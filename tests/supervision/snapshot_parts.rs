@@ -200,6 +200,8 @@ fn full_mailbox(deliveries: u32) -> Mailbox {
         id: Some("i".repeat(MAX_MESSAGE_ID).into()),
         headers: BTreeMap::from([("h".into(), "h".repeat(MAX_HEADERS))]),
         asks: Some(name()),
+        key: Some("k".repeat(pando_protocol::keyed::MAX_KEY).into()),
+        expires: Some(Duration::ZERO),
     };
     let content = Content::new(vec![0; MAX_PAYLOAD].into(), label, Duration::MAX, u64::MAX);
     let message = Message { content, trouble: Some(Arc::new(trouble())), state: State::Held(0) };

@@ -102,7 +102,7 @@ pub fn compare(golden: &mut Golden) {
         line(182, |of: Member| of.fatal_runs, Some(Arc::new(evidence))),
         line(183, |of: Head| of.loss_watch, Arc::new(watch)),
     ];
-    let outages = [of_outages(golden), of_jobs(golden)].concat();
+    let outages = [of_outages(golden), of_jobs(golden), of_keys()].concat();
     golden.bytes(
         "added",
         &[&lines[..], &of_schedules(), &of_policies(), &on_demand(), &health_and_limits(), &of_services(), &outages]
@@ -208,6 +208,19 @@ fn of_jobs(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
         line(331, |of: Process| of.job, Some(Box::new(state))),
         line(333, |of: Process| of.passed_jobs, ["/t/j".parse().unwrap()].into()),
         line(332, |of: ScheduleId| of.is_of_job, true),
+    ]
+}
+
+fn of_keys() -> Vec<(String, Vec<u8>)> {
+    let paths = || ["/t/p".parse::<Path>().unwrap()].into();
+    vec![
+        line(402, |of: pando_protocol::spec::MailboxSpec| of.hold_failed_keys, true),
+        line(403, |of: ProcessSpec| of.sends_to, paths()),
+        line(404, |of: mail::MessageLabel| of.key, Some("alice".into())),
+        line(405, |of: mail::MessageLabel| of.expires, Some(Duration::from_millis(1_500))),
+        line(406, |of: mail::DeadLetter| of.state, Some("state".into())),
+        line(407, |of: mail::DeadLetter| of.holds_key, true),
+        line(408, |of: Mailbox| of.overfull_targets, paths()),
     ]
 }
 

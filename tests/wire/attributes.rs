@@ -17,13 +17,14 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
             let text = fs::read_to_string(&file).unwrap();
             // The derived indexes of the state are neither written nor read, so no position shifts.
             let text = text.replace("#[serde(skip)]\n    pub(crate) index: Index,", "");
-            let text = ["failing", "watched", "culprits", "again_by_attempts"]
+            let text = ["failing", "watched", "culprits", "again_by_attempts", "expiring"]
                 .iter()
                 .fold(text, |text, index| text.replace(&format!("#[serde(skip)]\n    pub {index}: OrdSet<"), ""));
             let text = text.replace("#[serde(skip)]\n    pub worker_index: WorkerIndex,", "");
             // Snapshots store an unfinished restore in parts of its own.
             let text = text.replace("#[serde(skip)]\n    pub restore: Option<Arc<UnfinishedRestore>>,", "");
-            // The same holds for scheduled messages.
+            // The same holds for scheduled messages and for keys.
+            let text = text.replace("#[serde(skip)]\n    pub keys: Keys,", "");
             let text = text.replace("#[serde(skip)]\n    pub scheduled: ScheduledMail,", "");
             // The codec knows added fields. Their `default` is for JSON.
             let text = text.replace("serde(default, with = \"added::", "serde(with = \"added::");

@@ -36,6 +36,7 @@ fn golden_bytes_of_what_is_sent_and_of_the_replicated_state_are_written_and_read
     golden.values::<Member>("Member", &samples::state::whole_members());
     golden.values::<Node>("Node", &[samples::state::whole_node()]);
     pages(&mut golden);
+    samples::keys::compare(&mut golden);
     golden.bytes("channel", &channels());
     super::added::compare(&mut golden);
     golden.finish();

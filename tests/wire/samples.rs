@@ -6,6 +6,7 @@ mod backups;
 mod elements;
 mod entries;
 mod files;
+pub mod keys;
 mod mail;
 mod messages;
 mod rows;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Args;
+use pando_protocol::child::AskOptions;
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{Payload, Sent};
 use pando_protocol::message::Asked;
@@ -17,7 +18,7 @@ use crate::connection::{Connection, SendMode, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::terminal::ProgressLine;
-use crate::{human, output, values};
+use crate::{human, output, sender, values};
 
 /// Sends a message to a worker or pool, waits for the reply, and prints it
 ///
@@ -59,6 +60,11 @@ impl AskCommand {
         let begun = Instant::now();
         let Self { path, text, file, labels, timeout, fail_fast } = self;
         let message = labels.message(what::payload(text, file.as_deref())?)?;
+        if let Some(node) = sender::own_node(target).await? {
+            let mut options = AskOptions::from(timeout);
+            options.fail_fast = fail_fast;
+            return node.ask(path.as_str(), message, options).await?.map_or(Ok(()), |reply| print(&reply));
+        }
         let reply = with(target, async |connection| {
             let given = message.id.clone();
             let Sent { first, accepted, known, .. } =
@@ -154,7 +160,7 @@ impl AttemptsSeen {
 }
 
 /// Prints the reply byte for byte. Only a terminal gets a missing line end.
-fn print(reply: &Payload) -> Result<(), Failure> {
+pub fn print(reply: &Payload) -> Result<(), Failure> {
     output::emit_bytes(reply.bytes())?;
     let is_open_text = std::str::from_utf8(reply.bytes()).is_ok_and(|text| !text.is_empty() && !text.ends_with('\n'));
     if is_open_text && std::io::stdout().is_terminal() { output::emit("\n") } else { Ok(()) }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use pando_protocol::ids::Path;
+use pando_protocol::json::DeadLetterJson;
 use pando_protocol::mail::{DeadLetterRow, DeathKind, Letters};
 use pando_protocol::message::{Freshness, ViewAge};
 
@@ -32,7 +33,7 @@ enum DeadLettersVerb {
         #[command(flatten)]
         reading: Reading,
     },
-    /// Shows a dead letter with its payload and every attempt at it
+    /// Shows a dead letter with its payload, the state that it met, and every attempt at it
     Show {
         /// The worker or pool
         #[arg(value_parser = values::path)]
@@ -55,7 +56,7 @@ struct DeadLetterFilter {
     /// Only the message with this id; `7` also finds `#7`; repeatable
     #[arg(long = "id", value_name = "ID")]
     ids: Vec<String>,
-    /// Only dead letters with this cause: attempts, node_losses, rejected or closed
+    /// Only dead letters with this cause: attempts, node_losses, rejected, closed or expired
     #[arg(long, value_parser = cause)]
     cause: Option<DeathKind>,
     /// Only dead letters whose last attempt was by this worker
@@ -106,7 +107,7 @@ async fn list(connection: &Connection, which: &DeadLetterFilter, reading: Readin
     let Read { value: letters, view } = all(connection, which, is_json, reading.freshness()).await?;
     match reading.output {
         OutputFormat::Table => output::emit(&rows::list(&which.path, &letters, human::now(), output::wants_colour()))?,
-        OutputFormat::Json => output::emit_json(&letters)?,
+        OutputFormat::Json => output::emit_json(&DeadLetterJson::list(letters))?,
     }
     reading.judge(&view)
 }
@@ -115,7 +116,7 @@ async fn show(target: &Target, path: Path, id: String, reading: Reading) -> Resu
     let read = with(target, async |connection| connection.dead_letter(path, id, reading.freshness()).await).await?;
     match reading.output {
         OutputFormat::Table => output::emit(&rows::one(&read.value, human::now(), output::wants_colour()))?,
-        OutputFormat::Json => output::emit_json(&read.value)?,
+        OutputFormat::Json => output::emit_json(&DeadLetterJson::from(read.value))?,
     }
     reading.judge(&read.view)
 }
@@ -148,8 +149,8 @@ async fn all(
 }
 
 fn cause(text: &str) -> Result<DeathKind, String> {
-    DeathKind::ALL.into_iter().find(|kind| kind.as_str() == text).ok_or_else(|| {
-        let words = DeathKind::ALL.map(DeathKind::as_str).join(", ");
-        format!("expected one of {words}")
+    DeathKind::KNOWN.iter().copied().find(|kind| kind.as_str() == text).ok_or_else(|| {
+        let words: Vec<_> = DeathKind::KNOWN.iter().copied().map(DeathKind::as_str).collect();
+        format!("expected one of {}", words.join(", "))
     })
 }

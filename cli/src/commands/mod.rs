@@ -31,6 +31,7 @@ pub mod schedule;
 pub mod send;
 pub mod spawn;
 pub mod start;
+pub mod state;
 pub mod status;
 pub mod stop;
 pub mod token;

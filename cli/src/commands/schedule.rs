@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use pando_protocol::ids::Path;
+use pando_protocol::json::MessageJson;
 use pando_protocol::mail::MessageRow;
 use pando_protocol::message::Change;
 use pando_protocol::safe_text::one_line;
@@ -11,7 +12,7 @@ use serde::Serialize;
 use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::message_text::preview;
+use crate::message_text::{key, preview};
 use crate::output::{self, OutputFormat, Table};
 use crate::{human, values};
 
@@ -53,10 +54,16 @@ enum ScheduleVerb {
     },
 }
 
-#[derive(Default, Serialize)]
+#[derive(Default)]
 struct Upcoming {
     schedules: Vec<ScheduleRow>,
     messages: Vec<MessageRow>,
+}
+
+#[derive(Serialize)]
+struct UpcomingJson {
+    schedules: Vec<ScheduleRow>,
+    messages: Vec<MessageJson>,
 }
 
 impl ScheduleCommand {
@@ -99,7 +106,10 @@ async fn list(connection: &Connection, path: Option<Path>, limit: u32, reading: 
     upcoming.messages.truncate(limit as usize);
     match reading.output {
         OutputFormat::Table => output::emit(&upcoming.render(human::now(), output::wants_colour()))?,
-        OutputFormat::Json => output::emit_json(&upcoming)?,
+        OutputFormat::Json => {
+            let Upcoming { schedules, messages } = upcoming;
+            output::emit_json(&UpcomingJson { schedules, messages: MessageJson::list(messages) })?;
+        }
     }
     reading.judge(&view)
 }
@@ -133,10 +143,16 @@ fn schedule_table(rows: &[ScheduleRow], now: u64) -> Table {
 }
 
 fn message_table(rows: &[MessageRow], now: u64) -> Table {
-    let mut table = Table::new(["MAILBOX", "ID", "DUE", "PAYLOAD"]);
+    let mut table = Table::new(["MAILBOX", "ID", "KEY", "DUE", "PAYLOAD"]);
     for row in rows {
         let due = row.due.map(|due| describe_due(due, now)).unwrap_or_default();
-        table.row([row.mailbox.as_str().into(), one_line(&row.id).into(), due.into(), preview(&row.payload).into()]);
+        table.row([
+            row.mailbox.as_str().into(),
+            one_line(&row.id).into(),
+            key(&row.headers).into(),
+            due.into(),
+            preview(&row.payload).into(),
+        ]);
     }
     table
 }

@@ -15,15 +15,15 @@ use std::path::PathBuf;
 use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::json::SentJson;
-use pando_protocol::mail::{Duplicates, NewMessage, Sent};
+use pando_protocol::mail::{Duplicates, NewMessage};
 use pando_protocol::schedule::{SendTime, describe_due};
 
 use self::lines::LineReader;
 use self::what::Labels;
-use crate::connection::{LONGEST_CALL, SendMode, with};
 use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::{self, OutputFormat};
+use crate::sender::{Receipt, with_sender};
 use crate::{human, values};
 
 /// Sends messages to a worker or pool, and returns once a majority of the voters has them on disk
@@ -31,6 +31,9 @@ use crate::{human, values};
 /// A full mailbox refuses new messages; it never drops any. A message with --id is accepted only once, however often it
 /// is sent. The mailbox remembers the id while it has the message, and for ten minutes after the message is done. The
 /// id of a purged message is free again at once.
+///
+/// With --lines, `{}` in the id is replaced by the line number. All lines get the same --key, and are then sent in
+/// order.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("what").required(true))]
 #[command(override_usage = "pando send [OPTIONS] <PATH> <TEXT|--file <FILE>|--lines <FILE>>")]
@@ -73,17 +76,19 @@ impl SendCommand {
     /// The input cannot be read, the cluster refuses it or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, text, file, lines, skip, in_order, delay, at, labels, output } = self;
-        let mode = SendMode::Tell(delay.or(at));
+        let when = delay.or(at);
         let Some(file_of_lines) = lines else {
             let message = labels.message(what::payload(text, file.as_deref())?)?;
-            return send_one(target, &path, message, mode, output).await;
+            return send_one(target, &path, message, when, output).await;
         };
+        // A key promises order, and batches that are under way together can overtake each other.
+        let in_order = in_order || labels.key.is_some();
         let lines = LineReader::open(&file_of_lines, skip, labels)?;
-        let taken = with(target, async |connection| bulk::send(connection, &path, lines, in_order, mode).await).await?;
+        let taken = with_sender(target, async |sender| bulk::send(sender, &path, lines, in_order, when).await).await?;
         let (accepted, known, due) = (taken.accepted, taken.known, taken.due);
         match output {
             OutputFormat::Table if accepted == 0 => output::emit(&taken.describe(&path)),
-            OutputFormat::Table => output::emit(&(taken.describe(&path) + &timing(mode, due))),
+            OutputFormat::Table => output::emit(&(taken.describe(&path) + &timing(when, due))),
             OutputFormat::Json => {
                 output::emit_json(&SentJson { path, id: None, accepted, known, known_as: taken.duplicates, due })
             }
@@ -95,30 +100,31 @@ async fn send_one(
     target: &Target,
     path: &Path,
     message: NewMessage,
-    mode: SendMode,
+    when: Option<SendTime>,
     format: OutputFormat,
 ) -> Result<(), Failure> {
     let given = message.id.clone();
-    let sent = with(target, async |connection| connection.send_one(path, message, mode, LONGEST_CALL).await).await?;
-    let Sent { first, accepted, duplicates, .. } = sent;
-    let id = given.map_or_else(|| format!("#{first}"), |id| id.to_string());
+    let sent = with_sender(target, async |sender| sender.send_one(path, message, when).await).await?;
+    let Receipt { first_id, accepted, known, known_as, due } = sent;
+    let id = given.map_or(first_id, |id| id.to_string());
     match format {
-        OutputFormat::Table if accepted == 0 => output::emit(&format!(
-            "message {id} of {path} is known already: nothing was sent{}\n",
-            state_of(duplicates)
-        )),
-        OutputFormat::Table => {
-            output::emit(&format!("message {id} is in the mailbox of {path}\n{}", timing(mode, sent.due)))
+        OutputFormat::Table if accepted == 0 => {
+            output::emit(&format!("message {id} of {path} is known already: nothing was sent{}\n", state_of(known_as)))
         }
-        OutputFormat::Json => output::emit_json(&SentJson::new(path.clone(), Some(id), &sent)),
+        OutputFormat::Table => {
+            output::emit(&format!("message {id} is in the mailbox of {path}\n{}", timing(when, due)))
+        }
+        OutputFormat::Json => {
+            output::emit_json(&SentJson { path: path.clone(), id: Some(id), accepted, known, known_as, due })
+        }
     }
 }
 
 /// A line that says when new messages are due, if the sender has named a time.
-fn timing(mode: SendMode, due: Option<u64>) -> String {
-    match (due, mode) {
+fn timing(when: Option<SendTime>, due: Option<u64>) -> String {
+    match (due, when) {
         (Some(due), _) => format!("scheduled for {}\n", describe_due(due, human::now())),
-        (None, SendMode::Tell(Some(SendTime::At(at)))) => {
+        (None, Some(SendTime::At(at))) => {
             format!("due immediately, because {} has passed\n", describe_due(at, human::now()))
         }
         (None, _) => String::new(),

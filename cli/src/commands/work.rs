@@ -5,7 +5,9 @@
 //!        ◄─ done, failed, rejected ── exit code, output ──┘
 //! ```
 
+mod effects;
 mod handler;
+mod memory_file;
 mod pipes;
 mod program;
 mod progress;
@@ -14,11 +16,17 @@ use std::cell::OnceCell;
 
 use anyhow::anyhow;
 use clap::Args;
-use pando_protocol::worker::{self, Message, Worker, WorkerError};
+use pando_protocol::worker::{self, Delivery, Worker, WorkerError};
+use rustix::process::{Resource, getrlimit, setrlimit};
 
 use self::handler::Handled;
 use crate::exit::Failure;
 use crate::values;
+
+/// The descriptors of a running command: its pipes, its files and its process.
+const DESCRIPTORS_EACH: u64 = 8;
+/// The descriptors of the worker itself, and the pipes that finished commands have left open.
+const DESCRIPTORS_BESIDE: u64 = 320;
 
 /// Runs a command for each message of a mailbox; use it as the `command` of a child that has a mailbox
 ///
@@ -32,6 +40,11 @@ use crate::values;
 /// code mean that the attempt failed: the last lines of standard error are recorded, and the message is retried
 /// according to the mailbox's settings. If the command cannot be started, the message goes back uncharged and the
 /// worker exits with an error. After 126 or 127 it exits too, which counts as a crash on the message.
+///
+/// PANDO_KEY has the key of the message, or is empty. The file in PANDO_STATE has the state of that key: write to it to
+/// change the state, and empty it to delete the state. For each follow-up message, append a JSON object such as
+/// {"to":"/shop/mail","payload":"hello"} to the file in PANDO_SEND. Both take effect only with exit code 0. To choose
+/// the delay of a retry, write a duration such as 30s to the file in PANDO_RETRY_AFTER before the command fails.
 ///
 /// A command that runs longer than the mailbox's handling_timeout (30s by default) is killed. To report progress and
 /// restart that timeout, it touches or writes to the file in PANDO_PROGRESS: touch "$PANDO_PROGRESS"
@@ -53,15 +66,16 @@ impl WorkCommand {
     pub async fn run(self) -> Result<(), Failure> {
         let Self { concurrency, command } = self;
         program::check(&command[0]).map_err(Failure::usage)?;
+        allow_descriptors(u64::from(concurrency) * DESCRIPTORS_EACH + DESCRIPTORS_BESIDE);
         let worker = Worker::connect().await.map_err(ended)?;
         let worker = worker.starts(true).prefetch(concurrency).concurrency(concurrency as usize);
         let (progress, broken) = (worker.progress(), OnceCell::new());
-        let handle = async |message: Message, details| match handler::run(&command, &message, details, || {
-            progress.say(&message.id);
+        let handle = async |delivery: Delivery| match handler::run(&command, &delivery, || {
+            progress.say(&delivery.message.id);
         })
         .await
         {
-            Handled::Done(reply) => Ok(reply),
+            Handled::Done(effects) => Ok(effects),
             Handled::Failed(failure) => Err(failure),
             Handled::Broken(why) => {
                 broken.get_or_init(|| why);
@@ -72,8 +86,18 @@ impl WorkCommand {
                 Err(worker::Failure::quit())
             }
         };
-        worker.run_with_details(&handle).await.map_err(ended)?;
+        worker.run_deliveries(&handle).await.map_err(ended)?;
         broken.get().map_or(Ok(()), |why| Err(Failure::failed(anyhow!("cannot run {:?}: {why}", command[0]))))
+    }
+}
+
+/// Raises the soft limit of open files only as far as needed, because the commands inherit it.
+fn allow_descriptors(needed: u64) {
+    let mut limit = getrlimit(Resource::Nofile);
+    if limit.current.is_some_and(|current| current < needed) {
+        limit.current = Some(limit.maximum.map_or(needed, |maximum| maximum.min(needed)));
+        // If descriptors do run out, the start of a command reports it.
+        _ = setrlimit(Resource::Nofile, limit);
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
+use pando_protocol::keyed::{KeyRow, KeySummary};
 use pando_protocol::mail::{DeadLetterRow, Letters, MailboxRow, MessageRow, NewMessage, Sent};
 use pando_protocol::message::{Asked, Change, Found, Freshness, MailChanged, Query, Reply};
 use pando_protocol::rejection::Rejection;
@@ -19,6 +20,15 @@ pub struct SomeLetters {
     pub letters: Vec<DeadLetterRow>,
     /// How many are meant in all.
     pub total: u64,
+}
+
+/// Some keys of a mailbox.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SomeKeys {
+    /// The keys, in order.
+    pub keys: Vec<KeyRow>,
+    /// The numbers of the whole mailbox.
+    pub summary: KeySummary,
 }
 
 /// How messages are sent.
@@ -55,7 +65,7 @@ impl Connection {
     ) -> Result<Read<SomeLetters>, Failure> {
         let (of, letters) = (of.clone(), letters.clone());
         let query = Query::DeadLetters { of, letters, after, limit: u32::MAX, whole };
-        self.page(query, after, freshness, some_letters).await
+        self.page(query, after == 0, freshness, some_letters).await
     }
 
     /// A page of the messages that wait or are in flight. It is empty if there are none after the number `after`.
@@ -70,7 +80,7 @@ impl Connection {
         whole: bool,
         freshness: Freshness,
     ) -> Result<Read<Vec<MessageRow>>, Failure> {
-        self.page(Query::Messages { of, after, limit, whole }, after, freshness, messages).await
+        self.page(Query::Messages { of, after, limit, whole }, after == 0, freshness, messages).await
     }
 
     /// A page of the scheduled messages, after this due time and number.
@@ -85,7 +95,7 @@ impl Connection {
         whole: bool,
         freshness: Freshness,
     ) -> Result<Read<Vec<MessageRow>>, Failure> {
-        self.page(Query::Scheduled { of, after, limit, whole }, after.1, freshness, messages).await
+        self.page(Query::Scheduled { of, after, limit, whole }, after.1 == 0, freshness, messages).await
     }
 
     /// One message that waits or is in flight.
@@ -96,10 +106,34 @@ impl Connection {
         self.read(Query::Message { of, id }, freshness, |found| messages(found)?.pop()).await
     }
 
+    /// A page of the keys that have state or messages. It is empty if there are none after the key `after`.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn keys(
+        &self,
+        of: Path,
+        after: String,
+        limit: u32,
+        whole: bool,
+        freshness: Freshness,
+    ) -> Result<Read<SomeKeys>, Failure> {
+        let is_first = after.is_empty();
+        self.page(Query::Keys { of, after, limit, whole }, is_first, freshness, some_keys).await
+    }
+
+    /// One key with its whole state. The value is `None` if the key has neither state nor messages.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn key(&self, of: Path, key: String, freshness: Freshness) -> Result<Read<Option<KeyRow>>, Failure> {
+        self.read(Query::Key { of, key }, freshness, |found| Some(some_keys(found)?.keys.pop())).await
+    }
+
     async fn page<T>(
         &self,
         query: Query,
-        after: u64,
+        is_first: bool,
         freshness: Freshness,
         take: fn(Found) -> Option<T>,
     ) -> Result<Read<T>, Failure> {
@@ -109,7 +143,7 @@ impl Connection {
             let is_busy =
                 page.as_ref().is_err_and(|failure| matches!(failure.rejection(), Some(Rejection::Busy { .. })));
             // A command that is half done does not give up because one page was refused.
-            if !is_busy || after == 0 || Instant::now() >= end {
+            if !is_busy || is_first || Instant::now() >= end {
                 return page;
             }
             sleep(Duration::from_millis(100)).await;
@@ -158,7 +192,10 @@ impl Connection {
         limit: Duration,
     ) -> Result<Sent, Failure> {
         let change = match mode {
-            SendMode::Ask => Change::Send { to: to.clone(), messages, asks: Some(self.client.name().clone()) },
+            SendMode::Ask => {
+                let [message] = <[NewMessage; 1]>::try_from(messages).expect("only a single message asks for a reply");
+                Change::ask(to.clone(), message, self.client.name().clone())
+            }
             SendMode::Tell(when) => Change::send(to.clone(), messages, when),
         };
         match self
@@ -207,6 +244,10 @@ impl Connection {
 
 fn some_letters(found: Found) -> Option<SomeLetters> {
     if let Found::DeadLetters { letters, total } = found { Some(SomeLetters { letters, total }) } else { None }
+}
+
+fn some_keys(found: Found) -> Option<SomeKeys> {
+    if let Found::Keys { keys, summary } = found { Some(SomeKeys { keys, summary }) } else { None }
 }
 
 fn messages(found: Found) -> Option<Vec<MessageRow>> {

@@ -60,6 +60,12 @@ impl Api {
         Box::pin(self.answer(caller, call)).await?.into_reply().await
     }
 
+    /// Answers a call that this node makes itself, so there are no permissions to check.
+    pub(super) async fn own_reply(&self, call: Call) -> Answer {
+        let answered = Box::pin(self.answer_once(call)).await;
+        answered.map_err(|refusal| self.peers.affiliation().explain(refusal))?.into_reply().await
+    }
+
     /// [`Self::answer`] for a query.
     ///
     /// # Errors

@@ -8,7 +8,8 @@ use pando_protocol::added;
 use pando_protocol::client::identity::{PeerName, Role};
 use pando_protocol::human;
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::message::{Call, Change, Found, Freshness, Query, Reply};
+use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
+use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::token::{TokenHash, TokenRow};
 
@@ -66,8 +67,7 @@ impl Caller {
         };
         for write in writes {
             // Sending causes no event, so the log is spared these bytes.
-            write.by = (!matches!(write.change, Change::Send { .. } | Change::SendLater { .. }))
-                .then(|| self.to_string().into());
+            write.by = (!matches!(write.change.operation(), Operation::Send { .. })).then(|| self.to_string().into());
         }
     }
 }

@@ -16,6 +16,8 @@ use super::{Api, Caller};
 const CHANGE_BYTES: usize = FRAME_LIMIT - 1_024;
 /// No further try begins after this time. An election fits into it.
 const RETRY_LIMIT: Duration = Duration::from_secs(5);
+/// A child has no other node to turn to, so its node tries for as long as the command line does.
+pub(super) const CHILD_RETRY_LIMIT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The cluster forgets a client after ten minutes, so an id is not used again after half of that.
 const IDLE_LIMIT: Duration = Duration::from_secs(300);
@@ -38,6 +40,16 @@ impl Api {
     /// # Errors
     /// The change is refused, or its outcome is [unknown](Rejection::Unknown).
     pub async fn change(self: &Arc<Self>, caller: &Caller, change: Change) -> Result<Changed, Rejection> {
+        self.change_once(Some(caller), change).await
+    }
+
+    /// Works like [`Self::change`] for a message of a child of this node. It also waits while the cluster is busy.
+    pub(super) async fn change_for_child(self: &Arc<Self>, change: Change) -> Result<Changed, Rejection> {
+        self.change_once(None, change).await
+    }
+
+    async fn change_once(self: &Arc<Self>, caller: Option<&Caller>, change: Change) -> Result<Changed, Rejection> {
+        let limit = if caller.is_some() { RETRY_LIMIT } else { CHILD_RETRY_LIMIT };
         // Each try decodes its own copy. A change that other nodes could not decode thus never reaches the log.
         let too_large = |error: CodecError| Rejection::BadRequest(format!("the change is too large: {error}"));
         let encoded = codec::encode::<CHANGE_BYTES>(&change).map_err(too_large)?;
@@ -48,20 +60,24 @@ impl Api {
             let NumberedWriter { client, sequence, .. } = writer;
             let change = codec::decode::<Change, CHANGE_BYTES>(&encoded).map_err(too_large)?;
             let write = Write { client, sequence, lowest_unanswered: sequence, change, by: None };
-            let answer = self.reply(caller, Call::Write(write)).await;
+            let answer = match caller {
+                Some(caller) => self.reply(caller, Call::Write(write)).await,
+                None => self.own_reply(Call::Write(write)).await,
+            };
             match answer {
                 Err(Rejection::Unknown) => may_be_applied = true,
                 Err(Rejection::NoLeader { .. }) => {}
-                Err(Rejection::Busy { .. }) if may_be_applied => {}
+                Err(Rejection::Busy { .. }) if may_be_applied || caller.is_none() => {}
                 // The cluster does not know the idle id.
                 Err(Rejection::TooLateToTell) if !may_be_applied => writer = NumberedWriter::new(),
                 _ => break answer,
             }
-            if begun.elapsed() >= RETRY_LIMIT {
+            if begun.elapsed() >= limit {
                 return Err(match answer {
                     Err(Rejection::NoLeader { why, .. }) if !may_be_applied => {
                         Rejection::NoLeader { waited: begun.elapsed(), why }
                     }
+                    Err(busy @ Rejection::Busy { .. }) if !may_be_applied => busy,
                     _ => Rejection::Unknown,
                 });
             }

@@ -17,6 +17,7 @@ use pando_protocol::message::{Call, Change, Channel, Query, Write};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::role::Role;
+use pando_protocol::spec::{Pool, SupervisorSpec, Work};
 use pando_protocol::token::TokenRefusal;
 
 use super::Caller;
@@ -58,6 +59,7 @@ impl Caller {
             let why = format!("{self} allows only requests about {within} and what lies below it");
             return Err(TokenRefusal::Insufficient(why).into());
         }
+        call.writes().iter().try_for_each(|write| self.check_senders(write))?;
         let another = asks_as(call).into_iter().find(|name| self.role != Role::Node && **name != self.reply_name());
         another.map_or(Ok(()), |name| {
             Err(Rejection::BadRequest(format!(
@@ -72,6 +74,22 @@ impl Caller {
     /// As [`Self::may`].
     pub fn check_change(&self, change: Change) -> Result<(), Rejection> {
         self.may(&Call::Write(Write { client: ClientId(0), sequence: 1, lowest_unanswered: 1, change, by: None }))
+    }
+
+    /// Only a node may send for its children, and a token must not give children more mailboxes than it has itself.
+    fn check_senders(&self, write: &Write) -> Result<(), Rejection> {
+        if let Some(node) = sending_node(write).filter(|node| self.role != Role::Node || **node != self.name) {
+            return Err(Rejection::BadRequest(format!(
+                "only node {node} may send for its children, but this request comes from {self}"
+            )));
+        }
+        if let (Some(within), Operation::Apply(spec, _)) = (&self.within, write.change.operation())
+            && let Some(to) = sends_outside(&spec.root, within)
+        {
+            let why = format!("{self} allows only {within} and what lies below it, but the spec has {to} in sends_to");
+            return Err(TokenRefusal::Insufficient(why).into());
+        }
+        Ok(())
     }
 
     fn check_role(&self, deed: Deed) -> Result<(), Rejection> {
@@ -122,6 +140,8 @@ fn read_path(query: &Query) -> Option<Path> {
         | Query::Scheduled { of, .. }
         | Query::DeadLetters { of, .. }
         | Query::DeadLetter { of, .. }
+        | Query::Keys { of, .. }
+        | Query::Key { of, .. }
         | Query::Asked { of, .. } => Some(of.clone()),
         Query::Diff(spec) => Some(Path::root(&spec.name)),
         Query::Specs(tree) => Some(Path::root(tree)),
@@ -147,6 +167,7 @@ fn changed_path(change: &Change) -> Option<Path> {
         | Operation::Redrive { from: path, .. }
         | Operation::PurgeDead { from: path, .. }
         | Operation::CancelScheduled { from: path, .. }
+        | Operation::DeleteStates { from: path, .. }
         | Operation::PurgeMessages { from: path, .. } => Some(path.clone()),
         _ => None,
     }
@@ -173,7 +194,22 @@ fn asks_as(call: &Call) -> Vec<&NodeName> {
 }
 
 fn asker(write: &Write) -> Option<&NodeName> {
-    if let Change::Send { asks, .. } = &write.change { asks.as_ref() } else { None }
+    if let Operation::Send { asks, .. } = write.change.operation() { asks } else { None }
+}
+
+/// The node that a write claims to come from, if it sends for a child.
+fn sending_node(write: &Write) -> Option<&NodeName> {
+    if let Change::SendWith(sending) = &write.change { sending.child.as_ref().map(|(node, _)| node) } else { None }
+}
+
+/// A path in a `sends_to` of this spec that does not lie at or below `within`.
+fn sends_outside<'s>(spec: &'s SupervisorSpec, within: &Path) -> Option<&'s Path> {
+    spec.children.iter().find_map(|child| match &child.work {
+        Work::Supervisor(below) => sends_outside(below, within),
+        Work::Process(process) | Work::Pool(Pool { process, .. }) => {
+            process.sends_to.iter().find(|to| !to.is_within(within))
+        }
+    })
 }
 
 /// What a node is told whose certificate is good, and of which the cluster knows nothing: it never had a session, or was removed.
@@ -204,6 +240,8 @@ fn deed(call: &Call) -> Deed {
             | Query::Mailboxes(_)
             | Query::Messages { .. }
             | Query::Message { .. }
+            | Query::Keys { .. }
+            | Query::Key { .. }
             | Query::Scheduled { .. }
             | Query::DeadLetters { .. }
             | Query::DeadLetter { .. } => Deed::Look,
@@ -246,6 +284,7 @@ fn deed_of(change: &Change) -> Deed {
         | Operation::Redrive { .. }
         | Operation::PurgeDead { .. }
         | Operation::CancelScheduled { .. }
+        | Operation::DeleteStates { .. }
         | Operation::PurgeMessages { .. }
         | Operation::PurgeWaiting(_) => Deed::Operate,
         Operation::Send { .. } => Deed::Produce,
@@ -254,6 +293,7 @@ fn deed_of(change: &Change) -> Deed {
 
 #[cfg(test)]
 mod tests {
+    use pando_protocol::keyed::Sending;
     use pando_protocol::mail::NewMessage;
     use pando_protocol::message::{Freshness, MemberChange};
     use pando_protocol::spec::Signal;
@@ -327,6 +367,34 @@ mod tests {
             }
             assert_eq!(may(Role::Node, &call), Ok(()), "{call:?}");
         }
+    }
+
+    #[test]
+    fn only_the_node_of_a_child_sends_for_it() {
+        let from = |node: &str| {
+            let mut sending = Sending::new("/shop/orders".parse().unwrap(), vec![NewMessage::of("hello")]);
+            sending.child = Some((node.parse().unwrap(), "/shop/web".parse().unwrap()));
+            Change::SendWith(Box::new(sending))
+        };
+        let check = |role, node| Caller::new("n1".parse().unwrap(), role).check_change(from(node));
+        assert_eq!(check(Role::Node, "n1"), Ok(()));
+        for (role, node) in [(Role::Node, "n2"), (Role::Admin, "n1"), (Role::Producer, "n1")] {
+            assert!(matches!(check(role, node), Err(Rejection::BadRequest(_))), "{role:?} for {node}");
+        }
+    }
+
+    #[test]
+    fn a_token_for_one_tree_cannot_let_a_child_send_to_another() {
+        let within = Some("/shop".parse().unwrap());
+        let caller = Caller { within, ..Caller::new("deploy".parse().unwrap(), Role::Admin) };
+        let apply = |to: &str| {
+            let Change::Apply(mut spec) = crate::tests::write().change else { panic!("no spec") };
+            let Work::Process(process) = &mut spec.root.children[0].work else { panic!("no process") };
+            std::sync::Arc::make_mut(process).sends_to.insert(to.parse().unwrap());
+            caller.check_change(Change::Apply(spec))
+        };
+        assert_eq!(apply("/shop/orders"), Ok(()));
+        assert!(apply("/bank").unwrap_err().to_string().contains("has /bank in sends_to"));
     }
 
     #[test]

@@ -80,7 +80,9 @@ impl Api {
         let cluster = as_of_now(control);
         Ok(match query {
             Query::Nodes => Found::Nodes(self.with_leases(with_roles(control, report::nodes(&cluster))).await),
-            Query::Troubles => Found::Troubles(self.troubles.all()),
+            Query::Troubles => {
+                Found::Troubles([self.troubles.all(), super::mail_troubles::find(&cluster, &self.own)].concat())
+            }
             Query::Members => Found::Members(control.members().await),
             Query::Cluster => Found::Cluster(self.cluster_row(control, &cluster).await),
             query if reports::is_long(&cluster, &query) => {

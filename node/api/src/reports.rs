@@ -51,6 +51,14 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
         Query::Scheduled { of, after: (due, after), limit, whole } => {
             Found::Messages(mail::report::scheduled(cluster, &of, due, mail::report::Page { after, limit, whole })?)
         }
+        Query::Keys { of, after, limit, whole } => {
+            let (keys, summary) = mail::report::keys(cluster, &of, &after, limit, whole)?;
+            Found::Keys { keys, summary }
+        }
+        Query::Key { of, key } => {
+            let (keys, summary) = mail::report::key(cluster, &of, &key)?;
+            Found::Keys { keys, summary }
+        }
         Query::Asked { of, number, by } => Found::Asked(mail::report::asked(cluster, &of, number, &by)?),
         Query::ClusterId => Found::ClusterId(cluster.head.cluster_id),
         Query::Tokens(Some(hash)) => {
@@ -89,7 +97,12 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
         | Query::Settled(path)
         | Query::Mailboxes(Some(path)) => is_searched(path) || has_many(path),
         Query::History(path) | Query::DeadLetter { of: path, .. } | Query::Asked { of: path, .. } => is_searched(path),
-        Query::Message { of, .. } => is_searched(of),
+        Query::Message { of, .. } | Query::Key { of, .. } => is_searched(of),
+        Query::Keys { of, .. } => {
+            let has_many =
+                |mailbox: &mail::Mailbox| mailbox.key_summary().states as usize + mailbox.messages.len() > FEW;
+            is_searched(of) || cluster.mailbox(of).is_some_and(has_many)
+        }
         Query::Scheduled { of, .. } => {
             is_searched(of) || cluster.mailbox(of).is_some_and(|mailbox| mailbox.scheduled.messages.len() > FEW)
         }

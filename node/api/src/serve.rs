@@ -110,6 +110,7 @@ impl Api {
                 PeerAnswer::Noted
             }
             PeerCall::Task(call) => PeerAnswer::Led(self.task_call_here(call).await),
+            PeerCall::Replies => return Box::pin(self.watch_for_peer(stream)).await,
             PeerCall::Ports => self.own_ports(),
             PeerCall::Unserved => self.own_unserved(),
             PeerCall::Logs { path, tail, follow, options } => {

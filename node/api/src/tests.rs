@@ -90,7 +90,7 @@ fn removal() -> Call {
     Call::Members(MemberChange::Remove("n3".parse().unwrap()))
 }
 
-fn write() -> Write {
+pub(super) fn write() -> Write {
     let program = Program { program: "true".into(), args: vec![] };
     let work = Work::Process(ProcessSpec::new(program).into());
     let (id, restart, backoff) = ("web".parse().unwrap(), Restart::Permanent, Backoff::default());

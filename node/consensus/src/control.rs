@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use pando_protocol::ids::NodeName;
 use pando_protocol::mail::NewMessage;
-use pando_protocol::message::{Change, MemberChange, Write};
+use pando_protocol::message::{MemberChange, Write};
+use pando_protocol::operation::Operation;
 use pando_protocol::service::RoutingTable;
 use pando_protocol::session::{Member, Members};
 use pando_protocol::view::{MemberRow, VoterRow};
@@ -271,9 +272,9 @@ pub fn members_of(stored: &StoredMembership) -> Option<Members> {
 /// What a command weighs that puts messages into a mailbox; `None` for any other.
 fn mail_bytes(command: &Command) -> Option<u64> {
     match command {
-        Command::Write(Write {
-            change: Change::Send { messages, .. } | Change::SendLater { messages, .. }, ..
-        }) => Some(messages.iter().map(NewMessage::weight).sum()),
+        Command::Write(write) if let Operation::Send { messages, .. } = write.change.operation() => {
+            Some(messages.iter().map(NewMessage::weight).sum())
+        }
         Command::Write(_)
         | Command::Tick
         | Command::SendDue { .. }

@@ -75,6 +75,20 @@ pub enum PeerCall {
     Troubles(Vec<Trouble>),
     /// Feed the input of a task that runs on you, or take its output. The answer is a [`PeerAnswer::Led`].
     Task(pando_protocol::task_streams::TaskCall),
+    /// As the leader, say when asked messages end. The caller goes on to send `(u64, AwaitedReply)`s. Each gets one
+    /// `(u64, Option<Asked>)` with the same number. `None` tells the caller to read the outcome itself.
+    Replies,
+}
+
+/// A message whose sender waits for its reply.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AwaitedReply {
+    /// Its mailbox.
+    pub of: Path,
+    /// Its number there.
+    pub number: u64,
+    /// The name for which the reply is kept.
+    pub by: NodeName,
 }
 
 /// The answer to a [`PeerCall`] with one answer.

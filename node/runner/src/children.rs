@@ -25,6 +25,7 @@ mod probe;
 mod proxy_header;
 mod ready;
 mod run;
+mod secrets;
 mod setup;
 mod table;
 mod traffic;
@@ -43,6 +44,7 @@ pub use self::machine::{GuardProcess, Machine, ThisMachine};
 pub use self::notify::{MAX_EXTENSION, Notices};
 pub use self::ports::{ChildConnection, PortBoard, PortNumbers};
 pub use self::proxy_header::ClientAddresses;
+pub use self::secrets::{CONNECTIONS_OF_A_RUN, KnownRun, SecretBoard};
 pub use self::traffic::ConnectionTraffic;
 use crate::disk::Disk;
 use crate::files::NodeFiles;
@@ -87,6 +89,8 @@ pub struct ChildOptions {
     pub cgroups: Cgroups,
     /// Where the runs are shown to the rest of the node.
     pub board: RunBoard,
+    /// The name of the socket through which children send. By default there is none.
+    pub node_socket: Option<String>,
     /// Where traces of messages go. Default: nowhere.
     pub traces: Traces,
     /// The boot clock and the guard. By default they are the real ones.
@@ -113,6 +117,7 @@ impl ChildOptions {
             board: RunBoard::default(),
             obituary_limit: OBITUARY_LIMIT,
             log_file_bytes: crate::logs::LOG_FILE_BYTES,
+            node_socket: None,
             traces: Traces::off(),
             machine: Arc::new(ThisMachine),
         })

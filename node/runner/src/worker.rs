@@ -262,8 +262,9 @@ impl WorkerTask {
     }
 
     fn report_all(&mut self, outputs: Outputs) {
-        let Outputs { ready, begun, settlements, verdict } = outputs;
+        let Outputs { ready, begun, mut settlements, verdict } = outputs;
         self.handling.begun(&begun);
+        self.handling.continue_in_follow_ups(&mut settlements);
         self.handling.settled(&settlements);
         if let Some(readiness) = ready {
             self.report(RunReport::WorkerReady(readiness));

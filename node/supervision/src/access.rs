@@ -27,6 +27,9 @@ impl Transition<'_> {
             _ if by.is_none() => None,
             Operation::Delete(tree, _) => Some((Path::root(tree), format!("tree {tree} is being deleted"))),
             Operation::PurgeWaiting(at) => Some((at.clone(), format!("the waiting messages of {at} are being purged"))),
+            Operation::DeleteStates { from, keys: None } => {
+                Some((from.clone(), format!("the state of all keys of {from} is being deleted")))
+            }
             Operation::CancelScheduled { from, ids: None } => {
                 Some((from.clone(), format!("the scheduled messages of {from} are being cancelled")))
             }

@@ -11,6 +11,7 @@ use pando_protocol::rejection::Rejection;
 
 use crate::backup::restore::drop_abandoned_restore;
 use crate::command::{Applied, Command, Done, EventKind, Outcome, Stamp};
+use crate::mail::permission::may_send_from;
 use crate::state::clients::{earlier_reply, remember};
 use crate::state::cluster::Cluster;
 use crate::state::transition::Transition;
@@ -158,11 +159,13 @@ impl Transition<'_> {
 
     /// Does what an operator asks.
     pub fn request(&mut self, mut request: Change) -> Result<Changed, Rejection> {
+        if let Change::SendWith(sending) = &request
+            && let Some((node, child)) = &sending.child
+        {
+            may_send_from(self.cluster, node, child, &sending.to)?;
+        }
         // Messages move into the state, because copies would cost time and memory.
-        let messages = match &mut request {
-            Change::Send { messages, .. } | Change::SendLater { messages, .. } => std::mem::take(messages),
-            _ => Vec::new(),
-        };
+        let messages = request.sending_mut().map(|(_, messages)| std::mem::take(messages)).unwrap_or_default();
         let moved = |count| (Vec::new(), Some(MailChanged::Moved(count)));
         let (differences, mail) = match request.operation() {
             Operation::Apply(spec, leftover) => (self.apply_spec(spec.clone(), leftover, SpecOrigin::Apply)?, None),
@@ -190,6 +193,7 @@ impl Transition<'_> {
             Operation::CancelScheduled { from, ids } => moved(self.mail().cancel_scheduled(from, ids)?),
             Operation::PurgeDead { from, letters } => moved(self.mail().purge_dead(from, letters)?),
             Operation::PurgeMessages { from, ids } => moved(self.mail().purge_messages(from, ids)?),
+            Operation::DeleteStates { from, keys } => moved(self.mail().delete_states(from, keys)?),
             Operation::PurgeWaiting(from) => moved(self.mail().purge_waiting(from)?),
         };
         self.room_changed |= mail.is_none(); // What waits may need less now, or more is to move.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::{ClientId, NodeName, Path, SessionId, TreeName};
+use pando_protocol::mail::Payload;
 use pando_protocol::on_demand::ParameterValues;
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::token::{TokenHash, TokenRow};
@@ -100,6 +101,8 @@ pub enum Part {
     Spawned(Path, Arc<ParameterValues>),
     /// When a task counts as abandoned. Since version 5 of the rules.
     Task(Path, Duration),
+    /// The state of a key of a mailbox. Since version 7 of the rules.
+    KeyState(Path, Arc<str>, Payload),
 }
 
 /// The state, piece by piece, in an order that [`from_parts`] takes back. It holds a cheap clone of the state.
@@ -225,8 +228,12 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             Part::DeadLetter(path, number, letter) => {
                 let mailbox = mailbox(&mut cluster, &path)?;
                 mailbox.ids.extend(letter.content.id().cloned().map(|id| (id, number)));
+                if let Some(key) = letter.content.key().filter(|_| letter.holds_key) {
+                    mailbox.keys.note_holder(key, number);
+                }
                 mailbox.dead.insert(number, letter);
             }
+            Part::KeyState(path, key, state) => mailbox(&mut cluster, &path)?.keys.set_state(&key, Some(state)),
             Part::EndedId(path, (at, number), id) => {
                 let mailbox = mailbox(&mut cluster, &path)?;
                 mailbox.ids.entry(id.clone()).or_insert(number); // One that was sent anew since stands there already.
@@ -362,7 +369,8 @@ fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + 
     let ended_ids = std::mem::take(&mut rest.ended_ids);
     let replies = std::mem::take(&mut rest.replies);
     let scheduled = std::mem::take(&mut rest.scheduled).messages.into_iter();
-    let [of_message, of_letter, of_id, of_reply] = [(); 4].map(|()| path.clone());
+    let states = std::mem::take(&mut rest.keys).states.into_iter();
+    let [of_message, of_letter, of_id, of_reply, of_state] = [(); 5].map(|()| path.clone());
     let [of_worker, of_accusation, of_risky, of_due] = [(); 4].map(|()| path.clone());
     std::iter::once(Part::Mailbox(path, Box::new(rest)))
         .chain(workers.into_iter().map(move |(name, worker)| worker_part(of_worker.clone(), name, worker)))
@@ -373,6 +381,7 @@ fn mailbox_parts(path: Path, mailbox: &Mailbox) -> impl Iterator<Item = Part> + 
         .chain(ended_ids.into_iter().map(move |(key, id)| Part::EndedId(of_id.clone(), key, id)))
         .chain(replies.into_iter().map(move |(key, reply)| Part::Reply(of_reply.clone(), key, reply)))
         .chain(scheduled.map(move |(number, (due, content))| Part::Scheduled(of_due.clone(), number, due, content)))
+        .chain(states.map(move |(key, state)| Part::KeyState(of_state.clone(), key, state)))
 }
 
 fn worker_part(mailbox: Path, name: Path, mut worker: Arc<Worker>) -> Part {

@@ -17,7 +17,7 @@ pub const RULES_4: u32 = 4;
 pub const RULES_5: u32 = 5;
 /// The version that corrected trials of new versions, scouts, schedules that cannot be planned, and changes of parameters.
 pub const RULES_6: u32 = 6;
-/// The version that brought cluster ids, children that keep running during an outage, and the present rule for failed messages.
+/// The version that brought cluster ids, children that keep running during an outage, keys, and the present rule for failed messages.
 pub const RULES_7: u32 = 7;
 
 impl Cluster {

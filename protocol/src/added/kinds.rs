@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use super::table::{CLUSTER_ID, FILES, Feature, RELOAD, SCHEDULING, SERVICES, TOKENS, UPGRADE};
+use super::table::{CLUSTER_ID, FILES, Feature, KEYS, RELOAD, SCHEDULING, SERVICES, TOKENS, UPGRADE};
 use crate::codec;
+use crate::mail::{NewMessage, Settlement, Word};
 use crate::message::{Call, Change, Query};
 use crate::rejection::Rejection;
 use crate::session::Observation;
@@ -11,6 +12,11 @@ use crate::session::Observation;
 /// The feature that brought this kind of change. It is `None` if every version has it.
 pub fn of_change(change: &Change) -> Option<Feature> {
     let (since, name) = match change {
+        Change::Send { messages, .. } | Change::SendLater { messages, .. }
+            if messages.iter().any(NewMessage::has_key_or_expiry) =>
+        {
+            return Some(KEYS);
+        }
         Change::Apply(_)
         | Change::Delete(_)
         | Change::Start(_)
@@ -24,6 +30,9 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         Change::Token(_) => return Some(TOKENS),
         Change::OnDemand(_) => (5, "a request about children on demand"),
         Change::Job(..) => (7, "a request about a job"),
+        Change::DeleteStates { .. } => return Some(KEYS),
+        Change::SendWith(sending) if sending.child.is_some() => (7, "sending from a child"),
+        Change::SendWith(_) => return Some(KEYS),
         Change::Revert { .. } => (5, "reverting a tree"),
         Change::Restore(_) => (5, "restoring a backup"),
         Change::Scale { .. } => (2, "scaling a pool"),
@@ -52,12 +61,17 @@ pub fn of_observation(observation: &Observation) -> Option<Feature> {
         | Observation::Left
         | Observation::Kept { .. }
         | Observation::Stopping { .. } => return None,
+        Observation::Settled(results) if results.iter().any(needs_keys) => return Some(KEYS),
         Observation::WorkerReady { .. } | Observation::Settled(_) => (2, "a report about workers"),
         Observation::Checked { .. } => (5, "a report about a liveness check"),
         Observation::Restarted(_) => (7, "a report about a restart during an outage"),
         Observation::Rechecked { .. } => (7, "a report about a repeated readiness check"),
     };
     Some(Feature { since, name })
+}
+
+fn needs_keys(result: &Settlement) -> bool {
+    matches!(result.word, Word::DoneWith(_) | Word::RetryAfter { .. })
 }
 
 /// The feature that brought this kind of query. It is `None` if nodes of every version can be asked.
@@ -68,6 +82,7 @@ fn of_query(query: &Query) -> Option<Feature> {
         Query::ClusterId => (CLUSTER_ID.since, "showing the cluster id"),
         Query::Troubles => (7, "showing troubles"),
         Query::Jobs(_) => (7, "listing jobs"),
+        Query::Keys { .. } | Query::Key { .. } => return Some(KEYS),
         Query::Specs(_) => (5, "listing the specs of a tree"),
         Query::Usage(_) => (5, "showing the resource usage"),
         Query::Roots => (3, "a summary of all trees"),

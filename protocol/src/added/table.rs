@@ -154,6 +154,15 @@ fields! {
     382 CheckOptionKeys: Demand since 7, "the spec keys headers, ready.timeout and ready.every";
     383 RunUnready: Detail since 7, "the failing readiness check of a run that was ready";
     384 AttachedTask: Demand since 7, "passing on the input and output of a task";
+
+    // Keys, state and follow-ups: 400 to 419.
+    402 HoldFailedKeys: Demand since 7, "the spec key mailbox.hold_failed_keys";
+    403 SendsToKey: Demand since 7, "the spec key sends_to";
+    404 StoredKey: Detail since 7, "the key of a stored message";
+    405 StoredExpiry: Detail since 7, "the expiry of a stored message";
+    406 LetterState: Detail since 7, "the state that a dead letter met";
+    407 LetterHoldsKey: Detail since 7, "whether a dead letter holds its key";
+    408 OverfullTargets: Detail since 7, "the overfull mailboxes for which a mailbox pauses";
 }
 
 /// The command with which the leader records the version of a node.
@@ -194,3 +203,6 @@ pub const SERVICE_TERMS: Feature = Feature { since: 7, name: "the terms of a ser
 
 /// The call behind `pando reload`.
 pub const RELOAD: Feature = Feature { since: 5, name: "reloading a child" };
+
+/// The requests about keys, and the results of workers with state, follow-ups or a retry delay.
+pub const KEYS: Feature = Feature { since: 7, name: "using keys, state, follow-ups, expiries or chosen retry delays" };

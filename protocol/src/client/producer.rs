@@ -112,7 +112,7 @@ fn fits(waiting: &[Waiting]) -> usize {
 
 async fn send(client: &Client, to: &Path, limit: Duration, batch: Vec<Waiting>) {
     let (messages, replies): (Vec<_>, Vec<_>) = batch.into_iter().map(|one| (one.message, one.reply)).unzip();
-    let change = Change::Send { to: to.clone(), messages, asks: None };
+    let change = Change::send(to.clone(), messages, None);
     match client.change(change, limit).await {
         Ok(Reply::Changed(Changed { mail: Some(MailChanged::Sent(sent)), .. })) => {
             for (reply, receipt) in replies.into_iter().zip(receipts(sent)) {

@@ -19,7 +19,8 @@ use tokio::time::timeout_at;
 use super::patience::Patience;
 use super::{AttemptFailure, Client, lock};
 use crate::mail::{MAX_BATCH, MAX_BATCH_BYTES, NewMessage};
-use crate::message::{Answer, Call, Change, Reply, Write};
+use crate::message::{Answer, Call, Reply, Write};
+use crate::operation::Operation;
 use crate::rejection::Rejection;
 
 /// Requests with messages that are under way at once: while the cluster writes one, the next one is on its way.
@@ -161,7 +162,7 @@ impl Client {
 
     fn may_go_with_others<'c>(&self, call: &'c Call) -> Option<&'c Write> {
         let Call::Write(write) = call else { return None };
-        let is_mail = matches!(write.change, Change::Send { .. });
+        let is_mail = matches!(write.change.operation(), Operation::Send { when: None, .. });
         (is_mail && !self.outbox.0.singly.load(Ordering::Relaxed)).then_some(write)
     }
 
@@ -243,7 +244,7 @@ fn take_fitting(own: &Write, waiting: &mut VecDeque<WaitingWrite>) -> Vec<Waitin
 
 /// How many messages a write brings, and their bytes.
 fn size(write: &Write) -> (usize, u64) {
-    let Change::Send { messages, .. } = &write.change else { return (0, 0) };
+    let Operation::Send { messages, .. } = write.change.operation() else { return (0, 0) };
     (messages.len(), messages.iter().map(NewMessage::weight).sum())
 }
 
@@ -251,6 +252,7 @@ fn size(write: &Write) -> (usize, u64) {
 mod tests {
     use super::*;
     use crate::ids::ClientId;
+    use crate::message::Change;
 
     #[test]
     fn a_turn_goes_to_who_waits_longest_and_nobody_else_is_woken() {

@@ -10,6 +10,7 @@ use crate::backup::BackupRecord;
 use crate::files::FileReply;
 use crate::ids::{Incarnation, NodeName, Path};
 use crate::job::JobRow;
+use crate::keyed::{KeyRow, KeySummary};
 use crate::logs::{LogPosition, LogPositions};
 use crate::mail::{DeadLetterRow, MailboxRow, MessageRow, Payload};
 use crate::rejection::Rejection;
@@ -119,6 +120,13 @@ pub enum Found {
     Troubles(Vec<Trouble>),
     /// Jobs in order of path.
     Jobs(Vec<JobRow>),
+    /// Keys in order.
+    Keys {
+        /// One page of them.
+        keys: Vec<KeyRow>,
+        /// The numbers of the whole mailbox.
+        summary: KeySummary,
+    },
 }
 
 /// What became of a message whose sender waits for a reply.

@@ -8,6 +8,7 @@ use crate::added::table as added;
 use crate::backup::RestoreStep;
 use crate::ids::{ClientId, NodeName, Path, TreeName};
 use crate::job::JobAction;
+use crate::keyed::Sending;
 use crate::mail::{Leftover, Letters, NewMessage, Sent};
 use crate::on_demand::OnDemandChange;
 use crate::schedule::SendTime;
@@ -137,6 +138,15 @@ pub enum Change {
     OnDemand(OnDemandChange),
     /// Runs, pauses or resumes a job.
     Job(Path, JobAction),
+    /// Deletes the state of keys. It is refused if one of them has no state, or if a worker holds one of its messages.
+    DeleteStates {
+        /// Their mailbox.
+        from: Path,
+        /// At most 1,000 keys, or `None` for all keys.
+        keys: Option<Vec<String>>,
+    },
+    /// Sends messages with keys or expiries, or for a child. Older nodes refuse it, so they cannot ignore a key.
+    SendWith(Box<Sending>),
 }
 
 /// What a change did.

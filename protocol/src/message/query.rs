@@ -114,4 +114,22 @@ pub enum Query {
     Troubles,
     /// The jobs at and below a path, or all: [`Found::Jobs`].
     Jobs(Option<Path>),
+    /// The keys that have state or messages, in order: [`Found::Keys`].
+    Keys {
+        /// The mailbox.
+        of: Path,
+        /// Only the keys after this one. It is empty for the first page.
+        after: String,
+        /// The most to return, as for [`Self::Messages`].
+        limit: u32,
+        /// Whether to include whole states.
+        whole: bool,
+    },
+    /// One key with its whole state: [`Found::Keys`]. The list is empty if the key has neither state nor messages.
+    Key {
+        /// The mailbox.
+        of: Path,
+        /// The key.
+        key: String,
+    },
 }

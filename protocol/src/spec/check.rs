@@ -182,6 +182,7 @@ impl Check {
             max_bytes,
             suspect_after,
             max_node_losses,
+            hold_failed_keys: _,
         } = mailbox;
         match max_attempts {
             Attempts::Unlimited if retry_delay.is_zero() => {

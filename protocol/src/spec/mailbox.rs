@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Backoff, MAX_BACKOFF};
+use crate::added::table as added;
 
 /// How far the delay of retries grows beyond `retry_delay`: doubled at each, to this many times it.
 const RETRY_GROWTH: u32 = 64;
@@ -30,6 +31,9 @@ pub struct MailboxSpec {
     pub suspect_after: u32,
     /// The number of lost nodes at which a message becomes a dead letter. Default 2.
     pub max_node_losses: u32,
+    /// Whether a message that has failed for good holds its key until it is redriven or purged. Default false.
+    #[serde(default, with = "added::HoldFailedKeys")]
+    pub hold_failed_keys: bool,
 }
 
 /// How many attempts a message is given.
@@ -62,6 +66,7 @@ impl Default for MailboxSpec {
             max_bytes: 64 << 20,
             suspect_after: 5,
             max_node_losses: 2,
+            hold_failed_keys: false,
         }
     }
 }

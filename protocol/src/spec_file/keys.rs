@@ -121,6 +121,7 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("parameters" => process.on_demand = parameters())),
     (PROCESSES, key!("count" => count = integer(0..=u32::MAX))),
     (PROCESSES, key!("mailbox" => process.mailbox = mailbox())),
+    (PROCESSES, key!("sends_to" => process.sends_to = dependencies())),
     (PROCESSES, key!("redirect_stderr" => process.redirect_stderr = boolean())),
     (PROCESSES, key!("job" => job.job = boolean())),
     (PROCESSES, key!("cron" => job.schedule.cron = string("a text such as \"0 3 * * *\""))),
@@ -221,6 +222,7 @@ pub(super) const MAILBOX: &[SpecKey<MailboxSpec>] = &[
     key!("max_bytes" => max_bytes = mailbox_bytes()),
     key!("suspect_after" => suspect_after = integer(1..=MAX_ATTEMPTS)),
     key!("max_node_losses" => max_node_losses = integer(1..=MAX_ATTEMPTS)),
+    key!("hold_failed_keys" => hold_failed_keys = boolean()),
     SpecKey {
         name: "schedule",
         read: |reader, element, _| reader.collect_schedules(element),

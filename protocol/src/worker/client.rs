@@ -7,8 +7,8 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::env;
-use std::fmt;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use futures_util::FutureExt;
@@ -17,8 +17,11 @@ use tokio::net::UnixStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::{FromWorker, Line, Lines, MAX_LINE_TO_WORKER, Message, MessageDetails, ToWorker};
-use crate::mail::{MAX_FAILURE, Payload};
+use super::effects::is_plain;
+use super::outcome::Consequence;
+use super::{Delivery, Failure, FromWorker, Line, Lines, MAX_LINE_TO_WORKER, Message, MessageDetails, Reply, ToWorker};
+use crate::keyed::Effects;
+use crate::mail::MAX_FAILURE;
 
 /// The variable that holds the path of the socket.
 pub const SOCKET_VARIABLE: &str = "PANDO_SOCKET";
@@ -58,92 +61,6 @@ pub enum WorkerError {
     Refused(String),
 }
 
-/// What is told to whoever asked.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Reply(Option<Payload>);
-
-/// Why a message was not handled.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
-    error: String,
-    consequence: Consequence,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Consequence {
-    Retry,
-    Reject,
-    Quit,
-    Crash,
-}
-
-impl Failure {
-    /// It may be handled another time: the attempt is charged.
-    pub fn retry(error: impl fmt::Display) -> Self {
-        Self { error: error.to_string(), consequence: Consequence::Retry }
-    }
-
-    /// It can never be handled: it is set aside at once.
-    pub fn reject(error: impl fmt::Display) -> Self {
-        Self { error: error.to_string(), consequence: Consequence::Reject }
-    }
-
-    /// The worker itself is broken. The message goes back uncharged, and the worker takes no further ones:
-    /// [`Worker::run`] finishes the messages in progress and returns. Exit with an error afterwards.
-    pub fn quit() -> Self {
-        Self { error: String::new(), consequence: Consequence::Quit }
-    }
-
-    /// Like [`Self::quit`], but the message has run and may be at fault. The worker keeps it, so the exit that must
-    /// follow counts as a crash on it.
-    pub fn crash() -> Self {
-        Self { error: String::new(), consequence: Consequence::Crash }
-    }
-}
-
-/// Any error is a failure that may pass.
-impl<E: std::error::Error> From<E> for Failure {
-    fn from(error: E) -> Self {
-        Self::retry(error)
-    }
-}
-
-impl From<()> for Reply {
-    fn from((): ()) -> Self {
-        Self(None)
-    }
-}
-
-impl From<&str> for Reply {
-    fn from(text: &str) -> Self {
-        Self(Some(text.into()))
-    }
-}
-
-impl From<String> for Reply {
-    fn from(text: String) -> Self {
-        text.into_bytes().into()
-    }
-}
-
-impl From<Vec<u8>> for Reply {
-    fn from(bytes: Vec<u8>) -> Self {
-        Self(Some(bytes.into()))
-    }
-}
-
-impl From<Option<Vec<u8>>> for Reply {
-    fn from(bytes: Option<Vec<u8>>) -> Self {
-        Self(bytes.map(Into::into))
-    }
-}
-
-impl From<Payload> for Reply {
-    fn from(payload: Payload) -> Self {
-        Self(Some(payload))
-    }
-}
-
 /// Says from within a long handling that it goes on.
 #[derive(Debug, Clone)]
 pub struct Progress(mpsc::UnboundedSender<String>);
@@ -176,7 +93,7 @@ impl Progress {
 pub struct Worker {
     stream: UnixStream,
     lines: Lines,
-    waiting: VecDeque<(Message, MessageDetails)>,
+    waiting: VecDeque<Delivery>,
     /// Messages that are worked on, by their ids: of no other may the node hear that it goes on.
     working_on: HashSet<String>,
     /// Lines that were said and not written, from `written` on.
@@ -187,6 +104,8 @@ pub struct Worker {
     concurrency: usize,
     is_ready: bool,
     is_over: bool,
+    /// Whether the node would take state and follow-ups for unknown fields, and ignore them.
+    is_node_too_old: bool,
     progress: (mpsc::UnboundedSender<String>, mpsc::UnboundedReceiver<String>),
 }
 
@@ -219,6 +138,8 @@ impl Worker {
             concurrency: 1,
             is_ready: false,
             is_over: false,
+            // Every node sets the first variable. Those that know effects also set the second.
+            is_node_too_old: env::var_os("PANDO_INCARNATION").is_some() && env::var_os("PANDO_NODE_SOCKET").is_none(),
             progress: mpsc::unbounded_channel(),
         })
     }
@@ -236,8 +157,8 @@ impl Worker {
         self
     }
 
-    /// Most messages that [`Self::run`] works on at once, at least 1. Default 1. After a crash with several started,
-    /// they are retried in halves.
+    /// Most messages that [`Self::run`] works on at once, at least 1. Default 1. More than 1 implies
+    /// [`Self::starts`] there. After a crash with several started, they are retried in halves.
     pub fn concurrency(mut self, concurrency: usize) -> Self {
         self.concurrency = concurrency.max(1);
         self
@@ -249,7 +170,7 @@ impl Worker {
     }
 
     /// Handles messages until the node says stop, SIGTERM comes, or the node is gone. What is being handled then is finished, and
-    /// the rest given back.
+    /// the rest given back. If the handler panics, only its own message fails.
     ///
     /// # Errors
     /// The connection failed, or one side does not keep to the protocol.
@@ -266,12 +187,26 @@ impl Worker {
     ///
     /// # Errors
     /// The connection failed, or one side does not keep to the protocol.
-    pub async fn run_with_details<H, F, R>(mut self, handle: H) -> Result<(), WorkerError>
+    pub async fn run_with_details<H, F, R>(self, handle: H) -> Result<(), WorkerError>
     where
         H: Fn(Message, MessageDetails) -> F,
         F: Future<Output = Result<R, Failure>>,
         R: Into<Reply>,
     {
+        self.run_deliveries(move |delivery| handle(delivery.message, delivery.details)).await
+    }
+
+    /// Like [`Self::run`], for a handler that also wants the key and its state as bytes. It may return [`Effects`].
+    ///
+    /// # Errors
+    /// The connection failed, or one side does not keep to the protocol.
+    pub async fn run_deliveries<H, F, R>(mut self, handle: H) -> Result<(), WorkerError>
+    where
+        H: Fn(Delivery) -> F,
+        F: Future<Output = Result<R, Failure>>,
+        R: Into<Reply>,
+    {
+        self.starts |= self.concurrency > 1 && !self.is_ready;
         let mut terminated =
             signal(SignalKind::terminate()).map_err(|source| WorkerError::Io { what: "hear from", source })?;
         let mut working = FuturesUnordered::new();
@@ -279,18 +214,19 @@ impl Worker {
         loop {
             let mut begun = Vec::new();
             while working.len() + begun.len() < self.concurrency
-                && let Some((message, details)) = self.take_up()
+                && let Some(delivery) = self.take_up()
             {
                 if self.starts {
-                    self.started(&message.id);
+                    self.started(&delivery.message.id);
                 }
-                begun.push((message, details));
+                begun.push(delivery);
             }
             // Before any of them is worked on: a crash must find the node told.
             self.flush().await?;
-            for (message, details) in begun {
-                let id = message.id.clone();
-                working.push(handle(message, details).map(|outcome| (id, outcome.map(Into::into))));
+            for delivery in begun {
+                let id = delivery.message.id.clone();
+                let handling = catch_unwind(AssertUnwindSafe(|| handle(delivery))).map_err(Failure::of_panic);
+                working.push(outcome_of(handling).map(|outcome| (id, outcome)));
             }
             if self.is_over && working.is_empty() {
                 return Ok(());
@@ -317,8 +253,8 @@ impl Worker {
     pub async fn next(&mut self) -> Result<Option<Message>, WorkerError> {
         self.say_ready(None);
         loop {
-            if let Some((message, _)) = self.take_up() {
-                return Ok(Some(message));
+            if let Some(delivery) = self.take_up() {
+                return Ok(Some(delivery.message));
             }
             self.flush().await?;
             if self.is_over {
@@ -338,9 +274,27 @@ impl Worker {
     /// The message is handled. If the reply is larger than [`MAX_PAYLOAD`](crate::mail::MAX_PAYLOAD), the message is
     /// still done, and a sender that asked gets an error.
     pub fn done(&mut self, id: &str, reply: impl Into<Reply>) {
-        let Reply(reply) = reply.into();
+        let Reply(mut effects) = reply.into();
+        let done = if is_plain(&effects) {
+            FromWorker::Done { ids: vec![id.to_owned()], reply: effects.reply }
+        } else {
+            // The node counts the reply, because only it knows whether the reply is dropped.
+            let reply = effects.reply.take();
+            if let Err(failure) = self.check(&effects) {
+                return self.failed(id, &failure);
+            }
+            FromWorker::DoneWith { id: id.to_owned(), effects: Box::new(Effects { reply, ..effects }) }
+        };
         self.leaves_off(id);
-        self.say(&FromWorker::Done { ids: vec![id.to_owned()], reply });
+        self.say(&done);
+    }
+
+    /// Refuses effects that the node would ignore, or whose line might be too long for it.
+    fn check(&self, effects: &Effects) -> Result<(), Failure> {
+        if self.is_node_too_old {
+            return Err(Failure::retry("this node is too old for state and follow-ups: upgrade it"));
+        }
+        effects.check_size().map_err(Failure::reject)
     }
 
     /// It could not be handled.
@@ -351,12 +305,11 @@ impl Worker {
             }
             return self.give_back();
         }
-        let end = error.floor_char_boundary(MAX_FAILURE);
         self.leaves_off(id);
-        self.say(&FromWorker::Failed {
-            id: id.to_owned(),
-            error: error[..end].to_owned(),
-            retry: *consequence == Consequence::Retry,
+        let (id, error) = (id.to_owned(), error[..error.floor_char_boundary(MAX_FAILURE)].to_owned());
+        self.say(&match *consequence {
+            Consequence::RetryAfter(after) => FromWorker::RetryAfter { id, error, after },
+            other => FromWorker::Failed { id, error, retry: other == Consequence::Retry },
         });
     }
 
@@ -395,12 +348,12 @@ impl Worker {
         }
     }
 
-    fn take_up(&mut self) -> Option<(Message, MessageDetails)> {
-        let (message, details) = self.waiting.pop_front()?;
+    fn take_up(&mut self) -> Option<Delivery> {
+        let delivery = self.waiting.pop_front()?;
         if !self.starts {
-            self.working_on.insert(message.id.clone()); // Getting it is starting it.
+            self.working_on.insert(delivery.message.id.clone()); // Getting it is starting it.
         }
-        Some((message, details))
+        Some(delivery)
     }
 
     /// What is said of a message before it is settled goes before that: the node holds it against a worker when it hears of one
@@ -442,7 +395,7 @@ impl Worker {
     /// Nothing more is worked on: what waits goes back.
     fn give_back(&mut self) {
         self.is_over = true;
-        let ids: Vec<String> = self.waiting.drain(..).map(|(message, _)| message.id).collect();
+        let ids: Vec<String> = self.waiting.drain(..).map(|delivery| delivery.message.id).collect();
         // In a few lines: none may be too long.
         for ids in ids.chunks(100) {
             self.say(&FromWorker::Returned { ids: ids.to_vec() });
@@ -459,18 +412,27 @@ impl Worker {
             let Line::Whole(line) = line else {
                 return Err(WorkerError::Misunderstood("a line that is too long".into()));
             };
-            let (word, details) = ToWorker::parse_with_details(line).map_err(WorkerError::Misunderstood)?;
-            match word {
-                ToWorker::Message(message) => self.waiting.push_back((message, details)),
-                ToWorker::Stop => {
+            match Delivery::parse(line).map_err(WorkerError::Misunderstood)? {
+                Ok(delivery) => self.waiting.push_back(delivery),
+                Err(ToWorker::Error { error }) => return Err(WorkerError::Refused(error)),
+                Err(_stop) => {
                     self.give_back();
                     return Ok(());
                 }
-                ToWorker::Error { error } => return Err(WorkerError::Refused(error)),
             }
         }
         Ok(())
     }
+}
+
+/// Waits for a handler, and turns its panic into a failure.
+async fn outcome_of<F, R>(handling: Result<F, Failure>) -> Result<Reply, Failure>
+where
+    F: Future<Output = Result<R, Failure>>,
+    R: Into<Reply>,
+{
+    let handling = AssertUnwindSafe(handling?).catch_unwind();
+    handling.await.map_err(Failure::of_panic)?.map(Into::into)
 }
 
 /// Reads once; 0 at the end. Dropped before it returns, it has read nothing.

@@ -1,11 +1,16 @@
 //! The lines themselves.
 
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
+use super::effects::{self, EffectFields, RawField};
 use super::{MAX_LINE_TO_WORKER, repair};
 use crate::input::{is_wide_text, without_bom};
-use crate::mail::{Headers, MAX_PAYLOAD, Payload};
+use crate::keyed::{Effects, Marks};
+use crate::mail::{Headers, MAX_PAYLOAD, Payload, REDELIVERED};
 
 /// A message, as its worker gets it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +40,50 @@ pub struct MessageDetails {
 impl MessageDetails {
     /// Appends the line of a message with these details, with its end.
     pub fn write(self, message: &Message, to: &mut Vec<u8>) {
-        write(&MessageLine(message, self), to);
+        write(&MessageLine { details: self, ..MessageLine::of(message) }, to);
+    }
+}
+
+/// All that the line of a message says.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Delivery {
+    /// The message.
+    pub message: Message,
+    /// Its details.
+    pub details: MessageDetails,
+    /// Its key.
+    pub key: Option<String>,
+    /// The state of its key. It is `None` if the key has no state.
+    pub state: Option<Payload>,
+}
+
+impl Delivery {
+    /// A message as the cluster hands it out. What its reserved headers say moves into the other fields.
+    pub fn new(mut message: Message) -> Self {
+        let Marks { key, state, .. } = Marks::take_from(&mut message.headers);
+        let details = MessageDetails { asked: false, redelivered: message.headers.remove(REDELIVERED).is_some() };
+        Self { message, details, key, state }
+    }
+
+    /// Appends the line, with its end.
+    pub fn write(&self, to: &mut Vec<u8>) {
+        let Self { message, details, key, state } = self;
+        write(&MessageLine { message, details: *details, key: key.as_deref(), state: state.as_ref() }, to);
+    }
+
+    /// Reads a line to a worker. The inner error is a line that is no message.
+    pub(super) fn parse(line: &[u8]) -> Result<Result<Self, ToWorker>, String> {
+        let mut fields = LineFields::parse(line)?;
+        let details =
+            MessageDetails { asked: fields.asked == Some(true), redelivered: fields.redelivered == Some(true) };
+        let (key, text, base64) = (fields.key.take(), fields.state.take(), fields.state_base64.take());
+        Ok(match ToWorker::of(fields)? {
+            ToWorker::Message(message) => {
+                Ok(Self { message, details, key: effects::field("key", key)?, state: effects::state(text, base64)? })
+            }
+            other => Err(other),
+        })
     }
 }
 
@@ -96,6 +144,22 @@ pub enum FromWorker {
         /// The messages; at least one.
         ids: Vec<String>,
     },
+    /// A `done` with a change of state or with follow-ups.
+    DoneWith {
+        /// The message.
+        id: String,
+        /// What takes effect.
+        effects: Box<Effects>,
+    },
+    /// A `failed` that chooses its retry delay.
+    RetryAfter {
+        /// The message.
+        id: String,
+        /// Why.
+        error: String,
+        /// The delay.
+        after: Duration,
+    },
 }
 
 impl ToWorker {
@@ -110,14 +174,6 @@ impl ToWorker {
     /// It is none of these; why, in words.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
         Self::of(LineFields::parse(line)?)
-    }
-
-    /// Like [`Self::parse`], and also returns the details if the line is a message.
-    pub(super) fn parse_with_details(line: &[u8]) -> Result<(Self, MessageDetails), String> {
-        let fields = LineFields::parse(line)?;
-        let details =
-            MessageDetails { asked: fields.asked == Some(true), redelivered: fields.redelivered == Some(true) };
-        Ok((Self::of(fields)?, details))
     }
 
     fn of(fields: LineFields) -> Result<Self, String> {
@@ -143,7 +199,7 @@ impl FromWorker {
         write(self, to);
     }
 
-    /// Reads a line without its end.
+    /// Reads a line without its end. A `done` whose state or follow-ups cannot be read rejects its message.
     ///
     /// # Errors
     /// It is none of these; why, in words.
@@ -160,6 +216,11 @@ impl FromWorker {
             reply_base64,
             drop_large_reply,
             retry,
+            retry_after_ms,
+            state,
+            state_base64,
+            delete_state,
+            send,
             ..
         } = LineFields::parse(line)?;
         match kind.as_deref() {
@@ -173,14 +234,44 @@ impl FromWorker {
                 if reply.is_some() && ids.len() > 1 {
                     return Err("a reply for several messages: expected one id".into());
                 }
-                Ok(Self::Done { ids, reply })
+                Self::done(ids, reply, EffectFields { state, state_base64, delete_state, send })
             }
             Some("failed") => {
                 let (id, error) = (id.ok_or(missing("id"))?, error.unwrap_or_default());
-                Ok(Self::Failed { id, error, retry: retry.unwrap_or(true) })
+                Ok(match retry {
+                    Some(false) => Self::Failed { id, error, retry: false },
+                    Some(true) | None => Self::retry(id, error, retry_after_ms),
+                })
             }
             Some("returned") => Ok(Self::Returned { ids: some(id, ids)? }),
             other => Err(unknown(other)),
+        }
+    }
+
+    fn done(mut ids: Vec<String>, reply: Option<Payload>, fields: EffectFields) -> Result<Self, String> {
+        if fields.is_empty() {
+            return Ok(Self::Done { ids, reply });
+        }
+        match fields.read() {
+            Ok(read) if effects::is_plain(&read) => Ok(Self::Done { ids, reply }),
+            _ if ids.len() > 1 => Err("state or follow-ups for several messages: expected one id".into()),
+            Ok(read) => Ok(Self::DoneWith { id: ids.remove(0), effects: Box::new(Effects { reply, ..read }) }),
+            Err(why) => {
+                let error = format!("the worker's \"done\" cannot be used: {why}");
+                Ok(Self::Failed { id: ids.remove(0), error, retry: false })
+            }
+        }
+    }
+
+    fn retry(id: String, error: String, after: RawField) -> Self {
+        const NAME: &str = "retry_after_ms";
+        let after = effects::field::<f64>(NAME, after);
+        match after.and_then(|millis| millis.map(|millis| effects::duration(NAME, millis)).transpose()) {
+            Ok(None) => Self::Failed { id, error, retry: true },
+            Ok(Some(after)) => Self::RetryAfter { id, error, after },
+            Err(why) => {
+                Self::Failed { id, error: format!("the usual delay applies, because {why}; {error}"), retry: true }
+            }
         }
     }
 }
@@ -201,6 +292,10 @@ struct LineFields {
     payload_base64: Option<String>,
     headers: Option<Headers>,
     asked: Option<bool>,
+    key: RawField,
+    // In both directions.
+    state: RawField,
+    state_base64: RawField,
     // From it.
     starts: Option<bool>,
     prefetch: Option<u32>,
@@ -209,6 +304,9 @@ struct LineFields {
     reply_base64: Option<String>,
     drop_large_reply: Option<bool>,
     retry: Option<bool>,
+    retry_after_ms: RawField,
+    delete_state: RawField,
+    send: RawField,
 }
 
 impl LineFields {
@@ -221,10 +319,13 @@ impl LineFields {
         if line.trim_ascii_start().first() != Some(&b'{') {
             return Err("this is no JSON object".into());
         }
-        serde_json::from_slice(line)
-            .or_else(|_| serde_json::from_str(&repair::strings(line)))
-            .map_err(|error| format!("this line cannot be read: {error}"))
+        from_json(line).map_err(|error| format!("this line cannot be read: {error}"))
     }
+}
+
+/// Reads JSON, and repairs its strings if that is needed.
+pub(super) fn from_json<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
+    serde_json::from_slice(json).or_else(|_| serde_json::from_str(&repair::strings(json)))
 }
 
 fn missing(field: &str) -> String {
@@ -247,7 +348,12 @@ fn some(id: Option<String>, ids: Option<Vec<String>>) -> Result<Vec<String>, Str
     }
 }
 
-fn bytes(what: &str, text: Option<String>, base64: Option<String>, most: usize) -> Result<Option<Payload>, String> {
+pub(super) fn bytes(
+    what: &str,
+    text: Option<String>,
+    base64: Option<String>,
+    most: usize,
+) -> Result<Option<Payload>, String> {
     let found = match (text, base64) {
         (None, None) => return Ok(None),
         (Some(text), None) => text.into_bytes().into(),
@@ -271,12 +377,22 @@ fn write(line: &impl Serialize, to: &mut Vec<u8>) {
     to.push(b'\n');
 }
 
-struct MessageLine<'m>(&'m Message, MessageDetails);
+struct MessageLine<'m> {
+    message: &'m Message,
+    details: MessageDetails,
+    key: Option<&'m str>,
+    state: Option<&'m Payload>,
+}
 
-impl MessageLine<'_> {
+impl<'m> MessageLine<'m> {
+    fn of(message: &'m Message) -> Self {
+        Self { message, details: MessageDetails::default(), key: None, state: None }
+    }
+
     /// Details that have their default value are left out.
     fn write_fields<M: SerializeMap>(&self, line: &mut M) -> Result<(), M::Error> {
-        let Self(Message { id, attempt, life, payload, headers }, MessageDetails { asked, redelivered }) = self;
+        let Message { id, attempt, life, payload, headers } = self.message;
+        let MessageDetails { asked, redelivered } = &self.details;
         line.serialize_entry("type", "message")?;
         line.serialize_entry("id", id)?;
         line.serialize_entry("attempt", attempt)?;
@@ -288,6 +404,12 @@ impl MessageLine<'_> {
         }
         if *asked {
             line.serialize_entry("asked", asked)?;
+        }
+        if let Some(key) = self.key {
+            line.serialize_entry("key", key)?;
+        }
+        if let Some(state) = self.state {
+            write_bytes(line, ["state", "state_base64"], state)?;
         }
         Ok(())
     }
@@ -305,7 +427,7 @@ impl Serialize for ToWorker {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut line = serializer.serialize_map(None)?;
         match self {
-            Self::Message(message) => MessageLine(message, MessageDetails::default()).write_fields(&mut line)?,
+            Self::Message(message) => MessageLine::of(message).write_fields(&mut line)?,
             Self::Stop => line.serialize_entry("type", "stop")?,
             Self::Error { error } => {
                 line.serialize_entry("type", "error")?;
@@ -334,18 +456,17 @@ impl Serialize for FromWorker {
             Self::Progress { id } => write_about(&mut line, "progress", std::slice::from_ref(id))?,
             Self::Done { ids, reply } => {
                 write_about(&mut line, "done", ids)?;
-                match reply {
-                    Some(reply) if reply.len() > MAX_PAYLOAD => {
-                        line.serialize_entry("reply_base64", &cut(reply.clone()).to_base64())?;
-                        line.serialize_entry("drop_large_reply", &true)?;
-                    }
-                    // Older nodes accept only lines up to the length of base64.
-                    Some(reply) if grows_in_json(reply.bytes()) => {
-                        line.serialize_entry("reply_base64", &reply.to_base64())?;
-                    }
-                    Some(reply) => write_bytes(&mut line, ["reply", "reply_base64"], reply)?,
-                    None => {}
-                }
+                write_reply(&mut line, reply.as_ref())?;
+            }
+            Self::DoneWith { id, effects: all } => {
+                write_about(&mut line, "done", std::slice::from_ref(id))?;
+                write_reply(&mut line, all.reply.as_ref())?;
+                effects::write(&mut line, all)?;
+            }
+            Self::RetryAfter { id, error, after } => {
+                write_about(&mut line, "failed", std::slice::from_ref(id))?;
+                line.serialize_entry("error", error)?;
+                line.serialize_entry("retry_after_ms", &effects::millis(*after))?;
             }
             Self::Failed { id, error, retry } => {
                 write_about(&mut line, "failed", std::slice::from_ref(id))?;
@@ -364,6 +485,29 @@ fn write_about<M: SerializeMap>(line: &mut M, kind: &str, ids: &[String]) -> Res
         [id] => line.serialize_entry("id", id),
         ids => line.serialize_entry("ids", ids),
     }
+}
+
+fn write_reply<M: SerializeMap>(line: &mut M, reply: Option<&Payload>) -> Result<(), M::Error> {
+    match reply {
+        Some(reply) if reply.len() > MAX_PAYLOAD => {
+            line.serialize_entry("reply_base64", &cut(reply.clone()).to_base64())?;
+            line.serialize_entry("drop_large_reply", &true)
+        }
+        Some(reply) => write_compactly(line, ["reply", "reply_base64"], reply),
+        None => Ok(()),
+    }
+}
+
+/// As text, unless base64 is shorter. Older nodes accept only lines up to the length of base64.
+pub(super) fn write_compactly<M: SerializeMap>(
+    line: &mut M,
+    names: [&str; 2],
+    bytes: &Payload,
+) -> Result<(), M::Error> {
+    if grows_in_json(bytes.bytes()) {
+        return line.serialize_entry(names[1], &bytes.to_base64());
+    }
+    write_bytes(line, names, bytes)
 }
 
 /// As text where it is some, else as base64.
@@ -415,6 +559,7 @@ mod tests {
             FromWorker::Done { ids: vec![id(), "b".into()], reply: None },
             FromWorker::Failed { id: id(), error: "no".into(), retry: false },
             FromWorker::Returned { ids: vec![id(), "b".into()] },
+            FromWorker::RetryAfter { id: id(), error: "busy".into(), after: Duration::from_secs(30) },
         ] {
             let line = written(|to| word.write(to));
             assert_eq!(FromWorker::parse(line.trim_end().as_bytes()), Ok(word), "{line}");

@@ -21,6 +21,7 @@ async fn every_documented_route_works() {
     backups(&cluster, &curl);
     on_demand(&curl);
     jobs(&cluster, &curl);
+    super::keys::routes(&cluster, &curl);
     members(&mut cluster, &curl);
     let uncalled = document::operations().map(|(name, _)| name).filter(|name| !curl.succeeded.borrow().contains(name));
     assert_eq!(uncalled.collect::<Vec<_>>(), [""; 0], "these routes need a test");
@@ -290,7 +291,7 @@ fn eventually(curl: &Curl, line: &str) -> Value {
 }
 
 #[track_caller]
-fn printed(cluster: &Cluster, command: &str) -> Value {
+pub fn printed(cluster: &Cluster, command: &str) -> Value {
     pando(cluster, &format!("{command} --output json")).with_code(0).json()
 }
 

@@ -12,7 +12,7 @@ pub const PARSERS: &[Parser] = &[
     Parser { name: "stream", read: stream, seeds: |_, _| vec![format!("\x05{}", FROM_WORKER.join("\n")).into()] },
 ];
 
-const FROM_WORKER: [&str; 8] = [
+const FROM_WORKER: [&str; 11] = [
     r#"{"type":"ready","starts":true,"prefetch":16,"concurrency":2}"#,
     r#"{"type":"started","id":"m1"}"#,
     "\u{feff}{\"type\":\"progress\",\"id\":\"m1\"}\r",
@@ -20,6 +20,9 @@ const FROM_WORKER: [&str; 8] = [
     r#"{"type":"done","id":"m1","reply_base64":"//4=","drop_large_reply":true}"#,
     r#"{"type":"done","ids":["m1","m2"],"mood":[{"x":1.5}]}"#,
     r#"{"type":"failed","id":"m1","error":"no\n","retry":false}"#,
+    r#"{"type":"done","id":"m1","state":"7","send":[{"to":"/t/m","payload":"x","key":"k","delay_ms":1.5,"expires_ms":9}]}"#,
+    r#"{"type":"done","id":"m1","delete_state":true,"send":[{"to":"t/m","id":"a","headers":{"k":"v"}}]}"#,
+    r#"{"type":"failed","id":"m1","error":"busy","retry_after_ms":30000}"#,
     r#"{"type":"returned","ids":["m1"],"reply":null}"#,
 ];
 const TO_WORKER: [&str; 4] = [

@@ -17,6 +17,7 @@ use pando_supervision::state::history::HISTORY_KEPT;
 mod drains;
 mod groups;
 mod jobs;
+mod keys;
 mod mail;
 mod on_demand;
 mod policies;
@@ -41,7 +42,7 @@ pub fn check(cluster: &Cluster) -> Result<(), Vec<Broken>> {
 type Invariant = fn(&Cluster) -> Result<(), Broken>;
 
 /// Every invariant of one state, by its name.
-const ALL: [(&str, Invariant); 44] = [
+const ALL: [(&str, Invariant); 45] = [
     ("the indexes match the state", pando_supervision::check::the_indexes_match_the_state),
     ("a session lists exactly the runs assigned under it", a_session_lists_exactly_the_runs_assigned_under_it),
     ("no run is assigned under a session that is over", no_run_is_assigned_under_a_session_that_is_over),
@@ -96,6 +97,7 @@ const ALL: [(&str, Invariant); 44] = [
     ),
     ("nothing is left of the older rule", mail::nothing_is_left_of_the_older_rule),
     ("messages that had all their attempts are dead", mail::messages_that_had_all_their_attempts_are_dead),
+    ("each key has exactly one first message", keys::each_key_has_exactly_one_first_message),
     ("each charge has its evidence", mail::each_charge_has_its_evidence),
     ("what a mailbox keeps is bounded", mail::what_a_mailbox_keeps_is_bounded),
 ];

@@ -17,9 +17,9 @@ use super::rows::Row;
 use crate::cluster::path;
 
 /// Before anything is counted.
-const WARM_UP: Duration = Duration::from_secs(1);
+pub const WARM_UP: Duration = Duration::from_secs(1);
 /// What is counted.
-const COUNTED: Duration = Duration::from_secs(5);
+pub const COUNTED: Duration = Duration::from_secs(5);
 /// Bytes of a block that the floor writes, as those of a log.
 const BLOCK: usize = 4 << 10;
 
@@ -43,7 +43,7 @@ pub async fn run() -> Measured {
 }
 
 /// What each counted command waited, in milliseconds.
-async fn waits(load: &Load, clients: usize, connections: usize) -> Vec<f64> {
+pub async fn waits(load: &Load, clients: usize, connections: usize) -> Vec<f64> {
     let connections: Vec<_> = (0..connections).map(|_| Arc::new(load.cluster.client_of(&load.leader))).collect();
     let begin = Instant::now() + WARM_UP;
     let end = begin + COUNTED;

@@ -3,6 +3,7 @@
 //! ```text
 //!   run ──► Daemons ── three of etcd, NATS or RabbitMQ, in a folder of their own (members, programs)
 //!     │         └── client ── `tests/peers`, a package of its own: says what it measured as an object of JSON
+//!     ├───► python ── arq, Dramatiq or Celery on Redis, from `tests/peers/python`
 //!     └───► otp ── nodes of Erlang, compiled from `tests/peers/erlang`
 //! ```
 //!
@@ -12,6 +13,7 @@ mod daemons;
 mod members;
 mod otp;
 mod programs;
+mod python;
 pub mod web;
 
 use self::daemons::Daemons;
@@ -31,6 +33,7 @@ pub fn run(peer: Peer, subject: Subject) -> Result<Measured, String> {
         (Peer::Floor, _) => restart::floor(),
         (Peer::Runsv, _) => restart::runsv(),
         (Peer::Haproxy, _) => web::haproxy(),
+        (_, Subject::Python) => python::run(peer),
         (Peer::Otp, _) => otp::run(subject),
         (_, Subject::Commands) => writes(peer),
         (_, Subject::Gaps) => gaps(peer),

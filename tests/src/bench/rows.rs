@@ -75,6 +75,20 @@ pub enum Row {
     HttpLines,
     /// That rate, compared with `pando send --lines`.
     HttpShare,
+    /// 10,000 single messages, sent and handled with the Python library.
+    Python,
+    /// The same, sent in batches.
+    PythonBatches,
+    /// Messages with 10,000 keys and 100 B of state, sent and handled at once.
+    Keyed,
+    /// That rate, compared with plain messages.
+    KeyedShare,
+    /// An ask of one key, one client.
+    Ask,
+    /// That time, compared with a durable command.
+    AskRatio,
+    /// The time for a message among a million keys, compared with 10,000.
+    MillionKeys,
     /// 10,000 messages of which 10 fail by the worker's word, 3 attempts.
     Failing,
     /// The same, where the worker's process aborts.
@@ -144,6 +158,14 @@ pub enum Subject {
     Throughput,
     /// Messages over HTTP.
     OverHttp,
+    /// The Python library.
+    Python,
+    /// Messages with keys and state.
+    Keys,
+    /// The time until a reply.
+    Asking,
+    /// Very many keys.
+    MillionKeys,
     /// Poison by the worker's word.
     Failing,
     /// Poison that kills.
@@ -179,6 +201,12 @@ pub enum Peer {
     Otp,
     /// Two HAProxy in TCP mode, with mutual TLS between them.
     Haproxy,
+    /// arq on Redis with `appendfsync always`.
+    Arq,
+    /// Dramatiq on the same.
+    Dramatiq,
+    /// Celery on the same.
+    Celery,
     /// Another build of Pando, which `--baseline` names.
     Baseline,
 }
@@ -235,6 +263,7 @@ impl Row {
         let row = |subject, what, unit, goal| Facts { subject, what, unit, goal: Some(goal) };
         let forwarded = |what, unit| row(Subject::Forwarding, what, unit, Times(&[(Peer::Haproxy, 0.8)]));
         let waited = |what| Facts { subject: Subject::ServiceWaits, what, unit: "ms", goal: None };
+        let told = |subject, what, unit| Facts { subject, what, unit, goal: None };
         match self {
             Self::Command => {
                 row(Subject::Commands, "a durable command, one client", "ms", AtMostTimes(Peer::Etcd, 1.0))
@@ -316,6 +345,19 @@ impl Row {
             },
             Self::HttpShare => {
                 row(Subject::OverHttp, "that rate, compared with `pando send --lines`", "×", AtLeast(0.5))
+            }
+            Self::Python => {
+                let what = "Python library: 10,000 single messages of 100 B, sent and handled";
+                row(Subject::Python, what, "/s", Times(&[(Peer::Arq, 3.0), (Peer::Dramatiq, 3.0), (Peer::Celery, 3.0)]))
+            }
+            Self::PythonBatches => told(Subject::Python, "the same, sent with `send_many`", "/s"),
+            Self::Keyed => told(Subject::Keys, "messages with 10,000 keys and 100 B of state, sent and handled", "/s"),
+            Self::KeyedShare => row(Subject::Keys, "that rate, compared with plain messages", "×", AtLeast(0.5)),
+            Self::Ask => told(Subject::Asking, "`ask` of one key, one client", "ms"),
+            Self::AskRatio => row(Subject::Asking, "that time, compared with a durable command", "×", AtMost(3.0)),
+            Self::MillionKeys => {
+                let what = "time for a message among 1,000,000 keys, compared with 10,000";
+                row(Subject::MillionKeys, what, "×", AtMost(1.2))
             }
             Self::Failing => {
                 let what = "10,000 of which 10 cannot be handled, by the worker's word";
@@ -400,7 +442,9 @@ impl Row {
     pub fn has_beside(self, peer: Peer) -> bool {
         match self {
             _ if peer == Peer::Baseline => true,
-            Self::LateClient | Self::LateClientHung | Self::TreeStarts | Self::TreeAnswer => false,
+            Self::LateClient | Self::LateClientHung | Self::TreeStarts | Self::TreeAnswer | Self::PythonBatches => {
+                false
+            }
             Self::Commands64 | Self::Commands1000 => peer != Peer::Floor,
             _ => true,
         }
@@ -409,7 +453,7 @@ impl Row {
 
 impl Subject {
     /// Every subject, in order.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 24] = [
         Self::Commands,
         Self::Restart,
         Self::Failover,
@@ -423,6 +467,10 @@ impl Subject {
         Self::Busy,
         Self::Throughput,
         Self::OverHttp,
+        Self::Python,
+        Self::Keys,
+        Self::Asking,
+        Self::MillionKeys,
         Self::Failing,
         Self::Aborting,
         Self::Leader,
@@ -441,6 +489,7 @@ impl Subject {
             Self::Forwarding => &[Peer::Haproxy],
             Self::Gaps => &[Peer::Etcd, Peer::TunedEtcd, Peer::Rabbit],
             Self::Throughput | Self::Failing | Self::Aborting | Self::Leader => &[Peer::Nats, Peer::Rabbit],
+            Self::Python => &[Peer::Arq, Peer::Dramatiq, Peer::Celery],
             Self::AlwaysFailing
             | Self::Idle
             | Self::ServiceWaits
@@ -448,6 +497,9 @@ impl Subject {
             | Self::Busy
             | Self::Memory
             | Self::OverHttp
+            | Self::Keys
+            | Self::Asking
+            | Self::MillionKeys
             | Self::Overload
             | Self::Terminal
             | Self::Growth => &[],
@@ -472,6 +524,9 @@ impl Peer {
             Self::Rabbit => "RabbitMQ",
             Self::Haproxy => "HAProxy",
             Self::Otp => "OTP",
+            Self::Arq => "arq",
+            Self::Dramatiq => "Dramatiq",
+            Self::Celery => "Celery",
             Self::Baseline => "baseline",
         }
     }

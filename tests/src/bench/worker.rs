@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `abort …` | the process aborts |
 //! | `fail …` | says that it failed |
+//! | any other with a key | makes the payload the state of the key, and the reply if the sender has asked |
 //! | anything else | says that it is done, without a reply |
 //!
 //! With a file as its argument it writes a line there for each message that it handled: see [`Handled`].
@@ -14,7 +15,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use pando_protocol::worker::{Failure, Worker};
+use pando_protocol::keyed::{Effects, StateChange};
+use pando_protocol::worker::{Delivery, Failure, Worker};
 
 use super::load::PREFETCH;
 
@@ -35,17 +37,22 @@ async fn work() -> anyhow::Result<()> {
     let open = |path: &Path| OpenOptions::new().create(true).append(true).open(path);
     let file = file.map(|path| open(path.as_ref())).transpose().context("the file of handled messages")?;
     let worker = Worker::connect().await?.starts(true).prefetch(PREFETCH);
-    let handle = async |message: pando_protocol::worker::Message| match message.payload.bytes() {
+    let handle = async |Delivery { message, details, key, .. }: Delivery| match message.payload.bytes() {
         [b'a', b'b', b'o', b'r', b't', ..] => std::process::abort(),
         [b'f', b'a', b'i', b'l', ..] => Err(Failure::retry("it does not work out")),
         _ => {
             if let Some(file) = &file {
                 Handled { at: now(), id: message.id }.write(file)?;
             }
-            Ok(())
+            let mut effects = Effects::default();
+            if key.is_some() {
+                effects.reply = details.asked.then(|| message.payload.clone());
+                effects.state = StateChange::Replace(message.payload.clone());
+            }
+            Ok(effects)
         }
     };
-    worker.run(handle).await?;
+    worker.run_deliveries(handle).await?;
     Ok(())
 }
 

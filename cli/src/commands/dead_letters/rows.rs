@@ -12,11 +12,12 @@ pub fn list(path: &Path, letters: &[DeadLetterRow], now: u64, colour: bool) -> S
     if letters.is_empty() {
         return format!("no dead letters of {path}\n");
     }
-    let mut table = Table::new(["ID", "LIFE", "DIED", "CAUSE", "CHARGED", "LAST WORKER", "BYTES", "WHY"]);
+    let mut table = Table::new(["ID", "KEY", "LIFE", "DIED", "CAUSE", "CHARGED", "LAST WORKER", "BYTES", "WHY"]);
     for letter in letters {
         let last = letter.attempts.last();
         table.row([
             letter.id.as_str().into(),
+            message_text::key(&letter.headers).into(),
             letter.life.to_string().into(),
             human::ago(letter.died, now).into(),
             Cell::styled(letter.cause.as_str(), Style::Red),
@@ -40,7 +41,7 @@ pub fn one(letter: &DeadLetterRow, now: u64, colour: bool) -> String {
     let least = if letter.attempts_left_out > 0 { "at least " } else { "" };
     let charged = human::count(u64::from(charged(letter)), "attempt");
     text.push_str(&format!("  sent {sent}, dead {died} in life {life}, {least}{charged} of it charged\n"));
-    text + &message_text::content(headers, &letter.payload, letter.payload_base64.as_deref(), *bytes, colour)
+    text + &message_text::content(headers, &letter.payload, letter.payload_base64.as_deref(), *bytes, now, colour)
         + &message_text::attempts(attempts, letter.attempts_left_out, now, colour)
 }
 

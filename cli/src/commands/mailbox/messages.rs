@@ -1,6 +1,7 @@
 //! `pando mailbox ls --messages` and `show-message`: the messages that wait or are in flight.
 
 use pando_protocol::ids::Path;
+use pando_protocol::json::MessageJson;
 use pando_protocol::mail::{MessageRow, MessageState};
 use pando_protocol::safe_text::one_line;
 use pando_protocol::schedule::describe_due;
@@ -31,7 +32,7 @@ pub async fn list(connection: &Connection, path: &Path, limit: Option<u32>, read
     match reading.output {
         OutputFormat::Table if rows.is_empty() => output::emit(&format!("no messages in {path}\n"))?,
         OutputFormat::Table => output::emit(&table(&rows, human::now()).render(output::wants_colour()))?,
-        OutputFormat::Json => output::emit_json(&rows)?,
+        OutputFormat::Json => output::emit_json(&MessageJson::list(rows))?,
     }
     reading.judge(&view)
 }
@@ -41,16 +42,17 @@ pub async fn show(connection: &Connection, path: Path, id: String, reading: Read
     let read = connection.message(path, id, reading.freshness()).await?;
     match reading.output {
         OutputFormat::Table => output::emit(&one(&read.value, human::now(), output::wants_colour()))?,
-        OutputFormat::Json => output::emit_json(&read.value)?,
+        OutputFormat::Json => output::emit_json(&MessageJson::from(read.value))?,
     }
     reading.judge(&read.view)
 }
 
 fn table(rows: &[MessageRow], now: u64) -> Table {
-    let mut table = Table::new(["ID", "STATE", "SENT", "CHARGED", "BYTES", "PAYLOAD"]);
+    let mut table = Table::new(["ID", "KEY", "STATE", "SENT", "CHARGED", "BYTES", "PAYLOAD"]);
     for row in rows {
         table.row([
             one_line(&row.id).into(),
+            message_text::key(&row.headers).into(),
             state(row).into(),
             human::ago(row.enqueued, now).into(),
             row.charged.to_string().into(),
@@ -66,7 +68,7 @@ fn one(row: &MessageRow, now: u64, colour: bool) -> String {
     let charged = human::count(row.charged.into(), "attempt");
     let state = row.due.map_or_else(|| state(row).into(), |due| format!("scheduled for {}", describe_due(due, now)));
     format!("message {id} of {}: {state}\n  sent {sent}, life {}, {charged} charged\n", row.mailbox, row.life)
-        + &message_text::content(&row.headers, &row.payload, row.payload_base64.as_deref(), row.bytes, colour)
+        + &message_text::content(&row.headers, &row.payload, row.payload_base64.as_deref(), row.bytes, now, colour)
         + &message_text::attempts(&row.attempts, row.attempts_left_out, now, colour)
 }
 

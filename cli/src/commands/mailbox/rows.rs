@@ -160,7 +160,7 @@ fn blocked(row: &MailboxRow) -> Option<String> {
 }
 
 /// Bytes as people read them: `12 B`, `3.4 KiB`, `64 MiB`.
-fn bytes(bytes: u64) -> String {
+pub fn bytes(bytes: u64) -> String {
     let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     match units.into_iter().find(|(_, each)| bytes >= *each) {
         None => format!("{bytes} B"),

@@ -5,15 +5,15 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use pando_protocol::ids::Path;
-use pando_protocol::mail::Sent;
 use pando_protocol::rejection::Rejection;
+use pando_protocol::schedule::SendTime;
 use tokio::time::Instant;
 
 use super::lines::{LineBatch, LineReader};
 use super::messages;
 use super::taken::Taken;
-use crate::connection::{Connection, LONGEST_CALL, SendMode};
 use crate::exit::Failure;
+use crate::sender::{Receipt, Sender, is_full, is_unsure};
 use crate::terminal::ProgressLine;
 
 /// Batches under way at once: enough that the leader always has one to write while others travel.
@@ -26,14 +26,16 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 /// # Errors
 /// The input is wrong, or the cluster refuses some of it or cannot be reached; with what the mailbox has, and how to go on.
 pub async fn send(
-    connection: &Connection,
+    sender: Sender<'_>,
     path: &Path,
     mut lines: LineReader,
     in_order: bool,
-    mode: SendMode,
+    when: Option<SendTime>,
 ) -> Result<Taken, Failure> {
     let skipped = lines.skipped();
-    let mut sending = BulkSender::new(connection, path, mode, if in_order { 1 } else { UNDER_WAY });
+    // A node keeps the order of a child's requests anyway, and can count duplicates only for one at a time.
+    let in_order = in_order || matches!(sender, Sender::OwnNode(_));
+    let mut sending = BulkSender::new(sender, path, when, if in_order { 1 } else { UNDER_WAY });
     let ended = sending.all(&mut lines).await;
     let mut taken = sending.taken;
     taken.took = sending.begun.elapsed();
@@ -44,12 +46,12 @@ pub async fn send(
 }
 
 /// A batch, and what became of it.
-type Answered = (LineBatch, Result<Sent, Failure>);
+type Answered = (LineBatch, Result<Receipt, Failure>);
 
 struct BulkSender<'c> {
-    connection: &'c Connection,
+    sender: Sender<'c>,
     path: &'c Path,
-    mode: SendMode,
+    when: Option<SendTime>,
     /// Most batches under way at once.
     under_way: usize,
     taken: Taken,
@@ -61,9 +63,9 @@ struct BulkSender<'c> {
 }
 
 impl<'c> BulkSender<'c> {
-    fn new(connection: &'c Connection, path: &'c Path, mode: SendMode, under_way: usize) -> Self {
+    fn new(sender: Sender<'c>, path: &'c Path, when: Option<SendTime>, under_way: usize) -> Self {
         let (taken, too_large, begun) = (Taken::default(), Vec::new(), Instant::now());
-        Self { connection, path, mode, under_way, taken, too_large, begun, progress: ProgressLine::new(), shown: begun }
+        Self { sender, path, when, under_way, taken, too_large, begun, progress: ProgressLine::new(), shown: begun }
     }
 
     /// Sends all lines.
@@ -92,7 +94,7 @@ impl<'c> BulkSender<'c> {
                     }
                 }
                 next = lines.next_batch(), if wants_more => match next {
-                    Ok(Some(batch)) => under_way.push(ask(self.connection, self.path, self.mode, batch)),
+                    Ok(Some(batch)) => under_way.push(ask(self.sender, self.path, self.when, batch)),
                     Ok(None) => ended = Some(Ok(())),
                     Err(failure) => ended = Some(Err(failure)),
                 },
@@ -106,13 +108,13 @@ impl<'c> BulkSender<'c> {
     fn note(&mut self, (batch, answer): Answered) -> Result<(), Failure> {
         match answer {
             Ok(sent) => {
-                self.taken.add(batch.first, batch.last(), sent.accepted, sent.known.len() as u64);
-                self.taken.duplicates += sent.duplicates;
+                self.taken.add(batch.first, batch.last(), sent.accepted, sent.known);
+                self.taken.duplicates += sent.known_as;
                 self.taken.due = self.taken.due.max(sent.due);
                 self.show();
                 Ok(())
             }
-            Err(failure) if matches!(failure.rejection(), Some(Rejection::MailboxFull { .. })) => {
+            Err(failure) if is_full(&failure) => {
                 self.too_large.push(batch);
                 Ok(())
             }
@@ -127,7 +129,7 @@ impl<'c> BulkSender<'c> {
                 let line = batch.first + index;
                 Failure::refused(anyhow::anyhow!("line {line} is refused, and so is the rest of its batch: {why}"))
             }
-            Some(Rejection::Unknown) => {
+            _ if is_unsure(&failure) => {
                 self.taken.add_unsure(batch.first, batch.last());
                 failure
             }
@@ -140,8 +142,7 @@ impl<'c> BulkSender<'c> {
         let mut parts = std::mem::take(&mut self.too_large);
         parts.sort_by_key(|part| std::cmp::Reverse(part.first));
         while let Some(part) = parts.pop() {
-            let (part, answer) = ask(self.connection, self.path, self.mode, part).await;
-            let is_full = |failure: &Failure| matches!(failure.rejection(), Some(Rejection::MailboxFull { .. }));
+            let (part, answer) = ask(self.sender, self.path, self.when, part).await;
             match answer {
                 Err(failure) if is_full(&failure) && part.messages.len() == 1 => return Err(failure),
                 Err(failure) if is_full(&failure) => {
@@ -164,7 +165,7 @@ impl<'c> BulkSender<'c> {
     }
 }
 
-async fn ask(connection: &Connection, path: &Path, mode: SendMode, batch: LineBatch) -> Answered {
-    let answer = connection.send(path, batch.messages.clone(), mode, LONGEST_CALL).await;
+async fn ask(sender: Sender<'_>, path: &Path, when: Option<SendTime>, batch: LineBatch) -> Answered {
+    let answer = sender.send(path, batch.messages.clone(), when).await;
     (batch, answer)
 }

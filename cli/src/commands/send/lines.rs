@@ -213,7 +213,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("lines");
         std::fs::write(&file, text).unwrap();
-        let labels = Labels { id: id.map(str::to_owned), headers: Vec::new() };
+        let labels = Labels { id: id.map(str::to_owned), ..Labels::default() };
         let mut lines = LineReader::open(&file, skip, labels)?;
         let mut all = Vec::new();
         while let Some(batch) = lines.next_batch().await? {

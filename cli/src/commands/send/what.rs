@@ -4,20 +4,28 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path as FilePath;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Args;
+use pando_protocol::keyed::{check_expiry, check_key};
 use pando_protocol::mail::{Headers, MAX_HEADERS, MAX_PAYLOAD, NewMessage, Payload};
 
 use crate::exit::Failure;
+use crate::human;
 
-/// The id and headers of a message.
+/// The id, key, expiry and headers of a message.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub struct Labels {
-    /// Your own id for the message, used to detect duplicates. With --lines, `{}` in the id is replaced by the line
-    /// number
+    /// Your own id for the message, used to detect duplicates
     #[arg(long)]
     pub id: Option<String>,
+    /// Messages with the same key run one at a time and in order, and share a state
+    #[arg(long)]
+    pub key: Option<String>,
+    /// Make the message a dead letter if it still waits for a worker after this time, such as 30s
+    #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]
+    pub expires: Option<Duration>,
     /// A header: a short text that is sent with the payload; repeatable
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
     pub headers: Vec<(String, String)>,
@@ -27,17 +35,31 @@ impl Labels {
     /// A message with these.
     ///
     /// # Errors
-    /// The headers are too large, or one is given twice.
+    /// As for [`Self::headers`].
     pub fn message(self, payload: Payload) -> Result<NewMessage, Failure> {
         let headers = self.headers()?;
         Ok(NewMessage { id: self.id.map(Arc::from), headers, payload })
     }
 
-    /// The headers.
+    /// The headers, with those that carry the key and the expiry.
     ///
     /// # Errors
-    /// They are too large, or one is given twice.
+    /// The key or the expiry is not valid, the headers are too large, or one is given twice.
     pub fn headers(&self) -> Result<Headers, Failure> {
+        let refused = |why| Failure::usage(anyhow!("the message is refused: {why}"));
+        let mut message = NewMessage { id: None, headers: self.own_headers()?, payload: Payload::default() };
+        if let Some(key) = &self.key {
+            check_key(key).map_err(refused)?;
+            message = message.with_key(key);
+        }
+        if let Some(expires) = self.expires {
+            check_expiry(expires).map_err(refused)?;
+            message = message.expiring_after(expires);
+        }
+        Ok(message.headers)
+    }
+
+    fn own_headers(&self) -> Result<Headers, Failure> {
         let bytes: usize = self.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
         if bytes > MAX_HEADERS {
             return Err(Failure::usage(anyhow!("the headers have {bytes} bytes: at most {MAX_HEADERS} are allowed")));
@@ -134,9 +156,9 @@ mod tests {
         let text = payload(None, Some(&file)).unwrap_err().error.unwrap().to_string();
         assert!(text.ends_with("large has more than 1048576 bytes: a message has at most 1048576"), "{text}");
         let pair = |value: &str| ("name".to_owned(), value.to_owned());
-        let twice = Labels { id: None, headers: vec![pair("a"), pair("b")] };
+        let twice = Labels { headers: vec![pair("a"), pair("b")], ..Labels::default() };
         assert!(twice.headers().unwrap_err().error.unwrap().to_string().contains("given twice"));
-        let large = Labels { id: None, headers: vec![pair(&"x".repeat(MAX_HEADERS))] };
+        let large = Labels { headers: vec![pair(&"x".repeat(MAX_HEADERS))], ..Labels::default() };
         assert!(large.headers().unwrap_err().error.unwrap().to_string().contains("16388 bytes"));
     }
 }

@@ -4,11 +4,13 @@ use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 
+use pando_protocol::keyed::Effects;
 use pando_protocol::mail::MAX_FAILURE;
-use pando_protocol::worker::{Failure, Message, MessageDetails};
+use pando_protocol::worker::{Delivery, Failure};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{ChildStdin, Command};
 
+use super::effects::EffectFiles;
 use super::pipes::HandlerPipes;
 use super::progress::ProgressFile;
 
@@ -21,8 +23,8 @@ const NOT_FOUND: i32 = 127;
 /// The result of one run.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Handled {
-    /// The message is done, with this reply.
-    Done(Option<Vec<u8>>),
+    /// The message is done, with this reply, state and follow-ups.
+    Done(Effects),
     /// The attempt counts against the message.
     Failed(Failure),
     /// The handler is broken for this reason. The message is not at fault.
@@ -32,8 +34,8 @@ pub enum Handled {
 }
 
 /// Runs `command`, and calls `report` whenever the command reports progress.
-pub async fn run(command: &[String], message: &Message, details: MessageDetails, report: impl Fn()) -> Handled {
-    let (status, pipes) = match until_exit(command, message, details, report).await {
+pub async fn run(command: &[String], delivery: &Delivery, report: impl Fn()) -> Handled {
+    let (status, pipes, files) = match until_exit(command, delivery, report).await {
         Ok(exited) => exited,
         Err(error) if error.kind() == io::ErrorKind::ArgumentListTooLong => {
             return Handled::Failed(Failure::reject("its headers do not fit into the environment of the command"));
@@ -42,40 +44,47 @@ pub async fn run(command: &[String], message: &Message, details: MessageDetails,
     };
     let (reply, last_lines) = pipes.finish().await;
     match status.code() {
-        Some(0) => Handled::Done(Some(reply).filter(|reply| !reply.is_empty())),
+        Some(0) => files.effects(reply).map_or_else(|why| Handled::Failed(Failure::reject(why)), Handled::Done),
         Some(REJECTED) => Handled::Failed(Failure::reject(describe(status, &last_lines))),
         Some(NOT_EXECUTABLE | NOT_FOUND) => {
             Handled::Broken(describe(status, last_lines.lines().last().unwrap_or_default()))
         }
-        _ => Handled::Failed(Failure::retry(describe(status, &last_lines))),
+        _ => Handled::Failed(match files.retry_after() {
+            Ok(None) => Failure::retry(describe(status, &last_lines)),
+            Ok(Some(delay)) => Failure::retry_after(delay, describe(status, &last_lines)),
+            Err(why) => Failure::retry(describe(status, format!("{last_lines}\n{why}").trim_start())),
+        }),
     }
 }
 
 /// Does not wait for the pipes, which a background process of the handler may keep open.
 async fn until_exit(
     command: &[String],
-    message: &Message,
-    details: MessageDetails,
+    delivery: &Delivery,
     report: impl Fn(),
-) -> io::Result<(ExitStatus, HandlerPipes)> {
-    let progress = ProgressFile::new()?;
-    let mut child = prepared(command, message, details).env("PANDO_PROGRESS", progress.path()).spawn()?;
+) -> io::Result<(ExitStatus, HandlerPipes, EffectFiles)> {
+    let Delivery { message, details, state, .. } = delivery;
+    let (progress, files) = (ProgressFile::new()?, EffectFiles::new(state.clone())?);
+    let mut child =
+        prepared(command, delivery).env("PANDO_PROGRESS", progress.path()).envs(files.variables()).spawn()?;
     let (input, mut pipes) = (child.stdin.take(), HandlerPipes::of(&mut child, details.asked));
     let serve = async { tokio::join!(progress.watch(report), write(input, message.payload.bytes()), pipes.read()).0 };
     let status = tokio::select! {
         status = child.wait() => status?,
         never = serve => match never {},
     };
-    Ok((status, pipes))
+    Ok((status, pipes, files))
 }
 
-fn prepared(command: &[String], message: &Message, details: MessageDetails) -> Command {
+fn prepared(command: &[String], delivery: &Delivery) -> Command {
+    let Delivery { message, details, key, .. } = delivery;
     let (program, arguments) = command.split_first().expect("a command of at least one word");
     let mut prepared = Command::new(program);
     prepared.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     // The stop signal goes to the group of this process, and a message that is being handled is finished.
     prepared.process_group(0);
     prepared.env("PANDO_MESSAGE_ID", without_nul(&message.id));
+    prepared.env("PANDO_KEY", without_nul(key.as_deref().unwrap_or_default()));
     prepared.env("PANDO_ATTEMPT", message.attempt.to_string()).env("PANDO_LIFE", message.life.to_string());
     prepared.env("PANDO_REDELIVERED", if details.redelivered { "1" } else { "0" });
     prepared.env("PANDO_HEADERS", serde_json::json!(message.headers).to_string());
@@ -116,7 +125,11 @@ fn describe(status: ExitStatus, last_lines: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use pando_protocol::keyed::StateChange;
     use pando_protocol::mail::{Headers, MAX_PAYLOAD};
+    use pando_protocol::worker::Message;
 
     use super::*;
     use crate::commands::dev::orphans::OWN_CHILDREN;
@@ -125,9 +138,9 @@ mod tests {
         let _alone = OWN_CHILDREN.lock().await;
         let headers = Headers::from([("Trace_Id".into(), "t6".into()), ("trace-id".into(), "t7".into())]);
         let message = Message { id: "m1".into(), attempt: 2, life: 1, payload: payload.into(), headers };
-        let mut details = MessageDetails::default();
-        details.asked = true;
-        run(&command.iter().map(ToString::to_string).collect::<Vec<_>>(), &message, details, report).await
+        let mut delivery = Delivery::new(message);
+        (delivery.details.asked, delivery.key, delivery.state) = (true, Some("alice".into()), Some("7".into()));
+        run(&command.iter().map(ToString::to_string).collect::<Vec<_>>(), &delivery, report).await
     }
 
     async fn handled(script: &str, payload: &str) -> Handled {
@@ -135,7 +148,9 @@ mod tests {
     }
 
     fn done(reply: &str) -> Handled {
-        Handled::Done(Some(reply.into()))
+        let mut effects = Effects::default();
+        effects.reply = (!reply.is_empty()).then(|| reply.into());
+        Handled::Done(effects)
     }
 
     #[tokio::test]
@@ -144,7 +159,7 @@ mod tests {
         assert_eq!(handled(script, "hello").await, done("m1 2 t7 hello"));
         assert_eq!(handled("printf %s $PANDO_HEADERS", "").await, done(r#"{"Trace_Id":"t6","trace-id":"t7"}"#));
         let large = "x".repeat(MAX_PAYLOAD);
-        assert_eq!(handled("true", &large).await, Handled::Done(None), "it need not read its input");
+        assert_eq!(handled("true", &large).await, done(""), "it need not read its input");
         assert!(handled("cat", &large).await == done(&large));
         assert!(matches!(handled("cat; seq 100000", &large).await, Handled::Done(_)));
     }
@@ -164,6 +179,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn state_follow_ups_and_a_retry_delay_go_through_files() {
+        assert_eq!(handled("printf $PANDO_KEY; cat $PANDO_STATE", "").await, done("alice7"));
+        let script = r#"printf 8 > $PANDO_STATE; for to in a b; do echo "{\"to\":\"t/$to\"}" >> $PANDO_SEND; done"#;
+        let Handled::Done(effects) = handled(script, "").await else { panic!("not done") };
+        assert_eq!(effects.state, StateChange::Replace("8".into()));
+        assert_eq!(effects.follow_ups.iter().map(|one| one.to.as_str()).collect::<Vec<_>>(), ["/t/a", "/t/b"]);
+        let emptied = handled(": > $PANDO_STATE", "").await;
+        assert!(matches!(emptied, Handled::Done(effects) if effects.state == StateChange::Delete));
+        let later = Failure::retry_after(Duration::from_secs(30), "exit code 75");
+        assert_eq!(handled("echo 30s > $PANDO_RETRY_AFTER; exit 75", "").await, Handled::Failed(later));
+        for (script, expected, is_rejection) in [
+            ("seq 20000 > $PANDO_STATE", "PANDO_STATE", true),
+            ("echo hello > $PANDO_SEND", "PANDO_SEND", true),
+            ("echo soon > $PANDO_RETRY_AFTER; exit 1", "not a duration", false),
+        ] {
+            let Handled::Failed(failure) = handled(script, "").await else { panic!("{script} did not fail") };
+            assert!(failure.error().contains(expected) && failure.is_rejection() == is_rejection, "{failure:?}");
+        }
+    }
+
+    #[tokio::test]
     async fn a_background_process_that_holds_the_pipes_does_not_delay_the_result() {
         let folder = tempfile::tempdir().unwrap();
         let script = format!("exec 3<&0; while test -d {:?}; do sleep 0.1; done & echo ok", folder.path());
@@ -177,7 +213,7 @@ mod tests {
             let script =
                 format!("{way} $PANDO_PROGRESS || exit; while test -d {:?}; do sleep 0.05; done", folder.path());
             let release = || _ = std::fs::remove_dir(folder.path());
-            assert_eq!(reporting(&["sh", "-c", &script], "", release).await, Handled::Done(None));
+            assert_eq!(reporting(&["sh", "-c", &script], "", release).await, done(""));
         }
     }
 }

@@ -2,7 +2,7 @@
 //! own.
 
 use pando_protocol::ids::{NodeName, Path, TreeName};
-use pando_protocol::mail::Letters;
+use pando_protocol::mail::{Letters, Word};
 use pando_protocol::operation::Operation;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::MAX_MEMBERS;
@@ -41,7 +41,11 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         Command::Write(write) => &write.change,
         Command::EndSession { node, .. } => return on(node),
         Command::SendDue { .. } => return MOST / 4,
-        Command::Observe { observation: Observation::Settled(all), .. } => return all.len() as u64 / MESSAGES_A_MEMBER,
+        Command::Observe { observation: Observation::Settled(all), .. } => {
+            let follow_ups =
+                |word: &Word| if let Word::DoneWith(effects) = word { effects.follow_ups.len() } else { 0 };
+            return all.iter().map(|one| 1 + follow_ups(&one.word) as u64).sum::<u64>() / MESSAGES_A_MEMBER;
+        }
         Command::Tick
         | Command::GrantSession(_)
         | Command::GrantKnownSession { .. }
@@ -66,6 +70,7 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
         Operation::Redrive { letters, .. } | Operation::PurgeDead { letters, .. } => of_letters(letters),
         Operation::PurgeMessages { ids, .. } => ids.len() as u64,
         Operation::CancelScheduled { ids, .. } => ids.map_or(MOST, |ids| ids.len() as u64),
+        Operation::DeleteStates { keys, .. } => keys.map_or(MOST, |keys| keys.len() as u64),
         Operation::Token(_) => 1 + cluster.tokens.len() as u64 / 100,
         Operation::PurgeWaiting(_) | Operation::Restore(_) => MOST,
         Operation::Pause(_) | Operation::Resume(_) => 1,

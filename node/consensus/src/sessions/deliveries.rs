@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use pando_protocol::added::KEYS;
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::session::{LeaderWord, RunnerWord};
 use pando_supervision::cluster::{Cluster, Session};
@@ -27,7 +28,7 @@ pub async fn serve(
     control: Control,
 ) {
     let (mut published, mut leadership) = (control.published.clone(), control.leadership.clone());
-    let mut feed = DeliveryFeed { node, control, sent: None, window: u64::MAX, unsettled: u64::MAX };
+    let mut feed = DeliveryFeed { node, control, sent: None, told_rules: None, window: u64::MAX, unsettled: u64::MAX };
     loop {
         // Wait for room first, so that the deliveries that arrive meanwhile go into the same message.
         let Ok(room) = say.reserve().await else { return };
@@ -62,6 +63,8 @@ struct DeliveryFeed {
     control: Control,
     /// The runner's session, once it is known, and the last delivery that the runner has or was sent.
     sent: Option<(SessionId, u64)>,
+    /// The version of the rules that the runner was last told, and its session at that time.
+    told_rules: Option<(SessionId, u32)>,
     /// The bytes that the runner can hold.
     window: u64,
     /// An upper bound of the bytes that the runner holds. They are counted exactly only if this reaches the window.
@@ -77,8 +80,8 @@ impl DeliveryFeed {
         }
     }
 
-    /// The next deliveries for the runner. Returns `None` if there are none, if its window is full, or if this node
-    /// does not lead.
+    /// The next deliveries for the runner, or the version of the rules that must precede them. Returns `None` if there are
+    /// no deliveries, if its window is full, or if this node does not lead.
     fn next(&mut self) -> Option<LeaderWord> {
         let (session, newest) = self.sent.as_mut()?;
         self.control.led_round()?;
@@ -89,6 +92,11 @@ impl DeliveryFeed {
             }
             published.cluster.clone()
         };
+        let rules = (*session, cluster.head.rules);
+        if self.told_rules != Some(rules) && can_use_effects(&cluster, &self.node, *session) {
+            self.told_rules = Some(rules);
+            return Some(LeaderWord::Rules(cluster.head.rules));
+        }
         self.unsettled = self.unsettled.min(cluster.head.mail_bytes);
         if self.unsettled >= self.window {
             self.unsettled = held_bytes(&cluster, cluster.session(&self.node, *session)?, *newest);
@@ -105,6 +113,12 @@ impl DeliveryFeed {
         };
         (!hands.is_empty()).then_some(LeaderWord::Hands { session: *session, hands })
     }
+}
+
+/// Whether both the rules and the runner of this session know effects. An older runner could not read the version.
+fn can_use_effects(cluster: &Cluster, node: &NodeName, session: SessionId) -> bool {
+    cluster.head.rules >= KEYS.since
+        && cluster.nodes.get(node).is_some_and(|node| node.current == Some(session) && node.rules >= KEYS.since)
 }
 
 /// The bytes of the messages that a session holds, up to the delivery `newest`.

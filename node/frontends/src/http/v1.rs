@@ -21,6 +21,7 @@ mod request;
 mod scheduled;
 mod sending;
 mod specs;
+mod states;
 mod streams;
 mod tokens;
 mod trees;
@@ -77,6 +78,7 @@ fn described() -> ApiRoutes {
         scheduled::routes,
         sending::routes,
         specs::routes,
+        states::routes,
         tokens::routes,
         trees::routes,
     ];

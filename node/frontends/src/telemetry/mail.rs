@@ -41,7 +41,7 @@ type SecondsTotal = Family<OfMailbox, Counter<f64, AtomicU64>>;
 
 /// Registers the metrics of every mailbox.
 pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
-    let gauges: [Metric<Mailbox>; 7] = [
+    let gauges: [Metric<Mailbox>; 10] = [
         ("mailbox_waiting", "Messages that wait for a worker, including delayed ones", Mailbox::waiting),
         ("mailbox_in_flight", "Messages that workers hold", Mailbox::in_flight),
         ("mailbox_undecided", "Messages that are held back until a worker is known to be well or sick", |mailbox| {
@@ -54,6 +54,13 @@ pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
         ),
         ("mailbox_scheduled", "Messages that are not due yet", |mailbox| mailbox.scheduled.count()),
         ("mailbox_paused", "1 while an operator has paused the mailbox", |mailbox| u64::from(mailbox.paused)),
+        (
+            "mailbox_paused_for_room",
+            "1 while the mailbox pauses because its follow-ups or its state have overfilled a mailbox",
+            |mailbox| u64::from(!mailbox.overfull_targets.is_empty()),
+        ),
+        ("mailbox_keys_with_state", "Keys that have state", |mailbox| mailbox.key_summary().states),
+        ("mailbox_held_keys", "Keys that dead letters hold", |mailbox| mailbox.key_summary().held),
         ("mailbox_sick_workers", "Workers that are considered sick: alert on it", |mailbox| {
             mailbox.workers.values().filter(|worker| worker.is_sick()).count() as u64
         }),
@@ -61,8 +68,9 @@ pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
     for (name, help, value) in gauges {
         registry.register(name, help, now(cluster, value));
     }
-    let bytes: [Metric<Mailbox>; 2] = [
-        ("mailbox", "Bytes that count against max_bytes, dead letters included", |mailbox| mailbox.bytes),
+    let bytes: [Metric<Mailbox>; 3] = [
+        ("mailbox", "Bytes that count against max_bytes, dead letters and state included", |mailbox| mailbox.bytes),
+        ("mailbox_state", "Bytes of state that count against max_bytes", |mailbox| mailbox.key_summary().state_bytes),
         ("mailbox_limit", "Limit on the bytes in the mailbox (max_bytes)", |mailbox| mailbox.spec.max_bytes),
     ];
     for (name, help, value) in bytes {
@@ -120,7 +128,7 @@ fn deaths(registry: &mut Registry, cluster: &Cluster) {
         for letter in mailbox.dead.values() {
             *kept.entry(letter.kind).or_default() += 1;
         }
-        for kind in DeathKind::ALL {
+        for &kind in DeathKind::KNOWN {
             let of = OfDeath { mailbox: path.to_string(), cause: kind.as_str().to_owned() };
             dead.get_or_create(&of).set(kept.get(&kind).copied().unwrap_or(0));
             died.get_or_create(&of).inc_by(mailbox.ledger.died.get(&kind).copied().unwrap_or(0));

@@ -34,6 +34,7 @@ pub enum PageAction {
     Redrive(Path),
     PurgeDead(Path),
     PurgeWaiting(Path),
+    DeleteState(Path, String),
     Job(Path, JobAction),
 }
 
@@ -60,6 +61,7 @@ impl PageAction {
             "redrive" => Self::Redrive(address.path()?),
             "purge" => Self::PurgeDead(address.path()?),
             "purge-waiting" => Self::PurgeWaiting(address.path()?),
+            "delete-state" => Self::DeleteState(address.path()?, address.key()?.into()),
             "run-job" => Self::Job(address.path()?, JobAction::Run),
             "pause-job" => Self::Job(address.path()?, JobAction::Pause),
             "resume-job" => Self::Job(address.path()?, JobAction::Resume),
@@ -82,13 +84,14 @@ impl PageAction {
             Self::Redrive(_) => ("redrive", "Redrive"),
             Self::PurgeDead(_) => ("purge", "Purge"),
             Self::PurgeWaiting(_) => ("purge-waiting", "Purge waiting"),
+            Self::DeleteState(..) => ("delete-state", "Delete state"),
             Self::Job(_, JobAction::Run) => ("run-job", "Run now"),
             Self::Job(_, JobAction::Pause) => ("pause-job", "Pause schedule"),
             Self::Job(..) => ("resume-job", "Resume schedule"),
         }
     }
 
-    /// The page of the member, node or mailbox.
+    /// The page of the member, node, mailbox or key.
     fn subject(&self) -> PageAddress {
         match self {
             Self::Start(path)
@@ -103,6 +106,7 @@ impl PageAction {
             | Self::Redrive(path)
             | Self::PurgeDead(path)
             | Self::PurgeWaiting(path) => PageAddress::at("mailbox", path),
+            Self::DeleteState(path, key) => PageAddress::at("key", path).with("key", key),
         }
     }
 
@@ -123,6 +127,7 @@ impl PageAction {
             Self::Redrive(from) => Change::Redrive { from, letters, rate: None },
             Self::PurgeDead(from) => Change::PurgeDead { from, letters },
             Self::PurgeWaiting(path) => Change::PurgeWaiting(path),
+            Self::DeleteState(from, key) => Change::DeleteStates { from, keys: Some(vec![key]) },
             Self::Job(path, action) => Change::Job(path, action),
         }
     }
@@ -136,7 +141,11 @@ impl PageAction {
     pub fn button(&self, visit: &PageVisit) -> Markup {
         let ((name, label), subject) = (self.names(), self.subject());
         let (path, node) = (subject.text("path"), subject.text("node"));
-        let mut address = PageAddress::of("action").with("do", name).with("path", path).with("node", node);
+        let mut address = PageAddress::of("action")
+            .with("do", name)
+            .with("path", path)
+            .with("node", node)
+            .with("key", subject.exact("key"));
         if matches!(self, Self::Redrive(_) | Self::PurgeDead(_)) {
             address = letters::FILTERS
                 .into_iter()
@@ -207,6 +216,7 @@ pub fn receipt(address: &PageAddress) -> Markup {
         "undrain" => "The node accepts children again.".into(),
         "pause" => "Delivery is paused.".into(),
         "resume" => "Delivery has resumed.".into(),
+        "delete-state" => "The state is deleted.".into(),
         "run-job" => "The job starts a run.".into(),
         "pause-job" => "The schedule is paused.".into(),
         "resume-job" => "The schedule has resumed.".into(),

@@ -64,6 +64,12 @@ impl PageAddress {
         self.optional(name)?.ok_or_else(|| Rejection::BadRequest(format!("the parameter `{name}` is missing")))
     }
 
+    /// The parameter `key`. Spaces around it belong to it.
+    pub fn key(&self) -> Result<&str, Rejection> {
+        let key = Some(self.exact("key")).filter(|key| !key.is_empty());
+        key.ok_or_else(|| Rejection::BadRequest("the parameter `key` is missing".into()))
+    }
+
     /// The parameter `path`, with or without slashes around it.
     pub fn path(&self) -> Result<Path, Rejection> {
         let text = format!("/{}", self.required::<String>("path")?.trim_matches('/'));

@@ -2,6 +2,7 @@
 
 mod events;
 mod job;
+mod keys;
 mod log;
 mod mailboxes;
 mod member;
@@ -66,6 +67,8 @@ pub fn render(visit: &PageVisit) -> PageContent {
         "mailboxes" => Ok(mailboxes::list_page(visit)),
         "mailbox" => mailboxes::page(visit),
         "message" => message::page(visit),
+        "keys" => keys::list_page(visit),
+        "key" => keys::page(visit),
         "nodes" => Ok(nodes::list_page(visit)),
         "node" => nodes::page(visit),
         "events" => events::page(visit),

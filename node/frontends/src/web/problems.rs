@@ -287,15 +287,30 @@ fn of_mailbox(cluster: &Cluster, row: &MailboxRow) -> Vec<ClusterProblem> {
         );
     }
     let waiting = counted(row.waiting, "waiting message", "waiting messages");
+    let mailbox = cluster.mailbox(path);
+    let overfull: Vec<&str> = mailbox.iter().flat_map(|mailbox| &mailbox.overfull_targets).map(Path::as_str).collect();
     if row.paused {
         found.push(
             problem(PageTone::Quiet, "paused", &format!("is paused with {waiting}"))
                 .helped_by(PageAction::Resume(path.clone())),
         );
+    } else if !overfull.is_empty() {
+        found.push(
+            problem(PageTone::Warning, "blocked", "is paused until there is room for its results")
+                .fact("Why", format!("Its follow-ups or its state have overfilled {}.", overfull.join(", ")))
+                .fact("To do", "Add workers there, purge messages, delete state, or raise the limits in the spec."),
+        );
     } else if let Some(why) = blockage(row) {
         found.push(problem(PageTone::Warning, "blocked", &format!("cannot deliver {waiting}")).fact("Why", why));
     }
-    if let Some((_, newest)) = cluster.mailbox(path).and_then(|mailbox| mailbox.dead.get_max()) {
+    if let held @ 1.. = mailbox.map_or(0, |mailbox| mailbox.key_summary().held) {
+        found.push(
+            problem(PageTone::Warning, "held keys", &format!("has {}", counted(held, "held key", "held keys")))
+                .fact("Why", "A message has failed for good, and the later messages of its key wait.")
+                .fact("To do", "Redrive or purge the dead letter of each held key."),
+        );
+    }
+    if let Some((_, newest)) = mailbox.and_then(|mailbox| mailbox.dead.get_max()) {
         let action = if row.closed { PageAction::PurgeDead } else { PageAction::Redrive };
         found.push(
             problem(

@@ -44,10 +44,10 @@ impl<'a> Admission<'a> {
         let (node, capacity) = &*self.smallest.get_or_insert_with(|| self.capacities.smallest(self.cluster));
         let added = self.added + growth;
         let holds = weight(self.cluster);
-        let fits = match &write.change {
-            Change::Send { .. } | Change::SendLater { .. } => fits_messages(self.cluster, added, capacity),
+        let fits = match write.change.operation() {
+            Operation::Send { .. } => fits_messages(self.cluster, added, capacity),
             // The cluster is empty, so its current use says nothing about what it can hold.
-            Change::Restore(_) => growth <= capacity.planned + ALWAYS,
+            Operation::Restore(_) => growth <= capacity.planned + ALWAYS,
             _ => holds + added <= capacity.now + ALWAYS,
         };
         let id = (write.client, write.sequence);
@@ -69,8 +69,8 @@ impl<'a> Admission<'a> {
             (holds + added).div_ceil(1 << 20),
             capacity.limit
         );
-        Err(match &write.change {
-            Change::Send { to, .. } | Change::SendLater { to, .. } => {
+        Err(match write.change.operation() {
+            Operation::Send { to, .. } => {
                 Rejection::MailboxFull { path: to.clone(), why: format!("node {node} {why}") }
             }
             _ => {
@@ -144,6 +144,7 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
         | Operation::PurgeDead { .. }
         | Operation::CancelScheduled { .. }
         | Operation::PurgeMessages { .. }
+        | Operation::DeleteStates { .. }
         | Operation::PurgeWaiting(_) => 0,
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use pando_protocol::mail::{Hand, Settlement, Word};
+use pando_protocol::mail::{Hand, MAX_HEADERS, Settlement, Word};
 
 use super::sending::TRACEPARENT;
 use super::{Mark, Span, SpanKind, TraceContext, Traces, Value};
@@ -57,12 +57,32 @@ impl Handling {
         }
     }
 
+    /// Makes the follow-ups of traced messages part of their trace. A follow-up keeps a trace of its own, and no limit is
+    /// exceeded for the sake of a trace.
+    pub fn continue_in_follow_ups(&self, settlements: &mut [Settlement]) {
+        for Settlement { hand, word } in settlements {
+            let Word::DoneWith(effects) = word else { continue };
+            let Some(span) = self.held.get(hand) else { continue };
+            let (header, mut traced) = (span.context.to_string(), effects.clone());
+            for follow_up in &mut traced.follow_ups {
+                let headers = &mut follow_up.message.headers;
+                let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+                if bytes + TRACEPARENT.len() + header.len() <= MAX_HEADERS {
+                    headers.entry(TRACEPARENT.into()).or_insert_with(|| header.clone());
+                }
+            }
+            if traced.check_size().is_ok() {
+                *effects = traced;
+            }
+        }
+    }
+
     /// It said what became of these.
     pub fn settled(&mut self, settlements: &[Settlement]) {
         for Settlement { hand, word } in settlements {
             let (outcome, error) = match word {
-                Word::Done { .. } => ("done", None),
-                Word::Failed { error } => ("failed", Some(error.clone())),
+                Word::Done { .. } | Word::DoneWith(_) => ("done", None),
+                Word::Failed { error } | Word::RetryAfter { error, .. } => ("failed", Some(error.clone())),
                 Word::Rejected { error } => ("rejected", Some(error.clone())),
                 Word::Returned => ("returned", None),
                 Word::Untouched => ("not_started", None),

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{Headers, MAX_HEADERS};
-use pando_protocol::message::{Answer, Change, Write};
+use pando_protocol::message::{Answer, Write};
 
 use super::{Span, SpanId, SpanKind, TraceContext, Traces, Value};
 
@@ -23,9 +23,7 @@ impl Traces {
         if !self.is_on() {
             return Sending::default();
         }
-        let (Change::Send { to, messages, .. } | Change::SendLater { to, messages, .. }) = &mut write.change else {
-            return Sending::default();
-        };
+        let Some((to, messages)) = write.change.sending_mut() else { return Sending::default() };
         let start = SystemTime::now();
         let spans = messages.iter_mut().filter_map(|message| {
             let (context, parent) = self.enter(&mut message.headers)?;

@@ -94,6 +94,20 @@ fn a_message_goes_on_in_the_trace_that_it_came_with_and_its_attempts_after_it() 
     }
 }
 
+#[test]
+fn a_follow_up_continues_the_trace_of_its_attempt() {
+    use pando_protocol::keyed::{Effects, FollowUp};
+    let kept = Kept::default();
+    let (mut handling, mut hands) = (Handling::new(kept.traces(0.0)), [hand(1, GIVEN)]);
+    handling.hand(&mut hands);
+    let mut effects = Box::<Effects>::default();
+    effects.follow_ups.push(FollowUp::new("/t/next".parse().unwrap(), NewMessage::of("x")));
+    let mut settlements = [Settlement { hand: 1, word: Word::DoneWith(effects) }];
+    handling.continue_in_follow_ups(&mut settlements);
+    let Word::DoneWith(effects) = &settlements[0].word else { panic!("no effects") };
+    assert_eq!(effects.follow_ups[0].message.headers, hands[0].headers);
+}
+
 fn hand(number: u64, header: &str) -> Hand {
     Hand {
         number,

@@ -10,6 +10,7 @@ use rustix::process::Pid;
 
 use super::notify::NoticeWatch;
 use super::ports::PortBoard;
+use super::secrets::SecretBoard;
 use super::usage::{ProcessTable, UsageMeter};
 use crate::guard::procfs;
 use crate::task_streams::TaskBoard;
@@ -22,6 +23,8 @@ pub struct RunBoard {
     pub ports: PortBoard,
     /// The input and output of attached tasks.
     pub tasks: TaskBoard,
+    /// The secrets of the runs, which have them before they have a process.
+    pub secrets: SecretBoard,
     runs: Arc<Mutex<OrdMap<Incarnation, Arc<ShownRun>>>>,
     /// Readers take turns, so that many of them share one measurement.
     reading: Arc<tokio::sync::Mutex<()>>,

@@ -16,12 +16,14 @@
 //! | `PORT` | the main port, unless the spec's `env` sets it |
 //! | `PANDO_PORT_HTTP` and so on | each of the spec's `ports` |
 //! | `PANDO_SOCKET` | only where the spec has a `mailbox`: where messages come from |
+//! | `PANDO_NODE_SOCKET` `PANDO_NODE_SECRET` | where it sends and asks, and the secret of this run for that |
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path as FilePath;
 
+use pando_protocol::child;
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::job::SCHEDULED_FOR_VARIABLE;
 use pando_protocol::spec::ProcessSpec;
@@ -53,8 +55,10 @@ pub struct RunIdentity<'a> {
 }
 
 /// The sockets of a run, where it has any.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Clone, Copy, Default)]
 pub struct Sockets<'a> {
+    /// Where it sends messages, and its secret for that.
+    pub node: Option<(&'a str, &'a str)>,
     /// Where it says that it is ready.
     pub notify: Option<&'a str>,
     /// Where it gets its messages.
@@ -119,6 +123,10 @@ impl BaseEnvironment {
         if let Some(socket) = sockets.notify {
             variables.insert("NOTIFY_SOCKET".into(), socket.into());
         }
+        if let Some((socket, secret)) = sockets.node {
+            variables.insert(child::SOCKET_VARIABLE.into(), socket.into());
+            variables.insert(child::SECRET_VARIABLE.into(), secret.into());
+        }
         if let Some(socket) = sockets.worker {
             variables.insert(SOCKET_VARIABLE.into(), socket.into());
         }
@@ -159,7 +167,12 @@ mod tests {
         spec.env = [("HOME".into(), "/there".into()), ("COLOUR".into(), "red".into())].into();
         let path = "/shop/web".parse().unwrap();
         let run = RunIdentity { path: &path, incarnation: Incarnation(7), session: SessionId(3) };
-        let sockets = Sockets { notify: Some("@x"), worker: Some(FilePath::new("/run/s")), ports: None };
+        let sockets = Sockets {
+            node: Some(("@n", "word")),
+            notify: Some("@x"),
+            worker: Some(FilePath::new("/run/s")),
+            ports: None,
+        };
         let environment: Vec<String> =
             base.of_run(run, &spec, sockets).into_iter().map(|entry| String::from_utf8(entry).unwrap()).collect();
         for expected in [
@@ -169,6 +182,8 @@ mod tests {
             "PANDO_INCARNATION=7",
             "PANDO_MARK=m",
             "PANDO_NODE=n1",
+            "PANDO_NODE_SECRET=word",
+            "PANDO_NODE_SOCKET=@n",
             "PANDO_PATH=/shop/web",
             "PANDO_SESSION=3",
             "PANDO_SOCKET=/run/s",
@@ -179,6 +194,6 @@ mod tests {
         let path = environment.iter().find(|entry| entry.starts_with("PATH=")).unwrap();
         assert!(path.ends_with(":/opt/pando"), "{path}");
         let known = |entry: &&String| !["LANG=", "TZ=", "PATH="].iter().any(|prefix| entry.starts_with(prefix));
-        assert_eq!(environment.iter().filter(known).count(), 10, "{environment:?}");
+        assert_eq!(environment.iter().filter(known).count(), 12, "{environment:?}");
     }
 }

@@ -19,6 +19,7 @@ use super::notify::{NoticeWatch, NotifySocket};
 use super::ports::RunPorts;
 use super::probe::{CheckResult, Probe, Prober};
 use super::ready::{await_readiness, recheck_readiness};
+use super::secrets::SecretEntry;
 use super::setup::RunSetup;
 use super::usage::UsageMeter;
 use crate::guard::messages::{EndedHow, RunEnding};
@@ -57,6 +58,8 @@ pub struct LocalRun {
     listener: Option<AbortOnDropHandle<()>>,
     notices: NoticeWatch,
     shown: Option<BoardEntry>,
+    /// Keeps its secret for the node socket valid.
+    pub secret: Option<SecretEntry>,
     /// During a stop: the time beyond which it cannot extend its grace period.
     pub latest_kill: Option<Instant>,
     /// A probe that waits until the previous one is gone.
@@ -127,6 +130,7 @@ impl LocalRun {
             checks: None,
             listener: None,
             shown: None,
+            secret: None,
             latest_kill: None,
             next_probe: None,
             probes: 0,

@@ -42,6 +42,7 @@ const OLD_LOGS_EVERY: Duration = Duration::from_secs(60 * 60);
 /// The runs of this node.
 pub struct RunTable {
     base: BaseEnvironment,
+    node_socket: Option<String>,
     work: PathBuf,
     /// The folders of single runs.
     pub folders: RunFolders,
@@ -89,6 +90,7 @@ impl RunTable {
         let cannot = |what| move |source| ChildrenError::Io { what, source };
         Ok(Self {
             base: BaseEnvironment::of_node(&options.node, &options.mark, options.program.parent()),
+            node_socket: options.node_socket.clone(),
             work: options.data.join("work"),
             folders: RunFolders::new(options.data.join("work")),
             cgroups: options.cgroups.clone(),
@@ -172,7 +174,9 @@ impl RunTable {
             ends.push(input);
         }
         let mail = spec.mailbox.as_ref().zip(socket);
+        let (secret, entry) = self.node_socket.as_ref().map(|_| self.board.secrets.issue(path, spec)).unzip();
         let sockets = Sockets {
+            node: self.node_socket.as_deref().zip(secret.as_deref()),
             notify: notify.as_ref().map(NotifySocket::name),
             worker: mail.as_ref().map(|(_, socket)| socket.path()),
             ports: Some(&ports),
@@ -196,7 +200,8 @@ impl RunTable {
                 handling,
             )
         });
-        let run = LocalRun::new(path.clone(), Arc::clone(spec), setup, ports, notify, worker, output);
+        let mut run = LocalRun::new(path.clone(), Arc::clone(spec), setup, ports, notify, worker, output);
+        run.secret = entry;
         self.runs.insert(incarnation, run);
         Ok(())
     }
@@ -453,6 +458,7 @@ impl RunTable {
         let Some(run) = self.runs.get_mut(&incarnation) else { return };
         run.checks = None;
         run.output = None;
+        run.secret = None;
         run.draining = None;
         run.ports.close();
         if let Some(delay) = run.report_delay(&ending) {

@@ -6,19 +6,21 @@
 
 use std::collections::VecDeque;
 
+use pando_protocol::added::KEYS;
 use pando_protocol::ids::Incarnation;
-use pando_protocol::mail::{Hand, Settlement};
+use pando_protocol::mail::{Hand, Settlement, Word};
 use pando_protocol::session::Observation;
 
 use super::{HeldSession, Runner, SessionState};
 use crate::guard::BootTime;
 use crate::messages::{ChildOrder, Processes};
 use crate::voters::Voters;
+use crate::worker::state::shortened;
 
 /// The most settlements in one observation.
 const BATCH: usize = 1_000;
-/// The most bytes of replies and errors in one observation, unless a single one is larger. This is far below the limit
-/// of a frame.
+/// The most bytes of replies and errors in one observation, unless a single one is larger. Even the largest effects
+/// fill only half of a frame.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Above this many unconfirmed bytes, the runner stops reading from its workers until half are confirmed. Results that
@@ -43,6 +45,8 @@ pub(super) struct SessionMail {
     bytes_on_the_way: usize,
     /// Whether reading from the workers is paused.
     holds_workers: bool,
+    /// The version of the rules that the cluster uses. It is 0 until a leader has named it, which old leaders never do.
+    rules: u32,
 }
 
 impl SessionMail {
@@ -54,6 +58,11 @@ impl SessionMail {
             is_fresh
         });
         hands
+    }
+
+    /// Notes the version of the rules. It never falls, but a former leader may name an older one.
+    pub(super) fn learn_rules(&mut self, rules: u32) {
+        self.rules = self.rules.max(rules);
     }
 
     /// The number of the newest delivery that has arrived.
@@ -81,7 +90,10 @@ impl SessionMail {
         self.holds_workers
     }
 
-    fn gather(&mut self, settlements: Vec<Settlement>) {
+    fn gather(&mut self, mut settlements: Vec<Settlement>) {
+        if self.rules < KEYS.since {
+            settlements.iter_mut().for_each(|settlement| fit_to_old_rules(&mut settlement.word));
+        }
         self.bytes += settlements.iter().map(Settlement::weight).sum::<usize>();
         self.gathered.extend(settlements);
     }
@@ -103,6 +115,20 @@ impl SessionMail {
         self.bytes -= bytes;
         batch
     }
+}
+
+/// Replaces a result that older voters could not read with a plain failure.
+fn fit_to_old_rules(word: &mut Word) {
+    let error = match word {
+        Word::DoneWith(_) => {
+            format!("state and follow-ups need the rules of version {}: upgrade all nodes", KEYS.since)
+        }
+        Word::RetryAfter { error, .. } => {
+            format!("the usual delay applies, because a chosen one needs the rules of version {}; {error}", KEYS.since)
+        }
+        Word::Done { .. } | Word::Failed { .. } | Word::Rejected { .. } | Word::Returned | Word::Untouched => return,
+    };
+    *word = Word::Failed { error: shortened(error) };
 }
 
 impl<P: Processes> Runner<P> {

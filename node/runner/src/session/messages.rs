@@ -127,6 +127,7 @@ impl<P: Processes> Runner<P> {
                     self.processes.order(ChildOrder::Deliver(fresh));
                 }
             }
+            LeaderWord::Rules(rules) => session.mail.learn_rules(rules),
             LeaderWord::Answer { .. }
             | LeaderWord::Applied { .. }
             | LeaderWord::Over { .. }

@@ -11,9 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
-use pando_protocol::mail::{Hand, MAX_FAILURE, REDELIVERED, Readiness, Settlement, Word};
+use pando_protocol::mail::{Hand, MAX_FAILURE, Readiness, Settlement, Word};
 use pando_protocol::worker::{
-    FromWorker, Line, MAX_LINE, Message, MessageDetails, NONSENSE_IN_A_ROW, NONSENSE_IN_A_RUN, READY_WITHIN, ToWorker,
+    Delivery, FromWorker, Line, MAX_LINE, Message, NONSENSE_IN_A_ROW, NONSENSE_IN_A_RUN, READY_WITHIN, ToWorker,
 };
 use tokio::time::Instant;
 
@@ -282,15 +282,14 @@ impl WorkerState {
                 line.write(to);
                 continue;
             }
-            let Some((number, _, mut message)) = self.may_give().then(|| self.waiting.pop_front()).flatten() else {
+            let Some((number, _, message)) = self.may_give().then(|| self.waiting.pop_front()).flatten() else {
                 return;
             };
             self.held.insert(number, DeliveryStage::Given);
             self.numbers.insert(message.id.clone(), number);
-            let mut details = MessageDetails::default();
-            details.asked = self.asked.contains(&number);
-            details.redelivered = message.headers.remove(REDELIVERED).is_some();
-            details.write(&message, to);
+            let mut delivery = Delivery::new(message);
+            delivery.details.asked = self.asked.contains(&number);
+            delivery.write(to);
         }
     }
 
@@ -437,10 +436,22 @@ impl WorkerState {
                 }
             }
             FromWorker::Done { ids, reply } => return self.settle(ids, &Word::Done { reply }, now, outputs),
-            FromWorker::Failed { id, mut error, retry } => {
-                error.truncate(error.floor_char_boundary(MAX_FAILURE));
+            FromWorker::DoneWith { id, mut effects } => {
+                // A reply that nobody waits for does not count towards the limit.
+                effects.reply.take_if(|_| !self.numbers.get(&id).is_some_and(|number| self.asked.contains(number)));
+                let word = match effects.check_size() {
+                    Ok(()) => Word::DoneWith(effects),
+                    Err(error) => Word::Rejected { error },
+                };
+                return self.settle(vec![id], &word, now, outputs);
+            }
+            FromWorker::Failed { id, error, retry } => {
+                let error = shortened(error);
                 let word = if retry { Word::Failed { error } } else { Word::Rejected { error } };
                 return self.settle(vec![id], &word, now, outputs);
+            }
+            FromWorker::RetryAfter { id, error, after } => {
+                return self.settle(vec![id], &Word::RetryAfter { error: shortened(error), after }, now, outputs);
             }
             FromWorker::Returned { ids } => return self.settle(ids, &Word::Returned, now, outputs),
         }
@@ -541,6 +552,12 @@ fn refusal(line: &Line<'_>, why: &str) -> String {
     let quoted = String::from_utf8_lossy(&line[..line.len().min(QUOTED_BYTES)]);
     let rest = if line.len() > QUOTED_BYTES { "…" } else { "" };
     format!("the node refused the line `{}{rest}`: {why}", quoted.trim_end().replace(char::is_control, "\u{fffd}"))
+}
+
+/// Cuts an error text to the length that the cluster accepts.
+pub(crate) fn shortened(mut error: String) -> String {
+    error.truncate(error.floor_char_boundary(MAX_FAILURE));
+    error
 }
 
 fn not_held(id: &str) -> String {

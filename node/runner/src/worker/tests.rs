@@ -127,11 +127,11 @@ async fn many_messages_go_to_a_worker_and_their_settlements_come_back_in_order()
 }
 
 #[tokio::test]
-async fn a_hundred_megabytes_without_an_end_of_line_are_dropped_and_end_in_a_verdict() {
+async fn megabytes_without_an_end_of_line_are_dropped_and_end_in_a_verdict() {
     let mut played = Played::ready().await;
     let (megabyte, mut sent) = (vec![b'x'; 1 << 20], 0);
     // Whoever is killed for it need not be read to the end, but the node reads on until then.
-    while sent < 100 {
+    while sent < 12 * (MAX_LINE >> 20) {
         played.stream.write_all(&megabyte).await.unwrap();
         sent += 1;
     }

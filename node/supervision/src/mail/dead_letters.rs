@@ -37,14 +37,22 @@ impl Mail<'_> {
         self.legacy_leaves(at, number);
         self.settle_doubt(at, number, Payer::Nobody);
         let mailbox = self.mailbox(at);
-        let Some(message) = mailbox.take(number) else { return };
+        let Some(message) = mailbox.take_holding_key(number) else { return };
+        let first_of = message.content.key().filter(|_| !matches!(message.state, State::Behind(_)));
+        let has_failed = !matches!(kind, DeathKind::Expired | DeathKind::Closed);
+        let held = first_of.filter(|_| has_failed && mailbox.spec.hold_failed_keys);
+        let (state, holds_key) = (mailbox.state_of(first_of.filter(|_| has_failed)), held.is_some());
+        match held {
+            Some(key) => mailbox.keys.note_holder(key, number),
+            None => mailbox.leave_key(&message),
+        }
         let Message { content, trouble, state: _ } = message;
         if let Some(to) = content.label().asks.clone() {
             mailbox.keep_reply(now, number, to, Err(format!("it is a dead letter: {why}")));
         }
         let trouble = trouble.unwrap_or_default();
         *mailbox.ledger.died.entry(kind).or_default() += 1;
-        let letter = DeadLetter { content, trouble, kind, why, at: now, wall };
+        let letter = DeadLetter { content, trouble, kind, why, at: now, wall, state, holds_key };
         mailbox.bytes += letter.weight();
         mailbox.dead.insert(number, Arc::new(letter));
     }
@@ -167,6 +175,12 @@ impl Mailbox {
         self.bytes -= letter.weight();
         let mut trouble = letter.trouble.as_ref().clone();
         trouble.begin_life();
-        self.put(number, Message { content: letter.content.clone(), trouble: Some(Arc::new(trouble)), state });
+        let message = Message { content: letter.content.without_expiry(), trouble: Some(Arc::new(trouble)), state };
+        if letter.holds_key {
+            self.keys.held -= 1;
+            self.put_first(number, message);
+        } else {
+            self.put(number, message);
+        }
     }
 }

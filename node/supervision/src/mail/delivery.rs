@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
+use pando_protocol::keyed::Marks;
 use pando_protocol::mail::{Hand, REDELIVERED};
 
 use super::choice::{Choice, Company, choose};
 use super::context::Mail;
-use super::{Delivery, State, WorkerRun, legacy};
+use super::{Delivery, State, Worker, WorkerRun, legacy};
 use crate::state::cluster::Cluster;
 use crate::versions::RULES_7;
 
@@ -16,6 +17,9 @@ impl Mail<'_> {
     pub fn deliver(&mut self, at: &Path) -> bool {
         self.stop_waiting_for_absent_workers(at);
         self.end_search_if_over(at);
+        if self.waits_for_room(at) {
+            return false;
+        }
         loop {
             if self.is_legacy() {
                 self.judge(at);
@@ -30,6 +34,11 @@ impl Mail<'_> {
                 return true;
             }
             let Choice { first, more, worker, company } = choice;
+            let has_key = |number: &u64| mailbox.messages[*number].content.key().is_some();
+            let has_keys = !mailbox.keys.lines.is_empty() && more.iter().chain([&first]).any(has_key);
+            if has_keys && too_old_node(self.cluster, &mailbox.workers[&worker]).is_some() {
+                return false;
+            }
             for number in std::iter::once(first).chain(more) {
                 *self.work += 1;
                 if self.give(at, number, &worker, company).is_none() {
@@ -99,6 +108,12 @@ impl Mail<'_> {
     }
 }
 
+/// The node of a worker, if that node would hand the worker a message without the state of its key.
+pub(super) fn too_old_node<'w>(cluster: &Cluster, worker: &'w Worker) -> Option<&'w NodeName> {
+    let node = &worker.run.as_ref()?.node;
+    (cluster.nodes.get(node)?.rules < RULES_7).then_some(node)
+}
+
 /// The messages that workers under a session hold, those after the delivery of this number, in order: at most `bytes` of payloads and
 /// headers together, but at least one where there is one. Settled ones are left out.
 pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after: u64, bytes: u64) -> Vec<Hand> {
@@ -106,7 +121,14 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
     let (mut found, mut weight) = (Vec::new(), 0);
     for (number, held) in session.deliveries.range(after + 1..) {
         let Delivery { mailbox, message, worker, incarnation, is_probe, .. } = held;
-        let Some(known) = cluster.mailbox(mailbox).and_then(|mailbox| mailbox.messages.get(*message)) else { continue };
+        let Some(mailbox) = cluster.mailbox(mailbox) else { continue };
+        let Some(known) = mailbox.messages.get(*message) else { continue };
+        let mut marks = Marks::default();
+        marks.key = known.content.key().map(ToString::to_string);
+        marks.state = mailbox.state_of(known.content.key());
+        // The state may travel as base64, and both marks have a name and two lengths.
+        weight +=
+            marks.key.as_ref().map_or(0, |_| 64 + marks.state.as_ref().map_or(0, |state| state.len() as u64 * 4 / 3));
         // As a frame has it: the worker's path, and the lengths around each header, too.
         let label = known.content.label();
         weight += known.content.weight() + worker.as_str().len() as u64 + 18 * label.headers.len() as u64;
@@ -121,6 +143,7 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
         } else {
             headers.remove(REDELIVERED);
         }
+        marks.put_into(&mut headers);
         let hand = Hand {
             number: *number,
             worker: worker.clone(),

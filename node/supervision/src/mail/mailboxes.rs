@@ -50,6 +50,9 @@ impl Mail<'_> {
                 if let count @ 1.. = mailbox.scheduled.count() {
                     messages += &format!(", {}", quantity(self.cluster, count, "scheduled message[|s]"));
                 }
+                if let count @ 1.. = mailbox.keys.states.len() {
+                    messages += &format!(", the state of {}", quantity(self.cluster, count, "key[|s]"));
+                }
                 let dead = quantity(self.cluster, mailbox.dead.len(), "dead letter[|s]");
                 let why = format!(
                     "would lose its mailbox, which holds {messages} and {dead}: nothing was changed. Say \
@@ -105,6 +108,7 @@ impl Mail<'_> {
                 mailbox.begin_sweep(Chore::PurgeWaiting);
                 mailbox.begin_sweep(Chore::PurgeDead);
                 mailbox.sweep_scheduled(Chore::CancelScheduled);
+                mailbox.sweep_states();
             }
             Leftover::DeadLetter | Leftover::Refuse => {
                 mailbox.begin_sweep(Chore::SetAside);

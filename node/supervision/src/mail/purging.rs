@@ -62,6 +62,10 @@ impl Mail<'_> {
         let Some(letter) = mailbox.dead.remove(&number) else { return };
         mailbox.bytes -= letter.weight();
         mailbox.ledger.purged += 1;
+        if let Some(key) = letter.content.key().filter(|_| letter.holds_key) {
+            mailbox.keys.held -= 1;
+            mailbox.release_key(key);
+        }
         mailbox.end_id(now, number, letter.content.id(), is_id_free);
     }
 

@@ -7,6 +7,9 @@ use super::{Content, Mailbox, Message, Queues, State, Suspicion, Trouble};
 
 impl Queues {
     fn insert(&mut self, number: u64, message: &Message) {
+        if let Some(time) = message.content.expiry().filter(|_| !matches!(message.state, State::Held(_))) {
+            self.expiring.insert((time, number));
+        }
         match message.state {
             State::Fresh => _ = self.fresh.insert(number),
             State::Again => {
@@ -18,11 +21,14 @@ impl Queues {
             State::Suspect => _ = self.suspects.insert(number),
             State::Delayed(until) => _ = self.delayed.insert((until, number)),
             State::Undecided => _ = self.undecided.insert(number),
-            State::Held(_) => {}
+            State::Held(_) | State::Behind(_) => {}
         }
     }
 
     fn remove(&mut self, number: u64, message: &Message) {
+        if let Some(time) = message.content.expiry() {
+            self.expiring.remove(&(time, number));
+        }
         match message.state {
             State::Fresh => _ = self.fresh.remove(number),
             State::Again => {
@@ -34,7 +40,7 @@ impl Queues {
             State::Suspect => _ = self.suspects.remove(number),
             State::Delayed(until) => _ = self.delayed.remove(&(until, number)),
             State::Undecided => _ = self.undecided.remove(number),
-            State::Held(_) => {}
+            State::Held(_) | State::Behind(_) => {}
         }
     }
 }
@@ -46,8 +52,14 @@ impl Mailbox {
         self.ledger.enqueued += 1;
     }
 
-    /// Puts a new message in, where it is to stand.
-    pub(super) fn put(&mut self, number: u64, message: Message) {
+    /// Adds a message. If its key has other messages, it waits behind them.
+    pub(super) fn put(&mut self, number: u64, mut message: Message) {
+        self.join_key(number, &mut message);
+        self.put_first(number, message);
+    }
+
+    /// Adds a message that has its place in its key already.
+    pub(super) fn put_first(&mut self, number: u64, message: Message) {
         self.bytes += message.weight();
         self.queues.insert(number, &message);
         self.messages.insert(number, message);
@@ -56,12 +68,20 @@ impl Mailbox {
     /// Takes back a message from a snapshot, which counted it already.
     pub fn take_back(&mut self, number: u64, message: Message) {
         self.ids.extend(message.content.id().cloned().map(|id| (id, number)));
+        if let Some(key) = message.content.key() {
+            self.keys.note_message(key, number, message.state);
+        }
         self.queues.insert(number, &message);
         self.messages.insert(number, message);
     }
 
-    /// Takes a message out, wherever it stands.
+    /// Takes a message out, wherever it waits. The next message of its key gets its turn.
     pub(super) fn take(&mut self, number: u64) -> Option<Message> {
+        self.take_holding_key(number).inspect(|message| self.leave_key(message))
+    }
+
+    /// Takes a message out, but leaves its number in its key.
+    pub(super) fn take_holding_key(&mut self, number: u64) -> Option<Message> {
         let message = self.messages.remove(number)?;
         self.queues.remove(number, &message);
         self.risky.remove(&number);

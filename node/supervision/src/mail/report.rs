@@ -1,19 +1,24 @@
 //! What people see of mailboxes. Looking never changes anything.
 
+mod keys;
+
 use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::keyed::Marks;
 use pando_protocol::mail::{
-    AttemptEnd, AttemptRow, DeadLetterRow, FINISHED_MESSAGE, Letters, MailboxRow, MessageRow, MessageState, Shown,
-    WorkerRow,
+    AttemptEnd, AttemptRow, DeadLetterRow, FINISHED_MESSAGE, Headers, Letters, MailboxRow, MessageRow, MessageState,
+    Payload, Shown, WorkerRow,
 };
 use pando_protocol::message::Asked;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::ScheduleRow;
 
+pub use self::keys::{key, keys};
 use super::cron::NO_ROOM;
 use super::dead_letters::select;
+use super::delivery::too_old_node;
 use super::ids::not_found;
 use super::sending::any_mailbox;
-use super::{Attempt, Content, DeadLetter, Mailbox, Message, Payer, State, Worker};
+use super::{Attempt, Chore, Content, DeadLetter, Mailbox, Message, Payer, State, Worker};
 use crate::state::cluster::Cluster;
 use crate::state::schedules::{NextTime, Schedule};
 use crate::state::text::{first_few, human};
@@ -98,6 +103,9 @@ fn schedule_row(mailbox: &Path, schedule: &Schedule) -> ScheduleRow {
 /// Why nothing flows, where messages wait and no worker holds one.
 fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> {
     let left: u64 = mailbox.sweeps.values().map(|sweep| sweep.upto - sweep.after).sum();
+    if mailbox.sweeps.contains_key(&Chore::DeleteStates) {
+        return Some(format!("the state of its keys is being deleted: {} are left", mailbox.keys.states.len()));
+    }
     if left > 0 {
         let left = left.min((mailbox.messages.len() + mailbox.dead.len()) as u64 + mailbox.scheduled.count());
         return Some(format!("what is in it is purged, set aside or looked at again: at most {left} are left"));
@@ -107,6 +115,26 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
     }
     if mailbox.paused {
         return Some(format!("an operator paused it: `pando mailbox resume {path}` lets it flow"));
+    }
+    if !mailbox.overfull_targets.is_empty() {
+        let targets = first_few(&mailbox.overfull_targets);
+        return Some(format!(
+            "its results have filled {targets} beyond twice a limit: it goes on when workers have caught up there, or when \
+             you purge messages or raise the limit"
+        ));
+    }
+    let mut old_nodes = mailbox.workers.values().filter_map(|worker| too_old_node(cluster, worker));
+    if !mailbox.keys.lines.is_empty()
+        && let Some(node) = old_nodes.next()
+    {
+        return Some(format!(
+            "it has messages with keys, but a worker runs on {node}, which is too old: upgrade or drain it"
+        ));
+    }
+    if mailbox.messages.len() as u64 == mailbox.keys.behind {
+        return Some(format!(
+            "dead letters hold the keys of all waiting messages: redrive or purge them, see `pando dead-letters ls {path}`"
+        ));
     }
     let ready = mailbox.workers.values().filter(|worker| worker.run.as_ref().is_some_and(|run| !run.stopping)).count();
     if ready == 0 {
@@ -128,7 +156,7 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
         return None;
     }
     let next = mailbox.queues.delayed.get_min().map(|(until, _)| human(until.saturating_sub(cluster.head.now)));
-    let next = next.filter(|_| mailbox.waiting() == mailbox.queues.delayed.len() as u64)?;
+    let next = next.filter(|_| mailbox.waiting() == mailbox.queues.delayed.len() as u64 + mailbox.keys.behind)?;
     Some(format!("all that wait are in a delay; the next is due in {next}"))
 }
 
@@ -254,7 +282,8 @@ fn first_rows(rows: impl Iterator<Item = (u64, MessageRow)>, page: Page) -> Vec<
 
 fn scheduled_row(of: &Path, number: u64, (due, content): &(u64, Content), whole: bool) -> MessageRow {
     let message = Message { content: content.clone(), trouble: None, state: State::Fresh };
-    MessageRow { state: MessageState::Delayed, due: Some(*due), ..message_row(of, number, &message, whole) }
+    let headers = marked_headers(content, whole, None, Some(*due));
+    MessageRow { state: MessageState::Delayed, due: Some(*due), headers, ..message_row(of, number, &message, whole) }
 }
 
 /// One message that is scheduled, waits or is in flight.
@@ -289,14 +318,18 @@ fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> Messag
         state: match state {
             State::Held(_) => MessageState::InFlight,
             State::Delayed(_) => MessageState::Delayed,
-            State::Fresh | State::Again | State::Risky | State::Suspect | State::Culprit | State::Undecided => {
-                MessageState::Waiting
-            }
+            State::Fresh
+            | State::Again
+            | State::Risky
+            | State::Suspect
+            | State::Culprit
+            | State::Undecided
+            | State::Behind(_) => MessageState::Waiting,
         },
         life: message.life(),
         charged: message.charged(),
         enqueued: content.wall,
-        headers: if whole { content.label().headers.clone() } else { Default::default() },
+        headers: marked_headers(content, whole, None, Some(content.wall)),
         payload,
         payload_base64,
         bytes: content.payload.len() as u64,
@@ -304,6 +337,18 @@ fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> Messag
         attempts_left_out: trouble.as_ref().map_or(0, |trouble| trouble.left_out),
         due: None,
     }
+}
+
+/// The headers of a row. They have the key even if the row is not whole. An expiry counts from `enqueued`.
+fn marked_headers(content: &Content, whole: bool, state: Option<Payload>, enqueued: Option<u64>) -> Headers {
+    let label = content.label();
+    let mut headers = if whole { label.headers.clone() } else { Headers::new() };
+    let mut marks = Marks::default();
+    (marks.key, marks.state) = (label.key.as_deref().map(Into::into), state);
+    marks.expires =
+        enqueued.zip(label.expires).map(|(enqueued, time)| enqueued.saturating_add(time.as_millis() as u64));
+    marks.put_into(&mut headers);
+    headers
 }
 
 /// The payload as text, or else as base64.
@@ -340,7 +385,7 @@ pub fn asked(cluster: &Cluster, of: &Path, number: u64, by: &NodeName) -> Result
 }
 
 fn letter(of: &Path, number: u64, letter: &DeadLetter, whole: bool) -> DeadLetterRow {
-    let DeadLetter { content, trouble, kind, why, at: _, wall } = letter;
+    let DeadLetter { content, trouble, kind, why, at: _, wall, state, holds_key: _ } = letter;
     let (payload, payload_base64) = if whole { payload(content) } else { Default::default() };
     DeadLetterRow {
         id: content.shown_id(number),
@@ -351,7 +396,7 @@ fn letter(of: &Path, number: u64, letter: &DeadLetter, whole: bool) -> DeadLette
         why: why.clone(),
         died: *wall,
         enqueued: content.wall,
-        headers: if whole { content.label().headers.clone() } else { Default::default() },
+        headers: marked_headers(content, whole, state.clone().filter(|_| whole), None),
         payload,
         payload_base64,
         bytes: content.payload.len() as u64,

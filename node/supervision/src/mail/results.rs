@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_PAYLOAD, Payload, Settlement, Word};
+use pando_protocol::schedule::MAX_DELAY;
 
 use super::context::Mail;
 use super::{Delivery, Pace, Payer, Suspicion};
@@ -54,13 +55,15 @@ impl Mail<'_> {
             // No worker saw the message, so its next delivery is no redelivery.
             Word::Untouched if self.has_rules_4() => self.requeue(at, *number, None),
             Word::Untouched => self.put_back(at, *number, false),
-            Word::Failed { error } if is_legacy => self.legacy_failed(held, node, &error),
-            Word::Failed { error } => self.failed(held, node, &error),
+            Word::DoneWith(effects) => self.done_with(held, node, *effects),
+            Word::Failed { error } | Word::RetryAfter { error, .. } if is_legacy => {
+                self.legacy_failed(held, node, &error)
+            }
+            Word::Failed { error } => self.failed(held, node, &error, None),
+            Word::RetryAfter { error, after } => self.failed(held, node, &error, Some(after)),
             Word::Rejected { error } => {
-                let attempt = self.attempt(held, node, AttemptEnd::Rejected, &error, Payer::Nobody);
-                self.note_attempt(at, *number, attempt);
                 let why = format!("{worker} said that it can never be handled: {}", clipped(&error, 200));
-                self.die(at, *number, DeathKind::Rejected, why);
+                self.reject(held, node, &error, why);
             }
             Word::Returned => {
                 let attempt = self.attempt(held, node, AttemptEnd::Returned, "the worker gave it back", Payer::Nobody);
@@ -72,7 +75,15 @@ impl Mail<'_> {
         }
     }
 
-    fn failed(&mut self, held: &Delivery, node: &NodeName, error: &str) {
+    /// Makes a dead letter at once. `error` goes into its last attempt.
+    pub(super) fn reject(&mut self, held: &Delivery, node: &NodeName, error: &str, why: String) {
+        let attempt = self.attempt(held, node, AttemptEnd::Rejected, error, Payer::Nobody);
+        self.note_attempt(&held.mailbox, held.message, attempt);
+        self.die(&held.mailbox, held.message, DeathKind::Rejected, why);
+    }
+
+    /// `delay` takes the place of the retry delay of the mailbox.
+    fn failed(&mut self, held: &Delivery, node: &NodeName, error: &str, delay: Option<Duration>) {
         let Delivery { mailbox: at, message: number, worker, .. } = held;
         self.note_attempt(at, *number, self.attempt(held, node, AttemptEnd::Failed, error, Payer::Message));
         self.charge_message(at, *number);
@@ -81,7 +92,13 @@ impl Mail<'_> {
         if self.mailbox(at).workers[worker].is_ready() {
             self.note_setback(at, worker, *number, AttemptEnd::Failed, error);
         }
-        self.put_back(at, *number, true);
+        match delay {
+            Some(delay) => {
+                let until = (!delay.is_zero()).then(|| self.now() + delay.min(MAX_DELAY));
+                self.put_back_until(at, *number, until);
+            }
+            None => self.put_back(at, *number, true),
+        }
     }
 
     /// How long a message waits that its worker gave back though nobody asked it to: longer each time, or it would go round for ever at
@@ -94,7 +111,7 @@ impl Mail<'_> {
         rest_after(returns.unwrap_or_default())
     }
 
-    fn done(&mut self, held: &Delivery, reply: Option<Payload>) {
+    pub(super) fn done(&mut self, held: &Delivery, reply: Option<Payload>) {
         let Delivery { mailbox: at, message: number, worker, at: delivered, .. } = held;
         let (number, now) = (*number, self.now());
         let is_dropped = reply.as_ref().is_some_and(|reply| reply.len() > MAX_PAYLOAD);

@@ -82,8 +82,12 @@ impl Mailbox {
 
     /// Enqueues a scheduled message. Its age counts from now, so that the planned wait does not look like a backlog.
     pub(super) fn release(&mut self, number: u64, now: Duration) {
+        let Some((due, _)) = self.scheduled.messages.get(&number).cloned() else { return };
         let Some(mut content) = self.unschedule(number) else { return };
         content.at = now;
+        if content.expiry().is_some() {
+            content.wall = due; // Its expiry is shown from this time.
+        }
         self.enqueue(number, content);
         self.enqueue_rate.count(now);
     }

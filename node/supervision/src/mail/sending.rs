@@ -1,9 +1,12 @@
 //! Taking messages in: all of a request or none of it, each id once, within bounds.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{
-    Duplicates, Known, MAX_BATCH, MAX_BATCH_BYTES, MAX_HEADERS, MAX_MAIL_BYTES, MAX_MESSAGE_ID, MAX_PAYLOAD,
-    NewMessage, REDELIVERED, Sent,
+    Duplicates, Headers, Known, MAX_BATCH, MAX_BATCH_BYTES, MAX_HEADERS, MAX_MAIL_BYTES, MAX_MESSAGE_ID, MAX_PAYLOAD,
+    NewMessage, Sent,
 };
 use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::SendTime;
@@ -12,6 +15,26 @@ use super::context::Mail;
 use super::{Content, Mailbox, MessageLabel, State};
 use crate::state::cluster::Cluster;
 use crate::state::nearest::nearest;
+
+/// A message that has passed the checks, with its key and its expiry apart from its headers.
+pub(super) struct Accepted {
+    message: NewMessage,
+    key: Option<Arc<str>>,
+    expires: Option<Duration>,
+}
+
+impl Accepted {
+    /// The older rules know no reserved headers. An error is the rest of a sentence about the message.
+    pub fn check(mut message: NewMessage, is_legacy: bool) -> Result<Self, String> {
+        let (key, expires) = if is_legacy { (None, None) } else { message.take_key_and_expiry()? };
+        refuse_bad(&message)?;
+        // An emptied map keeps its memory.
+        if message.headers.is_empty() {
+            message.headers = Headers::new();
+        }
+        Ok(Self { message, key: key.map(Into::into), expires })
+    }
+}
 
 impl Mail<'_> {
     /// Puts messages into the mailbox at `to`.
@@ -24,15 +47,35 @@ impl Mail<'_> {
     ) -> Result<Sent, Rejection> {
         let mailbox = open_mailbox(self.cluster, to)?;
         check(&messages, asks.is_some())?;
-        let reserved = (0..).zip(&messages).find(|(_, message)| message.headers.contains_key(REDELIVERED));
-        if let Some((index, _)) = reserved.filter(|_| !self.is_legacy()) {
-            let why = format!("Pando itself uses the header {REDELIVERED:?}: choose another name");
-            return Err(Rejection::BadMessage { index, why });
-        }
-        let (mut known, weight) = sort_out(mailbox, &messages);
+        let is_legacy = self.is_legacy();
+        let checked = (0..).zip(messages).map(|(index, message)| {
+            Accepted::check(message, is_legacy).map_err(|why| Rejection::BadMessage { index, why })
+        });
+        let messages = checked.collect::<Result<Vec<_>, _>>()?;
+        let (known, weight) = sort_out(mailbox, &messages);
+        let due = self.due_time(when)?;
+        room_for(self.cluster, mailbox, to, (messages.len() - known.len()) as u64, weight)?;
+        Ok(self.put_in(to, messages, known, asks, due))
+    }
+
+    /// Puts a follow-up into an open mailbox, even if that has no room.
+    pub(super) fn follow_up(&mut self, to: &Path, message: Accepted, due: Option<u64>) {
+        let messages = vec![message];
+        let (known, _) = sort_out(self.mailbox(to), &messages);
+        self.put_in(to, messages, known, None, due);
+    }
+
+    fn put_in(
+        &mut self,
+        to: &Path,
+        messages: Vec<Accepted>,
+        mut known: Vec<Known>,
+        asks: Option<NodeName>,
+        due: Option<u64>,
+    ) -> Sent {
+        let mailbox = &self.cluster.mail[to];
         let accepted = (messages.len() - known.len()) as u64;
-        let due = self.due_time(when)?.filter(|_| accepted > 0);
-        room_for(self.cluster, mailbox, to, accepted, weight)?;
+        let due = due.filter(|_| accepted > 0);
         let (at, wall) = (self.now(), self.wall);
         let first = self.next_number(mailbox, accepted);
         // An id that the request itself repeats refers to one of the new messages.
@@ -47,12 +90,13 @@ impl Mail<'_> {
             if is_known.next_if(|known| known.index as usize == index).is_some() {
                 continue;
             }
-            let NewMessage { id, headers, payload } = message;
+            let Accepted { message: NewMessage { id, headers, payload }, key, expires } = message;
             number += 1;
             if let Some(id) = &id {
                 mailbox.ids.insert(id.clone(), number);
             }
-            let content = Content::new(payload, MessageLabel { id, headers, asks: asks.clone() }, at, wall);
+            let content =
+                Content::new(payload, MessageLabel { id, headers, asks: asks.clone(), key, expires }, at, wall);
             match due {
                 Some(due) => mailbox.schedule(number, due, content),
                 None => mailbox.enqueue(number, content),
@@ -72,7 +116,7 @@ impl Mail<'_> {
             }
         }
         self.mail_changed(to);
-        Ok(Sent { first, accepted, known, duplicates, due })
+        Sent { first, accepted, known, duplicates, due }
     }
 }
 
@@ -112,9 +156,6 @@ fn check(messages: &[NewMessage], asks: bool) -> Result<(), Rejection> {
     if asks && messages.len() != 1 {
         return Err(Rejection::BadRequest(format!("asking takes one message, and these are {}", messages.len())));
     }
-    for (index, message) in (0..).zip(messages) {
-        refuse_bad(message).map_err(|why| Rejection::BadMessage { index, why })?;
-    }
     Ok(())
 }
 
@@ -146,10 +187,10 @@ fn refuse_bad(message: &NewMessage) -> Result<(), String> {
 }
 
 /// Those that are known already, in the mailbox or earlier in the request, and what the others weigh.
-fn sort_out(mailbox: &Mailbox, messages: &[NewMessage]) -> (Vec<Known>, u64) {
+fn sort_out(mailbox: &Mailbox, messages: &[Accepted]) -> (Vec<Known>, u64) {
     let (mut known, mut weight, mut next) = (Vec::new(), 0, mailbox.named + 1);
     let mut earlier = std::collections::BTreeMap::new();
-    for (index, message) in (0..).zip(messages) {
+    for (index, Accepted { message, key, .. }) in (0..).zip(messages) {
         let number = message.id.as_ref().and_then(|id| mailbox.ids.get(id).or_else(|| earlier.get(id)).copied());
         if let Some(number) = number {
             known.push(Known { index, number });
@@ -159,7 +200,7 @@ fn sort_out(mailbox: &Mailbox, messages: &[NewMessage]) -> (Vec<Known>, u64) {
             earlier.insert(id.clone(), next);
         }
         next += 1;
-        weight += message.weight();
+        weight += message.weight() + key.as_ref().map_or(0, |key| key.len() as u64);
     }
     (known, weight)
 }
@@ -173,7 +214,7 @@ pub(super) fn room_for(
 ) -> Result<(), Rejection> {
     let full = |why: String| Err(Rejection::MailboxFull { path: path.clone(), why });
     let scheduled = mailbox.scheduled.count();
-    let held = (mailbox.messages.len() + mailbox.dead.len()) as u64 + scheduled;
+    let held = mailbox.count();
     let most = u64::from(mailbox.spec.max_messages);
     if held + count > most {
         let dead = mailbox.dead.len();
@@ -184,7 +225,11 @@ pub(super) fn room_for(
     }
     if mailbox.bytes + weight > mailbox.spec.max_bytes {
         let (holds, most) = (mailbox.bytes, mailbox.spec.max_bytes);
-        return full(format!("it holds {holds} bytes, the request has {weight}, and max_bytes is {most}"));
+        let state = match mailbox.keys.state_bytes {
+            0 => String::new(),
+            bytes => format!(" ({bytes} of them are the state of keys)"),
+        };
+        return full(format!("it holds {holds} bytes{state}, the request has {weight}, and max_bytes is {most}"));
     }
     let holds = cluster.head.mail_bytes;
     if holds + weight > MAX_MAIL_BYTES {

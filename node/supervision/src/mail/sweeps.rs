@@ -17,6 +17,7 @@ use super::context::Mail;
 use super::{Mailbox, Message, State};
 use crate::command::EventKind;
 use crate::probes::swept_at_once;
+use crate::state::event_facts::EventFacts;
 use crate::state::mailbox::{Chore, Sweep};
 use crate::state::text::quantity;
 
@@ -29,11 +30,12 @@ impl Mail<'_> {
             let Some((chore, sweep)) = mailbox.sweeps.iter().next().map(|(chore, sweep)| (*chore, *sweep)) else {
                 return;
             };
+            let states = if chore == Chore::DeleteStates { mailbox.delete_some_states(left) } else { 0 };
             let numbers = mailbox.unswept(chore, sweep, left);
-            let is_last = numbers.len() < left;
-            left -= numbers.len();
-            *self.work += numbers.len();
-            let mut count = sweep.count;
+            let is_last = numbers.len() + states < left;
+            left -= numbers.len() + states;
+            *self.work += numbers.len() + states;
+            let mut count = sweep.count + states as u64;
             for number in &numbers {
                 count += u64::from(self.swept(at, chore, *number));
             }
@@ -75,6 +77,7 @@ impl Mail<'_> {
                 self.mailbox(at).release(number, now);
                 self.set_aside(at, number, DeathKind::Closed, format!("{CLOSED} before the message was due"));
             }
+            Chore::DeleteStates => return false,
             Chore::PurgeWaiting | Chore::SetAside | Chore::Review => return self.swept_waiting(at, chore, number),
         }
         true
@@ -89,7 +92,7 @@ impl Mail<'_> {
             Chore::PurgeWaiting => self.purge(at, number),
             Chore::SetAside => self.set_aside(at, number, DeathKind::Closed, CLOSED.into()),
             Chore::Review => {
-                if message.trouble.is_none() {
+                if message.trouble.is_none() || matches!(message.state, State::Behind(_)) {
                     return false;
                 }
                 let charged = message.charged();
@@ -104,7 +107,7 @@ impl Mail<'_> {
                 let why = self.attempts_spent(charged);
                 self.set_aside(at, number, DeathKind::Attempts, why);
             }
-            Chore::PurgeDead | Chore::CancelScheduled | Chore::SetAsideScheduled => {}
+            Chore::PurgeDead | Chore::CancelScheduled | Chore::SetAsideScheduled | Chore::DeleteStates => {}
         }
         true
     }
@@ -114,6 +117,7 @@ impl Mail<'_> {
             return;
         }
         let (kind, text) = match chore {
+            Chore::DeleteStates => return self.report(at, EventFacts::StatesDeleted { count, first: None }),
             Chore::PurgeWaiting => (
                 EventKind::MailPurged,
                 quantity(self.cluster, count, &format!("waiting message[|s] of {at} [was|were] purged")),
@@ -162,6 +166,7 @@ impl Mailbox {
         let Sweep { after, upto, count: _ } = sweep;
         let is_meant = |number: &u64| *number <= upto;
         match chore {
+            Chore::DeleteStates => Vec::new(),
             Chore::PurgeDead => {
                 self.dead.range(after + 1..).map(|(number, _)| *number).take_while(is_meant).take(most).collect()
             }

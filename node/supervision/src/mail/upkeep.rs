@@ -6,6 +6,7 @@ use std::time::Duration;
 use pando_protocol::ids::Path;
 
 use super::context::Mail;
+use super::effects::LOOK_FOR_ROOM_EVERY;
 use super::{IDS_BYTES, IDS_KNOWN_FOR, Mailbox, REPLIES_KEPT_FOR, SWEPT_AT_ONCE};
 use crate::state::cluster::Cluster;
 use crate::state::steps::{CHILD, NEXT_STEP};
@@ -20,7 +21,7 @@ impl Mail<'_> {
     pub fn settle_mail(&mut self) {
         while let Some(path) = self.effects.changed.pop_first() {
             if self.cluster.mail.contains_key(&path) {
-                let is_unfinished = self.deliver(&path);
+                let is_unfinished = self.expire(&path) || self.deliver(&path);
                 self.flush_deaths(&path);
                 self.sum_up(&path);
                 self.reschedule(&path, is_unfinished);
@@ -113,7 +114,10 @@ impl Mailbox {
         let forget = forget.map(|at| self.wake.filter(|wake| *wake > now && *wake < at).unwrap_or(at));
         let pauses = self.pause_ends(now).chain(self.legacy_pauses().map(|(_, until)| until));
         let pauses = pauses.map(|until| if until > now { until } else { soon });
-        pauses.chain(retry).chain(sweep).chain(forget).chain(self.throttle.due()).min()
+        let expiry = self.queues.expiring.get_min().map(|(time, _)| if *time > now { *time } else { soon });
+        let look = self.wake.filter(|wake| *wake > now).unwrap_or(Duration::MAX).min(now + LOOK_FOR_ROOM_EVERY);
+        let look = (!self.overfull_targets.is_empty()).then_some(look);
+        pauses.chain(expiry).chain(look).chain(retry).chain(sweep).chain(forget).chain(self.throttle.due()).min()
     }
 
     fn forget_old(&mut self, now: Duration) {

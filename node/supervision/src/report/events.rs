@@ -60,6 +60,11 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
             let time = time.map(|time| format!(" for {}", timestamp::to_second(time))).unwrap_or_default();
             format!("{path}: the run{time} has failed: {cause}")
         }
+        EventFacts::StatesDeleted { count, first } => match (count, first) {
+            (1, Some(key)) => format!("the state of the key {key:?} of {path} was deleted"),
+            (1, None) => format!("the state of 1 key of {path} was deleted"),
+            _ => format!("the state of {count} keys of {path} was deleted"),
+        },
     }
 }
 

@@ -80,6 +80,13 @@ pub enum EventFacts {
         /// The message of its cause.
         cause: String,
     },
+    /// An operator has deleted the state of keys of a mailbox.
+    StatesDeleted {
+        /// The number of keys.
+        count: u64,
+        /// The first of them, if the operator has named them.
+        first: Option<String>,
+    },
 }
 
 /// Why a worker is no longer sick. Variants are only ever appended.
@@ -122,6 +129,7 @@ impl EventFacts {
             Self::JobResumed => EventKind::JobResumed,
             Self::JobSkips { .. } => EventKind::ScheduleDisturbed,
             Self::JobFailed { .. } => EventKind::JobFailed,
+            Self::StatesDeleted { .. } => EventKind::MailPurged,
         }
     }
 }

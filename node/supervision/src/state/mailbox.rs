@@ -18,11 +18,13 @@ use crate::state::numbered::{NumberMap, NumberSet};
 use crate::state::schedules::ScheduledMail;
 
 mod content;
+mod keys;
 mod pace;
 mod suspicion;
 mod worker_index;
 
 pub use content::{Content, MessageLabel};
+pub use keys::{KeyLine, Keys};
 pub use pace::{MOST_AHEAD, Pace};
 pub use suspicion::{Quiet, Setbacks, Suspicion};
 pub use worker_index::WorkerIndex;
@@ -119,6 +121,12 @@ pub struct Mailbox {
     /// Before this time, no sick worker gets a message for its last attempt.
     #[serde(default, with = "added::NextLastAttempt")]
     pub next_last_attempt: Duration,
+    /// The mailboxes that its results have filled beyond twice a limit. It delivers nothing until they have room again.
+    #[serde(default, with = "added::OverfullTargets")]
+    pub overfull_targets: BTreeSet<Path>,
+    /// The order and the state of its keys.
+    #[serde(skip)]
+    pub keys: Keys,
     /// Workers that are sick or get no messages for a second.
     #[serde(skip)]
     pub watched: OrdSet<Path>,
@@ -188,6 +196,9 @@ pub struct Queues {
     /// The messages in `again`, each with the number of its charged attempts in front.
     #[serde(skip)]
     pub again_by_attempts: OrdSet<(u32, u64)>,
+    /// The waiting messages that have an expiry, each with its time in front. They also wait in their usual place.
+    #[serde(skip)]
+    pub expiring: OrdSet<(Duration, u64)>,
 }
 
 /// A message that waits or is held.
@@ -220,6 +231,8 @@ pub enum State {
     Held(u64),
     /// In [`Queues::culprits`].
     Culprit,
+    /// It waits for earlier messages of its key, at this place in [`KeyLine::behind`].
+    Behind(u64),
 }
 
 /// What a message went through.
@@ -335,6 +348,12 @@ pub struct DeadLetter {
     pub at: Duration,
     /// Since when, in milliseconds since the Unix epoch.
     pub wall: u64,
+    /// The state of its key when it died.
+    #[serde(default, with = "added::LetterState")]
+    pub state: Option<Payload>,
+    /// Whether the other messages of its key wait until it is redriven or purged.
+    #[serde(default, with = "added::LetterHoldsKey")]
+    pub holds_key: bool,
 }
 
 /// What became of a message whose sender waits.
@@ -477,7 +496,8 @@ impl Message {
 impl DeadLetter {
     /// What it counts against bounds of bytes.
     pub fn weight(&self) -> u64 {
-        self.content.weight() + self.trouble.weight() + self.why.len() as u64
+        let state = self.state.as_ref().map_or(0, Payload::len);
+        self.content.weight() + self.trouble.weight() + (self.why.len() + state) as u64
     }
 }
 
@@ -489,14 +509,24 @@ impl Mailbox {
 
     /// Messages that wait, those in a delay or for a verdict included.
     pub fn waiting(&self) -> u64 {
-        let Queues { fresh, again, risky, suspects, delayed, undecided, culprits, again_by_attempts: _ } = &self.queues;
+        let Queues { fresh, again, risky, suspects, delayed, undecided, culprits, .. } = &self.queues;
         let at_once = fresh.len() + again.len() + risky.len() + suspects.len() + culprits.len();
-        (at_once + delayed.len() + undecided.len()) as u64
+        (at_once + delayed.len() + undecided.len()) as u64 + self.keys.behind
+    }
+
+    /// What counts against `max_messages`.
+    pub fn count(&self) -> u64 {
+        (self.messages.len() + self.dead.len()) as u64 + self.scheduled.count()
+    }
+
+    /// Whether it is closed, and everything in it is to be forgotten.
+    pub fn is_being_purged(&self) -> bool {
+        self.closed == Some(Leftover::Purge)
     }
 
     /// Whether nothing is left that anybody could ask for.
     pub fn is_empty(&self) -> bool {
-        self.messages.is_empty() && self.dead.is_empty() && self.scheduled.messages.is_empty()
+        self.count() == 0 && self.keys.states.is_empty()
     }
 }
 
@@ -578,6 +608,8 @@ pub enum Chore {
     CancelScheduled,
     /// The mailbox is closed, and its scheduled messages are kept as dead letters.
     SetAsideScheduled,
+    /// The states of all keys are deleted.
+    DeleteStates,
 }
 
 /// How far a sweep is.

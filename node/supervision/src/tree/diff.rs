@@ -349,6 +349,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         mailbox,
         redirect_stderr,
         job,
+        sends_to,
     } = spec;
     push_if(keys, known.command != *command, "command");
     push_if(keys, known.env != *env || known.env_files != *env_files, "env");
@@ -383,6 +384,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     push_if(keys, known.on_disconnect != *on_disconnect, "on_disconnect");
     push_if(keys, known.mailbox != *mailbox, "mailbox");
     push_if(keys, known.redirect_stderr != *redirect_stderr, "redirect_stderr");
+    push_if(keys, known.sends_to != *sends_to, "sends_to");
     if known.job != *job {
         job_keys(known, spec, keys);
     }

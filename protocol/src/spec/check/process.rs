@@ -7,6 +7,9 @@ use crate::files::MAX_TREE_FILES;
 use crate::ids::Path;
 use crate::spec::{Attempts, Command, Label, MAX_COMMAND_BYTES, MIN_BACKOFF, ProcessSpec, Ready, Shutdown};
 
+/// Each message of a child is compared with these paths.
+const MAX_SENDS_TO: usize = 100;
+
 impl Check {
     pub(super) fn process(&mut self, at: &Path, spec: &ProcessSpec) {
         if let Some(mailbox) = &spec.mailbox {
@@ -41,6 +44,11 @@ impl Check {
         }
         if spec.is_attached && spec.abandon_after().is_none() {
             self.refuse(at, "", "only a task can pass its input and output on to a client");
+        }
+        if spec.sends_to.len() > MAX_SENDS_TO {
+            let what =
+                format!("at most {MAX_SENDS_TO} paths are allowed: name a supervisor above the mailboxes instead");
+            self.refuse(at, "sends_to", what);
         }
         if spec.slots == 0 {
             self.refuse(at, "slots", "a child takes at least 1 slot");

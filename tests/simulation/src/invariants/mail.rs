@@ -53,8 +53,10 @@ pub(super) fn each_message_stands_where_its_state_says(cluster: &Cluster) -> Res
                 State::Suspect => _ = expected.suspects.insert(number),
                 State::Delayed(until) => _ = expected.delayed.insert((until, number)),
                 State::Undecided => _ = expected.undecided.insert(number),
-                State::Held(_) => {}
+                State::Held(_) => continue,
+                State::Behind(_) => {}
             }
+            expected.expiring.extend(message.content.expiry().map(|time| (time, number)));
         }
         if expected != mailbox.queues {
             return Err(format!("the queues are {:?}, by the messages {expected:?}", mailbox.queues));
@@ -116,6 +118,7 @@ pub(super) fn a_mailbox_knows_what_it_weighs(cluster: &Cluster) -> Result<(), Br
     each(cluster, |_, mailbox| {
         let messages: u64 = mailbox.messages.values().map(Message::weight).sum();
         let messages = messages + mailbox.scheduled.messages.values().map(|(_, one)| one.weight()).sum::<u64>();
+        let messages = messages + mailbox.keys.state_bytes;
         let dead: u64 = mailbox.dead.values().map(|letter| letter.weight()).sum();
         let replies: u64 = mailbox.replies.values().map(|reply| reply.weight()).sum();
         if mailbox.bytes != messages + dead + replies {
@@ -243,7 +246,11 @@ pub(super) fn suspects_are_kept_apart(cluster: &Cluster) -> Result<(), Broken> {
 /// Only one node may run dry for a trial, and only one worker for suspects. All others keep their full speed.
 pub(super) fn nothing_waits_that_a_free_worker_could_take(cluster: &Cluster) -> Result<(), Broken> {
     each_today(cluster, |_, mailbox| {
-        if mailbox.paused || mailbox.closed.is_some() || !mailbox.sweeps.is_empty() {
+        if mailbox.paused
+            || mailbox.closed.is_some()
+            || !mailbox.sweeps.is_empty()
+            || !mailbox.overfull_targets.is_empty()
+        {
             return Ok(());
         }
         let Queues { fresh, again, risky, suspects, culprits, .. } = &mailbox.queues;
@@ -487,6 +494,7 @@ pub(super) fn a_message_dies_only_when_the_rule_says(before: &Cluster, after: &C
                     letter.trouble.node_losses >= old.spec.max_node_losses.min(new.spec.max_node_losses)
                 }
                 DeathKind::Rejected => true,
+                DeathKind::Expired => letter.content.expiry().is_some_and(|time| time <= after.head.now),
                 DeathKind::Closed => new.closed.is_some(),
             };
             if !is_due {

@@ -25,6 +25,8 @@ pub fn change_name(change: &Change) -> &'static str {
         Change::Send { .. } => "send",
         Change::SendLater { .. } => "send_later",
         Change::CancelScheduled { .. } => "cancel_scheduled",
+        Change::SendWith(_) => "send_with",
+        Change::DeleteStates { .. } => "delete_states",
         Change::Token(_) => "token",
         Change::Pause(_) => "pause",
         Change::Restore(_) => "restore",

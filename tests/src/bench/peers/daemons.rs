@@ -35,7 +35,14 @@ impl Daemons {
             Peer::Etcd | Peer::TunedEtcd => ("etcd", "etcd-server", "etcd"),
             Peer::Nats => ("nats-server", "nats-server", "nats"),
             Peer::Rabbit => ("rabbitmq-server", "rabbitmq-server", "rabbit"),
-            Peer::Floor | Peer::Runsv | Peer::Otp | Peer::Haproxy | Peer::Baseline => {
+            Peer::Floor
+            | Peer::Runsv
+            | Peer::Otp
+            | Peer::Haproxy
+            | Peer::Arq
+            | Peer::Dramatiq
+            | Peer::Celery
+            | Peer::Baseline => {
                 return Err("it has no daemons".into());
             }
         };

@@ -141,7 +141,7 @@ fn message(state: State) -> Message {
 }
 
 fn content(id: Option<Arc<str>>) -> Content {
-    let label = MessageLabel { id, headers: mail::headers(), asks: Some(node()) };
+    let label = MessageLabel { id, headers: mail::headers(), asks: Some(node()), ..MessageLabel::default() };
     Content::new(vec![0, 0xff].into(), label, Duration::from_secs(1), 1_700_000_000_000)
 }
 
@@ -153,6 +153,8 @@ fn letter(kind: DeathKind) -> DeadLetter {
         why: "3 of 3 attempts charged".into(),
         at: Duration::from_secs(9),
         wall: 1_700_000_000_100,
+        state: None,
+        holds_key: false,
     }
 }
 

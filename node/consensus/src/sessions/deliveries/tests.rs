@@ -111,3 +111,23 @@ fn a_full_window_holds_messages_back_until_one_is_settled() {
         assert_eq!(sent().await, [4]);
     });
 }
+
+#[test]
+fn a_runner_that_knows_the_rules_hears_their_version_once_before_its_messages() {
+    simulated(async {
+        let plane = Plane::start();
+        let session = with_worker(&plane).await;
+        let knows = Command::NodeKnows { node: node(), session, rules: RULES, enforces: None };
+        plane.control.propose(knows).await.unwrap().unwrap();
+        let (say, messages) = mpsc::channel(8);
+        let (answer, mut hear) = mpsc::channel(1);
+        drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
+        let mut next = async || tokio::time::timeout(Duration::from_secs(60), hear.recv()).await.expect("silent");
+        say.send(RunnerWord::Holds { session, hand: 0, window: None }).await.unwrap();
+        send(&plane, 2).await;
+        assert_eq!(next().await, Some(LeaderWord::Rules(RULES)));
+        assert!(matches!(next().await, Some(LeaderWord::Hands { .. })));
+        send(&plane, 3).await;
+        assert!(matches!(next().await, Some(LeaderWord::Hands { .. })));
+    });
+}

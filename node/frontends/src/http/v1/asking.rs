@@ -13,7 +13,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::ApiResult;
 use super::reading::outcome;
 use super::request::{ApiRequest, wait_limit};
-use super::sending::{KeyParams, MessageParams, RawBytes, single_message};
+use super::sending::{ContextParams, KeyParams, MessageParams, RawBytes, single_message};
 use crate::api::mismatch;
 use crate::http::problem::ProblemKind;
 
@@ -47,7 +47,7 @@ struct ReplyJson {
 /// Sends the body as one message, and waits for the reply of the worker.
 #[utoipa::path(
     post, path = "/v1/ask/{*path}", tag = "messages",
-    params(AskParams, MessageParams, KeyParams),
+    params(AskParams, MessageParams, KeyParams, ContextParams),
     request_body(content = RawBytes, content_type = "application/octet-stream"),
     responses((status = 200, body = ReplyJson))
 )]

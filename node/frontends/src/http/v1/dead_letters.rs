@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use pando_protocol::json::DeadLetterJson;
 use pando_protocol::mail::{DeadLetterRow, DeathKind, Letters, UNKNOWN_MESSAGE};
 use pando_protocol::message::{Change, Found, Freshness, Query, ViewAge};
 use pando_protocol::rejection::Rejection;
@@ -47,7 +48,7 @@ struct LetterParams {
 #[utoipa::path(
     get, path = "/v1/dead-letters/{*path}", tag = "dead letters",
     params(IdsParams, LetterParams, PageParams, StaleParams),
-    responses((status = 200, body = Vec<DeadLetterRow>))
+    responses((status = 200, body = Vec<DeadLetterJson>))
 )]
 async fn list_dead_letters(request: ApiRequest) -> ApiResult {
     let page: PageParams = request.params()?;
@@ -56,19 +57,21 @@ async fn list_dead_letters(request: ApiRequest) -> ApiResult {
         Some(last) if !matching(&request, last.number, 1, false).await?.0.is_empty() => Some(last.number),
         _ => None,
     };
-    Ok(request.linked(request.show(&rows, &view)?, next))
+    Ok(request.linked(request.show(&DeadLetterJson::list(rows), &view)?, next))
 }
 
 /// Shows one dead letter.
 #[utoipa::path(
     get, path = "/v1/dead-letter/{*path}", tag = "dead letters",
     params(IdParams, StaleParams),
-    responses((status = 200, body = DeadLetterRow))
+    responses((status = 200, body = DeadLetterJson))
 )]
 async fn get_dead_letter(request: ApiRequest) -> ApiResult {
     let IdParams { id } = request.params()?;
     match request.read(Query::DeadLetter { of: request.path()?, id }).await? {
-        (Found::DeadLetters { letters, .. }, view) => request.show(letters.first().ok_or_else(mismatch)?, &view),
+        (Found::DeadLetters { mut letters, .. }, view) => {
+            request.show(&DeadLetterJson::from(letters.pop().ok_or_else(mismatch)?), &view)
+        }
         _ => Err(mismatch().into()),
     }
 }

@@ -1,6 +1,7 @@
 //! Reads, pauses and purges mailboxes.
 
-use pando_protocol::mail::{FINISHED_MESSAGE, MailboxRow, MessageRow, UNKNOWN_MESSAGE};
+use pando_protocol::json::MessageJson;
+use pando_protocol::mail::{FINISHED_MESSAGE, MailboxRow, UNKNOWN_MESSAGE};
 use pando_protocol::message::{Change, Found, MailChanged, Query};
 use pando_protocol::rejection::Rejection;
 use serde::{Deserialize, Serialize};
@@ -63,7 +64,7 @@ async fn resume_mailbox(request: ApiRequest) -> ApiResult {
 #[utoipa::path(
     get, path = "/v1/messages/{*path}", tag = "mailboxes",
     params(PageParams, StaleParams),
-    responses((status = 200, body = Vec<MessageRow>))
+    responses((status = 200, body = Vec<MessageJson>))
 )]
 async fn list_messages(request: ApiRequest) -> ApiResult {
     let (of, page) = (request.path()?, request.params::<PageParams>()?);
@@ -74,7 +75,7 @@ async fn list_messages(request: ApiRequest) -> ApiResult {
         let (further, _) = read!(request, query(last, 1, false), Messages);
         next = next.filter(|_| !further.is_empty());
     }
-    Ok(request.linked(request.show(&rows, &view)?, next))
+    Ok(request.linked(request.show(&MessageJson::list(rows), &view)?, next))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -88,12 +89,14 @@ pub struct IdParams {
 #[utoipa::path(
     get, path = "/v1/message/{*path}", tag = "mailboxes",
     params(IdParams, StaleParams),
-    responses((status = 200, body = MessageRow))
+    responses((status = 200, body = MessageJson))
 )]
 async fn get_message(request: ApiRequest) -> ApiResult {
     let (IdParams { id }, of) = (request.params()?, request.path()?);
     let refusal = match request.try_read(&request.caller, Query::Message { of: of.clone(), id: id.clone() }).await? {
-        Ok((Found::Messages(rows), view)) => return request.show(rows.first().ok_or_else(mismatch)?, &view),
+        Ok((Found::Messages(mut rows), view)) => {
+            return request.show(&MessageJson::from(rows.pop().ok_or_else(mismatch)?), &view);
+        }
         Ok(_) => mismatch(),
         Err(refusal) => refusal,
     };
@@ -144,7 +147,7 @@ impl PurgeParams {
     }
 }
 
-/// How many messages were deleted.
+/// How many messages or states were deleted.
 #[derive(Serialize, ToSchema)]
 pub struct PurgedJson {
     pub count: u64,
@@ -163,7 +166,7 @@ async fn purge_messages(request: ApiRequest) -> ApiResult {
     outcome(&PurgedJson { count: moved(&request, change).await? })
 }
 
-/// Redrives or purges messages, and returns their number.
+/// Redrives or purges messages, or deletes states, and returns their number.
 pub async fn moved(request: &ApiRequest, change: Change) -> ApiResult<u64> {
     match request.api.change(&request.caller, change).await?.mail {
         Some(MailChanged::Moved(count)) => Ok(count),

@@ -23,7 +23,7 @@ pub struct PageParams {
     /// The most rows in a page. A page of large rows may have fewer.
     #[param(minimum = 1, maximum = 10_000, default = 1_000)]
     limit: Option<u32>,
-    /// The name, path or number of the last row that you have.
+    /// The name, path, key or number of the last row that you have.
     pub after: Option<String>,
 }
 
@@ -61,7 +61,7 @@ impl ApiRequest {
         if is_long { stand_aside(cut) } else { cut() }
     }
 
-    /// Adds the link to the page after this name, path or number. None of them needs escaping in a query.
+    /// Adds the link to the page after this position, which must be fit for a query. Only a key needs escaping.
     ///
     /// The link has only a query, so it stays right behind a proxy that adds a prefix to the path.
     pub fn linked(&self, response: Response, after: Option<impl Display>) -> Response {

@@ -1,5 +1,6 @@
 //! Schedules messages, lists them and cancels them.
 
+use pando_protocol::json::MessageJson;
 use pando_protocol::mail::MessageRow;
 use pando_protocol::message::{Change, Query};
 use pando_protocol::schedule::SendTime;
@@ -50,7 +51,7 @@ impl WhenParams {
 #[utoipa::path(
     get, path = "/v1/scheduled/{*path}", tag = "mailboxes",
     params(PageParams, StaleParams),
-    responses((status = 200, body = Vec<MessageRow>))
+    responses((status = 200, body = Vec<MessageJson>))
 )]
 async fn list_scheduled(request: ApiRequest) -> ApiResult {
     let (of, page) = (request.path()?, request.params::<PageParams>()?);
@@ -64,7 +65,8 @@ async fn list_scheduled(request: ApiRequest) -> ApiResult {
         let (further, _) = read!(request, query(last, 1, false), Messages);
         next = next.filter(|_| !further.is_empty());
     }
-    Ok(request.linked(request.show(&rows, &view)?, next.map(|(due, number)| format!("{due}-{number}"))))
+    Ok(request
+        .linked(request.show(&MessageJson::list(rows), &view)?, next.map(|(due, number)| format!("{due}-{number}"))))
 }
 
 fn position(text: &str) -> Option<(u64, u64)> {

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use axum::body::Body;
 use pando_protocol::ids::NodeName;
-use pando_protocol::input;
 use pando_protocol::json::SentJson;
 use pando_protocol::mail::{
     Headers, MAX_BATCH, MAX_BATCH_BYTES, MAX_PAYLOAD, MESSAGE_OVERHEAD, NewMessage, Payload, Sent,
 };
 use pando_protocol::message::{Change, MailChanged};
 use pando_protocol::rejection::Rejection;
+use pando_protocol::{human, input};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use utoipa::{IntoParams, ToSchema};
@@ -46,9 +46,18 @@ pub struct MessageParams {
     header: Vec<String>,
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct KeyParams {
+    /// The key of each message. Messages with the same key run one at a time and in order, and share a state.
+    key: Option<String>,
+    /// A message becomes a dead letter if it still waits for a worker after this time, such as `30s`.
+    expires: Option<String>,
+}
+
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header, rename_all = "kebab-case")]
-pub struct KeyParams {
+pub struct ContextParams {
     /// The id of the message: sending it again counts once. Several messages get the ids `KEY#1`, `KEY#2` and so on.
     #[param(nullable = false)]
     idempotency_key: Option<String>,
@@ -63,6 +72,10 @@ pub struct KeyParams {
 struct NewMessageJson {
     /// A message with the same id is accepted only once.
     id: Option<String>,
+    /// Its key. The default is the parameter `key`.
+    key: Option<String>,
+    /// Its expiry, such as `30s`. The default is the parameter `expires`.
+    expires: Option<String>,
     #[serde(default)]
     headers: BTreeMap<String, String>,
     payload: Option<String>,
@@ -72,7 +85,7 @@ struct NewMessageJson {
 /// Sends the body as one message. The answer comes once a majority of the voters has it on disk.
 #[utoipa::path(
     post, path = "/v1/messages/{*path}", tag = "messages",
-    params(MessageParams, WhenParams, KeyParams),
+    params(MessageParams, KeyParams, WhenParams, ContextParams),
     request_body(content = RawBytes, content_type = "application/octet-stream"),
     responses((status = 200, body = SentJson))
 )]
@@ -84,7 +97,7 @@ async fn send_message(request: ApiRequest, body: Body) -> ApiResult {
 /// Sends each line of the body as a message. Either all are accepted or none.
 #[utoipa::path(
     post, path = "/v1/lines/{*path}", tag = "messages",
-    params(MessageParams, WhenParams, KeyParams),
+    params(MessageParams, KeyParams, WhenParams, ContextParams),
     request_body(content((String = "text/plain"), (RawBytes = "application/octet-stream"))),
     responses((status = 200, body = SentJson))
 )]
@@ -98,13 +111,13 @@ async fn send_lines(request: ApiRequest, body: Body) -> ApiResult {
         Ok(NewMessage::of(line.strip_suffix(b"\r").unwrap_or(line).to_vec()))
     });
     let messages = labelled(&request, lines)?;
-    outcome(&SentJson::new(request.path()?, None, &submit(&request, messages, None).await?))
+    outcome(&SentJson::new(request.path()?, None, &submit(&request, messages).await?))
 }
 
-/// Sends several messages, each with its own id and headers. Either all are accepted or none.
+/// Sends several messages, each with its own id, key and headers. Either all are accepted or none.
 #[utoipa::path(
     post, path = "/v1/batches/{*path}", tag = "messages",
-    params(MessageParams, WhenParams, KeyParams),
+    params(MessageParams, KeyParams, WhenParams, ContextParams),
     request_body = Vec<NewMessageJson>,
     responses((status = 200, body = SentJson))
 )]
@@ -118,7 +131,7 @@ async fn send_batch(request: ApiRequest, body: Body) -> ApiResult {
         labelled(&request, from_json::<Vec<NewMessageJson>>(&text)?.into_iter().map(NewMessageJson::decode))
     };
     let messages = if text.len() > LARGE { stand_aside(parse) } else { parse() }?;
-    outcome(&SentJson::new(request.path()?, None, &submit(&request, messages, None).await?))
+    outcome(&SentJson::new(request.path()?, None, &submit(&request, messages).await?))
 }
 
 /// Sends the body as one message, and returns its id and number.
@@ -127,36 +140,38 @@ pub async fn single_message(
     body: Body,
     asks: Option<NodeName>,
 ) -> ApiResult<(String, u64, Sent)> {
-    let (key, headers) = labels(request)?;
+    let (id, headers) = labels(request)?;
     let (payload, _reserved) = request.body(body, MAX_PAYLOAD).await?;
-    let message = NewMessage { id: key.as_deref().map(Into::into), headers, payload: Vec::from(payload).into() };
-    let sent = submit(request, vec![message], asks).await?;
+    let message = NewMessage { id: id.as_deref().map(Into::into), headers, payload: Vec::from(payload).into() };
+    let sent = match asks {
+        Some(by) => sent(request, Change::ask(request.path()?, message, by)).await?,
+        None => submit(request, vec![message]).await?,
+    };
     let number = sent.known.first().map_or(sent.first, |known| known.number);
-    Ok((key.unwrap_or_else(|| format!("#{number}")), number, sent))
+    Ok((id.unwrap_or_else(|| format!("#{number}")), number, sent))
 }
 
-async fn submit(request: &ApiRequest, messages: Vec<NewMessage>, asks: Option<NodeName>) -> ApiResult<Sent> {
-    let to = request.path()?;
-    let change = match asks {
-        Some(_) => Change::Send { to, messages, asks },
-        None => Change::send(to, messages, WhenParams::of(request)?),
-    };
+async fn submit(request: &ApiRequest, messages: Vec<NewMessage>) -> ApiResult<Sent> {
+    sent(request, Change::send(request.path()?, messages, WhenParams::of(request)?)).await
+}
+
+async fn sent(request: &ApiRequest, change: Change) -> ApiResult<Sent> {
     match request.api.change(&request.caller, change).await?.mail {
         Some(MailChanged::Sent(sent)) => Ok(sent),
         _ => Err(mismatch().into()),
     }
 }
 
-/// Gives the messages the key and the headers of the request, and stops at the limits of a batch.
+/// Gives the messages the id and the headers of the request, and stops at the limits of a batch.
 fn labelled(
     request: &ApiRequest,
     messages: impl Iterator<Item = Result<NewMessage, String>>,
 ) -> ApiResult<Vec<NewMessage>> {
-    let (key, headers) = labels(request)?;
+    let (id, headers) = labels(request)?;
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for (index, message) in (0..).zip(messages) {
         let mut message = message.map_err(|why| Rejection::BadMessage { index, why })?;
-        message.id = message.id.or_else(|| key.as_ref().map(|key| format!("{key}#{}", index + 1).into()));
+        message.id = message.id.or_else(|| id.as_ref().map(|id| format!("{id}#{}", index + 1).into()));
         for (name, value) in &headers {
             message.headers.entry(name.clone()).or_insert_with(|| value.clone());
         }
@@ -169,10 +184,10 @@ fn labelled(
     Ok(batch)
 }
 
-/// The idempotency key, and the headers for all messages.
+/// The idempotency key, and the headers for all messages. Those include the key and the expiry.
 fn labels(request: &ApiRequest) -> ApiResult<(Option<String>, Headers)> {
     let given = MessageParams { header: request.repeated("header") };
-    let keys = KeyParams {
+    let context = ContextParams {
         idempotency_key: request.header("idempotency-key")?.map(|key| key.trim_matches('"').into()),
         traceparent: request.header("traceparent")?.map(Into::into),
     };
@@ -185,10 +200,28 @@ fn labels(request: &ApiRequest) -> ApiResult<(Option<String>, Headers)> {
             return Err(malformed(format!("the header {name:?} is given twice")));
         }
     }
-    if let Some(context) = keys.traceparent {
-        headers.entry("traceparent".into()).or_insert(context);
+    if let Some(parent) = context.traceparent {
+        headers.entry("traceparent".into()).or_insert(parent);
     }
-    Ok((keys.idempotency_key, headers))
+    let template = NewMessage { id: None, headers, payload: Payload::default() };
+    let template = request.params::<KeyParams>()?.apply(template).map_err(malformed)?;
+    Ok((context.idempotency_key, template.headers))
+}
+
+impl KeyParams {
+    /// Gives a message this key and this expiry. The cluster checks their limits.
+    fn apply(self, mut message: NewMessage) -> Result<NewMessage, String> {
+        if message.has_key_or_expiry() {
+            return Err("one of its headers has a name that Pando uses: give key and expires as fields".into());
+        }
+        if let Some(key) = self.key {
+            message = message.with_key(key);
+        }
+        if let Some(expires) = self.expires {
+            message = message.expiring_after(human::parse_duration(&expires)?);
+        }
+        Ok(message)
+    }
 }
 
 fn too_large() -> HttpProblem {
@@ -203,6 +236,7 @@ impl NewMessageJson {
             (None, Some(encoded)) => Payload::from_base64(&encoded)?,
             _ => return Err("it needs either payload or payload_base64".into()),
         };
-        Ok(NewMessage { id: self.id.map(Into::into), headers: self.headers, payload })
+        let message = NewMessage { id: self.id.map(Into::into), headers: self.headers, payload };
+        KeyParams { key: self.key, expires: self.expires }.apply(message)
     }
 }

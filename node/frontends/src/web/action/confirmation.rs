@@ -10,13 +10,14 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{MAX_MEMBERS, Restart};
 use pando_protocol::view::{Kind, State, TreeRow, Verdict};
 use pando_supervision::cluster::Member;
+use pando_supervision::mail;
 use pando_supervision::report::reach;
 use pando_supervision::tree::{revert, specs};
 
 use super::{PageAction, letters};
 use crate::web::pages::{PageContent, PageVisit};
 use crate::web::survey::StateSurvey;
-use crate::web::widgets::{counted, excerpt, hidden, number, sentence, word};
+use crate::web::widgets::{counted, excerpt, hidden, number, sentence, size, word};
 
 /// The page names so many of the affected children or messages.
 const NAMED: usize = 8;
@@ -51,7 +52,10 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     }
     let ActionEffect { affected, until, spec, summary, detail, names, letters: _ } =
         effect(&action, visit, Duration::MAX)?;
-    let is_harsh = matches!(action, PageAction::Stop(_) | PageAction::PurgeDead(_) | PageAction::PurgeWaiting(_));
+    let is_harsh = matches!(
+        action,
+        PageAction::Stop(_) | PageAction::PurgeDead(_) | PageAction::PurgeWaiting(_) | PageAction::DeleteState(..)
+    );
     let unnamed = affected.saturating_sub(names.len() as u64);
     let body = html! {
         form.card.dialog method="post" action="./action" {
@@ -66,7 +70,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
                     }
                 }
             }
-            (hidden(address, &["do", "path", "node", "workers"]))
+            (hidden(address, &["do", "path", "node", "key", "workers"]))
             (hidden(address, &letters::FILTERS))
             input type="hidden" name="affected" value=(affected);
             input type="hidden" name="until" value=(until.as_nanos());
@@ -160,6 +164,7 @@ pub fn effect(action: &PageAction, visit: &PageVisit, until: Duration) -> Result
         PageAction::PurgeDead(path) => {
             ActionEffect { detail: "This cannot be undone.".into(), ..on_letters("deletes", path, until, visit)? }
         }
+        PageAction::DeleteState(path, key) => delete_state(path, key, survey)?,
         PageAction::PurgeWaiting(path) => ActionEffect {
             affected: survey.mailbox(path)?.waiting,
             ..plain(
@@ -207,6 +212,18 @@ fn revert(root: &Path, to: Option<u64>, survey: &StateSurvey) -> Result<ActionEf
         ),
         detail: "Children are replaced at the pace of their update policy.".into(),
         names: differences.iter().take(NAMED).map(|one| format!("{} is {}", one.path, word(one.what))).collect(),
+        ..ActionEffect::default()
+    })
+}
+
+fn delete_state(path: &Path, key: &str, survey: &StateSurvey) -> Result<ActionEffect, Rejection> {
+    let bytes = mail::report::key(&survey.cluster, path, key)?.0.pop().and_then(|row| row.bytes);
+    let missing = || Rejection::WrongState { path: path.clone(), why: format!("has no state for the key {key:?}") };
+    Ok(ActionEffect {
+        affected: 1,
+        summary: format!("This deletes the state of one key, which has {}.", size(bytes.ok_or_else(missing)?)),
+        detail: "This cannot be undone. The messages of the key stay, and the next one finds no state.".into(),
+        names: vec![excerpt(key)],
         ..ActionEffect::default()
     })
 }

@@ -14,7 +14,7 @@ pub const FILTERS: [&str; 3] = ["number", "cause", "text"];
 pub fn selected(path: &Path, visit: &PageVisit) -> Result<Vec<u64>, Rejection> {
     let (address, cluster) = (&visit.address, &visit.survey.cluster);
     let cause = address.optional::<String>("cause")?.map(|word| {
-        let kind = DeathKind::ALL.into_iter().find(|kind| kind.as_str() == word);
+        let kind = DeathKind::KNOWN.iter().copied().find(|kind| kind.as_str() == word);
         kind.ok_or_else(|| Rejection::BadRequest(format!("{word:?} is not a cause of dead letters")))
     });
     let letters = Letters {

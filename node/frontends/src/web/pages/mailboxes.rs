@@ -5,7 +5,7 @@ use pando_protocol::mail::{DeathKind, MailboxRow};
 use pando_protocol::rejection::Rejection;
 use pando_supervision::mail::report::{self, Page};
 
-use super::{PageContent, PageVisit, message, scheduled};
+use super::{PageContent, PageVisit, keys, message, scheduled};
 use crate::web::action::{PageAction, letters};
 use crate::web::address::PageAddress;
 use crate::web::problems::blockage;
@@ -64,6 +64,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
         }
         (dead_letters(row, visit)?)
         @if row.waiting + row.in_flight > 0 { (queue(row, visit)?) }
+        (keys::first(path, visit)?)
         @if row.scheduled > 0 { (scheduled::messages(row, visit)?) }
         @if !row.schedules.is_empty() { (scheduled::schedules(row)) }
         @if !row.closed { (workers(row)) }
@@ -93,16 +94,19 @@ fn dead_letters(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection
     let rows = numbers[range].iter().filter_map(|&number| {
         let letter = visit.survey.cluster.mailbox(path)?.dead.get(&number)?;
         let link = message::link(path, number, &letter.content.shown_id(number));
+        let key = keys::link(path, letter.content.key().map(|key| &**key));
         Some((
             number.to_string(),
-            [link, ago(letter.wall), html! { (word(letter.kind)) }, html! { (excerpt(&letter.why)) }],
+            [link, key, ago(letter.wall), html! { (word(letter.kind)) }, html! { (excerpt(&letter.why)) }],
         ))
     });
     let if_empty = if row.dead == 0 { "There are no dead letters." } else { "No dead letter matches this filter." };
-    let table = table([("Id", "name"), ("Died", "wide muted"), ("Cause", "wide"), ("Why", "text")], rows, if_empty);
+    let columns = [("Id", "name"), ("Key", "wide"), ("Died", "wide muted"), ("Cause", "wide"), ("Why", "text")];
+    let table = table(columns, rows, if_empty);
+    let causes: Vec<_> = DeathKind::KNOWN.iter().copied().map(DeathKind::as_str).collect();
     let tools = html! {
         @if row.dead > 0 {
-            (filter(address, "Filter by error", choice(address, "cause", "all causes", &DeathKind::ALL.map(DeathKind::as_str))))
+            (filter(address, "Filter by error", choice(address, "cause", "all causes", &causes)))
         }
         @if !numbers.is_empty() {
             div.buttons {
@@ -120,10 +124,11 @@ fn queue(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
     let rows = first.iter().map(|message| {
         let (link, payload) =
             (message::link(&row.path, message.number, &message.id), html! { samp { (excerpt(&message.payload)) } });
-        (message.number.to_string(), [link, ago(message.enqueued), html! { (word(message.state)) }, payload])
+        let key = keys::link_of(&row.path, &message.headers);
+        (message.number.to_string(), [link, key, ago(message.enqueued), html! { (word(message.state)) }, payload])
     });
     let table = table(
-        [("Id", "name"), ("Sent", "wide muted"), ("State", "wide"), ("Payload", "text")],
+        [("Id", "name"), ("Key", "wide"), ("Sent", "wide muted"), ("State", "wide"), ("Payload", "text")],
         rows,
         "No message waits.",
     );

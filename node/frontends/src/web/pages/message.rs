@@ -2,12 +2,13 @@
 
 use maud::{Markup, html};
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{AttemptRow, Headers};
+use pando_protocol::keyed::Marks;
+use pando_protocol::mail::{AttemptRow, Headers, Payload, Shown};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::{human, safe_text};
 use pando_supervision::mail::report;
 
-use super::{PageContent, PageVisit, scheduled};
+use super::{PageContent, PageVisit, keys, scheduled};
 use crate::web::action::PageAction;
 use crate::web::address::PageAddress;
 use crate::web::widgets::{
@@ -26,8 +27,9 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let (path, cluster) = (visit.address.path()?, &visit.survey.cluster);
     let id = format!("#{}", visit.address.required::<u64>("number")?);
     let mailbox = html! { dt { "Mailbox" } dd { a href=(PageAddress::at("mailbox", &path)) { (path) } } };
-    let Ok(letter) = report::dead_letter(cluster, &path, &id) else {
-        let message = report::message(cluster, &path, &id)?;
+    let Ok(mut letter) = report::dead_letter(cluster, &path, &id) else {
+        let mut message = report::message(cluster, &path, &id)?;
+        let marks = Marks::take_from(&mut message.headers);
         let title = format!("Message {}", excerpt(&message.id));
         let body = html! {
             div.head { h1 { (title) } (badge(PageTone::Quiet, &word(message.state))) }
@@ -35,13 +37,15 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
                 (mailbox)
                 dt { "Sent" } dd { (ago(message.enqueued)) }
                 @if let Some(due) = message.due { dt { "Due" } dd { (scheduled::moment(due)) } }
+                (key_and_expiry(&path, &marks))
                 (headers(&message.headers))
             } }
-            (payload(&message.payload, message.payload_base64.as_deref(), message.bytes))
+            (content("Payload", &message.payload, message.payload_base64.as_deref(), message.bytes))
             (attempts(&message.attempts, message.attempts_left_out))
         };
         return Ok(PageContent::new("Mailboxes", title, body));
     };
+    let marks = Marks::take_from(&mut letter.headers);
     let title = format!("Dead letter {}", excerpt(&letter.id));
     let body = html! {
         div.head {
@@ -56,12 +60,29 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             (mailbox)
             dt { "Sent" } dd { (ago(letter.enqueued)) }
             dt { "Died" } dd { (ago(letter.died)) }
+            (key_and_expiry(&path, &marks))
             (headers(&letter.headers))
         } }
-        (payload(&letter.payload, letter.payload_base64.as_deref(), letter.bytes))
+        (content("Payload", &letter.payload, letter.payload_base64.as_deref(), letter.bytes))
+        @if let Some(state) = &marks.state { (state_met(state)) }
         (attempts(&letter.attempts, letter.attempts_left_out))
     };
     Ok(PageContent::new("Mailboxes", title, body))
+}
+
+fn key_and_expiry(mailbox: &Path, marks: &Marks) -> Markup {
+    html! {
+        @if marks.key.is_some() { dt { "Key" } dd { (keys::link(mailbox, marks.key.as_deref())) } }
+        @if let Some(expires) = marks.expires { dt { "Expiry" } dd { (scheduled::moment(expires)) } }
+    }
+}
+
+fn state_met(state: &Payload) -> Markup {
+    let (title, bytes) = ("State that it met", state.len() as u64);
+    match state.shown() {
+        Shown::Text(text) => content(title, &text, None, bytes),
+        Shown::Base64(encoded) => content(title, "", Some(&encoded), bytes),
+    }
 }
 
 fn headers(headers: &Headers) -> Markup {
@@ -72,7 +93,8 @@ fn headers(headers: &Headers) -> Markup {
     }
 }
 
-fn payload(text: &str, base64: Option<&str>, bytes: u64) -> Markup {
+/// A card with a payload or a state.
+pub fn content(title: &str, text: &str, base64: Option<&str>, bytes: u64) -> Markup {
     let shown = base64.unwrap_or(text);
     let remark = html! {
         span.muted {
@@ -81,7 +103,7 @@ fn payload(text: &str, base64: Option<&str>, bytes: u64) -> Markup {
             @if shown.len() > PAYLOAD_BYTES { ". This is the beginning; the command line shows all of it." }
         }
     };
-    card("Payload", remark, output(&shortened(shown, PAYLOAD_BYTES)))
+    card(title, remark, output(&shortened(shown, PAYLOAD_BYTES)))
 }
 
 fn attempts(attempts: &[AttemptRow], left_out: u32) -> Markup {

@@ -7,7 +7,7 @@ use pando_protocol::timestamp;
 use pando_supervision::mail::report::{self, Page};
 
 use super::mailboxes::SHOWN;
-use super::{PageVisit, message};
+use super::{PageVisit, keys, message};
 use crate::web::widgets::{ago, card, excerpt, number, sentence, table};
 
 pub fn schedules(row: &MailboxRow) -> Markup {
@@ -39,9 +39,10 @@ pub fn messages(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection
     let page = Page { after: 0, limit: SHOWN as u32, whole: false };
     let rows = report::scheduled(&visit.survey.cluster, &row.path, 0, page)?.into_iter().map(|one| {
         let (link, due) = (message::link(&row.path, one.number, &one.id), one.due.map(moment).unwrap_or_default());
-        (one.number.to_string(), [link, due, ago(one.enqueued), html! { samp { (excerpt(&one.payload)) } }])
+        let key = keys::link_of(&row.path, &one.headers);
+        (one.number.to_string(), [link, key, due, ago(one.enqueued), html! { samp { (excerpt(&one.payload)) } }])
     });
-    let columns = [("Id", "name"), ("Due", ""), ("Sent", "wide muted"), ("Payload", "text wide")];
+    let columns = [("Id", "name"), ("Key", "wide"), ("Due", ""), ("Sent", "wide muted"), ("Payload", "text wide")];
     Ok(card("Scheduled messages", first_of(row.scheduled), table(columns, rows, "No message is scheduled.")))
 }
 

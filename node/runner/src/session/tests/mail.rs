@@ -105,6 +105,22 @@ fn what_is_settled_while_a_batch_is_on_its_way_goes_together_after_it() {
 }
 
 #[test]
+fn effects_become_a_failure_until_the_leader_has_named_rules_that_know_them() {
+    play(Guard::Works, async |world| {
+        world.runs(&[1]).await;
+        let with_effects = |hand| vec![Settlement { hand, word: Word::DoneWith(Box::default()) }];
+        world.happens(ChildEvent::Settled { incarnation: Incarnation(1), settlements: with_effects(1) }).await;
+        let Observation::Settled(batch) = world.observed().await.2 else { panic!("no settlements") };
+        assert!(matches!(&batch[0].word, Word::Failed { error } if error.contains("upgrade")), "{batch:?}");
+        world.applied(FIRST, 1).await;
+        world.tell(LeaderWord::Rules(7)).await;
+        world.pass(BEAT / 4).await;
+        world.happens(ChildEvent::Settled { incarnation: Incarnation(1), settlements: with_effects(2) }).await;
+        assert_eq!(world.observed().await.2, Observation::Settled(with_effects(2)));
+    });
+}
+
+#[test]
 fn all_that_a_run_settled_is_told_before_its_end() {
     play(Guard::Works, async |world| {
         world.runs(&[1]).await;

@@ -1,6 +1,7 @@
 //! Conversations with a worker, on a simulated clock.
 
 use pando_protocol::ids::Incarnation;
+use pando_protocol::keyed::{MAX_STATE, Marks, StateChange};
 use pando_protocol::mail::{Headers, MAX_PAYLOAD, Payload};
 
 use super::*;
@@ -222,6 +223,36 @@ fn a_reply_that_nobody_waits_for_goes_no_further() {
     assert_eq!(scene.say(&of(2)).settlements, [done(2)]);
     assert_eq!(scene.say(&of(1)).settlements, [yes]);
     assert_eq!(scene.say(&of(3)).settlements, [done(3)]);
+}
+
+#[test]
+fn key_and_state_are_fields_of_the_line_and_no_headers() {
+    let mut scene = starting(&[]);
+    let (mut keyed, mut marks) = (Hand { asks: false, ..hand(1) }, Marks::default());
+    (marks.key, marks.state) = (Some("alice".into()), Some("7".into()));
+    marks.put_into(&mut keyed.headers);
+    scene.state.deliver(vec![keyed], scene.now);
+    let mut line = Vec::new();
+    scene.state.write(&mut line);
+    let line = String::from_utf8(line).unwrap();
+    assert!(line.trim_end().ends_with(r#""headers":{},"key":"alice","state":"7"}"#), "{line}");
+}
+
+#[test]
+fn effects_lose_a_reply_that_nobody_waits_for_and_reject_their_message_if_they_are_too_large() {
+    let mut scene = starting(&[1, 2, 3]);
+    scene.state.deliver(vec![Hand { asks: false, ..hand(4) }], scene.now);
+    scene.lines();
+    let mut word = |line: &str| scene.say(line).settlements.remove(0).word;
+    for (id, reply) in [("m1", Some(Payload::from("yes"))), ("m4", None)] {
+        let said = word(&format!(r#"{{"type":"done","id":"{id}","reply":"yes","delete_state":true}}"#));
+        let Word::DoneWith(effects) = said else { panic!("{said:?}") };
+        assert_eq!((&effects.reply, &effects.state), (&reply, &StateChange::Delete));
+    }
+    let large = word(&format!(r#"{{"type":"done","id":"m2","state":"{}"}}"#, "x".repeat(MAX_STATE + 1)));
+    assert!(matches!(large, Word::Rejected { error } if error.contains("the new state has")));
+    let later = Word::RetryAfter { error: "busy".into(), after: LIMIT };
+    assert_eq!(word(r#"{"type":"failed","id":"m3","error":"busy","retry_after_ms":30000}"#), later);
 }
 
 #[test]

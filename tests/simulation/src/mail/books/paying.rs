@@ -37,11 +37,11 @@ impl Books {
         let is_asked = step.before.run(&held.worker).is_some_and(|run| run.stopping.is_some())
             || step.before.session(node, session).is_some_and(|session| session.leaving);
         match word {
-            Word::Done { .. } => {
+            Word::Done { .. } | Word::DoneWith(_) => {
                 self.end(number, Place::Done, now);
                 self.begin_afresh(&held.worker, "well again");
             }
-            Word::Failed { .. } => {
+            Word::Failed { .. } | Word::RetryAfter { .. } => {
                 (self.entry(number).returns, self.entry(number).suspicion) = (0, Suspicion::None);
                 if !is_asked {
                     self.note_setback(&held.worker, number);

@@ -240,7 +240,7 @@ impl Books {
                 Chore::SetAside => self.closed.is_some_and(|leftover| leftover != Leftover::Purge),
                 Chore::PurgeDead => self.closed == Some(Leftover::Purge),
                 Chore::PurgeWaiting => !was_purged || self.closed == Some(Leftover::Purge),
-                Chore::Review | Chore::CancelScheduled | Chore::SetAsideScheduled => true,
+                Chore::Review | Chore::CancelScheduled | Chore::SetAsideScheduled | Chore::DeleteStates => true,
             };
             if !goes_on {
                 continue;
@@ -279,7 +279,11 @@ impl Books {
                 self.die(number, DeathKind::Closed);
                 self.reach("died with its mailbox");
             }
-            Chore::Review | Chore::PurgeDead | Chore::CancelScheduled | Chore::SetAsideScheduled => {}
+            Chore::Review
+            | Chore::PurgeDead
+            | Chore::CancelScheduled
+            | Chore::SetAsideScheduled
+            | Chore::DeleteStates => {}
         }
     }
 

@@ -1,0 +1,131 @@
+//! The way by which `pando send` and `pando ask` reach a mailbox: through the cluster's API, or inside a child through its
+//! own node.
+
+use pando_protocol::child::{Accepted, ErrorKind, NodeClient, SendError};
+use pando_protocol::ids::Path;
+use pando_protocol::mail::{Duplicates, NewMessage, Sent};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::schedule::SendTime;
+
+use crate::connection::{Connection, LONGEST_CALL, SendMode, with};
+use crate::context::{Environment, Target};
+use crate::exit::{Code, Failure};
+
+/// Something that sends messages.
+#[derive(Clone, Copy)]
+pub enum Sender<'c> {
+    /// A client with a certificate.
+    Cluster(&'c Connection),
+    /// The node on which this command runs as a child.
+    OwnNode(&'c NodeClient),
+}
+
+/// What became of the messages of one request.
+#[derive(Debug)]
+pub struct Receipt {
+    /// The id of the first message, if the mailbox has named it.
+    pub first_id: String,
+    /// How many are new.
+    pub accepted: u64,
+    /// How many were known by their ids already.
+    pub known: u64,
+    /// The states of those.
+    pub known_as: Duplicates,
+    /// When the new ones are due, if they are scheduled.
+    pub due: Option<u64>,
+}
+
+/// Connects to the node of this child. The result is `None` outside a child, or if the user has named a cluster.
+///
+/// # Errors
+/// The node cannot be reached.
+pub async fn own_node(target: &Target) -> Result<Option<NodeClient>, Failure> {
+    let Environment { endpoints, identity, context, pando_home, node_socket, .. } = Environment::of_process();
+    let is_named = *target != Target::default() || endpoints.or(identity).or(context).or(pando_home).is_some();
+    if is_named || node_socket.is_none() {
+        return Ok(None);
+    }
+    Ok(Some(NodeClient::connect().await?))
+}
+
+/// Runs `work` with the sender that the flags and the environment choose.
+///
+/// # Errors
+/// No cluster is known, or `work` fails.
+pub async fn with_sender<T>(
+    target: &Target,
+    work: impl AsyncFnOnce(Sender<'_>) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    match own_node(target).await? {
+        Some(node) => work(Sender::OwnNode(&node)).await,
+        None => with(target, async |connection| work(Sender::Cluster(connection)).await).await,
+    }
+}
+
+impl Sender<'_> {
+    /// Sends messages now or later. All of them are accepted, or none.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn send(self, to: &Path, messages: Vec<NewMessage>, when: Option<SendTime>) -> Result<Receipt, Failure> {
+        Ok(match self {
+            Self::Cluster(connection) => {
+                connection.send(to, messages, SendMode::Tell(when), LONGEST_CALL).await?.into()
+            }
+            Self::OwnNode(node) => node.send_all(to.as_str(), messages, when).await?.into(),
+        })
+    }
+
+    /// Works like [`Self::send`], for a single message.
+    ///
+    /// # Errors
+    /// The cluster cannot be reached, or refuses.
+    pub async fn send_one(self, to: &Path, message: NewMessage, when: Option<SendTime>) -> Result<Receipt, Failure> {
+        match self {
+            Self::Cluster(connection) => {
+                Ok(connection.send_one(to, message, SendMode::Tell(when), LONGEST_CALL).await?.into())
+            }
+            Self::OwnNode(_) => self.send(to, vec![message], when).await,
+        }
+    }
+}
+
+/// Whether a request was refused for lack of room.
+pub fn is_full(failure: &Failure) -> bool {
+    matches!(failure.rejection(), Some(Rejection::MailboxFull { .. })) || kind_of(failure) == Some(ErrorKind::Full)
+}
+
+/// Whether a request that has failed may have been accepted all the same.
+pub fn is_unsure(failure: &Failure) -> bool {
+    matches!(failure.rejection(), Some(Rejection::Unknown)) || kind_of(failure) == Some(ErrorKind::Unavailable)
+}
+
+fn kind_of(failure: &Failure) -> Option<ErrorKind> {
+    failure.error.as_ref()?.downcast_ref::<SendError>().map(|error| error.kind)
+}
+
+impl From<Sent> for Receipt {
+    fn from(Sent { first, accepted, known, duplicates, due }: Sent) -> Self {
+        Self { first_id: format!("#{first}"), accepted, known: known.len() as u64, known_as: duplicates, due }
+    }
+}
+
+impl From<Accepted> for Receipt {
+    fn from(Accepted { ids, duplicates, known_as, due, .. }: Accepted) -> Self {
+        let accepted = (ids.len() as u64).saturating_sub(duplicates);
+        Self { first_id: ids.into_iter().next().unwrap_or_default(), accepted, known: duplicates, known_as, due }
+    }
+}
+
+impl From<SendError> for Failure {
+    fn from(error: SendError) -> Self {
+        let code = match error.kind {
+            ErrorKind::Unavailable => Code::Unreached,
+            ErrorKind::Timeout => Code::NoReply,
+            ErrorKind::Dead => Code::Dead,
+            ErrorKind::AttemptFailed => Code::AttemptEnded,
+            _ => Code::Refused,
+        };
+        Self::coded(code, error)
+    }
+}

@@ -1,0 +1,101 @@
+//! The socket through which children send and ask. See `docs/mailboxes.md#send-from-a-child`.
+//!
+//! ```text
+//!   child ══ connection ──► outbox: one queue for each mailbox ──► numbered writes ──► the leader
+//!                      └──► asking ◄── replies: the leader says when a message has ended
+//! ```
+//!
+//! The secret of a run says which child speaks. The rules decide which mailboxes that child may use.
+
+mod asking;
+mod connection;
+mod outbox;
+
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixListener as StdUnixListener};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::UnixListener;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use crate::Api;
+use crate::replies::ReplyWatch;
+
+/// The connections that have not shown a secret yet. Further ones wait in the kernel.
+const UNKNOWN_CONNECTIONS: usize = 1_024;
+/// The long lines that are read at the same time. Each may take several times its length in memory.
+const LONG_LINES: usize = 2;
+/// The bytes of messages that wait for the log, for all children. Beyond this, the node reads no further lines.
+const QUEUED_BYTES: usize = 16 << 20;
+/// The writes that are under way, for all children. Each takes a client id in the state of the cluster.
+const WRITES: usize = 256;
+/// The pause after the system has refused a connection, usually for lack of descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The socket of a node for its children.
+#[derive(Debug)]
+pub struct NodeSocket {
+    listener: StdUnixListener,
+    name: String,
+}
+
+/// What all connections share.
+struct SocketState {
+    api: Arc<Api>,
+    replies: ReplyWatch,
+    long_lines: Semaphore,
+    queued_bytes: Arc<Semaphore>,
+    writes: Semaphore,
+}
+
+impl NodeSocket {
+    /// Opens a socket in the abstract namespace. It needs no disk, leaves no file behind, and every user can reach it.
+    ///
+    /// # Errors
+    /// The system refuses the socket.
+    pub fn open() -> io::Result<Self> {
+        let name = format!("pando-node-{:032x}", rand::random::<u128>());
+        let listener = StdUnixListener::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
+        listener.set_nonblocking(true)?;
+        Ok(Self { listener, name: format!("@{name}") })
+    }
+
+    /// The value of `$PANDO_NODE_SOCKET`.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Serves children until it is dropped.
+    pub async fn serve(self, api: Arc<Api>) {
+        let listener = match UnixListener::from_std(self.listener) {
+            Ok(listener) => listener,
+            Err(error) => return tracing::error!(%error, "children cannot send through this node: restart it"),
+        };
+        let (replies, watching) = ReplyWatch::new(api.clone());
+        let state = Arc::new(SocketState {
+            api,
+            replies,
+            long_lines: Semaphore::new(LONG_LINES),
+            queued_bytes: Arc::new(Semaphore::new(QUEUED_BYTES)),
+            writes: Semaphore::new(WRITES),
+        });
+        tokio::join!(accept(listener, state), watching);
+    }
+}
+
+async fn accept(listener: UnixListener, state: Arc<SocketState>) {
+    let (unknown, mut connections) = (Arc::new(Semaphore::new(UNKNOWN_CONNECTIONS)), JoinSet::new());
+    while let Ok(place) = unknown.clone().acquire_owned().await {
+        match listener.accept().await {
+            Ok((stream, _)) => _ = connections.spawn(connection::serve(stream, place, state.clone())),
+            Err(error) => {
+                tracing::debug!(%error, "a connection of a child cannot be accepted");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+        while connections.try_join_next().is_some() {}
+    }
+}

@@ -1,0 +1,201 @@
+//! One connection of a child: its secret, its requests and their responses.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use pando_protocol::child::{ErrorKind, MAX_LINE, Request, Response, SECRET_VARIABLE, SendError, parse_hello};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Interest};
+use tokio::net::UnixStream;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::SocketState;
+use super::asking::ask;
+use super::outbox::Outbox;
+use crate::LARGE;
+use crate::runner::children::{CONNECTIONS_OF_A_RUN, KnownRun};
+use crate::threads::stand_aside;
+
+/// The messages of one connection whose responses are not written yet. Beyond this, the node reads no further lines.
+const OPEN_MESSAGES: usize = 16_384;
+/// The most bytes in the first line.
+const HELLO_BYTES: u64 = 1_024;
+/// The time for the first line. Anybody on the machine can connect, so it must end.
+const HELLO_LIMIT: Duration = Duration::from_secs(30);
+/// The time for the rest of a long line. The long lines of other children wait meanwhile.
+const LONG_LINE_LIMIT: Duration = Duration::from_secs(30);
+/// After its last error, a child has this long to read it.
+const GOODBYE_LIMIT: Duration = Duration::from_secs(1);
+/// If a child has closed its side, the node looks this often whether it still waits for responses.
+const HANGUP_CHECK: Duration = Duration::from_secs(1);
+
+/// A request that ends in its `ref` and its response.
+type OpenRequest = BoxFuture<'static, (u64, Response)>;
+
+/// Serves a connection until the child closes it or its run ends. `unknown` is held until the run is known.
+pub(super) async fn serve(stream: UnixStream, unknown: OwnedSemaphorePermit, state: Arc<SocketState>) {
+    let (reader, mut writer) = stream.into_split();
+    let mut reader = BufReader::new(reader);
+    let (run, _connection) = match recognize(&mut reader, &state).await {
+        Ok(known) => known,
+        Err(error) => return refuse(reader, writer, error).await,
+    };
+    drop(unknown);
+    let ended = run.ended.clone();
+    let (outbox, mut queues) = (Arc::new(Outbox::new(state, run)), JoinSet::new());
+    // The reader bounds this channel.
+    let (opened, open) = mpsc::unbounded_channel();
+    let mut last_error = None;
+    let reading = async {
+        last_error = read_requests(&mut reader, &outbox, &mut queues, opened).await.err();
+        until_hangup(reader.get_ref()).await;
+    };
+    tokio::select! {
+        biased;
+        () = ended.cancelled() => return,
+        () = reading => return,
+        () = write_responses(&mut writer, open) => {}
+    }
+    if let Some(error) = last_error {
+        refuse(reader, writer, error).await;
+    }
+}
+
+async fn recognize(
+    reader: &mut BufReader<OwnedReadHalf>,
+    state: &SocketState,
+) -> Result<(KnownRun, OwnedSemaphorePermit), SendError> {
+    let mut line = Vec::new();
+    // A line that is late or cut is refused below.
+    _ = timeout(HELLO_LIMIT, reader.take(HELLO_BYTES).read_until(b'\n', &mut line)).await;
+    let secret = parse_hello(&line).ok_or_else(|| {
+        ErrorKind::Refused.because(format!(
+            r#"the first line must be {{"op":"hello","secret":"..."}} with the value of {SECRET_VARIABLE}"#
+        ))
+    })?;
+    let run = state.api.children.board().secrets.recognize(&secret).ok_or_else(|| {
+        ErrorKind::Forbidden.because(format!(
+            "no run on {} has this secret: use the value of {SECRET_VARIABLE}, which ends with its run",
+            state.api.own
+        ))
+    })?;
+    let connection = run.connections.clone().try_acquire_owned().map_err(|_| {
+        ErrorKind::Unavailable.because(format!(
+            "{} has {CONNECTIONS_OF_A_RUN} connections to its node already, so nothing was sent: close some, or \
+             share one for many requests",
+            run.path
+        ))
+    })?;
+    Ok((run, connection))
+}
+
+/// Queues the requests in the order of their lines, until the input ends. An error ends the connection.
+async fn read_requests(
+    reader: &mut BufReader<OwnedReadHalf>,
+    outbox: &Arc<Outbox>,
+    queues: &mut JoinSet<()>,
+    opened: mpsc::UnboundedSender<OpenRequest>,
+) -> Result<(), SendError> {
+    let room = Arc::new(Semaphore::new(OPEN_MESSAGES));
+    loop {
+        let (line, long_line) = read_line(reader, &outbox.state.long_lines).await?;
+        if line.is_empty() {
+            return Ok(());
+        }
+        if line.trim_ascii().is_empty() {
+            continue;
+        }
+        let parse = || Request::parse(&line);
+        let parsed = if long_line.is_some() { stand_aside(parse) } else { parse() };
+        // The waits below depend on this child, so they must not hold up the long lines of others.
+        drop((line, long_line));
+        let count = if let Ok((_, Request::Send { messages, .. })) = &parsed { messages.len() } else { 1 };
+        let place = room.clone().acquire_many_owned(count.clamp(1, OPEN_MESSAGES) as u32).await;
+        let (reference, response) = match parsed {
+            Ok((reference, Request::Send { to, messages, when })) => {
+                let queued = outbox.push(to, messages, when, false, queues).await;
+                (reference, async move { queued.outcome().await.map(|taken| Response::Sent(taken.accepted)) }.boxed())
+            }
+            Ok((reference, Request::Ask { to, message, options })) => {
+                let queued = outbox.push(to.clone(), vec![message], None, true, queues).await;
+                (reference, ask(outbox.clone(), to, queued, options).boxed())
+            }
+            Err((Some(reference), error)) => (reference, std::future::ready(Err(error)).boxed()),
+            Err((None, error)) => return Err(error),
+        };
+        _ = opened.send(Box::pin(async move {
+            let _place = place;
+            (reference, response.await.unwrap_or_else(Response::Error))
+        }));
+    }
+}
+
+/// The next line, which is empty at the end of the input. A long line comes with its place among the few of the node.
+async fn read_line<'s>(
+    reader: &mut BufReader<OwnedReadHalf>,
+    long_lines: &'s Semaphore,
+) -> Result<(Vec<u8>, Option<SemaphorePermit<'s>>), SendError> {
+    let refused = |why: String| ErrorKind::Refused.because(format!("the line is refused: {why}"));
+    let mut line = Vec::new();
+    reader.take(LARGE as u64).read_until(b'\n', &mut line).await.map_err(|error| refused(error.to_string()))?;
+    if line.len() < LARGE || line.ends_with(b"\n") {
+        return Ok((line, None));
+    }
+    let place = long_lines.acquire().await.ok();
+    timeout(LONG_LINE_LIMIT, reader.take((MAX_LINE - LARGE) as u64).read_until(b'\n', &mut line))
+        .await
+        .map_err(|_| refused(format!("its end did not come within {LONG_LINE_LIMIT:?}")))?
+        .map_err(|error| refused(error.to_string()))?;
+    if line.len() == MAX_LINE && !line.ends_with(b"\n") {
+        return Err(refused(format!("it has more than {MAX_LINE} bytes: split the request")));
+    }
+    Ok((line, place))
+}
+
+/// Writes the responses as they come, until all requests are answered or the child is gone.
+async fn write_responses(writer: &mut OwnedWriteHalf, mut opened: mpsc::UnboundedReceiver<OpenRequest>) {
+    let mut open = FuturesUnordered::<OpenRequest>::new();
+    loop {
+        let mut next = tokio::select! {
+            biased;
+            Some(answered) = open.next() => Some(answered),
+            Some(request) = opened.recv() => {
+                open.push(request);
+                continue;
+            }
+            else => return,
+        };
+        let mut lines = Vec::new();
+        while let Some((reference, response)) = next {
+            response.write(Some(reference), &mut lines);
+            next = if lines.len() < LARGE { open.next().now_or_never().flatten() } else { None };
+        }
+        if writer.write_all(&lines).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns once the child can read no more responses.
+async fn until_hangup(socket: &OwnedReadHalf) {
+    while socket.ready(Interest::WRITABLE).await.is_ok_and(|ready| !ready.is_write_closed()) {
+        sleep(HANGUP_CHECK).await;
+    }
+}
+
+/// Ends a connection with an error. It reads on for a moment, because a child whose write fails may never read the error.
+async fn refuse(mut reader: BufReader<OwnedReadHalf>, mut writer: OwnedWriteHalf, error: SendError) {
+    let mut line = Vec::new();
+    Response::Error(error).write(None, &mut line);
+    let goodbye = async move {
+        writer.write_all(&line).await?;
+        writer.shutdown().await?;
+        tokio::io::copy_buf(&mut reader, &mut tokio::io::sink()).await
+    };
+    _ = timeout(GOODBYE_LIMIT, goodbye).await;
+}

@@ -1,0 +1,283 @@
+//! Brings the messages of one connection into the log, in order and in few writes.
+//!
+//! Each mailbox has a queue with one write under way. The sends that gather meanwhile make the next write. An ask needs a
+//! write of its own, so neighbouring asks go side by side unless they have the same key.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures_util::future::join_all;
+use pando_protocol::child::{Accepted, SendError};
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::keyed::Sending;
+use pando_protocol::mail::{MESSAGE_OVERHEAD, NewMessage, Sent};
+use pando_protocol::message::{Change, MailChanged};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::schedule::SendTime;
+use pando_protocol::token::TokenHash;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::task::JoinSet;
+
+use super::SocketState;
+use crate::changes::CHILD_RETRY_LIMIT;
+use crate::runner::children::KnownRun;
+use crate::{LARGE, mismatch};
+
+/// The most weight in a write of several requests. It keeps the write within the bytes and the count of a batch.
+const MERGED_BYTES: u64 = 1 << 20;
+/// The bytes of one connection that wait for the log. Beyond this, the node reads no further lines of it.
+const QUEUED_BYTES: usize = 4 << 20;
+/// The asks of one connection that wait for replies of one mailbox. A mailbox keeps only 1,000 replies.
+const OPEN_ASKS: usize = 512;
+/// The replies of one connection that are fetched at the same time. Each may have 1 MiB.
+const FETCHES: usize = 4;
+
+/// The messages of one connection on their way into the log.
+pub(super) struct Outbox {
+    pub state: Arc<SocketState>,
+    /// The name for which replies are kept. It is the same on every node, so a child can ask again after a move.
+    pub reply_name: NodeName,
+    /// The turns to fetch a reply.
+    pub fetches: Semaphore,
+    child: Path,
+    queued_bytes: Arc<Semaphore>,
+    queues: Mutex<BTreeMap<Path, MailboxQueue>>,
+}
+
+struct MailboxQueue {
+    waiting: VecDeque<QueuedRequest>,
+    has_task: bool,
+    asks: Arc<Semaphore>,
+}
+
+struct QueuedRequest {
+    messages: Vec<NewMessage>,
+    when: Option<SendTime>,
+    is_ask: bool,
+    weight: u64,
+    outcome: oneshot::Sender<Result<Taken, Rejection>>,
+    _room: [Option<OwnedSemaphorePermit>; 2],
+}
+
+/// A request that waits for its write. If it is dropped before the write begins, nothing is sent.
+pub(super) struct Queued(oneshot::Receiver<Result<Taken, Rejection>>);
+
+/// A request that the mailbox has accepted.
+pub(super) struct Taken {
+    pub accepted: Accepted,
+    /// The number of its last message.
+    pub number: u64,
+    /// For an ask: its place among the open ones.
+    _place: Option<OwnedSemaphorePermit>,
+}
+
+impl Queued {
+    pub async fn outcome(self) -> Result<Taken, SendError> {
+        Ok(self.0.await.unwrap_or(Err(Rejection::Unknown))?)
+    }
+}
+
+impl Outbox {
+    pub fn new(state: Arc<SocketState>, run: KnownRun) -> Self {
+        let digits = TokenHash::of(run.asks_as.as_str()).0.map(|byte| format!("{byte:02x}"))[..12].concat();
+        Self {
+            state,
+            reply_name: format!("child-{digits}").parse().expect("hexadecimal digits are allowed in a name"),
+            fetches: Semaphore::new(FETCHES),
+            child: run.path,
+            queued_bytes: Arc::new(Semaphore::new(QUEUED_BYTES)),
+            queues: Mutex::default(),
+        }
+    }
+
+    /// Waits for room, and queues a request behind the earlier ones for its mailbox. The queues run in `tasks`.
+    pub async fn push(
+        self: &Arc<Self>,
+        to: Path,
+        messages: Vec<NewMessage>,
+        when: Option<SendTime>,
+        is_ask: bool,
+        tasks: &mut JoinSet<()>,
+    ) -> Queued {
+        let weight = messages.iter().map(NewMessage::weight).sum::<u64>().max(MESSAGE_OVERHEAD);
+        let bytes = weight.min(QUEUED_BYTES as u64) as u32;
+        let own_room = self.queued_bytes.clone().acquire_many_owned(bytes).await.ok();
+        // An ask may wait for slow workers. Meanwhile it must not hold up other children, which may be those workers.
+        let shared_bytes = if is_ask && bytes as usize <= LARGE { 0 } else { bytes };
+        let shared_room = self.state.queued_bytes.clone().acquire_many_owned(shared_bytes).await.ok();
+        let (outcome, queued) = oneshot::channel();
+        let request = QueuedRequest { messages, when, is_ask, weight, outcome, _room: [own_room, shared_room] };
+        let mut queues = self.queues();
+        let queue = queues.entry(to.clone()).or_insert_with(|| MailboxQueue {
+            waiting: VecDeque::new(),
+            has_task: false,
+            asks: Arc::new(Semaphore::new(OPEN_ASKS)),
+        });
+        queue.waiting.push_back(request);
+        if !std::mem::replace(&mut queue.has_task, true) {
+            while tasks.try_join_next().is_some() {}
+            tasks.spawn(self.clone().work_off(to, queue.asks.clone()));
+        }
+        Queued(queued)
+    }
+
+    async fn work_off(self: Arc<Self>, to: Path, asks: Arc<Semaphore>) {
+        while let Some(mut waiting) = self.take_waiting(&to) {
+            while let Some(is_ask) = waiting.front().map(|request| request.is_ask) {
+                let is_reachable = match is_ask {
+                    true => self.write_asks(&to, &mut waiting, &asks).await,
+                    false => self.write_sends(&to, take_mergeable(&mut waiting)).await,
+                };
+                // Each further write would search for a leader just as long.
+                if !is_reachable {
+                    refuse_all(waiting.drain(..), &not_tried());
+                }
+            }
+        }
+    }
+
+    /// All requests that wait for a mailbox. If there are none, the task of the queue must end.
+    fn take_waiting(&self, to: &Path) -> Option<VecDeque<QueuedRequest>> {
+        let mut queues = self.queues();
+        let queue = queues.get_mut(to)?;
+        if !queue.waiting.is_empty() {
+            return Some(std::mem::take(&mut queue.waiting));
+        }
+        queue.has_task = false;
+        queues.retain(|_, queue| queue.has_task || queue.asks.available_permits() < OPEN_ASKS);
+        None
+    }
+
+    /// Writes the asks at the front side by side. Returns whether the leader has answered.
+    async fn write_asks(&self, to: &Path, waiting: &mut VecDeque<QueuedRequest>, asks: &Arc<Semaphore>) -> bool {
+        let mut first_place = asks.clone().acquire_owned().await.ok();
+        let (mut keys, mut writes) = (BTreeSet::new(), Vec::new());
+        while let Some(place) = first_place.take().or_else(|| asks.clone().try_acquire_owned().ok())
+            && let Some(request) = waiting.pop_front_if(|request| request.is_ask && request.has_new_key(&mut keys))
+        {
+            if !request.outcome.is_closed() {
+                writes.push(self.write_ask(to, request, place));
+            }
+        }
+        join_all(writes).await.into_iter().all(|is_reachable| is_reachable)
+    }
+
+    async fn write_ask(&self, to: &Path, request: QueuedRequest, place: OwnedSemaphorePermit) -> bool {
+        let written = self.write(to, std::slice::from_ref(&request)).await;
+        let is_reachable = !written.as_ref().is_err_and(is_unreachable);
+        match written {
+            Ok(sent) => accept_all(vec![request], &sent, Some(place)),
+            Err(rejection) => refuse_all([request], &rejection),
+        }
+        is_reachable
+    }
+
+    /// Writes sends as one. If that is refused, it finds out which of them are meant. Returns whether the leader has answered.
+    async fn write_sends(&self, to: &Path, requests: Vec<QueuedRequest>) -> bool {
+        let mut parts = vec![requests];
+        while let Some(mut part) = parts.pop() {
+            if part.is_empty() {
+                continue;
+            }
+            match self.write(to, &part).await {
+                Ok(sent) => accept_all(part, &sent, None),
+                Err(rejection) if is_unreachable(&rejection) => {
+                    refuse_all(part, &rejection);
+                    refuse_all(parts.into_iter().flatten(), &not_tried());
+                    return false;
+                }
+                Err(Rejection::MailboxFull { .. } | Rejection::BadMessage { .. } | Rejection::BadRequest(_))
+                    if part.len() > 1 =>
+                {
+                    let second = part.split_off(part.len() / 2);
+                    parts.extend([second, part]);
+                }
+                Err(full @ Rejection::MailboxFull { .. }) => {
+                    // What is at least as large has no room either. Trying each would cost thousands of writes.
+                    let (count, weight) = (part[0].messages.len(), part[0].weight);
+                    let is_as_large =
+                        |other: &mut QueuedRequest| other.messages.len() >= count && other.weight >= weight;
+                    refuse_all(part, &full);
+                    for later in &mut parts {
+                        refuse_all(later.extract_if(.., is_as_large), &full);
+                    }
+                }
+                Err(rejection) => refuse_all(part, &rejection),
+            }
+        }
+        true
+    }
+
+    /// Makes one write of requests that have the same time.
+    async fn write(&self, to: &Path, requests: &[QueuedRequest]) -> Result<Sent, Rejection> {
+        let (api, _turn) = (&self.state.api, self.state.writes.acquire().await);
+        let messages = requests.iter().flat_map(|request| &request.messages).cloned().collect();
+        let mut sending = Sending::new(to.clone(), messages);
+        sending.when = requests[0].when;
+        sending.asks = requests[0].is_ask.then(|| self.reply_name.clone());
+        sending.child = Some((api.own.clone(), self.child.clone()));
+        match api.change_for_child(Change::SendWith(Box::new(sending))).await?.mail {
+            Some(MailChanged::Sent(sent)) => Ok(sent),
+            _ => Err(mismatch()),
+        }
+    }
+
+    fn queues(&self) -> MutexGuard<'_, BTreeMap<Path, MailboxQueue>> {
+        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl QueuedRequest {
+    /// Whether none of its keys is among `keys` yet. They are added.
+    fn has_new_key(&self, keys: &mut BTreeSet<String>) -> bool {
+        self.messages.iter().filter_map(NewMessage::key).all(|key| keys.insert(key.to_owned()))
+    }
+}
+
+/// The sends at the front that fit into one write, and at least the first.
+fn take_mergeable(waiting: &mut VecDeque<QueuedRequest>) -> Vec<QueuedRequest> {
+    let (when, mut weight) = (waiting.front().and_then(|first| first.when), 0);
+    let fitting = waiting.iter().take_while(|request| {
+        weight += request.weight;
+        !request.is_ask && request.when == when && weight <= MERGED_BYTES
+    });
+    let count = fitting.count().max(1).min(waiting.len());
+    waiting.drain(..count).collect()
+}
+
+/// Tells each request its part of the outcome of their write.
+fn accept_all(requests: Vec<QueuedRequest>, sent: &Sent, mut place: Option<OwnedSemaphorePermit>) {
+    let (mut index, mut next, mut known) = (0, sent.first, sent.known.iter().peekable());
+    for request in requests {
+        let (mut accepted, mut number) = (Accepted::default(), 0);
+        for message in &request.messages {
+            if let Some(known) = known.next_if(|known| known.index == index) {
+                (number, accepted.duplicates) = (known.number, accepted.duplicates + 1);
+            } else {
+                (number, next, accepted.due) = (next, next + 1, sent.due);
+            }
+            accepted.ids.push(message.id.as_deref().map_or_else(|| format!("#{number}"), String::from));
+            index += 1;
+        }
+        if accepted.duplicates == sent.known.len() as u64 {
+            accepted.known_as = sent.duplicates;
+        }
+        // The child may have given up.
+        _ = request.outcome.send(Ok(Taken { accepted, number, _place: place.take() }));
+    }
+}
+
+fn refuse_all(requests: impl IntoIterator<Item = QueuedRequest>, rejection: &Rejection) {
+    for request in requests {
+        _ = request.outcome.send(Err(rejection.clone()));
+    }
+}
+
+fn is_unreachable(rejection: &Rejection) -> bool {
+    matches!(rejection, Rejection::NoLeader { .. } | Rejection::Busy { .. } | Rejection::Unknown)
+}
+
+fn not_tried() -> Rejection {
+    let why = "an earlier message to this mailbox was not confirmed, so this one was not sent; send it again".into();
+    Rejection::NoLeader { waited: CHILD_RETRY_LIMIT, why }
+}

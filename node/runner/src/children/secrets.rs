@@ -1,0 +1,69 @@
+//! The secrets by which the node socket recognizes runs. They exist only in memory, and each ends with its run.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use pando_protocol::ids::Path;
+use pando_protocol::spec::ProcessSpec;
+use pando_protocol::token::TokenHash;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+/// The connections that one run may have to the node socket. One is enough for a process, so this allows many subprocesses.
+pub const CONNECTIONS_OF_A_RUN: usize = 256;
+
+/// The runs that may use the node socket. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct SecretBoard(Arc<Mutex<BTreeMap<TokenHash, KnownRun>>>);
+
+/// The run to which a secret belongs.
+#[derive(Debug, Clone)]
+pub struct KnownRun {
+    /// The child.
+    pub path: Path,
+    /// Whose replies it gets. The workers of a pool share theirs, so that one can repeat the question of another.
+    pub asks_as: Path,
+    /// The connections that it may still open.
+    pub connections: Arc<Semaphore>,
+    /// Is cancelled when the run ends.
+    pub ended: CancellationToken,
+}
+
+impl SecretBoard {
+    /// The run that has this secret.
+    pub fn recognize(&self, secret: &str) -> Option<KnownRun> {
+        let hash = TokenHash::of(secret);
+        self.runs().get(&hash).cloned()
+    }
+
+    /// Makes a secret for a run. It is valid until the entry is dropped.
+    pub(super) fn issue(&self, path: &Path, spec: &ProcessSpec) -> (String, SecretEntry) {
+        let secret = format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>());
+        let pool = path.parent().filter(|_| path.index().is_some() && spec.parameters().is_none());
+        let run = KnownRun {
+            path: path.clone(),
+            asks_as: pool.unwrap_or_else(|| path.clone()),
+            connections: Arc::new(Semaphore::new(CONNECTIONS_OF_A_RUN)),
+            ended: CancellationToken::new(),
+        };
+        let hash = TokenHash::of(&secret);
+        self.runs().insert(hash, run);
+        (secret, SecretEntry(self.clone(), hash))
+    }
+
+    fn runs(&self) -> MutexGuard<'_, BTreeMap<TokenHash, KnownRun>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Keeps a secret valid.
+pub struct SecretEntry(SecretBoard, TokenHash);
+
+impl Drop for SecretEntry {
+    fn drop(&mut self) {
+        let run = self.0.runs().remove(&self.1);
+        if let Some(run) = run {
+            run.ended.cancel();
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! A message that still waits when its expiry has passed becomes a dead letter.
+
+use pando_protocol::ids::Path;
+use pando_protocol::mail::DeathKind;
+
+use super::context::Mail;
+use crate::state::steps::CHILD;
+
+impl Mail<'_> {
+    /// Sets the expired messages of a mailbox aside. Returns whether the step ended before the last one.
+    pub(super) fn expire(&mut self, at: &Path) -> bool {
+        loop {
+            let mailbox = self.cluster.mailbox(at).filter(|mailbox| mailbox.sweeps.is_empty());
+            let first = mailbox.and_then(|mailbox| mailbox.queues.expiring.get_min().copied());
+            let Some((_, number)) = first.filter(|(time, _)| *time <= self.now()) else { return false };
+            if self.is_step_over() {
+                return true;
+            }
+            *self.work += CHILD;
+            self.die(at, number, DeathKind::Expired, "it expired while it waited for a worker".into());
+        }
+    }
+}

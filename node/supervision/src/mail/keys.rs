@@ -1,0 +1,132 @@
+//! The messages of a key take turns, and operators delete the state of keys.
+//!
+//! Only the first message of a key is in a queue. So the rules that choose, retry and blame messages know nothing of keys.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use pando_protocol::ids::Path;
+use pando_protocol::keyed::MAX_KEY;
+use pando_protocol::mail::Payload;
+use pando_protocol::rejection::Rejection;
+
+use super::context::Mail;
+use super::dead_letters::MOVED_AT_ONCE;
+use super::sending::any_mailbox;
+use super::{Chore, Mailbox, Message, State};
+use crate::state::event_facts::EventFacts;
+
+impl Mailbox {
+    /// Puts a new or redriven message behind the others of its key.
+    pub(super) fn join_key(&mut self, number: u64, message: &mut Message) {
+        let Some(key) = message.content.key() else { return };
+        message.state = self.keys.place_at_end(key).unwrap_or(message.state);
+        self.keys.note_message(key, number, message.state);
+    }
+
+    /// Takes a message that is gone out of its key.
+    pub(super) fn leave_key(&mut self, message: &Message) {
+        let Some(key) = message.content.key() else { return };
+        let State::Behind(place) = message.state else { return self.release_key(key) };
+        if let Some(line) = self.keys.lines.get_mut(key) {
+            line.behind.remove(&place);
+            self.keys.behind -= 1;
+        }
+    }
+
+    /// The first message of a key is gone, so the next one enters a queue.
+    pub(super) fn release_key(&mut self, key: &Arc<str>) {
+        let Some(line) = self.keys.lines.get_mut(key) else { return };
+        let Some((place, next)) = line.behind.get_min().copied() else {
+            self.keys.lines.remove(key);
+            return;
+        };
+        line.behind.remove(&place);
+        line.first = next;
+        self.keys.behind -= 1;
+        // It has had no attempt in this life, so it needs neither a delay nor a trial.
+        self.move_to(next, self.messages[next].place(None, u32::MAX));
+    }
+
+    pub(super) fn set_state(&mut self, key: &Arc<str>, state: Option<Payload>) {
+        self.bytes -= self.keys.state_bytes;
+        self.keys.set_state(key, state);
+        self.bytes += self.keys.state_bytes;
+    }
+
+    /// Deletes up to `most` states, and returns their number.
+    pub(super) fn delete_some_states(&mut self, most: usize) -> usize {
+        let keys: Vec<_> = self.keys.states.keys().take(most).cloned().collect();
+        keys.iter().for_each(|key| self.set_state(key, None));
+        keys.len()
+    }
+
+    /// Whether a worker holds a message of this key.
+    fn is_running(&self, key: &str) -> bool {
+        let first = self.keys.lines.get(key).and_then(|line| self.messages.get(line.first));
+        first.is_some_and(|message| matches!(message.state, State::Held(_)))
+    }
+
+    /// One of the keys of which a worker holds a message.
+    fn running_key(&self) -> Option<&Arc<str>> {
+        let runs = self.workers.values().filter_map(|worker| worker.run.as_ref());
+        runs.flat_map(|run| run.held.values()).find_map(|number| self.messages.get(*number)?.content.key())
+    }
+}
+
+impl Mail<'_> {
+    /// Deletes the state of these keys, or of all. Returns their number.
+    pub fn delete_states(&mut self, from: &Path, keys: Option<&[String]>) -> Result<u64, Rejection> {
+        let mailbox = any_mailbox(self.cluster, from)?;
+        let Some(keys) = keys else {
+            if let Some(key) = mailbox.running_key() {
+                return Err(still_runs(from, key));
+            }
+            let count = mailbox.keys.states.len() as u64;
+            self.mailbox(from).sweep_states();
+            self.sweep(from);
+            self.mail_changed(from);
+            return Ok(count);
+        };
+        if keys.len() > MOVED_AT_ONCE {
+            let what = format!("{} keys in one request", keys.len());
+            return Err(Rejection::TooMany { what, limit: MOVED_AT_ONCE as u64 });
+        }
+        let stored = |key: &String| match mailbox.keys.states.get_key_value(key.as_str()) {
+            _ if mailbox.is_running(key) => Err(still_runs(from, key)),
+            Some((key, _)) => Ok(key.clone()),
+            None => {
+                let key = &key[..key.floor_char_boundary(MAX_KEY)];
+                let why =
+                    format!("has no state for the key {key:?}, so nothing was deleted: see `pando state ls {from}`");
+                Err(Rejection::WrongState { path: from.clone(), why })
+            }
+        };
+        let keys: BTreeSet<_> = keys.iter().map(stored).collect::<Result<_, _>>()?;
+        keys.iter().for_each(|key| self.mailbox(from).set_state(key, None));
+        let count = keys.len() as u64;
+        if let Some(first) = keys.first() {
+            self.report(from, EventFacts::StatesDeleted { count, first: Some(first.to_string()) });
+        }
+        self.mail_changed(from);
+        Ok(count)
+    }
+}
+
+impl Mailbox {
+    /// Begins to delete all states if there are any. Older rules have none, and do not know this chore.
+    pub(super) fn sweep_states(&mut self) {
+        if !self.keys.states.is_empty() {
+            self.begin_sweep(Chore::DeleteStates);
+        }
+    }
+}
+
+/// The result of a running handler would bring the state back.
+fn still_runs(at: &Path, key: &str) -> Rejection {
+    let why = format!(
+        "has delivered a message of the key {key:?} to a worker, so nothing was deleted: try again, or run \
+         `pando mailbox pause {at}` first"
+    );
+    Rejection::WrongState { path: at.clone(), why }
+}

@@ -1,0 +1,37 @@
+//! Which mailboxes a child may send to.
+
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::rejection::Rejection;
+
+use crate::state::cluster::Cluster;
+
+/// Checks a request that a node makes for one of its children.
+pub(crate) fn may_send_from(cluster: &Cluster, node: &NodeName, child: &Path, to: &Path) -> Result<(), Rejection> {
+    if cluster.run(child).is_none_or(|run| run.node != *node) {
+        return Err(forbidden(child, to, &format!("the cluster knows no run of it on {node} any more")));
+    }
+    may_send(cluster, child, to)
+}
+
+/// A child may use the mailboxes in its `sends_to`. If it has no `user`, it may also use those of its own tree.
+pub(super) fn may_send(cluster: &Cluster, child: &Path, to: &Path) -> Result<(), Rejection> {
+    let Some(spec) = cluster.process(child).map(|process| &process.spec) else {
+        return Err(forbidden(child, to, "it is no longer in its tree"));
+    };
+    let is_confined = spec.run_as.as_ref().is_some_and(|run_as| run_as.user.is_some());
+    let reason = match (is_confined, tree_of(child) == tree_of(to)) {
+        (false, true) => return Ok(()),
+        _ if spec.sends_to.iter().any(|named| to.is_within(named)) => return Ok(()),
+        (true, _) => "a child with user may use only the mailboxes that its spec names",
+        (false, false) => "that mailbox is in another tree",
+    };
+    Err(forbidden(child, to, &format!("{reason}; add sends_to = [\"{to}\"] to its spec")))
+}
+
+fn tree_of(path: &Path) -> Option<&str> {
+    path.as_str().split('/').nth(1)
+}
+
+fn forbidden(child: &Path, to: &Path, why: &str) -> Rejection {
+    Rejection::WrongState { path: child.clone(), why: format!("may not send to {to}: {why}") }
+}

@@ -1,0 +1,83 @@
+//! The order of the messages of each key, and the state of the keys.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use pando_protocol::keyed::{KeySummary, state_weight};
+use pando_protocol::mail::Payload;
+
+use super::{Mailbox, State};
+
+/// The keys of a mailbox. Snapshots store each state as a part of its own. The rest follows from messages and dead letters.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Keys {
+    /// The keys that have messages, or that a dead letter holds.
+    pub lines: OrdMap<Arc<str>, KeyLine>,
+    /// The state of each key that has one.
+    pub states: OrdMap<Arc<str>, Payload>,
+    /// What the states count against `max_bytes`.
+    pub state_bytes: u64,
+    /// The number of messages in [`State::Behind`].
+    pub behind: u64,
+    /// The number of dead letters that hold their key.
+    pub held: u64,
+}
+
+/// The messages of one key, by their numbers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyLine {
+    /// The only message that a worker may get, or the dead letter that holds the key.
+    pub first: u64,
+    /// The other messages, by the place in [`State::Behind`].
+    pub behind: OrdMap<u64, u64>,
+}
+
+impl Keys {
+    /// The state of a message that joins the end of its key now. It is `None` if the key has no other message.
+    pub(crate) fn place_at_end(&self, key: &str) -> Option<State> {
+        let last = self.lines.get(key)?.behind.get_max();
+        Some(State::Behind(last.map_or(0, |(place, _)| place + 1)))
+    }
+
+    /// Notes a message in its line.
+    pub fn note_message(&mut self, key: &Arc<str>, number: u64, state: State) {
+        let line = self.lines.entry(key.clone()).or_default();
+        if let State::Behind(place) = state {
+            line.behind.insert(place, number);
+            self.behind += 1;
+        } else {
+            line.first = number;
+        }
+    }
+
+    /// Notes that a dead letter holds its key.
+    pub fn note_holder(&mut self, key: &Arc<str>, number: u64) {
+        self.lines.entry(key.clone()).or_default().first = number;
+        self.held += 1;
+    }
+
+    /// Replaces or deletes the state of a key.
+    pub fn set_state(&mut self, key: &Arc<str>, state: Option<Payload>) {
+        self.state_bytes += state.as_ref().map_or(0, |state| state_weight(key, state));
+        let old = match state {
+            Some(state) => self.states.insert(key.clone(), state),
+            None => self.states.remove(key),
+        };
+        self.state_bytes -= old.map_or(0, |old| state_weight(key, &old));
+    }
+}
+
+impl Mailbox {
+    /// Its keys in numbers.
+    pub fn key_summary(&self) -> KeySummary {
+        let mut summary = KeySummary::default();
+        (summary.states, summary.state_bytes) = (self.keys.states.len() as u64, self.keys.state_bytes);
+        (summary.behind, summary.held) = (self.keys.behind, self.keys.held);
+        summary
+    }
+
+    /// The state that a message meets if it runs now.
+    pub fn state_of(&self, key: Option<&Arc<str>>) -> Option<Payload> {
+        self.keys.states.get(key?).cloned()
+    }
+}

@@ -1,0 +1,149 @@
+"""Turns Python values into the fields of messages, and back."""
+
+from __future__ import annotations
+
+import base64
+import json
+import math
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, Union
+
+Duration = Union[float, timedelta]
+"""A number of seconds, or a timedelta."""
+Fields = dict[str, Any]
+"""A JSON object of the protocol."""
+
+# These limits are those of the cluster.
+MAX_PAYLOAD = 1 << 20
+MAX_KEY = 256
+MESSAGE_OVERHEAD = 128
+
+to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+# JSON needs six bytes for each of these. Without them, escaping at most doubles a text, so every line fits its limit.
+_COSTLY = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f]")
+
+
+class Content:
+    """Bytes that can also be read as text or as JSON."""
+
+    payload: bytes
+
+    @property
+    def text(self) -> str:
+        """The payload as UTF-8."""
+        return self.payload.decode()
+
+    @property
+    def json(self) -> Any:
+        """The payload as JSON. An empty payload gives None."""
+        return json.loads(self.text) if self.payload else None
+
+
+@dataclass(frozen=True)
+class Reply(Content):
+    """What a handler has returned. The payload is empty if it returned nothing."""
+
+    id: str
+    payload: bytes
+
+
+class NewMessage:
+    """A message for `send_many` that has more than a payload."""
+
+    def __init__(
+        self,
+        payload: object = None,
+        *,
+        key: str | None = None,
+        id: str | None = None,
+        headers: Mapping[str, str] | None = None,
+        expires: Duration | None = None,
+    ) -> None:
+        data = encode(payload)
+        if len(data) > MAX_PAYLOAD:
+            raise ValueError(f"the payload has {len(data)} bytes, and at most {MAX_PAYLOAD} are allowed")
+        self._fields: Fields = {}
+        self._weight = len(data) + MESSAGE_OVERHEAD
+        put_bytes(self._fields, "payload", data)
+        if key is not None:
+            check_key(key)
+            self._fields["key"] = key
+            self._weight += _size("the key", key)
+        if id is not None:
+            self._fields["id"] = id
+            self._weight += _size("the id", id)
+        if headers:
+            self._fields["headers"] = dict(headers)
+            for name, value in headers.items():
+                self._weight += _size("the name of a header", name) + _size(f"the header {name!r}", value)
+                if not name or "=" in name:
+                    raise ValueError(f"{name!r} cannot be the name of a header: it must not be empty or contain '='")
+        if expires is not None:
+            self._fields["expires_ms"] = milliseconds("expires", expires)
+            if not self._fields["expires_ms"]:
+                raise ValueError("expires must be more than zero: leave it out if the message should never expire")
+
+
+def encode(value: object) -> bytes:
+    """Bytes stay as they are, a string becomes UTF-8, None becomes empty, and anything else becomes JSON."""
+    if value is None:
+        return b""
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return bytes(value)
+    return (value if isinstance(value, str) else to_json(value)).encode()
+
+
+def put_bytes(fields: Fields, name: str, data: bytes) -> None:
+    """Sets the field `name` if the data is plain text, and else `name_base64`."""
+    if not _COSTLY.search(data):
+        try:
+            fields[name] = data.decode()
+            return
+        except UnicodeDecodeError:
+            pass
+    fields[f"{name}_base64"] = base64.b64encode(data).decode()
+
+
+def get_bytes(fields: Fields, name: str) -> bytes | None:
+    """Reads the field `name` or `name_base64`."""
+    text: str | None = fields.get(name)
+    if text is not None:
+        return text.encode()
+    encoded = fields.get(f"{name}_base64")
+    return None if encoded is None else base64.b64decode(encoded)
+
+
+def to_line(fields: Fields) -> bytes:
+    # Only the text of an error can have a lone surrogate. All other texts have been encoded before.
+    return (to_json(fields) + "\n").encode(errors="replace")
+
+
+def milliseconds(name: str, duration: Duration) -> int:
+    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    if not isinstance(seconds, (int, float)):
+        raise TypeError(f"{name} must be a number of seconds or a timedelta, not {duration!r}")
+    if not 0 <= seconds <= 10 * 365 * 86_400:
+        raise ValueError(f"{name} must be between zero and ten years, not {duration!r}")
+    return math.ceil(round(seconds * 1000, 6))
+
+
+def mailbox_path(to: str) -> str:
+    """Adds the leading slash, which is optional."""
+    if not _size("the path of the mailbox", to) or not to.strip("/"):
+        raise ValueError("the path of the mailbox is empty: write it like '/bank/accounts'")
+    return "/" + to.strip("/")
+
+
+def check_key(key: str) -> None:
+    if not 0 < _size("the key", key) <= MAX_KEY or _CONTROL.search(key):
+        raise ValueError(f"{key[:MAX_KEY]!r} cannot be a key: it needs 1 to {MAX_KEY} bytes and no control characters")
+
+
+def _size(what: str, text: object) -> int:
+    if not isinstance(text, str):
+        raise TypeError(f"{what} must be a string, not {type(text).__name__}")
+    return len(text.encode())

@@ -1,0 +1,53 @@
+"""The exceptions that a handler raises, and those that a sender gets."""
+
+from __future__ import annotations
+
+from ._content import Duration, milliseconds
+
+
+class Retry(Exception):
+    """Fails this attempt without a traceback. `after` replaces the retry delay of the mailbox."""
+
+    def __init__(self, reason: str = "the handler asked for a retry", *, after: Duration | None = None) -> None:
+        super().__init__(reason)
+        self.after_ms = None if after is None else milliseconds("after", after)
+
+
+class Reject(Exception):
+    """Makes the message a dead letter at once, because no attempt can succeed."""
+
+    def __init__(self, reason: str = "the handler rejected the message") -> None:
+        super().__init__(reason)
+
+
+class Error(Exception):
+    """A request to the cluster has failed, or a worker cannot talk to its node."""
+
+    id: str | None = None
+    """The id of the message, if `send` or `ask` knows it. It is safe to repeat the call with this id."""
+    accepted: int = 0
+    """How many messages `send_many` had stored before the batch that failed."""
+
+
+class Refused(Error):
+    """The request is wrong, for example because the mailbox does not exist."""
+
+
+class Forbidden(Error):
+    """The token is not valid, or the caller may not use this mailbox."""
+
+
+class MailboxFull(Error):
+    """The mailbox has no room. Try again later."""
+
+
+class NoReply(Error):
+    """The message is a dead letter or was purged, or its reply is not available."""
+
+
+class Timeout(Error):
+    """The reply did not come in time. The message stays in its mailbox."""
+
+
+class Unavailable(Error):
+    """No leader answered in time. The message may or may not be stored."""

@@ -1,0 +1,132 @@
+"""Sends and asks from outside, through the HTTP API of any node."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import random
+import ssl
+import time
+from urllib.parse import quote, urlencode
+
+from ._content import Fields, Reply, get_bytes, to_json
+from ._errors import Error, Forbidden, MailboxFull, NoReply, Refused, Timeout, Unavailable
+from ._http_connections import Endpoint
+
+# One request waits this many seconds for a reply. A node that hangs is thus left long before the reply is forgotten.
+WAIT = 10.0
+# A node gets this many seconds for its own work, which includes an election. Then the next one is tried.
+PATIENCE = 10.0
+# A node serves this many asks at once. Further requests wait in the client.
+MAX_REQUESTS = 256
+PROBLEMS: dict[str, type[Error]] = {
+    "urn:pando:unauthenticated": Forbidden,
+    "urn:pando:forbidden": Forbidden,
+    "urn:pando:tls-required": Forbidden,
+    "urn:pando:mailbox-full": MailboxFull,
+    "urn:pando:no-reply": NoReply,
+    "urn:pando:timed-out": Timeout,
+    "urn:pando:internal": Error,
+}
+PASSING_STATUSES = (408, 429, 502, 503, 504)
+
+
+class HttpApi:
+    """Repeats a request on one node after the other. Every message has an id, so it counts once."""
+
+    def __init__(self, endpoints: list[Endpoint], token: str | None) -> None:
+        self._endpoints = endpoints
+        self._current = random.randrange(len(endpoints))
+        self._headers = {"Authorization": f"Bearer {_header_value('the token', token)}"} if token else {}
+        self._room = asyncio.Semaphore(MAX_REQUESTS)
+
+    async def send(self, to: str, messages: list[Fields], delay_ms: int, timeout: float) -> list[str]:
+        prefix, batch = os.urandom(12).hex(), []
+        for number, message in enumerate(messages):
+            message.setdefault("id", f"{prefix}-{number}")
+            entry = dict(message)
+            if "expires_ms" in entry:
+                entry["expires"] = f"{entry.pop('expires_ms')}ms"
+            batch.append(entry)
+        target = f"/v1/batches{quote(to)}" + (f"?delay={delay_ms}ms" if delay_ms else "")
+        await self._call(target, {"Content-Type": "application/json"}, to_json(batch).encode(), timeout, is_ask=False)
+        return [message["id"] for message in messages]
+
+    async def ask(self, to: str, message: Fields, timeout: float) -> Reply:
+        id = message.setdefault("id", os.urandom(12).hex())
+        query = [("header", f"{name}={value}") for name, value in message.get("headers", {}).items()]
+        if "key" in message:
+            query.append(("key", message["key"]))
+        if "expires_ms" in message:
+            query.append(("expires", f"{message['expires_ms']}ms"))
+        target = f"/v1/ask{quote(to)}?{urlencode([*query, ('timeout', '')], quote_via=quote)}"
+        headers = {"Content-Type": "application/octet-stream", "Idempotency-Key": _header_value("the id of an ask over HTTP", id)}
+        answer = await self._call(target, headers, get_bytes(message, "payload") or b"", timeout, is_ask=True)
+        return Reply(id, get_bytes(answer, "reply") or b"")
+
+    async def close(self) -> None:
+        for endpoint in self._endpoints:
+            endpoint.close()
+
+    async def _call(self, target: str, headers: dict[str, str], body: bytes, timeout: float, is_ask: bool) -> Fields:
+        """The target of an ask ends with `timeout=`, and each try appends its own value."""
+        deadline, failures = time.monotonic() + timeout, 0
+        while True:
+            left, index = max(deadline - time.monotonic(), 0.001), self._current
+            if is_ask:
+                wait = min(left, WAIT)
+                # The node needs a moment beyond its wait to say why the reply is late.
+                whole_target, limit = f"{target}{max(round(wait * 1000), 1)}ms", min(wait + PATIENCE, left + 1)
+            else:
+                whole_target, limit = target, min(left, PATIENCE)
+            try:
+                return await self._try(self._endpoints[index], whole_target, headers, body, limit)
+            except Timeout as error:
+                if left <= WAIT:
+                    raise Timeout(f"waited {timeout:g} s in all; in the last request there was {error}") from None
+            except Unavailable as error:
+                failures += 1
+                if self._current == index:
+                    self._current = (index + 1) % len(self._endpoints)
+                rounds = failures // len(self._endpoints)
+                pause = min(0.02 * rounds * rounds, 1.0) * random.uniform(0.5, 1.0)
+                if time.monotonic() + pause >= deadline:
+                    raise Unavailable(f"no node answered within {timeout:g} s, and the message may or may not be stored: {error}") from None
+                await asyncio.sleep(pause)
+
+    async def _try(self, endpoint: Endpoint, target: str, headers: dict[str, str], body: bytes, limit: float) -> Fields:
+        """Raises Unavailable if another try may succeed."""
+
+        async def post() -> tuple[int, bytes]:
+            async with self._room:
+                return await endpoint.post(target, {**self._headers, **headers}, body)
+
+        try:
+            status, text = await asyncio.wait_for(post(), limit)
+        except ssl.SSLCertVerificationError as error:
+            raise Error(f"the certificate of {endpoint.url} is not trusted: check tls and server_name ({error})") from None
+        except asyncio.TimeoutError:
+            raise Unavailable(f"{endpoint.url} is silent") from None
+        except (OSError, EOFError, ValueError) as error:
+            raise Unavailable(f"{endpoint.url}: {error}") from None
+        try:
+            answer = json.loads(text)
+        except ValueError:
+            answer = None
+        if not isinstance(answer, dict):
+            answer = {}
+        if status == 200 and "id" in answer:
+            return answer
+        detail = answer.get("detail") or f"the answer has the status {status} and does not come from the API of Pando"
+        if kind := PROBLEMS.get(str(answer.get("type"))):
+            raise kind(detail)
+        if status in PASSING_STATUSES:
+            raise Unavailable(f"{endpoint.url}: {detail}")
+        raise Refused(detail if "detail" in answer else f"{endpoint.url}: {detail}")
+
+
+def _header_value(what: str, text: str) -> str:
+    if not (text and text.isascii() and text.isprintable() and text == text.strip(' "')):
+        raise ValueError(f"{what} must be printable ASCII, without blanks or quotes at its ends")
+    return text

@@ -1,0 +1,209 @@
+"""A worker's connection to its node. See docs/workers.md for the lines."""
+
+from __future__ import annotations
+
+import json
+import os
+import queue
+import signal
+import socket
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable
+
+from ._content import Fields, to_line
+from ._errors import Error, Reject, Retry
+from ._message import Message
+
+# The node skips a longer line, and cuts a longer error text.
+MAX_LINE = 6 * (1 << 20) + (64 << 10)
+MAX_ERROR = 4 << 10
+# A handler may report progress in a tight loop. At most one line for each message is written in this many seconds.
+PROGRESS_INTERVAL = 0.02
+TOO_OLD = "this node is too old for keys, state and follow-up messages, so nothing took effect: upgrade it"
+
+
+class Link:
+    """Reads messages in a thread of its own, so that it sees `stop` while a handler blocks. Collects lines until `flush`."""
+
+    def __init__(self, concurrency: int, wake: Callable[[], object] = lambda: None) -> None:
+        """`wake` is called from any thread, or from a signal handler, if messages have arrived or the worker should stop."""
+        if not isinstance(concurrency, int) or concurrency < 1:
+            raise ValueError(f"concurrency must be a whole number of at least 1, not {concurrency!r}")
+        path = os.environ.get("PANDO_SOCKET")
+        if not path:
+            raise Error("PANDO_SOCKET is not set: run this program as a child whose spec has a mailbox, or use pando.test")
+        self._socket = socket.socket(socket.AF_UNIX)
+        self._socket.settimeout(None)
+        try:
+            self._socket.connect(path)
+        except OSError as error:
+            self._socket.close()
+            raise Error(f"cannot connect to the node at {path}: {error}") from None
+        self.is_stopping = False
+        # A node that knows state and follow-ups sets this variable. An older one would silently ignore those fields.
+        self._is_old = "PANDO_NODE_SOCKET" not in os.environ
+        self._wake = wake
+        # The node's prefetch bounds this queue. None wakes the threads that wait for it.
+        self._inbox: queue.SimpleQueue[Fields | None] = queue.SimpleQueue()
+        self._lock = threading.Lock()
+        self._unwritten: list[bytes] = []
+        # The started messages, each with the time of its last progress line, and those for which a sender waits.
+        self._running: dict[str, float] = {}
+        self._asked: set[str] = set()
+        self._failure: Exception | None = None
+        if threading.current_thread() is threading.main_thread():
+            # These handlers stay after `finish`, because the signal may arrive while the program cleans up.
+            for number in (signal.SIGTERM, signal.SIGINT):
+                signal.signal(number, lambda *_: self.stop())
+        if reconfigure := getattr(sys.stdout, "reconfigure", None):
+            reconfigure(line_buffering=True)  # Otherwise `print` reaches the log late, and not at all after a crash.
+        self._say({"type": "ready", "starts": True, "concurrency": concurrency})
+        self.flush()
+        threading.Thread(target=self._read, name="pando-reader", daemon=True).start()
+
+    def start_next(self, wait: bool) -> Message | None:
+        """Takes a message, or returns None if there is none or the worker stops. Call `flush` before its handler runs."""
+        while not self.is_stopping:
+            try:
+                line = self._inbox.get_nowait()
+            except queue.Empty:
+                if not wait:
+                    return None
+                self.flush()
+                line = self._inbox.get()
+            if line is None:
+                break
+            if self.is_stopping:
+                self._say({"type": "returned", "id": line["id"]})
+                break
+            message = Message(line, self._report_progress)
+            self._running[message.id] = 0.0
+            if self._is_old or line.get("asked"):
+                self._asked.add(message.id)
+            self._say({"type": "started", "id": message.id})
+            if not (self._is_old and "pando=key" in message.headers):
+                return message
+            self.failed(message, Retry(TOO_OLD))
+        self._inbox.put(None)  # This wakes the next thread that waits.
+        return None
+
+    def done(self, message: Message, result: object) -> None:
+        """Settles a message whose handler has returned. If this raises an exception, pass it to `failed`."""
+        effects = message._effects(result, message.id in self._asked)
+        if self._is_old and effects.keys() & {"state", "delete_state", "send"}:
+            raise Retry(TOO_OLD)
+        line = to_line({"type": "done", "id": message.id, **effects})
+        if len(line) > MAX_LINE:
+            raise Reject(f"the result needs a line of {len(line)} bytes, and at most {MAX_LINE} are allowed")
+        self._settle(message, line)
+
+    def failed(self, message: Message, error: BaseException) -> None:
+        fields: Fields = {"type": "failed", "id": message.id}
+        if isinstance(error, (Retry, Reject)):
+            fields["error"] = str(error)[:MAX_ERROR]
+        else:
+            text = "".join(traceback.format_exception(type(error), error, error.__traceback__))
+            _log(f"message {message.id!r} failed in attempt {message.attempt}:\n{text.rstrip()}")
+            # Lists show the beginning of an error, so the exception comes first. Of a long traceback, the end says most.
+            head = traceback.format_exception_only(type(error), error)[-1].encode(errors="replace")[: MAX_ERROR // 4].rstrip()
+            tail = text.encode(errors="replace")[len(head) + 1 - MAX_ERROR :]
+            fields["error"] = (head + b"\n" + tail).decode(errors="ignore").rstrip()
+        if isinstance(error, Reject):
+            fields["retry"] = False
+        elif isinstance(error, Retry) and error.after_ms is not None:
+            fields["retry_after_ms"] = error.after_ms
+        self._settle(message, to_line(fields))
+
+    def flush(self) -> None:
+        with self._lock:
+            if not self._unwritten:
+                return
+            data = b"".join(self._unwritten)
+            self._unwritten.clear()
+            try:
+                self._socket.sendall(data)
+            except OSError:
+                self.stop()  # The node is gone, and the cluster will deliver the messages again.
+
+    def stop(self) -> None:
+        """Starts no more messages. This runs in signal handlers, so it must not take a lock."""
+        if not self.is_stopping:
+            self.is_stopping = True
+            self._inbox.put(None)
+            self._wake()
+
+    def finish(self) -> None:
+        """Returns the messages that were not started.
+
+        The reader keeps the socket open until the process exits. The node would kill a worker a second after it hangs up,
+        and the program may need longer to clean up.
+        """
+        self._wake = lambda: None
+        self.stop()
+        self._give_back()
+        if self._failure:
+            raise Error(f"the node sent a line that this worker does not understand: {self._failure}") from self._failure
+
+    def _say(self, fields: Fields) -> None:
+        line = to_line(fields)
+        with self._lock:
+            self._unwritten.append(line)
+
+    def _settle(self, message: Message, line: bytes) -> None:
+        message._is_over = True
+        with self._lock:
+            del self._running[message.id]
+            self._asked.discard(message.id)
+            self._unwritten.append(line)
+
+    def _report_progress(self, id: str) -> None:
+        now = time.monotonic()
+        with self._lock:
+            if now - self._running.get(id, now) < PROGRESS_INTERVAL:
+                return
+            self._running[id] = now
+            self._unwritten.append(to_line({"type": "progress", "id": id}))
+        self.flush()
+
+    def _give_back(self) -> None:
+        try:
+            while True:
+                if line := self._inbox.get_nowait():
+                    self._say({"type": "returned", "id": line["id"]})
+        except queue.Empty:
+            self._inbox.put(None)
+        self.flush()
+
+    def _read(self) -> None:
+        unfinished = bytearray()
+        try:
+            while data := self._socket.recv(256 << 10):
+                whole, end, rest = data.rpartition(b"\n")
+                if end:
+                    for line in (unfinished + whole).decode().split("\n"):
+                        self._take(json.loads(line))
+                    unfinished.clear()
+                    self._wake()
+                unfinished += rest
+        except OSError:
+            pass  # The node is gone.
+        except Exception as error:
+            self._failure = error
+        self.stop()
+
+    def _take(self, line: Fields) -> None:
+        if line["type"] == "message":
+            self._inbox.put(line)
+        elif line["type"] == "stop":
+            self.stop()
+            self._give_back()
+        elif line["type"] == "error":
+            _log(f"the node refused a line of this worker: {line.get('error')}")
+
+
+def _log(text: str) -> None:
+    sys.stderr.write(f"pando: {text}\n")
+    sys.stderr.flush()

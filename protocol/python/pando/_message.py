@@ -1,0 +1,132 @@
+"""A message as its handler sees it, and the effects that the handler collects in it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from functools import cached_property
+from typing import Any
+
+from ._content import MAX_PAYLOAD, Content, Duration, Fields, NewMessage, encode, get_bytes, mailbox_path, milliseconds, put_bytes
+from ._errors import Reject
+
+# These limits are those of the cluster.
+MAX_STATE = 64 << 10
+MAX_EFFECTS = 2 << 20
+
+
+class Message(Content):
+    """A message to handle. Changes of `state` and calls of `send` take effect only if the handler returns."""
+
+    def __init__(self, line: Fields, report_progress: Callable[[str], None]) -> None:
+        self.id: str = line["id"]
+        self.key: str | None = line.get("key")
+        self.payload = get_bytes(line, "payload") or b""
+        self.headers: dict[str, str] = line.get("headers") or {}
+        self.attempt: int = line["attempt"]
+        """The number of attempts that were charged to the message, plus one."""
+        self.redelivered: bool = line.get("redelivered", False)
+        """Whether the message may have run before, also in a run that was not charged."""
+        self._stored = get_bytes(line, "state")
+        self._state: dict[str, Any] | None = None
+        self._follow_ups: list[Fields] = []
+        self._weight = 0
+        self._is_over = False
+        self._report_progress = report_progress
+
+    def __repr__(self) -> str:
+        return f"Message(id={self.id!r}, key={self.key!r}, attempt={self.attempt}, payload={self.payload[:60]!r})"
+
+    @property
+    def text(self) -> str:
+        """The payload as UTF-8. If it is something else, this raises Reject."""
+        try:
+            return self.payload.decode()
+        except ValueError as error:
+            raise Reject(f"the payload is not UTF-8: {error}") from None
+
+    @cached_property
+    def json(self) -> Any:
+        """The payload as JSON, or None if it is empty. If it is something else, this raises Reject."""
+        try:
+            return json.loads(self.text) if self.payload else None
+        except ValueError as error:
+            raise Reject(f"the payload is not JSON: {error}") from None
+
+    @property
+    def state(self) -> dict[str, Any]:
+        """The state of the key, which is stored as JSON. It is empty for a new key, and emptying it deletes it."""
+        if self._state is None:
+            self._require_key()
+            try:
+                state = json.loads(self._stored) if self._stored else {}
+            except ValueError:
+                state = None
+            if not isinstance(state, dict):
+                raise ValueError(f"the state of the key {self.key!r} is not a JSON object: look at it with `pando state show`")
+            self._state = state
+        return self._state
+
+    @state.setter
+    def state(self, state: dict[str, Any]) -> None:
+        self._require_key()
+        if not isinstance(state, dict):
+            raise TypeError(f"the state must be a dict, not {type(state).__name__}: an empty one deletes the state")
+        self._state = state
+
+    def send(
+        self,
+        to: str,
+        payload: object = None,
+        *,
+        key: str | None = None,
+        id: str | None = None,
+        headers: Mapping[str, str] | None = None,
+        delay: Duration = 0,
+        expires: Duration | None = None,
+    ) -> None:
+        """Adds a follow-up message. It is sent exactly once, together with the result of this message."""
+        if self._is_over:
+            raise RuntimeError(f"the handler of message {self.id} has ended, so it can have no more follow-ups: use pando.send")
+        message = NewMessage(payload, key=key, id=id, headers=headers, expires=expires)
+        fields = {"to": mailbox_path(to), **message._fields}
+        if delay_ms := milliseconds("delay", delay):
+            fields["delay_ms"] = delay_ms
+        self._follow_ups.append(fields)
+        self._weight += len(to) + message._weight
+
+    def progress(self) -> None:
+        """Starts the `handling_timeout` again. Call it after each step of a long job, from any thread."""
+        if not self._is_over:
+            self._report_progress(self.id)
+
+    def _require_key(self) -> None:
+        if self.key is None:
+            raise Reject("the handler uses the state, but the message has no key: send it with one")
+
+    def _effects(self, result: object, is_asked: bool) -> Fields:
+        """The fields for `done` after the handler has returned `result`."""
+        effects: Fields = {}
+        weight = self._weight
+        # The reply is encoded even if nobody waits for it, so that `send` and `ask` have the same outcome.
+        reply = encode(result)
+        if result is not None and is_asked:
+            if len(reply) > MAX_PAYLOAD:
+                reply = reply[: MAX_PAYLOAD + 1]
+                effects["drop_large_reply"] = True
+            put_bytes(effects, "reply", reply)
+            weight += len(reply)
+        if self._state:
+            state = encode(self._state)
+            if len(state) > MAX_STATE:
+                raise Reject(f"the new state has {len(state)} bytes, and at most {MAX_STATE} are allowed")
+            if state != self._stored:
+                effects["state"] = state.decode()
+                weight += len(state)
+        elif self._state is not None and self._stored is not None:
+            effects["delete_state"] = True
+        if self._follow_ups:
+            effects["send"] = self._follow_ups
+        if weight > MAX_EFFECTS:
+            raise Reject(f"the reply, the state and the follow-ups have {weight} bytes together, and at most {MAX_EFFECTS} are allowed")
+        return effects

@@ -1,0 +1,243 @@
+//! The fields of a line that carry state, follow-ups and a retry delay.
+//!
+//! A mistake in one of them does not make the line invalid. It settles the message with an error, which would otherwise stay
+//! with its worker until the timeout.
+
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::ser::SerializeMap;
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::value::RawValue;
+
+use super::words::{bytes, from_json, write_compactly};
+use crate::input::{path, without_bom};
+use crate::keyed::{Effects, FollowUp, StateChange};
+use crate::mail::{Headers, NewMessage, Payload};
+use crate::schedule::MAX_DELAY;
+
+/// Reads follow-ups from a series of JSON objects, which have the fields of the entries of `send` in a `done` line.
+///
+/// # Errors
+/// A sentence that names the follow-up and its mistake.
+pub fn parse_follow_ups(json: &[u8]) -> Result<Vec<FollowUp>, String> {
+    let objects = serde_json::Deserializer::from_slice(without_bom(json)).into_iter::<FollowUpFields>();
+    follow_ups(objects.map(|fields| fields.map_err(|error| error.to_string())))
+}
+
+/// A field of a line whose value has not been read yet.
+pub(super) type RawField = Option<Box<RawValue>>;
+
+/// The fields of a `done` line that make it more than a plain result.
+pub(super) struct EffectFields {
+    pub(super) state: RawField,
+    pub(super) state_base64: RawField,
+    pub(super) delete_state: RawField,
+    pub(super) send: RawField,
+}
+
+impl EffectFields {
+    pub(super) fn is_empty(&self) -> bool {
+        self.state.is_none() && self.state_base64.is_none() && self.delete_state.is_none() && self.send.is_none()
+    }
+
+    /// The effects without a reply. The sizes are not checked, because the reply may yet be dropped.
+    pub(super) fn read(self) -> Result<Effects, String> {
+        let deletes = field("delete_state", self.delete_state)? == Some(true);
+        let state = match (state(self.state, self.state_base64)?, deletes) {
+            (Some(_), true) => return Err("both a state and \"delete_state\": expected one of them".into()),
+            (Some(state), false) => StateChange::Replace(state),
+            (None, true) => StateChange::Delete,
+            (None, false) => StateChange::Keep,
+        };
+        let send: Vec<FollowUpFields> = field("send", self.send)?.unwrap_or_default();
+        Ok(Effects { reply: None, state, follow_ups: follow_ups(send.into_iter().map(Ok))? })
+    }
+}
+
+/// Whether a plain `done` says the same.
+pub(super) fn is_plain(effects: &Effects) -> bool {
+    effects.state == StateChange::Keep && effects.follow_ups.is_empty()
+}
+
+/// Writes all effects but the reply.
+pub(super) fn write<M: SerializeMap>(line: &mut M, effects: &Effects) -> Result<(), M::Error> {
+    match &effects.state {
+        StateChange::Keep => {}
+        StateChange::Replace(state) => write_compactly(line, ["state", "state_base64"], state)?,
+        StateChange::Delete => line.serialize_entry("delete_state", &true)?,
+    }
+    if effects.follow_ups.is_empty() {
+        return Ok(());
+    }
+    line.serialize_entry("send", &effects.follow_ups.iter().map(FollowUpObject).collect::<Vec<_>>())
+}
+
+pub(super) fn field<T: DeserializeOwned>(name: &str, raw: RawField) -> Result<Option<T>, String> {
+    let value = raw.map(|raw| from_json(raw.get().as_bytes())).transpose();
+    value.map_err(|error| format!("\"{name}\" cannot be read: {error}"))
+}
+
+pub(super) fn state(text: RawField, base64: RawField) -> Result<Option<Payload>, String> {
+    bytes("state", field("state", text)?, field("state_base64", base64)?, usize::MAX)
+}
+
+/// Reads a number of milliseconds. A fraction is rounded up.
+pub(super) fn duration(name: &str, millis: f64) -> Result<Duration, String> {
+    if !(0.0..=MAX_DELAY.as_millis() as f64).contains(&millis) {
+        return Err(format!("\"{name}\" must be between zero and ten years"));
+    }
+    Ok(Duration::from_millis(millis.ceil() as u64))
+}
+
+/// Rounds up, so that a short time does not become zero.
+pub(super) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
+
+fn follow_ups(all: impl Iterator<Item = Result<FollowUpFields, String>>) -> Result<Vec<FollowUp>, String> {
+    let read = all.map(|fields| fields.and_then(FollowUpFields::read)).enumerate();
+    read.map(|(index, one)| one.map_err(|why| format!("follow-up {}: {why}", index + 1))).collect()
+}
+
+/// Unknown fields are refused. With a misspelled key or delay, the message would run at the wrong time.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with the field \"to\"")]
+struct FollowUpFields {
+    to: String,
+    payload: Option<String>,
+    payload_base64: Option<String>,
+    key: Option<String>,
+    id: Option<String>,
+    headers: Option<Headers>,
+    delay_ms: Option<f64>,
+    expires_ms: Option<f64>,
+}
+
+impl FollowUpFields {
+    fn read(self) -> Result<FollowUp, String> {
+        let payload = bytes("payload", self.payload, self.payload_base64, usize::MAX)?.unwrap_or_default();
+        let (id, headers) = (self.id.map(Into::into), self.headers.unwrap_or_default());
+        let mut message = NewMessage { id, headers, payload };
+        let has_reserved_header = message.has_key_or_expiry();
+        if let Some(key) = self.key {
+            message = message.with_key(key);
+        }
+        if let Some(millis) = self.expires_ms {
+            message = message.expiring_after(duration("expires_ms", millis)?);
+        }
+        message.clone().take_key_and_expiry()?;
+        if has_reserved_header {
+            return Err("Pando itself uses one of its headers: use the fields \"key\" and \"expires_ms\"".into());
+        }
+        Ok(FollowUp { to: path(&self.to)?, message, delay: duration("delay_ms", self.delay_ms.unwrap_or_default())? })
+    }
+}
+
+struct FollowUpObject<'f>(&'f FollowUp);
+
+impl Serialize for FollowUpObject<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let FollowUp { to, message, delay } = self.0;
+        let mut object = serializer.serialize_map(None)?;
+        object.serialize_entry("to", to.as_str())?;
+        write_compactly(&mut object, ["payload", "payload_base64"], &message.payload)?;
+        if let Some(id) = message.id.as_deref() {
+            object.serialize_entry("id", id)?;
+        }
+        let mut rest = message.clone();
+        let (headers, (key, expiry)) = match rest.take_key_and_expiry() {
+            Ok(taken) => (&rest.headers, taken),
+            // The node finds the same mistake in the headers, and reports it.
+            Err(_) => (&message.headers, (None, None)),
+        };
+        if let Some(key) = key {
+            object.serialize_entry("key", &key)?;
+        }
+        if !headers.is_empty() {
+            object.serialize_entry("headers", headers)?;
+        }
+        if !delay.is_zero() {
+            object.serialize_entry("delay_ms", &millis(*delay))?;
+        }
+        if let Some(expiry) = expiry {
+            object.serialize_entry("expires_ms", &millis(expiry))?;
+        }
+        object.end()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyed::MAX_EFFECTS;
+    use crate::worker::{FromWorker, MAX_LINE};
+
+    fn read(fields: &str) -> Result<FromWorker, String> {
+        FromWorker::parse(format!(r#"{{"id":"a",{fields}}}"#).as_bytes())
+    }
+
+    #[test]
+    fn effects_look_as_documented() {
+        let line = concat!(
+            r#"{"type":"done","id":"a","reply":"ok","state":"7","send":[{"to":"/t/m","payload":"hi","id":"x","key":"k","#,
+            r#""headers":{"h":"v"},"delay_ms":5,"expires_ms":9},{"to":"/t/n","payload_base64":"/w=="}]}"#,
+            "\n"
+        );
+        let headers = Headers::from([("h".into(), "v".into())]);
+        let message = NewMessage { id: Some("x".into()), headers, payload: "hi".into() };
+        let message = message.with_key("k").expiring_after(Duration::from_millis(9));
+        let follow_ups = vec![
+            FollowUp { to: path("t/m").unwrap(), message, delay: Duration::from_millis(5) },
+            FollowUp::new(path("t/n").unwrap(), NewMessage::of(vec![0xff])),
+        ];
+        let effects = Effects { reply: Some("ok".into()), state: StateChange::Replace("7".into()), follow_ups };
+        let done = FromWorker::DoneWith { id: "a".into(), effects: effects.into() };
+        let mut written = Vec::new();
+        done.write(&mut written);
+        assert_eq!(String::from_utf8(written).unwrap(), line);
+        assert_eq!(FromWorker::parse(line.as_bytes()), Ok(done));
+    }
+
+    #[test]
+    fn fields_without_an_effect_leave_a_line_plain() {
+        let plain = FromWorker::Done { ids: vec!["a".into()], reply: None };
+        assert_eq!(read(r#""type":"done","state":null,"delete_state":false,"send":[],"key":5"#), Ok(plain));
+        assert_eq!(read(r#""type":"progress","state":{"step":1}"#), Ok(FromWorker::Progress { id: "a".into() }));
+    }
+
+    #[test]
+    fn unusable_effects_reject_their_message() {
+        for (fields, expected) in [
+            (r#""state":{"balance":1}"#, "\"state\" cannot be read"),
+            (r#""state_base64":"?""#, "not base64"),
+            (r#""state":"","delete_state":true"#, "expected one of them"),
+            (r#""send":[{"payload":"x"}]"#, "missing field `to`"),
+            (r#""send":[{"to":"/t/m","delay":"5s"}]"#, "unknown field `delay`"),
+            (r#""send":[{"to":"/t/m"},{"to":"/t//m"}]"#, "follow-up 2"),
+            (r#""send":[{"to":"/t/m","key":""}]"#, "its key is empty"),
+            (r#""send":[{"to":"/t/m","delay_ms":-1}]"#, "between zero and ten years"),
+        ] {
+            let read = read(&format!(r#""type":"done",{fields}"#));
+            assert!(
+                matches!(&read, Ok(FromWorker::Failed { error, retry: false, .. }) if error.contains(expected)),
+                "{fields}: {read:?}"
+            );
+        }
+        let several = FromWorker::parse(br#"{"type":"done","ids":["a","b"],"state":"x"}"#);
+        assert!(several.unwrap_err().contains("expected one id"));
+    }
+
+    #[test]
+    fn a_failure_may_choose_its_delay() {
+        let later = FromWorker::RetryAfter { id: "a".into(), error: "busy".into(), after: Duration::from_millis(2) };
+        assert_eq!(read(r#""type":"failed","error":"busy","retry_after_ms":1.5"#), Ok(later));
+        let bad = read(r#""type":"failed","error":"busy","retry_after_ms":"soon""#);
+        assert!(matches!(bad, Ok(FromWorker::Failed { error, retry: true, .. }) if error.contains("retry_after_ms")));
+    }
+
+    #[test]
+    fn a_line_has_room_for_the_largest_effects_with_every_byte_escaped() {
+        assert!(MAX_LINE.saturating_sub(MAX_EFFECTS * r"\u0000".len()) >= 64 << 10);
+    }
+}

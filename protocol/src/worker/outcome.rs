@@ -1,0 +1,144 @@
+//! What a handler returns: a reply or a failure.
+
+use std::any::Any;
+use std::error::Error;
+use std::fmt;
+use std::time::Duration;
+
+use crate::keyed::Effects;
+use crate::mail::Payload;
+
+/// The result of a handler that has succeeded: a reply for the sender that asked, or whole [`Effects`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Reply(pub(super) Effects);
+
+/// Why a message was not handled.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    pub(super) error: String,
+    pub(super) consequence: Consequence,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Consequence {
+    Retry,
+    RetryAfter(Duration),
+    Reject,
+    Quit,
+    Crash,
+}
+
+impl Failure {
+    /// It may be handled another time: the attempt is charged.
+    pub fn retry(error: impl fmt::Display) -> Self {
+        Self { error: error.to_string(), consequence: Consequence::Retry }
+    }
+
+    /// Like [`Self::retry`], but with this delay instead of the mailbox's.
+    pub fn retry_after(delay: Duration, error: impl fmt::Display) -> Self {
+        Self { error: error.to_string(), consequence: Consequence::RetryAfter(delay) }
+    }
+
+    /// It can never be handled: it is set aside at once.
+    pub fn reject(error: impl fmt::Display) -> Self {
+        Self { error: error.to_string(), consequence: Consequence::Reject }
+    }
+
+    /// The worker itself is broken. The message goes back uncharged, and the worker takes no further ones:
+    /// [`Worker::run`](super::Worker::run) finishes the messages in progress and returns. Exit with an error afterwards.
+    pub fn quit() -> Self {
+        Self { error: String::new(), consequence: Consequence::Quit }
+    }
+
+    /// Like [`Self::quit`], but the message has run and may be at fault. The worker keeps it, so the exit that must
+    /// follow counts as a crash on it.
+    pub fn crash() -> Self {
+        Self { error: String::new(), consequence: Consequence::Crash }
+    }
+
+    /// The text that Pando records for the attempt.
+    pub fn error(&self) -> &str {
+        &self.error
+    }
+
+    /// Whether the message becomes a dead letter at once.
+    pub fn is_rejection(&self) -> bool {
+        self.consequence == Consequence::Reject
+    }
+
+    pub(super) fn of_panic(panic: Box<dyn Any + Send>) -> Self {
+        let text = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str));
+        Self::retry(format!("the handler panicked: {}", text.unwrap_or("no reason was given")))
+    }
+}
+
+/// Any error, also an `anyhow::Error`, is a failure that may pass. Its text includes its causes.
+impl<'e, E: Into<Box<dyn Error + 'e>>> From<E> for Failure {
+    fn from(error: E) -> Self {
+        let error = error.into();
+        let mut text = error.to_string();
+        let mut cause = error.source();
+        while let Some(next) = cause {
+            // Some errors have their cause in their own text already.
+            let said = next.to_string();
+            if !text.contains(&said) {
+                text = format!("{text}: {said}");
+            }
+            cause = next.source();
+        }
+        Self { error: text, consequence: Consequence::Retry }
+    }
+}
+
+impl From<Effects> for Reply {
+    fn from(effects: Effects) -> Self {
+        Self(effects)
+    }
+}
+
+impl From<()> for Reply {
+    fn from((): ()) -> Self {
+        Self::default()
+    }
+}
+
+impl From<&str> for Reply {
+    fn from(text: &str) -> Self {
+        Payload::from(text).into()
+    }
+}
+
+impl From<String> for Reply {
+    fn from(text: String) -> Self {
+        text.into_bytes().into()
+    }
+}
+
+impl From<Vec<u8>> for Reply {
+    fn from(bytes: Vec<u8>) -> Self {
+        Payload::from(bytes).into()
+    }
+}
+
+impl From<Option<Vec<u8>>> for Reply {
+    fn from(bytes: Option<Vec<u8>>) -> Self {
+        bytes.map(Self::from).unwrap_or_default()
+    }
+}
+
+impl From<Payload> for Reply {
+    fn from(payload: Payload) -> Self {
+        Self(Effects { reply: Some(payload), ..Effects::default() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_of_anyhow_is_a_failure_with_its_causes() {
+        let error = anyhow::anyhow!("no route").context("cannot reach the database");
+        assert_eq!(Failure::from(error), Failure::retry("cannot reach the database: no route"));
+    }
+}

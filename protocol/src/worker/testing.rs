@@ -1,0 +1,159 @@
+//! Runs a typed handler without a cluster.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::typed::{handle, read_state, to_json};
+use super::{Delivery, Failure, Incoming, Message};
+use crate::keyed::{FollowUp, StateChange};
+use crate::mail::{Headers, Payload};
+
+/// A message for the test of a handler. Its body and state pass through JSON, as they do in a cluster.
+///
+/// ```
+/// use pando_protocol::worker::{Failure, Incoming, TestMessage};
+///
+/// async fn account(message: &mut Incoming<i64, i64>) -> Result<i64, Failure> {
+///     message.state += message.body;
+///     Ok(message.state)
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() {
+/// let outcome = TestMessage::new(5).key("alice").state(1).run(account).await.unwrap();
+/// assert_eq!((outcome.reply, outcome.state), (6, Some(6)));
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct TestMessage(Delivery);
+
+/// What would take effect in a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TestOutcome<R, S> {
+    /// What the handler has returned.
+    pub reply: R,
+    /// The state of the key afterwards. It is `None` if the key has no state.
+    pub state: Option<S>,
+    /// The follow-up messages, in order.
+    pub follow_ups: Vec<FollowUp>,
+}
+
+impl TestMessage {
+    /// A message without a key, in its first attempt. Panics if the body cannot be written as JSON.
+    pub fn new(body: impl Serialize) -> Self {
+        let payload = json("the body", &body);
+        Self(Delivery::new(Message { id: "#1".into(), attempt: 1, life: 1, payload, headers: Headers::new() }))
+    }
+
+    /// Gives it a key.
+    pub fn key(mut self, key: impl Into<String>) -> Self {
+        self.0.key = Some(key.into());
+        self
+    }
+
+    /// Gives its key a state. Panics if the state cannot be written as JSON.
+    pub fn state(mut self, state: impl Serialize) -> Self {
+        self.0.state = Some(json("the state", &state));
+        self
+    }
+
+    /// Gives it a header.
+    pub fn header(mut self, name: &str, value: &str) -> Self {
+        self.0.message.headers.insert(name.into(), value.into());
+        self
+    }
+
+    /// Makes it this attempt. After the first one, it counts as redelivered.
+    pub fn attempt(mut self, attempt: u32) -> Self {
+        (self.0.message.attempt, self.0.details.redelivered) = (attempt, attempt > 1);
+        self
+    }
+
+    /// Runs the handler. A panic of the handler reaches the caller.
+    ///
+    /// # Errors
+    /// The handler failed, or a cluster would refuse its effects. Only a cluster can tell whether the target of a follow-up
+    /// exists and is allowed.
+    pub async fn run<B, S, R>(
+        self,
+        handler: impl AsyncFn(&mut Incoming<B, S>) -> Result<R, Failure>,
+    ) -> Result<TestOutcome<R, S>, Failure>
+    where
+        B: DeserializeOwned,
+        S: Default + Serialize + DeserializeOwned,
+        R: Serialize,
+    {
+        let before = self.0.state.clone();
+        let (reply, effects) = handle(&handler, self.0).await?;
+        effects.check_size().map_err(Failure::reject)?;
+        for FollowUp { to, message, .. } in &effects.follow_ups {
+            let checked = message.clone().take_key_and_expiry();
+            checked.map_err(|why| Failure::reject(format!("a follow-up for {to} is refused: {why}")))?;
+        }
+        let after = match effects.state {
+            StateChange::Keep => before,
+            StateChange::Replace(state) => Some(state),
+            StateChange::Delete => None,
+        };
+        let state = after.map(|state| read_state(Some(&state))).transpose()?;
+        Ok(TestOutcome { reply, state, follow_ups: effects.follow_ups })
+    }
+}
+
+fn json(what: &str, value: &impl Serialize) -> Payload {
+    to_json(what, value).unwrap_or_else(|failure| panic!("{}", failure.error())).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::keyed::MAX_STATE;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    async fn notes(message: &mut Incoming<String, Vec<String>>) -> Result<usize, Failure> {
+        match message.body.as_str() {
+            "count" => {}
+            "clear" => message.delete_state(),
+            "later" => return Err(Failure::retry_after(MINUTE, "busy")),
+            note => {
+                message.state.push(note.to_owned());
+                message.send("t/copies", &message.body)?.key(&message.body).delay(MINUTE);
+            }
+        }
+        Ok(message.state.len())
+    }
+
+    #[tokio::test]
+    async fn state_is_saved_only_if_the_handler_changes_it() {
+        let added = TestMessage::new("b").key("k").state(["a"]).run(notes).await.unwrap();
+        assert_eq!((added.reply, added.state), (2, Some(vec!["a".to_owned(), "b".to_owned()])));
+        let [FollowUp { to, message, delay }] = &added.follow_ups[..] else { panic!("not one follow-up") };
+        assert_eq!((to.as_str(), message.key(), *delay), ("/t/copies", Some("b"), MINUTE));
+        assert_eq!(message.payload, "\"b\"".into());
+
+        assert_eq!(TestMessage::new("count").key("k").run(notes).await.unwrap().state, None);
+        assert_eq!(TestMessage::new("clear").key("k").state(["a"]).run(notes).await.unwrap().state, None);
+        let stateless = TestMessage::new(1).key("k").state(["a"]).run(async |_: &mut Incoming<u8>| Ok(()));
+        assert!(stateless.await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn only_what_cannot_succeed_later_is_rejected() {
+        for (message, expected, is_rejection) in [
+            (TestMessage::new(5), "the payload is not", true),
+            (TestMessage::new("a"), "has no key", true),
+            (TestMessage::new("").key("k"), "its key is empty", true),
+            (TestMessage::new("x".repeat(MAX_STATE)).key("k"), "the new state has", true),
+            (TestMessage::new("a").key("k").state(5), "the state is not", false),
+            (TestMessage::new("later"), "busy", false),
+        ] {
+            let failure = message.run(notes).await.unwrap_err();
+            assert!(failure.error().contains(expected) && failure.is_rejection() == is_rejection, "{failure:?}");
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! Handlers whose messages, state and replies are Rust types. All of them travel as JSON.
+
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{Delivery, Failure, Message, Progress, Worker, WorkerError};
+use crate::input::path;
+use crate::keyed::{Effects, FollowUp, StateChange};
+use crate::mail::{Headers, NewMessage, Payload};
+
+/// How often progress is reported for a handler that waits. A `handling_timeout` must be longer than this.
+const PROGRESS_EVERY: Duration = Duration::from_millis(250);
+
+/// Handles up to `concurrency` messages at once, until the node stops this worker.
+///
+/// If the handler returns `Ok`, its reply, its changes of the state and its follow-ups take effect together. If it returns
+/// an error or panics, none of them does, and the message is retried. A payload that is no `B` becomes a dead letter.
+///
+/// All handlers share the task of the caller. Progress is reported for them as long as that task is not blocked. So use
+/// `tokio::task::spawn_blocking` for long computations, and `tokio::time::timeout` for calls that may never return.
+///
+/// ```no_run
+/// use pando_protocol::worker::{Failure, Incoming, WorkerError, serve};
+///
+/// #[derive(serde::Deserialize)]
+/// struct Deposit {
+///     amount: i64,
+/// }
+///
+/// async fn account(message: &mut Incoming<Deposit, i64>) -> Result<i64, Failure> {
+///     message.state += message.body.amount;
+///     message.send("/bank/mail", &message.key)?;
+///     Ok(message.state)
+/// }
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), WorkerError> {
+///     serve(50, account).await
+/// }
+/// ```
+///
+/// # Errors
+/// This process is no worker, or the connection to its node failed.
+pub async fn serve<B, S, R>(
+    concurrency: usize,
+    handler: impl AsyncFn(&mut Incoming<B, S>) -> Result<R, Failure>,
+) -> Result<(), WorkerError>
+where
+    B: DeserializeOwned,
+    S: Default + Serialize + DeserializeOwned,
+    R: Serialize,
+{
+    Worker::connect().await?.concurrency(concurrency).serve(handler).await
+}
+
+impl Worker {
+    /// Like [`serve`], with the settings of this connection.
+    ///
+    /// # Errors
+    /// The connection failed, or one side does not keep to the protocol.
+    pub async fn serve<B, S, R>(
+        self,
+        handler: impl AsyncFn(&mut Incoming<B, S>) -> Result<R, Failure>,
+    ) -> Result<(), WorkerError>
+    where
+        B: DeserializeOwned,
+        S: Default + Serialize + DeserializeOwned,
+        R: Serialize,
+    {
+        let (handler, progress) = (&handler, &self.progress());
+        let handle_one = move |delivery: Delivery| async move {
+            let id = delivery.message.id.clone();
+            tokio::select! {
+                biased;
+                handled = handle(handler, delivery) => handled.map(|(_, effects)| effects),
+                never = report_progress(progress, &id) => match never {},
+            }
+        };
+        self.starts(true).run_deliveries(handle_one).await
+    }
+}
+
+/// A message with a body of type `B`, and the state of its key, of type `S`.
+#[derive(Debug)]
+pub struct Incoming<B, S = ()> {
+    /// The payload. An empty one is read as `null`.
+    pub body: B,
+    /// The state of the key, or the default value if the key has none. It is saved if the handler changes it and succeeds.
+    /// A type without data, such as `()`, leaves the stored state alone.
+    pub state: S,
+    /// The key.
+    pub key: Option<String>,
+    /// The id of the message.
+    pub id: String,
+    /// The number of charged attempts, plus one.
+    pub attempt: u32,
+    /// Whether the message may have run before, also in a run that was not charged.
+    pub redelivered: bool,
+    /// The headers.
+    pub headers: Headers,
+    /// In a cell, so that a handler can send parts of the message itself.
+    follow_ups: RefCell<Vec<FollowUp>>,
+    is_state_deleted: bool,
+}
+
+impl<B, S> Incoming<B, S> {
+    /// Adds a follow-up message for the mailbox `to`. It is sent only if the handler succeeds.
+    ///
+    /// # Errors
+    /// `to` is no path, or the body cannot be written as JSON.
+    pub fn send(&self, to: &str, body: impl Serialize) -> Result<Outgoing<'_>, Failure> {
+        let to = path(to).map_err(|why| Failure::reject(format!("cannot send a follow-up: {why}")))?;
+        let message = NewMessage::of(to_json("a follow-up", &body)?);
+        let mut follow_ups = self.follow_ups.borrow_mut();
+        follow_ups.push(FollowUp::new(to, message));
+        Ok(Outgoing { follow_ups: &self.follow_ups, index: follow_ups.len() - 1 })
+    }
+
+    /// Deletes the state of the key if the handler succeeds. `state` has its default value from now on.
+    pub fn delete_state(&mut self)
+    where
+        S: Default,
+    {
+        (self.state, self.is_state_deleted) = (S::default(), true);
+    }
+}
+
+/// Sets the options of a follow-up that [`Incoming::send`] has added.
+#[derive(Debug)]
+pub struct Outgoing<'m> {
+    follow_ups: &'m RefCell<Vec<FollowUp>>,
+    index: usize,
+}
+
+impl Outgoing<'_> {
+    /// Gives it a key.
+    pub fn key(self, key: impl Into<String>) -> Self {
+        let key = key.into();
+        self.change(|one| one.message = one.message.clone().with_key(key))
+    }
+
+    /// Schedules it for later.
+    pub fn delay(self, delay: Duration) -> Self {
+        self.change(|one| one.delay = delay)
+    }
+
+    /// Makes it a dead letter if it waits for a worker this long.
+    pub fn expires(self, after: Duration) -> Self {
+        self.change(|one| one.message = one.message.clone().expiring_after(after))
+    }
+
+    /// Gives it an id. A mailbox that knows this id does not accept the message again.
+    pub fn id(self, id: &str) -> Self {
+        self.change(|one| one.message.id = Some(id.into()))
+    }
+
+    /// Gives it a header.
+    pub fn header(self, name: &str, value: &str) -> Self {
+        self.change(|one| _ = one.message.headers.insert(name.into(), value.into()))
+    }
+
+    fn change(self, change: impl FnOnce(&mut FollowUp)) -> Self {
+        change(&mut self.follow_ups.borrow_mut()[self.index]);
+        self
+    }
+}
+
+/// Runs the handler for one message. Returns its result, and the effects, which have that result as their reply.
+pub(super) async fn handle<B, S, R>(
+    handler: &impl AsyncFn(&mut Incoming<B, S>) -> Result<R, Failure>,
+    delivery: Delivery,
+) -> Result<(R, Effects), Failure>
+where
+    B: DeserializeOwned,
+    S: Default + Serialize + DeserializeOwned,
+    R: Serialize,
+{
+    let Delivery { message: Message { id, attempt, life: _, payload, headers }, details, key, state } = delivery;
+    let body = serde_json::from_slice(if payload.is_empty() { b"null" } else { payload.bytes() })
+        .map_err(|error| Failure::reject(format!("the payload is not the JSON that this worker expects: {error}")))?;
+    let state: S = read_state(state.as_ref())?;
+    // The stored bytes may differ from these in their layout, which is no change.
+    let before = to_json("the state", &state)?;
+    let (redelivered, follow_ups) = (details.redelivered, RefCell::default());
+    let mut message =
+        Incoming { body, state, key, id, attempt, redelivered, headers, follow_ups, is_state_deleted: false };
+
+    let result = handler(&mut message).await?;
+
+    let after = to_json("the state", &message.state)?;
+    let state = match message.is_state_deleted {
+        true if after == to_json("the state", &S::default())? => StateChange::Delete,
+        false if after == before => StateChange::Keep,
+        _ => StateChange::Replace(after.into()),
+    };
+    if message.key.is_none() && state != StateChange::Keep {
+        return Err(Failure::reject("the handler changed the state, but the message has no key: send it with a key"));
+    }
+    let reply = Some(to_json("the reply", &result)?).filter(|reply| reply != b"null").map(Payload::from);
+    Ok((result, Effects { reply, state, follow_ups: message.follow_ups.into_inner() }))
+}
+
+/// A state that does not fit is no fault of the message, so the message is retried.
+pub(super) fn read_state<S: Default + DeserializeOwned>(state: Option<&Payload>) -> Result<S, Failure> {
+    let Some(state) = state.filter(|_| size_of::<S>() > 0) else { return Ok(S::default()) };
+    serde_json::from_slice(state.bytes())
+        .map_err(|error| Failure::retry(format!("the state is not the JSON that this worker expects: {error}")))
+}
+
+pub(super) fn to_json(what: &str, value: &impl Serialize) -> Result<Vec<u8>, Failure> {
+    serde_json::to_vec(value).map_err(|error| Failure::retry(format!("{what} cannot be written as JSON: {error}")))
+}
+
+async fn report_progress(progress: &Progress, id: &str) -> Infallible {
+    loop {
+        tokio::time::sleep(PROGRESS_EVERY).await;
+        progress.say(id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::UnixListener;
+    use tokio::sync::Notify;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_waiting_handler_reports_progress_and_outlasts_a_panic_beside_it_and_a_stop() {
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("socket");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let release = Notify::new();
+        let worker = Worker::connect_to(&socket).await.unwrap().concurrency(2);
+        let serving = worker.serve(async |message: &mut Incoming<i64, i64>| {
+            assert!(message.body > 0, "not positive");
+            release.notified().await;
+            message.state += message.body;
+            Ok(message.state)
+        });
+        let node = async {
+            let (reader, mut writer) = listener.accept().await.unwrap().0.into_split();
+            let mut lines = BufReader::new(reader).lines();
+            let mut expect = async |wanted: &str| while lines.next_line().await.unwrap().expect(wanted) != wanted {};
+            expect(r#"{"type":"ready","starts":true,"concurrency":2}"#).await;
+            let messages = [
+                r#"{"type":"message","id":"a","attempt":1,"life":1,"payload":"5","key":"k","state":"1"}"#,
+                r#"{"type":"message","id":"b","attempt":1,"life":1,"payload":"0"}"#,
+                "",
+            ];
+            writer.write_all(messages.join("\n").as_bytes()).await.unwrap();
+            expect(r#"{"type":"failed","id":"b","error":"the handler panicked: not positive","retry":true}"#).await;
+            writer.write_all(b"{\"type\":\"stop\"}\n").await.unwrap();
+            expect(r#"{"type":"progress","id":"a"}"#).await;
+            release.notify_one();
+            expect(r#"{"type":"done","id":"a","reply":"6","state":"6"}"#).await;
+        };
+        let both = async { tokio::join!(serving, node).0 };
+        tokio::time::timeout(Duration::from_secs(60), both).await.expect("all lines").unwrap();
+    }
+}

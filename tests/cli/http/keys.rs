@@ -1,0 +1,71 @@
+//! Keys and state in the API and on the dashboard.
+
+use pando_tests::cluster::Cluster;
+use serde_json::json;
+
+use super::routes::printed;
+use super::{Curl, one_voter, start};
+use crate::keys::start_actors;
+
+/// Calls each route about keys.
+pub fn routes(cluster: &Cluster, curl: &Curl) {
+    start_actors(cluster);
+    curl.send("POST /v1/messages/k/actor?key=a%26b&expires=1h", "1").ok();
+    curl.send("POST /v1/lines/k/actor?key=a%26b", "2\n3").ok();
+    curl.send(
+        "POST /v1/batches/k/actor?key=a%26b",
+        r#"[{"payload": "4"}, {"payload": "x", "key": "c", "expires": "1h"}]"#,
+    )
+    .ok();
+    for (key, reply) in [("a%26b", "1234!"), ("c", "x!"), ("d", "!")] {
+        assert_eq!(curl.send(&format!("POST /v1/ask/k/actor?key={key}"), "!").ok()["reply"], reply);
+    }
+    curl.send("POST /v1/messages/k/actor?expires=soon", "lost").problem("bad-request");
+    for wrong in
+        [json!({ "payload": "lost", "key": "" }), json!({ "payload": "lost", "headers": { "pando=key": "c" } })]
+    {
+        curl.send("POST /v1/batches/k/actor", json!([wrong]).to_string()).problem("bad-message");
+    }
+
+    let pages = curl.pages("/v1/states/k/actor?limit=1");
+    assert_eq!((pages.len(), json!(pages.concat())), (3, printed(cluster, "state ls k/actor")));
+    assert_eq!(curl.ok("GET /v1/state/k/actor?key=c"), printed(cluster, "state show k/actor c"));
+    curl.send("POST /v1/ask/k/actor?key=d", "reject").problem("no-reply");
+    let letters = curl.ok("GET /v1/dead-letters/k/actor");
+    assert_eq!([&letters[0]["key"], &letters[0]["state"]], ["d", "!"]);
+    assert_eq!(letters[0]["headers"], json!({}));
+
+    assert_eq!(curl.ok("DELETE /v1/state/k/actor?key=c")["count"], 1);
+    for method in ["GET", "DELETE"] {
+        curl.call(&format!("{method} /v1/state/k/actor?key=c")).problem("not-found");
+    }
+    curl.call("DELETE /v1/states/k/actor").problem("bad-request");
+    assert_eq!(curl.ok("DELETE /v1/states/k/actor?all=true")["count"], 2);
+}
+
+#[tokio::test]
+async fn the_dashboard_shows_state_as_text_and_deletes_it() {
+    let Some((cluster, curl)) = start(one_voter()).await else { return };
+    start_actors(&cluster);
+    curl.send("POST /v1/ask/k/actor?key=%3Ci%3E", "<b>").ok();
+    curl.send("POST /v1/ask/k/actor?key=%3Ci%3E", "reject").problem("no-reply");
+    let cookie = format!("pando-token-test={}", curl.flags[1]);
+    let browser = curl.with(&["--cookie", &cookie, "-H", "Sec-Fetch-Site: same-origin"]);
+    let subject = "path=/k/actor&key=%3Ci%3E";
+    for page in ["mailbox", "keys", "key"]
+        .map(|page| format!("{page}?{subject}"))
+        .into_iter()
+        .chain([format!("message?{subject}&number=2")])
+    {
+        let text = browser.call(&format!("GET /ui/{page}")).text;
+        assert!(
+            text.contains("&lt;i&gt;") && text.contains("&lt;b&gt;") && !text.contains("pando=key"),
+            "{page}: {text}"
+        );
+    }
+    assert!(browser.call("GET /ui/").text.contains("has 1 held key"));
+    let question = browser.call(&format!("GET /ui/action?do=delete-state&{subject}")).text;
+    assert!(question.contains(r#"name="key" value="&lt;i&gt;""#), "{question}");
+    assert_eq!(browser.send("POST /ui/action", format!("do=delete-state&{subject}&affected=1&until=0")).status, 303);
+    assert!(browser.call(&format!("GET /ui/key?{subject}")).text.contains("This key has no state."));
+}

@@ -1,0 +1,76 @@
+"""What all Python libraries are measured with: one process sends, and one process handles.
+
+BENCH_FOLDER names an empty folder that both can use, BENCH_MESSAGES the number of messages, and BENCH_REDIS the port of Redis.
+"""
+
+import asyncio
+import itertools
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+FOLDER = Path(os.environ["BENCH_FOLDER"])
+MESSAGES = int(os.environ["BENCH_MESSAGES"])
+REDIS_PORT = int(os.environ.get("BENCH_REDIS", 0))
+PAYLOAD = "x" * 100
+# The sends that may overlap, so that they can share an fsync. This is also the prefetch of the workers.
+AT_ONCE = 100
+# The same for libraries without asyncio, which need a thread for each send. More threads only slow them down.
+THREADS = 16
+WARM_UP = 200
+LIMIT = 200
+
+_handled = itertools.count(1)
+
+
+def handle() -> None:
+    """The work for one message. The last one of the warm-up and of each measurement notes the time."""
+    if (count := next(_handled) - WARM_UP) >= 0 and count % MESSAGES == 0:
+        write("handled", time.monotonic())
+
+
+def write(name: str, *numbers: float) -> None:
+    (FOLDER / "unfinished").write_text(" ".join(map(str, numbers)))
+    (FOLDER / "unfinished").rename(FOLDER / name)
+
+
+def rate(send: Callable[[int], object], count: int) -> float:
+    """Messages per second, from the first send until the last message is handled."""
+    handled, begun = FOLDER / "handled", time.monotonic()
+    send(count)
+    while not handled.exists():
+        if time.monotonic() > begun + LIMIT:
+            sys.exit(f"{count} messages were not handled within {LIMIT} s")
+        time.sleep(0.01)
+    took = float(handled.read_text()) - begun
+    handled.unlink()
+    return count / took
+
+
+async def in_tasks(send_one: Callable[[], Awaitable[object]], count: int) -> None:
+    numbers = iter(range(count))
+
+    async def sender() -> None:
+        for _ in numbers:
+            await send_one()
+
+    await asyncio.gather(*(sender() for _ in range(AT_ONCE)))
+
+
+def in_threads(send_one: Callable[[], object], count: int) -> None:
+    with ThreadPoolExecutor(THREADS) as threads:
+        list(threads.map(lambda first: [send_one() for _ in range(first, count, THREADS)], range(THREADS)))
+
+
+def measure_peer(worker: list[str], send: Callable[[int], object]) -> None:
+    """Runs Python with these arguments as the worker, and prints the rate."""
+    with subprocess.Popen([sys.executable, *worker], cwd=Path(__file__).parent, stdout=sys.stderr) as process:
+        try:
+            rate(send, WARM_UP)
+            print(rate(send, MESSAGES))
+        finally:
+            process.terminate()
