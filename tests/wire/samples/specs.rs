@@ -85,6 +85,7 @@ pub fn mailbox() -> MailboxSpec {
         max_bytes: 32 << 20,
         suspect_after: 4,
         max_node_losses: 3,
+        hold_failed_keys: false,
     }
 }
 
