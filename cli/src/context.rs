@@ -226,6 +226,15 @@ pub fn resolve(flags: &Target, environment: &Environment) -> Result<Context, Fai
     }
 }
 
+/// Whether the user has named a cluster. A context that `pando dev` has made current does not count, so that the children
+/// of that cluster have the same permissions as in production.
+pub fn is_cluster_named(flags: &Target, environment: &Environment) -> bool {
+    let Environment { endpoints, identity, context, pando_home, .. } = environment;
+    *flags != Target::default()
+        || [endpoints, identity, context, pando_home].iter().any(|variable| variable.is_some())
+        || remembered(environment).is_ok_and(|current| current.is_some_and(|current| current.data.is_none()))
+}
+
 /// The context that PANDO_CONTEXT names, or the current one of the file.
 fn remembered(environment: &Environment) -> Result<Option<Context>, Failure> {
     if let Some(name) = &environment.context {
@@ -294,6 +303,18 @@ mod tests {
 
         let flags = Target { endpoints: vec!["127.0.0.1:4".into()], identity: Some("/flag".into()), context: None };
         assert_eq!(resolve(&flags, &environment).unwrap(), context(4, "/flag"));
+    }
+
+    #[test]
+    fn a_current_context_names_a_cluster_unless_pando_dev_wrote_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let environment = Environment { home: Some(folder.path().into()), ..Environment::default() };
+        let file = environment.context_file().unwrap();
+        assert!(!is_cluster_named(&Target::default(), &environment));
+        Contexts::remember(&file, "prod", context(1, "/prod")).unwrap();
+        assert!(is_cluster_named(&Target::default(), &environment));
+        Contexts::remember(&file, "dev", Context { data: Some("/data".into()), ..context(2, "/dev") }).unwrap();
+        assert!(!is_cluster_named(&Target::default(), &environment));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::SendTime;
 
 use crate::connection::{Connection, LONGEST_CALL, SendMode, with};
-use crate::context::{Environment, Target};
+use crate::context::{Environment, Target, is_cluster_named};
 use crate::exit::{Code, Failure};
 
 /// Something that sends messages.
@@ -40,9 +40,8 @@ pub struct Receipt {
 /// # Errors
 /// The node cannot be reached.
 pub async fn own_node(target: &Target) -> Result<Option<NodeClient>, Failure> {
-    let Environment { endpoints, identity, context, pando_home, node_socket, .. } = Environment::of_process();
-    let is_named = *target != Target::default() || endpoints.or(identity).or(context).or(pando_home).is_some();
-    if is_named || node_socket.is_none() {
+    let environment = Environment::of_process();
+    if environment.node_socket.is_none() || is_cluster_named(target, &environment) {
         return Ok(None);
     }
     Ok(Some(NodeClient::connect().await?))

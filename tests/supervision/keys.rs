@@ -204,7 +204,10 @@ fn nothing_of_a_result_takes_effect_if_one_part_is_impossible() {
     let state = || StateChange::Replace("1".into());
     let too_large = StateChange::Replace(vec![0; MAX_STATE + 1].into());
     for (word, why) in [
-        (done_with(state(), &[("/t/out", "x1"), ("/t/gone", "x2")]), "follow-up 2 cannot be sent: there is no /t/gone"),
+        (
+            done_with(state(), &[("/t/out", "x1"), ("/t/gone", "x2")]),
+            "follow-up 2 cannot be sent: there is no mailbox /t/gone",
+        ),
         (done_with(state(), &[("/t/out", "x1"), ("/u/out", "x2")]), "add sends_to = [\"/u/out\"]"),
         (done_with(state(), &[("/t/out", "#1")]), "begins with #"),
         (done_with(too_large, &[("/t/out", "x1")]), "at most 65536"),
@@ -247,6 +250,69 @@ fn a_mailbox_pauses_while_its_target_exceeds_twice_its_limit() {
     actors.attempt(Change::PurgeMessages { from: path("/t/out"), ids: vec!["x1".into()] }).unwrap();
     actors.advance(SECOND);
     assert_eq!(actors.held(), ["a3"]);
+}
+
+#[test]
+fn an_overfull_mailbox_does_not_wait_for_itself_unless_a_result_makes_the_excess_worse() {
+    let mut actors = Actors::new("mailbox = {}");
+    actors.send(&["a1"]);
+    actors
+        .say("a1", done_with(StateChange::Keep, &["x1", "x2", "x3", "x4", "x5", "x6", "x7"].map(|id| ("/t/out", id))));
+    actors.start("/t/out");
+    actors.say("x1", store("a state that has grown"));
+    actors.say("x2", done_with(StateChange::Keep, &[("/t/out", "x8")]));
+    actors.say("x3", done_with(StateChange::Keep, &[("/t/out", "x9"), ("/t/out", "x10")]));
+    actors.advance(SECOND);
+    assert!(actors.held().is_empty() && actors.mailbox("/t/out").overfull_targets.contains(&path("/t/out")));
+}
+
+#[test]
+fn two_overfull_mailboxes_that_send_to_each_other_do_not_both_pause() {
+    let mut actors = Actors::new("mailbox.max_messages = 1");
+    actors.send(&["a1"]);
+    actors.say(
+        "a1",
+        done_with(StateChange::Keep, &["x1", "x2", "x3", "x4", "x5", "x6", "x7", "x8"].map(|id| ("/t/out", id))),
+    );
+    actors.start("/t/out");
+    for (id, answer) in [("x1", "a2"), ("x2", "a3"), ("x3", "a4")] {
+        actors.say(id, done_with(StateChange::Keep, &[(WORKER, answer)]));
+    }
+    assert_eq!(actors.held(), ["x4"]);
+}
+
+#[test]
+fn the_states_in_dead_letters_do_not_grow_beyond_the_limit_of_bytes() {
+    let mut actors = Actors::new("mailbox.max_bytes = '8KiB'");
+    actors.send(&["a1", "a2", "a3", "a4"]);
+    actors.say("a1", store(&"x".repeat(3_000)));
+    ["a2", "a3", "a4"].iter().for_each(|id| actors.say(id, rejected()));
+    let letters = actors.mailbox(WORKER).dead.values();
+    let kept: Vec<_> = letters.map(|letter| (letter.state.is_some(), letter.why.contains("no room"))).collect();
+    assert_eq!(kept, [(true, false), (true, false), (false, true)]);
+}
+
+#[test]
+fn a_mailbox_above_its_limit_of_bytes_still_keeps_fresh_replies() {
+    let mut actors = Actors::new("mailbox.max_bytes = '2KiB'");
+    for id in ["a1", "b1"] {
+        let mut sending = Sending::new(path(WORKER), vec![message(id)]);
+        sending.asks = Some("till".parse().unwrap());
+        actors.attempt(Change::SendWith(Box::new(sending))).unwrap();
+    }
+    actors.say("a1", store(&"x".repeat(2_500)));
+    actors.say("b1", done());
+    assert_eq!(actors.mailbox(WORKER).replies.len(), 2);
+}
+
+#[test]
+fn a_retry_without_a_delay_still_waits_a_moment() {
+    let mut actors = Actors::new("mailbox = { max_attempts = 'unlimited', retry_delay = '1s' }");
+    actors.send(&["a1"]);
+    actors.say("a1", Word::RetryAfter { error: "busy".into(), after: Duration::ZERO });
+    assert!(actors.held().is_empty());
+    actors.advance(Duration::from_millis(10));
+    assert_eq!(actors.held(), ["a1"]);
 }
 
 #[test]

@@ -12,8 +12,11 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests are a folder of the workspace");
     let mut files = 0;
     for folder in ["protocol/src", "node/supervision/src"] {
-        // The types of this file only ever become JSON.
-        for file in sources(&root.join(folder)).into_iter().filter(|file| *file != root.join("protocol/src/json.rs")) {
+        // The types in these places only ever become JSON.
+        let is_json = |file: &PathBuf| {
+            ["json.rs", "child"].iter().any(|name| file.starts_with(root.join("protocol/src").join(name)))
+        };
+        for file in sources(&root.join(folder)).into_iter().filter(|file| !is_json(file)) {
             let text = fs::read_to_string(&file).unwrap();
             // The derived indexes of the state are neither written nor read, so no position shifts.
             let text = text.replace("#[serde(skip)]\n    pub(crate) index: Index,", "");

@@ -15,7 +15,7 @@ pub fn find(cluster: &Cluster, own: &NodeName) -> Vec<Trouble> {
         let targets: Vec<&str> = mailbox.overfull_targets.iter().map(Path::as_str).collect();
         let message = format!("{path} is paused, because its results have overfilled {}", targets.join(", "));
         let advice =
-            "it resumes once there is room; add workers there, purge messages, delete state, or raise the limits";
+            "it resumes once there is room; if nothing drains there, raise the limits, purge messages or delete state";
         Trouble::new("target_overfull", own.clone(), message, advice)
     });
     let held = cluster.mail.iter().map(|(path, mailbox)| (path, mailbox.key_summary().held));

@@ -27,6 +27,7 @@ mod keys;
 mod legacy;
 mod mailboxes;
 mod node_losses;
+mod overfull;
 pub(crate) mod permission;
 mod purging;
 mod queue;

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import math
 import re
 from collections.abc import Mapping
@@ -147,3 +148,9 @@ def _size(what: str, text: object) -> int:
     if not isinstance(text, str):
         raise TypeError(f"{what} must be a string, not {type(text).__name__}")
     return len(text.encode())
+
+
+def give_ids(messages: list[Fields]) -> list[str]:
+    """Gives a random id to each message that has none, and returns all ids."""
+    prefix = os.urandom(12).hex()
+    return [message.setdefault("id", f"{prefix}-{number}") for number, message in enumerate(messages)]

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import random
 import ssl
 import time
 from urllib.parse import quote, urlencode
 
-from ._content import Fields, Reply, get_bytes, to_json
+from ._content import Fields, Reply, get_bytes, give_ids, to_json
 from ._errors import Error, Forbidden, MailboxFull, NoReply, Refused, Timeout, Unavailable
 from ._http_connections import Endpoint
 
@@ -18,7 +17,7 @@ from ._http_connections import Endpoint
 WAIT = 10.0
 # A node gets this many seconds for its own work, which includes an election. Then the next one is tried.
 PATIENCE = 10.0
-# A node serves this many asks at once. Further requests wait in the client.
+# A node serves this many asks at once. Further asks wait in the client, and so do further sends.
 MAX_REQUESTS = 256
 PROBLEMS: dict[str, type[Error]] = {
     "urn:pando:unauthenticated": Forbidden,
@@ -39,22 +38,21 @@ class HttpApi:
         self._endpoints = endpoints
         self._current = random.randrange(len(endpoints))
         self._headers = {"Authorization": f"Bearer {_header_value('the token', token)}"} if token else {}
-        self._room = asyncio.Semaphore(MAX_REQUESTS)
+        self._asks, self._sends = asyncio.Semaphore(MAX_REQUESTS), asyncio.Semaphore(MAX_REQUESTS)
 
     async def send(self, to: str, messages: list[Fields], delay_ms: int, timeout: float) -> list[str]:
-        prefix, batch = os.urandom(12).hex(), []
-        for number, message in enumerate(messages):
-            message.setdefault("id", f"{prefix}-{number}")
+        ids, batch = give_ids(messages), []
+        for message in messages:
             entry = dict(message)
             if "expires_ms" in entry:
                 entry["expires"] = f"{entry.pop('expires_ms')}ms"
             batch.append(entry)
         target = f"/v1/batches{quote(to)}" + (f"?delay={delay_ms}ms" if delay_ms else "")
         await self._call(target, {"Content-Type": "application/json"}, to_json(batch).encode(), timeout, is_ask=False)
-        return [message["id"] for message in messages]
+        return ids
 
     async def ask(self, to: str, message: Fields, timeout: float) -> Reply:
-        id = message.setdefault("id", os.urandom(12).hex())
+        (id,) = give_ids([message])
         query = [("header", f"{name}={value}") for name, value in message.get("headers", {}).items()]
         if "key" in message:
             query.append(("key", message["key"]))
@@ -70,8 +68,20 @@ class HttpApi:
             endpoint.close()
 
     async def _call(self, target: str, headers: dict[str, str], body: bytes, timeout: float, is_ask: bool) -> Fields:
+        """Waits for a turn. That wait counts towards the timeout, but says nothing about a node."""
+        deadline, turns = time.monotonic() + timeout, self._asks if is_ask else self._sends
+        try:
+            await (asyncio.wait_for(turns.acquire(), timeout) if turns.locked() else turns.acquire())
+        except asyncio.TimeoutError:
+            raise Unavailable(f"the message was not sent: {MAX_REQUESTS} other requests were under way for {timeout:g} s") from None
+        try:
+            return await self._repeat(target, headers, body, timeout, deadline, is_ask)
+        finally:
+            turns.release()
+
+    async def _repeat(self, target: str, headers: dict[str, str], body: bytes, timeout: float, deadline: float, is_ask: bool) -> Fields:
         """The target of an ask ends with `timeout=`, and each try appends its own value."""
-        deadline, failures = time.monotonic() + timeout, 0
+        failures = 0
         while True:
             left, index = max(deadline - time.monotonic(), 0.001), self._current
             if is_ask:
@@ -97,13 +107,8 @@ class HttpApi:
 
     async def _try(self, endpoint: Endpoint, target: str, headers: dict[str, str], body: bytes, limit: float) -> Fields:
         """Raises Unavailable if another try may succeed."""
-
-        async def post() -> tuple[int, bytes]:
-            async with self._room:
-                return await endpoint.post(target, {**self._headers, **headers}, body)
-
         try:
-            status, text = await asyncio.wait_for(post(), limit)
+            status, text = await asyncio.wait_for(endpoint.post(target, {**self._headers, **headers}, body), limit)
         except ssl.SSLCertVerificationError as error:
             raise Error(f"the certificate of {endpoint.url} is not trusted: check tls and server_name ({error})") from None
         except asyncio.TimeoutError:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import queue
@@ -18,7 +19,7 @@ from ._errors import Error, Reject, Retry
 from ._message import Message
 
 # The node skips a longer line, and cuts a longer error text.
-MAX_LINE = 6 * (1 << 20) + (64 << 10)
+MAX_LINE = 12 * (1 << 20) + (64 << 10)
 MAX_ERROR = 4 << 10
 # A handler may report progress in a tight loop. At most one line for each message is written in this many seconds.
 PROGRESS_INTERVAL = 0.02
@@ -57,7 +58,9 @@ class Link:
         if threading.current_thread() is threading.main_thread():
             # These handlers stay after `finish`, because the signal may arrive while the program cleans up.
             for number in (signal.SIGTERM, signal.SIGINT):
-                signal.signal(number, lambda *_: self.stop())
+                former = signal.signal(number, lambda *_: self.stop())
+                # A process that a handler forks, for example with multiprocessing, must still obey the signal.
+                os.register_at_fork(after_in_child=functools.partial(signal.signal, number, former or signal.SIG_DFL))
         if reconfigure := getattr(sys.stdout, "reconfigure", None):
             reconfigure(line_buffering=True)  # Otherwise `print` reaches the log late, and not at all after a crash.
         self._say({"type": "ready", "starts": True, "concurrency": concurrency})

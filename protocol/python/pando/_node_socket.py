@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import time
 
-from ._content import Fields, Reply, get_bytes, to_line
+from ._content import Fields, Reply, get_bytes, give_ids, to_line
 from ._errors import Error, Forbidden, MailboxFull, NoReply, Refused, Timeout, Unavailable
 
 # This holds the largest reply, even if every byte is escaped.
 MAX_LINE = 8 << 20
 # The node reports a late reply itself, with the reason. It gets this many seconds more to do so.
 GRACE = 5.0
+# The seconds between two tries. The node itself tries for ten seconds before it reports that there is no leader.
+PAUSE = 0.1
 KINDS: dict[str, type[Error]] = {
     "refused": Refused,
     "forbidden": Forbidden,
@@ -24,7 +27,7 @@ KINDS: dict[str, type[Error]] = {
 
 
 class NodeSocket:
-    """One connection for all requests. The node repeats them over a change of leader, so they need no ids."""
+    """One connection for all requests. Every message has an id, so it counts once if a request is repeated."""
 
     def __init__(self, address: str, secret: str) -> None:
         self._address, self._secret = address, secret
@@ -35,13 +38,14 @@ class NodeSocket:
         self._pending: dict[int, asyncio.Future[Fields]] = {}
 
     async def send(self, to: str, messages: list[Fields], delay_ms: int, timeout: float) -> list[str]:
-        request = {"op": "send", "to": to, "messages": messages, **({"delay_ms": delay_ms} if delay_ms else {})}
-        ids: list[str] = (await self._call(request, timeout))["ids"]
+        ids = give_ids(messages)
+        await self._call({"op": "send", "to": to, "messages": messages, **({"delay_ms": delay_ms} if delay_ms else {})}, timeout)
         return ids
 
     async def ask(self, to: str, message: Fields, timeout: float) -> Reply:
-        answer = await self._call({"op": "ask", "to": to, "message": message, "timeout_ms": round(timeout * 1000)}, timeout + GRACE)
-        return Reply(answer["id"], get_bytes(answer, "reply") or b"")
+        (id,) = give_ids([message])
+        answer = await self._call({"op": "ask", "to": to, "message": message}, timeout)
+        return Reply(id, get_bytes(answer, "reply") or b"")
 
     async def close(self) -> None:
         if self._writer and self._reading:
@@ -49,6 +53,19 @@ class NodeSocket:
             await self._reading
 
     async def _call(self, request: Fields, timeout: float) -> Fields:
+        deadline, left = time.monotonic() + timeout, timeout
+        while True:
+            try:
+                if request["op"] == "ask":
+                    return await self._try({**request, "timeout_ms": max(round(left * 1000), 1)}, left + GRACE)
+                return await self._try(request, left)
+            except Unavailable:
+                left = deadline - time.monotonic() - PAUSE
+                if left <= 0:
+                    raise
+            await asyncio.sleep(PAUSE)
+
+    async def _try(self, request: Fields, timeout: float) -> Fields:
         writer, ref = await self._connect(), next(self._refs)
         self._pending[ref] = asyncio.get_running_loop().create_future()
         try:
@@ -56,7 +73,7 @@ class NodeSocket:
             writer.write(to_line({**request, "ref": ref}))
             answer = await asyncio.wait_for(self._pending[ref], timeout)
         except asyncio.TimeoutError:
-            raise Unavailable(f"the node did not answer within {timeout:g} s: the message may or may not be stored") from None
+            raise Unavailable("the node did not answer in time: the message may or may not be stored") from None
         finally:
             del self._pending[ref]
         if answer["op"] == "error":

@@ -43,12 +43,12 @@ class InsideAChild(unittest.TestCase):
         return node
 
     def test_a_send_has_all_its_fields(self) -> None:
-        sent = self.callers.submit(self.client.send_blocking, "t/m", b"\xff", key="k", delay=timedelta(seconds=2), expires=0.1)
+        sent = self.callers.submit(self.client.send_blocking, "t/m", b"\xff", key="k", id="i", delay=timedelta(seconds=2), expires=0.1)
         node = self.accept()
-        message = {"payload_base64": "/w==", "key": "k", "expires_ms": 100}
+        message = {"payload_base64": "/w==", "key": "k", "id": "i", "expires_ms": 100}
         self.assertEqual(node.hear(), {"op": "send", "ref": 1, "to": "/t/m", "messages": [message], "delay_ms": 2000})
-        node.say({"op": "sent", "ref": 1, "ids": ["#17"], "duplicates": 0})
-        self.assertEqual(sent.result(SOON), "#17")
+        node.say({"op": "sent", "ref": 1, "ids": ["i"], "duplicates": 0})
+        self.assertEqual(sent.result(SOON), "i")
 
     def test_concurrent_asks_keep_their_order_and_get_their_own_replies(self) -> None:
         async def ask() -> list[pando.Reply]:
@@ -73,13 +73,13 @@ class InsideAChild(unittest.TestCase):
             sent.result(SOON)
         self.assertEqual(raised.exception.accepted, 1001)
 
-    def test_a_lost_connection_fails_its_requests_and_the_next_one_connects_again(self) -> None:
-        asked = self.callers.submit(self.client.ask_blocking, "/t/m")
+    def test_a_request_is_repeated_with_the_same_id_without_a_leader_and_after_a_lost_connection(self) -> None:
+        asked = self.callers.submit(self.client.ask_blocking, "/t/m", timeout=SOON)
         node = self.accept()
-        node.hear()
+        first = node.hear()
+        node.say({"op": "error", "ref": first["ref"], "kind": "unavailable", "error": "no leader"})
+        self.assertEqual(node.hear()["message"]["id"], first["message"]["id"])
         node.close()
-        self.assertRaises(pando.Unavailable, asked.result, SOON)
-        asked = self.callers.submit(self.client.ask_blocking, "/t/m")
         self.accept().say({"op": "error", "ref": None, "kind": "forbidden", "error": "wrong secret"})
         self.assertRaisesRegex(pando.Forbidden, "wrong secret", asked.result, SOON)
 

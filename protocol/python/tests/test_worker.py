@@ -189,3 +189,19 @@ class Concurrency(unittest.TestCase):
 
     def test_a_coroutine_that_nobody_would_await_is_a_failure(self) -> None:
         self.assertIn("async def", Worker(self, "pando.serve(lambda message: asyncio.sleep(0))").handle()["error"])
+
+    def test_a_forked_process_can_be_terminated(self) -> None:
+        program = """
+            import multiprocessing
+            def handler(message):
+                fork = multiprocessing.get_context("fork")
+                runs = fork.Event()
+                process = fork.Process(target=lambda: (runs.set(), time.sleep(20)))
+                process.start()
+                runs.wait()
+                process.terminate()
+                process.join()
+                return process.exitcode
+            pando.serve(handler)
+        """
+        self.assertEqual(Worker(self, program).handle(asked=True)["reply"], str(-signal.SIGTERM))

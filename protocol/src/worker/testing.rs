@@ -86,7 +86,7 @@ impl TestMessage {
         R: Serialize,
     {
         let before = self.0.state.clone();
-        let (reply, effects) = handle(&handler, self.0).await?;
+        let (reply, effects) = handle(&handler, self.0, None).await?;
         effects.check_size().map_err(Failure::reject)?;
         for FollowUp { to, message, .. } in &effects.follow_ups {
             let checked = message.clone().take_key_and_expiry();

@@ -1,7 +1,6 @@
 //! Handlers whose messages, state and replies are Rust types. All of them travel as JSON.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -12,16 +11,13 @@ use crate::input::path;
 use crate::keyed::{Effects, FollowUp, StateChange};
 use crate::mail::{Headers, NewMessage, Payload};
 
-/// How often progress is reported for a handler that waits. A `handling_timeout` must be longer than this.
-const PROGRESS_EVERY: Duration = Duration::from_millis(250);
-
 /// Handles up to `concurrency` messages at once, until the node stops this worker.
 ///
 /// If the handler returns `Ok`, its reply, its changes of the state and its follow-ups take effect together. If it returns
 /// an error or panics, none of them does, and the message is retried. A payload that is no `B` becomes a dead letter.
 ///
-/// All handlers share the task of the caller. Progress is reported for them as long as that task is not blocked. So use
-/// `tokio::task::spawn_blocking` for long computations, and `tokio::time::timeout` for calls that may never return.
+/// All handlers share the task of the caller, so use `tokio::task::spawn_blocking` for long computations. A handler that can
+/// take longer than the mailbox's `handling_timeout` must call [`Incoming::progress`].
 ///
 /// ```no_run
 /// use pando_protocol::worker::{Failure, Incoming, WorkerError, serve};
@@ -73,12 +69,7 @@ impl Worker {
     {
         let (handler, progress) = (&handler, &self.progress());
         let handle_one = move |delivery: Delivery| async move {
-            let id = delivery.message.id.clone();
-            tokio::select! {
-                biased;
-                handled = handle(handler, delivery) => handled.map(|(_, effects)| effects),
-                never = report_progress(progress, &id) => match never {},
-            }
+            handle(handler, delivery, Some(progress.clone())).await.map(|(_, effects)| effects)
         };
         self.starts(true).run_deliveries(handle_one).await
     }
@@ -105,6 +96,8 @@ pub struct Incoming<B, S = ()> {
     /// In a cell, so that a handler can send parts of the message itself.
     follow_ups: RefCell<Vec<FollowUp>>,
     is_state_deleted: bool,
+    /// A test has none.
+    progress: Option<Progress>,
 }
 
 impl<B, S> Incoming<B, S> {
@@ -118,6 +111,13 @@ impl<B, S> Incoming<B, S> {
         let mut follow_ups = self.follow_ups.borrow_mut();
         follow_ups.push(FollowUp::new(to, message));
         Ok(Outgoing { follow_ups: &self.follow_ups, index: follow_ups.len() - 1 })
+    }
+
+    /// Starts the mailbox's `handling_timeout` again. The library never does that by itself, because it would hide a hang.
+    pub fn progress(&self) {
+        if let Some(progress) = &self.progress {
+            progress.say(&self.id);
+        }
     }
 
     /// Deletes the state of the key if the handler succeeds. `state` has its default value from now on.
@@ -173,6 +173,7 @@ impl Outgoing<'_> {
 pub(super) async fn handle<B, S, R>(
     handler: &impl AsyncFn(&mut Incoming<B, S>) -> Result<R, Failure>,
     delivery: Delivery,
+    progress: Option<Progress>,
 ) -> Result<(R, Effects), Failure>
 where
     B: DeserializeOwned,
@@ -187,7 +188,7 @@ where
     let before = to_json("the state", &state)?;
     let (redelivered, follow_ups) = (details.redelivered, RefCell::default());
     let mut message =
-        Incoming { body, state, key, id, attempt, redelivered, headers, follow_ups, is_state_deleted: false };
+        Incoming { body, state, key, id, attempt, redelivered, headers, follow_ups, is_state_deleted: false, progress };
 
     let result = handler(&mut message).await?;
 
@@ -195,7 +196,11 @@ where
     let state = match message.is_state_deleted {
         true if after == to_json("the state", &S::default())? => StateChange::Delete,
         false if after == before => StateChange::Keep,
-        _ => StateChange::Replace(after.into()),
+        // JSON has no NaN, for example. Such a state would fail every later message of the key.
+        _ => match serde_json::from_slice::<S>(&after) {
+            Ok(_) => StateChange::Replace(after.into()),
+            Err(error) => return Err(Failure::retry(format!("the new state could not be read again: {error}"))),
+        },
     };
     if message.key.is_none() && state != StateChange::Keep {
         return Err(Failure::reject("the handler changed the state, but the message has no key: send it with a key"));
@@ -215,13 +220,6 @@ pub(super) fn to_json(what: &str, value: &impl Serialize) -> Result<Vec<u8>, Fai
     serde_json::to_vec(value).map_err(|error| Failure::retry(format!("{what} cannot be written as JSON: {error}")))
 }
 
-async fn report_progress(progress: &Progress, id: &str) -> Infallible {
-    loop {
-        tokio::time::sleep(PROGRESS_EVERY).await;
-        progress.say(id);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -229,6 +227,19 @@ mod tests {
     use tokio::sync::Notify;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_state_is_stored_only_if_it_can_be_read_again_and_floats_stay_exact() {
+        let divide = async |message: &mut Incoming<f64, f64>| {
+            message.state /= message.body;
+            Ok(())
+        };
+        let message = |divisor: f64| super::super::TestMessage::new(divisor).key("k").state(1.0);
+        assert!(message(0.0).run(divide).await.is_err());
+        for divisor in (1..100).map(f64::from) {
+            assert_eq!(message(divisor).run(divide).await.unwrap().state, Some(1.0 / divisor));
+        }
+    }
 
     #[tokio::test]
     async fn a_waiting_handler_reports_progress_and_outlasts_a_panic_beside_it_and_a_stop() {
@@ -239,6 +250,8 @@ mod tests {
         let worker = Worker::connect_to(&socket).await.unwrap().concurrency(2);
         let serving = worker.serve(async |message: &mut Incoming<i64, i64>| {
             assert!(message.body > 0, "not positive");
+            release.notified().await;
+            message.progress();
             release.notified().await;
             message.state += message.body;
             Ok(message.state)
@@ -256,6 +269,7 @@ mod tests {
             writer.write_all(messages.join("\n").as_bytes()).await.unwrap();
             expect(r#"{"type":"failed","id":"b","error":"the handler panicked: not positive","retry":true}"#).await;
             writer.write_all(b"{\"type\":\"stop\"}\n").await.unwrap();
+            release.notify_one();
             expect(r#"{"type":"progress","id":"a"}"#).await;
             release.notify_one();
             expect(r#"{"type":"done","id":"a","reply":"6","state":"6"}"#).await;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pando_protocol::added::KEYS;
 use pando_protocol::ids::{NodeName, SessionId};
+use pando_protocol::keyed::MAX_STATE;
 use pando_protocol::session::{LeaderWord, RunnerWord};
 use pando_supervision::cluster::{Cluster, Session};
 use pando_supervision::mail::deliveries;
@@ -106,7 +107,7 @@ impl DeliveryFeed {
         }
         let hands = deliveries(&cluster, &self.node, *session, *newest, BYTES_AT_ONCE);
         // Only a single delivery can exceed `BYTES_AT_ONCE`.
-        self.unsettled += BYTES_AT_ONCE + hands.first().map_or(0, |hand| hand.payload.len() as u64);
+        self.unsettled += BYTES_AT_ONCE + hands.first().map_or(0, |hand| (hand.payload.len() + MAX_STATE) as u64);
         *newest = match hands.last() {
             Some(hand) => hand.number,
             None => cluster.session(&self.node, *session)?.last_delivery, // All of them are settled by now.
@@ -121,11 +122,14 @@ fn can_use_effects(cluster: &Cluster, node: &NodeName, session: SessionId) -> bo
         && cluster.nodes.get(node).is_some_and(|node| node.current == Some(session) && node.rules >= KEYS.since)
 }
 
-/// The bytes of the messages that a session holds, up to the delivery `newest`.
+/// The bytes of the messages that a session holds and of the states that came with them, up to the delivery `newest`.
 fn held_bytes(cluster: &Cluster, session: &Session, newest: u64) -> u64 {
-    let held = session.deliveries.range(..=newest);
-    let messages = held.filter_map(|(_, held)| cluster.mailbox(&held.mailbox)?.messages.get(held.message));
-    messages.map(|message| message.content.weight()).sum()
+    let weights = session.deliveries.range(..=newest).filter_map(|(_, held)| {
+        let mailbox = cluster.mailbox(&held.mailbox)?;
+        let content = &mailbox.messages.get(held.message)?.content;
+        Some(content.weight() + mailbox.state_of(content.key()).map_or(0, |state| state.len() as u64))
+    });
+    weights.sum()
 }
 
 #[cfg(test)]

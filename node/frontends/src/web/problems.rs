@@ -298,7 +298,10 @@ fn of_mailbox(cluster: &Cluster, row: &MailboxRow) -> Vec<ClusterProblem> {
         found.push(
             problem(PageTone::Warning, "blocked", "is paused until there is room for its results")
                 .fact("Why", format!("Its follow-ups or its state have overfilled {}.", overfull.join(", ")))
-                .fact("To do", "Add workers there, purge messages, delete state, or raise the limits in the spec."),
+                .fact(
+                    "To do",
+                    "If nothing drains there, raise the limits in the spec, purge messages or delete state.",
+                ),
         );
     } else if let Some(why) = blockage(row) {
         found.push(problem(PageTone::Warning, "blocked", &format!("cannot deliver {waiting}")).fact("Why", why));

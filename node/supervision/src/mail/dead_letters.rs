@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{DeathKind, Leftover, Letters};
+use pando_protocol::mail::{DeathKind, Leftover, Letters, MAX_MAIL_BYTES};
 use pando_protocol::rejection::Rejection;
 
 use super::context::Mail;
@@ -32,23 +32,28 @@ impl Mail<'_> {
     }
 
     /// Sets a message aside, with all its evidence.
-    pub(super) fn set_aside(&mut self, at: &Path, number: u64, kind: DeathKind, why: String) {
-        let (now, wall) = (self.now(), self.wall);
+    pub(super) fn set_aside(&mut self, at: &Path, number: u64, kind: DeathKind, mut why: String) {
+        let (now, wall, is_legacy) = (self.now(), self.wall, self.is_legacy());
         self.legacy_leaves(at, number);
         self.settle_doubt(at, number, Payer::Nobody);
+        let is_cluster_full = self.cluster.head.mail_bytes >= MAX_MAIL_BYTES;
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.take_holding_key(number) else { return };
         let first_of = message.content.key().filter(|_| !matches!(message.state, State::Behind(_)));
         let has_failed = !matches!(kind, DeathKind::Expired | DeathKind::Closed);
         let held = first_of.filter(|_| has_failed && mailbox.spec.hold_failed_keys);
-        let (state, holds_key) = (mailbox.state_of(first_of.filter(|_| has_failed)), held.is_some());
+        let (mut state, holds_key) = (mailbox.state_of(first_of.filter(|_| has_failed)), held.is_some());
+        // Many small messages for a key with a large state would otherwise grow without a bound.
+        if (is_cluster_full || mailbox.bytes >= mailbox.spec.max_bytes) && state.take().is_some() {
+            why += "; there was no room to keep the state that it met";
+        }
         match held {
             Some(key) => mailbox.keys.note_holder(key, number),
             None => mailbox.leave_key(&message),
         }
         let Message { content, trouble, state: _ } = message;
         if let Some(to) = content.label().asks.clone() {
-            mailbox.keep_reply(now, number, to, Err(format!("it is a dead letter: {why}")));
+            mailbox.keep_reply(now, number, to, Err(format!("it is a dead letter: {why}")), is_legacy);
         }
         let trouble = trouble.unwrap_or_default();
         *mailbox.ledger.died.entry(kind).or_default() += 1;

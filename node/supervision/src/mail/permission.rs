@@ -7,31 +7,31 @@ use crate::state::cluster::Cluster;
 
 /// Checks a request that a node makes for one of its children.
 pub(crate) fn may_send_from(cluster: &Cluster, node: &NodeName, child: &Path, to: &Path) -> Result<(), Rejection> {
-    if cluster.run(child).is_none_or(|run| run.node != *node) {
-        return Err(forbidden(child, to, &format!("the cluster knows no run of it on {node} any more")));
-    }
-    may_send(cluster, child, to)
+    let why = match cluster.run(child) {
+        Some(run) if run.node == *node => why_forbidden(cluster, child, to),
+        _ => Some(format!("the cluster knows no run of it on {node} any more")),
+    };
+    why.map_or(Ok(()), |why| {
+        Err(Rejection::WrongState { path: child.clone(), why: format!("may not send to {to}: {why}") })
+    })
 }
 
 /// A child may use the mailboxes in its `sends_to`. If it has no `user`, it may also use those of its own tree.
-pub(super) fn may_send(cluster: &Cluster, child: &Path, to: &Path) -> Result<(), Rejection> {
+/// Dead letters store the reason, so a new wording needs a new version of the rules.
+pub(super) fn why_forbidden(cluster: &Cluster, child: &Path, to: &Path) -> Option<String> {
     let Some(spec) = cluster.process(child).map(|process| &process.spec) else {
-        return Err(forbidden(child, to, "it is no longer in its tree"));
+        return Some("it is no longer in its tree".into());
     };
     let is_confined = spec.run_as.as_ref().is_some_and(|run_as| run_as.user.is_some());
     let reason = match (is_confined, tree_of(child) == tree_of(to)) {
-        (false, true) => return Ok(()),
-        _ if spec.sends_to.iter().any(|named| to.is_within(named)) => return Ok(()),
+        (false, true) => return None,
+        _ if spec.sends_to.iter().any(|named| to.is_within(named)) => return None,
         (true, _) => "a child with user may use only the mailboxes that its spec names",
         (false, false) => "that mailbox is in another tree",
     };
-    Err(forbidden(child, to, &format!("{reason}; add sends_to = [\"{to}\"] to its spec")))
+    Some(format!("{reason}; add sends_to = [\"{to}\"] to its spec"))
 }
 
 fn tree_of(path: &Path) -> Option<&str> {
     path.as_str().split('/').nth(1)
-}
-
-fn forbidden(child: &Path, to: &Path, why: &str) -> Rejection {
-    Rejection::WrongState { path: child.clone(), why: format!("may not send to {to}: {why}") }
 }

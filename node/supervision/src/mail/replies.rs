@@ -8,6 +8,9 @@ use pando_protocol::mail::Payload;
 
 use super::{MAIL_REPLIES_KEPT, Mailbox, StoredReply};
 
+/// A sender fetches its reply within milliseconds, and a change of leader fits into this time too.
+const TIME_TO_FETCH: Duration = Duration::from_secs(5);
+
 impl Mailbox {
     pub(super) fn keep_reply(
         &mut self,
@@ -15,6 +18,7 @@ impl Mailbox {
         number: u64,
         to: NodeName,
         reply: Result<Option<Payload>, String>,
+        is_legacy: bool,
     ) {
         let reply = StoredReply { to, reply };
         self.bytes += reply.weight();
@@ -25,9 +29,15 @@ impl Mailbox {
         }
         // Replies take the room of messages, and never more than there is: the newest one stays, so that its sender gets it.
         let is_over = |mailbox: &Self| mailbox.bytes > mailbox.spec.max_bytes && mailbox.replies.len() > 1;
-        while self.replies.len() > MAIL_REPLIES_KEPT || is_over(self) {
+        while self.replies.len() > MAIL_REPLIES_KEPT || (is_over(self) && (is_legacy || !self.spares_replies(now))) {
             self.forget_oldest_reply();
         }
+    }
+
+    /// Follow-ups and state can keep a mailbox above its limit while it delivers. Its askers still need time to fetch.
+    fn spares_replies(&self, now: Duration) -> bool {
+        self.replies.get_min().is_some_and(|((at, _), _)| now < *at + TIME_TO_FETCH)
+            && self.replies.values().map(|reply| reply.weight()).sum::<u64>() <= self.spec.max_bytes / 4
     }
 
     pub(super) fn forget_oldest_reply(&mut self) {

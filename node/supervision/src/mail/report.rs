@@ -119,8 +119,8 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
     if !mailbox.overfull_targets.is_empty() {
         let targets = first_few(&mailbox.overfull_targets);
         return Some(format!(
-            "its results have filled {targets} beyond twice a limit: it goes on when workers have caught up there, or when \
-             you purge messages or raise the limit"
+            "its results have filled {targets} beyond twice a limit: it goes on when there is room; if nothing drains \
+             there, raise the limit, purge messages or delete state"
         ));
     }
     let mut old_nodes = mailbox.workers.values().filter_map(|worker| too_old_node(cluster, worker));

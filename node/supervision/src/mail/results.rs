@@ -93,10 +93,8 @@ impl Mail<'_> {
             self.note_setback(at, worker, *number, AttemptEnd::Failed, error);
         }
         match delay {
-            Some(delay) => {
-                let until = (!delay.is_zero()).then(|| self.now() + delay.min(MAX_DELAY));
-                self.put_back_until(at, *number, until);
-            }
+            // Without a shortest delay, a message with unlimited attempts could go round at the speed of the log.
+            Some(delay) => self.put_back_until(at, *number, Some(self.now() + delay.clamp(FIRST_REST, MAX_DELAY))),
             None => self.put_back(at, *number, true),
         }
     }
@@ -147,11 +145,11 @@ impl Mail<'_> {
         reply: Result<Option<Payload>, String>,
         is_purged: bool,
     ) {
-        let (now, is_id_free) = (self.now(), is_purged && self.has_rules_4());
+        let (now, is_id_free, is_legacy) = (self.now(), is_purged && self.has_rules_4(), self.is_legacy());
         let mailbox = self.mailbox(at);
         let Some(message) = mailbox.take(number) else { return };
         if let Some(to) = message.content.label().asks.clone() {
-            mailbox.keep_reply(now, number, to, reply);
+            mailbox.keep_reply(now, number, to, reply, is_legacy);
         }
         mailbox.end_id(now, number, message.content.id(), is_id_free);
     }

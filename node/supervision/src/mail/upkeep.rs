@@ -6,7 +6,7 @@ use std::time::Duration;
 use pando_protocol::ids::Path;
 
 use super::context::Mail;
-use super::effects::LOOK_FOR_ROOM_EVERY;
+use super::overfull::LOOK_FOR_ROOM_EVERY;
 use super::{IDS_BYTES, IDS_KNOWN_FOR, Mailbox, REPLIES_KEPT_FOR, SWEPT_AT_ONCE};
 use crate::state::cluster::Cluster;
 use crate::state::steps::{CHILD, NEXT_STEP};
