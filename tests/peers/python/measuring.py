@@ -6,6 +6,7 @@ BENCH_FOLDER names an empty folder that both can use, BENCH_MESSAGES the number 
 import asyncio
 import itertools
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -68,9 +69,9 @@ def in_threads(send_one: Callable[[], object], count: int) -> None:
 
 def measure_peer(worker: list[str], send: Callable[[int], object]) -> None:
     """Runs Python with these arguments as the worker, and prints the rate."""
-    with subprocess.Popen([sys.executable, *worker], cwd=Path(__file__).parent, stdout=sys.stderr) as process:
+    with subprocess.Popen([sys.executable, *worker], cwd=Path(__file__).parent, stdout=sys.stderr, start_new_session=True) as process:
         try:
             rate(send, WARM_UP)
             print(rate(send, MESSAGES))
         finally:
-            process.terminate()
+            os.killpg(process.pid, signal.SIGKILL)  # The worker of arq can hang after SIGTERM.

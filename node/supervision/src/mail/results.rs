@@ -57,7 +57,7 @@ impl Mail<'_> {
             Word::Untouched => self.put_back(at, *number, false),
             Word::DoneWith(effects) => self.done_with(held, node, *effects),
             Word::Failed { error } | Word::RetryAfter { error, .. } if is_legacy => {
-                self.legacy_failed(held, node, &error)
+                self.legacy_failed(held, node, &error);
             }
             Word::Failed { error } => self.failed(held, node, &error, None),
             Word::RetryAfter { error, after } => self.failed(held, node, &error, Some(after)),
