@@ -74,4 +74,4 @@ def measure_peer(worker: list[str], send: Callable[[int], object]) -> None:
             rate(send, WARM_UP)
             print(rate(send, MESSAGES))
         finally:
-            os.killpg(process.pid, signal.SIGKILL)  # The worker of arq can hang after SIGTERM.
+            os.killpg(process.pid, signal.SIGKILL)

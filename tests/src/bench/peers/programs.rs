@@ -137,6 +137,8 @@ impl Drop for Home {
             eprintln!("bench: {why}");
         }
         for child in &mut self.started {
+            // Redis overwrites its environment, and so loses the mark.
+            _ = child.kill();
             _ = child.wait();
         }
     }
