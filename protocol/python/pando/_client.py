@@ -1,14 +1,16 @@
-"""Sends messages and asks for replies. All connections live in one thread, which serves async and blocking callers alike."""
+"""Sends messages and asks for replies.
+
+In a child, each event loop has its own connection to the node. Blocking calls and HTTP connections share one background thread.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import atexit
 import concurrent.futures
 import os
 import ssl
 import threading
-from collections.abc import Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from ._content import MAX_PAYLOAD, Duration, Fields, NewMessage, Reply, mailbox_path, milliseconds
@@ -40,7 +42,8 @@ class Client:
     ) -> None:
         self._urls, self._token, self._tls, self._server_name = urls, token, tls, server_name
         # By process id. After a fork the entry of the parent stays, because dropping it would disturb the parent's sockets.
-        self._transports: dict[int, HttpApi | NodeSocket] = {}
+        self._http_apis: dict[int, HttpApi] = {}
+        self._node_sockets: dict[tuple[int, asyncio.AbstractEventLoop], NodeSocket] = {}
         if urls is not None:
             self._endpoints(urls)  # A mistake shows at once.
 
@@ -78,7 +81,7 @@ class Client:
 
     async def send_many(self, to: str, messages: Iterable[object], *, delay: Duration = 0, timeout: Duration = 30) -> list[str]:
         """Sends payloads or NewMessages in order, and returns their ids. Each batch of up to 1,000 has its own timeout."""
-        return await asyncio.wrap_future(_submit(self._send(to, _batches(messages), delay, timeout)))
+        return await self._run(self._send(to, _batches(messages), delay, timeout))
 
     def send_many_blocking(self, to: str, messages: Iterable[object], *, delay: Duration = 0, timeout: Duration = 30) -> list[str]:
         """Like `send_many`, for code that is not async."""
@@ -97,7 +100,7 @@ class Client:
     ) -> Reply:
         """Sends a message, and waits for the reply of its handler."""
         message = NewMessage(payload, key=key, id=id, headers=headers, expires=expires)
-        return await asyncio.wrap_future(_submit(self._ask(to, message._fields, timeout)))
+        return await self._run(self._ask(to, message._fields, timeout))
 
     def ask_blocking(
         self,
@@ -116,8 +119,23 @@ class Client:
 
     def close(self) -> None:
         """Closes the connections. A later call opens new ones."""
-        if transport := self._transports.pop(os.getpid(), None):
-            _wait(transport.close())
+        if http_api := self._http_apis.pop(os.getpid(), None):
+            _wait(http_api.close())
+        self._close_node_sockets(lambda _: True)
+
+    def _close_node_sockets(self, is_meant: Callable[[asyncio.AbstractEventLoop], bool]) -> None:
+        for pid, loop in list(self._node_sockets):
+            if pid == os.getpid() and is_meant(loop) and (node_socket := self._node_sockets.pop((pid, loop), None)):
+                if loop.is_running():
+                    loop.call_soon_threadsafe(node_socket.close)
+                else:
+                    node_socket.close()
+
+    def _addresses(self) -> str | Sequence[str] | None:
+        return self._urls or os.environ.get("PANDO_URLS")
+
+    def _run(self, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
+        return asyncio.wrap_future(_submit(call)) if self._addresses() else call
 
     async def _send(self, to: str, batches: list[list[Fields]], delay: Duration, timeout: Duration) -> list[str]:
         to, delay_ms, seconds = mailbox_path(to), milliseconds("delay", delay), _seconds(timeout)
@@ -138,19 +156,23 @@ class Client:
             raise
 
     def _transport(self) -> HttpApi | NodeSocket:
-        if os.getpid() not in self._transports:
-            self._transports[os.getpid()] = self._choose_transport()
-        return self._transports[os.getpid()]
+        pid = os.getpid()
+        if urls := self._addresses():
+            if pid not in self._http_apis:
+                # The token in the environment belongs to the addresses in the environment, and must not go to others.
+                token = self._token or (None if self._urls else os.environ.get("PANDO_TOKEN"))
+                self._http_apis[pid] = HttpApi(self._endpoints(urls), token and token.strip())
+            return self._http_apis[pid]
+        place = pid, asyncio.get_running_loop()
+        if not (node_socket := self._node_sockets.get(place)):
+            self._close_node_sockets(lambda loop: loop.is_closed())
+            node_socket = self._node_sockets[place] = self._new_node_socket()
+        return node_socket
 
-    def _choose_transport(self) -> HttpApi | NodeSocket:
-        if urls := self._urls or os.environ.get("PANDO_URLS"):
-            # The token in the environment belongs to the addresses in the environment, and must not go to others.
-            token = self._token or (None if self._urls else os.environ.get("PANDO_TOKEN"))
-            return HttpApi(self._endpoints(urls), token and token.strip())
+    def _new_node_socket(self) -> NodeSocket:
         if self._token or self._tls or self._server_name:
             raise Error("the client has credentials but no addresses: pass urls, or set PANDO_URLS")
         if address := os.environ.get("PANDO_NODE_SOCKET"):
-            atexit.register(self.close)  # Otherwise asyncio reports the task that reads the socket as lost.
             return NodeSocket(address, os.environ.get("PANDO_NODE_SECRET", ""))
         if "PANDO_INCARNATION" in os.environ:
             raise Error("the node of this child is too old to send for it: upgrade the node, or use pando.Client(urls, token=...)")

@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import socket
 import time
 
 from ._content import Fields, Reply, get_bytes, give_ids, to_line
 from ._errors import Error, Forbidden, MailboxFull, NoReply, Refused, Timeout, Unavailable
 
-# This holds the largest reply, even if every byte is escaped.
-MAX_LINE = 8 << 20
 # The node reports a late reply itself, with the reason. It gets this many seconds more to do so.
 GRACE = 5.0
 # The seconds between two tries. The node itself tries for ten seconds before it reports that there is no leader.
@@ -27,13 +26,17 @@ KINDS: dict[str, type[Error]] = {
 
 
 class NodeSocket:
-    """One connection for all requests. Every message has an id, so it counts once if a request is repeated."""
+    """One connection for all requests of an event loop. Every message has an id, so it counts once if a request is repeated.
+
+    It uses callbacks instead of a task, so that it leaves nothing behind in the loop of its caller.
+    """
 
     def __init__(self, address: str, secret: str) -> None:
         self._address, self._secret = address, secret
-        self._writer: asyncio.StreamWriter | None = None
-        self._reading: asyncio.Task[None] | None = None
-        self._connecting = asyncio.Lock()
+        self._loop = asyncio.get_running_loop()
+        self._socket: socket.socket | None = None
+        # The callers wait for their answers, which bounds what is not written yet.
+        self._unwritten, self._unread = bytearray(), bytearray()
         self._refs = itertools.count(1)
         self._pending: dict[int, asyncio.Future[Fields]] = {}
 
@@ -47,10 +50,9 @@ class NodeSocket:
         answer = await self._call({"op": "ask", "to": to, "message": message}, timeout)
         return Reply(id, get_bytes(answer, "reply") or b"")
 
-    async def close(self) -> None:
-        if self._writer and self._reading:
-            self._writer.transport.abort()
-            await self._reading
+    def close(self) -> None:
+        """Ends the connection. Call it in the thread of the loop, or while that does not run."""
+        self._disconnect(_unavailable("the client was closed"))
 
     async def _call(self, request: Fields, timeout: float) -> Fields:
         deadline, left = time.monotonic() + timeout, timeout
@@ -66,48 +68,91 @@ class NodeSocket:
             await asyncio.sleep(PAUSE)
 
     async def _try(self, request: Fields, timeout: float) -> Fields:
-        writer, ref = await self._connect(), next(self._refs)
-        self._pending[ref] = asyncio.get_running_loop().create_future()
+        ref = next(self._refs)
+        self._write(to_line({**request, "ref": ref}))
+        self._pending[ref] = self._loop.create_future()
+        timer = self._loop.call_later(timeout, self._answer, ref, LATE)
         try:
-            # The callers wait for their answers, which bounds what the writer has to buffer.
-            writer.write(to_line({**request, "ref": ref}))
-            answer = await asyncio.wait_for(self._pending[ref], timeout)
-        except asyncio.TimeoutError:
-            raise Unavailable("the node did not answer in time: the message may or may not be stored") from None
+            answer = await self._pending[ref]
         finally:
+            timer.cancel()
             del self._pending[ref]
         if answer["op"] == "error":
             raise KINDS.get(answer.get("kind", ""), Error)(answer["error"])
         return answer
 
-    async def _connect(self) -> asyncio.StreamWriter:
-        async with self._connecting:
-            if self._writer is None:
-                address = "\0" + self._address[1:] if self._address.startswith("@") else self._address
-                try:
-                    reader, self._writer = await asyncio.open_unix_connection(address, limit=MAX_LINE)
-                except OSError as error:
-                    raise Unavailable(f"cannot connect to the node at {self._address}: {error}") from None
-                self._writer.write(to_line({"op": "hello", "secret": self._secret}))
-                self._reading = asyncio.create_task(self._read(reader, self._writer))
-            return self._writer
+    def _write(self, line: bytes) -> None:
+        """All lines of one round of the loop leave together, so the node can put them into one log entry."""
+        is_new = self._socket is None
+        connection = self._socket or self._connect()
+        if not self._unwritten:
+            self._loop.add_writer(connection.fileno(), self._flush, connection)
+        self._unwritten += to_line({"op": "hello", "secret": self._secret}) + line if is_new else line
 
-    async def _read(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        why = "the node closed the connection"
-        last: Fields | None = None
+    def _connect(self) -> socket.socket:
+        connection = socket.socket(socket.AF_UNIX)
+        connection.setblocking(False)
         try:
-            while line := await reader.readline():
-                answer = json.loads(line)
+            # A local socket connects at once or not at all.
+            connection.connect("\0" + self._address[1:] if self._address.startswith("@") else self._address)
+        except OSError as error:
+            connection.close()
+            raise Unavailable(f"cannot connect to the node at {self._address}: {error}") from None
+        self._socket = connection
+        self._loop.add_reader(connection.fileno(), self._read, connection)
+        return connection
+
+    def _flush(self, connection: socket.socket) -> None:
+        try:
+            del self._unwritten[: connection.send(self._unwritten)]
+        except BlockingIOError:
+            return
+        except OSError:
+            self._unwritten.clear()  # The reader learns why the connection has ended.
+        if not self._unwritten:
+            self._loop.remove_writer(connection.fileno())
+
+    def _read(self, connection: socket.socket) -> None:
+        try:
+            if not (data := connection.recv(256 << 10)):
+                self._disconnect(_unavailable("the node closed the connection"))
+                return
+            whole, end, rest = data.rpartition(b"\n")
+            lines = (self._unread + whole).split(b"\n") if end else []
+            if end:
+                self._unread.clear()
+            self._unread += rest
+            for answer in map(json.loads, lines):
                 if answer.get("ref") is None:
-                    last = answer  # An error without a ref is about the connection, and so about every request.
-                    break
-                waiting = self._pending.get(answer["ref"])
-                if waiting and not waiting.done():
-                    waiting.set_result(answer)
+                    self._disconnect(answer)  # An error without a ref is about the connection, and so about every request.
+                    return
+                self._answer(answer["ref"], answer)
+        except BlockingIOError:
+            pass
         except (OSError, ValueError) as error:
-            why = f"the connection to the node broke ({error})"
-        self._writer = None
-        writer.close()
-        for waiting in self._pending.values():
-            if not waiting.done():
-                waiting.set_result(last or {"op": "error", "kind": "unavailable", "error": f"{why}: the message may or may not be stored"})
+            self._disconnect(_unavailable(f"the connection to the node broke ({error})"))
+
+    def _answer(self, ref: int, answer: Fields) -> None:
+        waiting = self._pending.get(ref)
+        if waiting and not waiting.done():
+            waiting.set_result(answer)
+
+    def _disconnect(self, error: Fields) -> None:
+        connection, self._socket = self._socket, None
+        if connection is None:
+            return
+        if not self._loop.is_closed():
+            self._loop.remove_reader(connection.fileno())
+            self._loop.remove_writer(connection.fileno())
+            for ref in self._pending:
+                self._answer(ref, error)
+        connection.close()
+        self._unwritten.clear()
+        self._unread.clear()
+
+
+def _unavailable(why: str) -> Fields:
+    return {"op": "error", "kind": "unavailable", "error": f"{why}: the message may or may not be stored"}
+
+
+LATE = _unavailable("the node did not answer in time")

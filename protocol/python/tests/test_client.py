@@ -61,6 +61,19 @@ class InsideAChild(unittest.TestCase):
         node.say(*({"op": "reply", "ref": ask["ref"], "id": "#1", "reply": ask["message"]["payload"]} for ask in reversed(asks)))
         self.assertEqual([reply.json for reply in replies.result(SOON)], list(range(50)))
 
+    def test_each_event_loop_has_a_connection_and_that_of_an_ended_loop_is_closed(self) -> None:
+        async def send() -> int:
+            await self.client.send("/t/m", bytes(1 << 20))
+            return len(asyncio.all_tasks())
+
+        nodes = []
+        for _ in range(2):
+            tasks = self.callers.submit(asyncio.run, send())
+            nodes.append(self.accept())
+            nodes[-1].say({"op": "sent", "ref": nodes[-1].hear()["ref"], "ids": ["#1"]})
+            self.assertEqual(tasks.result(SOON), 1)
+        self.assertIsNone(nodes[0].hear())
+
     def test_a_failed_batch_says_how_many_were_stored_before_it(self) -> None:
         sent = self.callers.submit(self.client.send_many_blocking, "/t/m", [*range(1001), bytes(1 << 20), "never"])
         node = self.accept()

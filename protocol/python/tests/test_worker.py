@@ -99,7 +99,7 @@ class PlainHandler(unittest.TestCase):
 
     def test_progress_is_written_at_once_and_only_on_request(self) -> None:
         worker = self.worker()
-        worker.give("a", payload="time.sleep(0.2); message.progress(); input(); sys.kept = message")
+        worker.give("a", payload="message.progress(); input(); sys.kept = message")
         self.assertEqual(worker.next(2), ["started a", "progress a"])
         worker.release()
         self.assertEqual(worker.next(1), ["done a"])
