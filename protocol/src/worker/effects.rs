@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -53,6 +53,16 @@ impl EffectFields {
         let send: Vec<FollowUpFields> = field("send", self.send)?.unwrap_or_default();
         Ok(Effects { reply: None, state, follow_ups: follow_ups(send.into_iter().map(Ok))? })
     }
+}
+
+/// Whether `send` is a list in which an object has the field `to`.
+pub(super) fn names_a_target(send: &RawField) -> bool {
+    #[derive(Deserialize)]
+    struct Entry {
+        to: Option<IgnoredAny>,
+    }
+    let entries = send.as_ref().and_then(|raw| from_json::<Vec<Entry>>(raw.get().as_bytes()).ok());
+    entries.is_some_and(|entries| entries.iter().any(|entry| entry.to.is_some()))
 }
 
 /// Whether a plain `done` says the same.

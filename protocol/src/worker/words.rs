@@ -204,6 +204,30 @@ impl FromWorker {
     /// # Errors
     /// It is none of these; why, in words.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
+        Self::from_fields(LineFields::parse(line)?)
+    }
+
+    /// Reads a line as a node does. `has_key` says whether the message with an id has a key.
+    ///
+    /// A worker may use the names of the fields for state and follow-ups for its own data. So they count only if the
+    /// message has a key, or if `send` has an entry with `to`. The flag in the result says that they were left out.
+    ///
+    /// # Errors
+    /// As [`Self::parse`].
+    pub fn parse_for(line: &[u8], has_key: impl Fn(&str) -> bool) -> Result<(Self, bool), String> {
+        let mut fields = LineFields::parse(line)?;
+        let LineFields { kind, id, ids, state, state_base64, delete_state, send, .. } = &mut fields;
+        let is_left_out = kind.as_deref() == Some("done")
+            && (state.is_some() || state_base64.is_some() || delete_state.is_some() || has_entries(send))
+            && !id.iter().chain(ids.iter().flatten()).any(|id| has_key(id))
+            && !effects::names_a_target(send);
+        if is_left_out {
+            (*state, *state_base64, *delete_state, *send) = (None, None, None, None);
+        }
+        Ok((Self::from_fields(fields)?, is_left_out))
+    }
+
+    fn from_fields(fields: LineFields) -> Result<Self, String> {
         let LineFields {
             kind,
             id,
@@ -222,7 +246,7 @@ impl FromWorker {
             delete_state,
             send,
             ..
-        } = LineFields::parse(line)?;
+        } = fields;
         match kind.as_deref() {
             Some("ready") if prefetch == Some(0) => Err("a prefetch of 0: expected at least 1".into()),
             Some("ready") => Ok(Self::Ready { starts: starts.unwrap_or_default(), prefetch, concurrency }),
@@ -274,6 +298,10 @@ impl FromWorker {
             }
         }
     }
+}
+
+fn has_entries(list: &RawField) -> bool {
+    list.as_ref().is_some_and(|list| list.get() != "[]")
 }
 
 /// All fields of all lines. What is missing or null is `None`.

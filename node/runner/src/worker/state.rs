@@ -81,6 +81,10 @@ pub struct WorkerState {
     held: BTreeMap<u64, DeliveryStage>,
     /// Those of them to which somebody waits for a reply.
     asked: BTreeSet<u64>,
+    /// The messages with a key that the worker holds.
+    keyed: BTreeSet<u64>,
+    /// Whether the log already says that the worker's `done` has fields without an effect.
+    has_warned_of_fields: bool,
     /// Messages that the worker was given, by their ids.
     numbers: HashMap<String, u64>,
     /// Ids of the messages that were settled last, the newest at the end: a word that crossed with that does no harm.
@@ -128,6 +132,8 @@ impl WorkerState {
             newest: 0,
             held: BTreeMap::new(),
             asked: BTreeSet::new(),
+            keyed: BTreeSet::new(),
+            has_warned_of_fields: false,
             numbers: HashMap::new(),
             settled: VecDeque::new(),
             waiting: VecDeque::new(),
@@ -206,7 +212,7 @@ impl WorkerState {
     /// The worker said this.
     pub fn hear(&mut self, line: Line<'_>, now: Instant, outputs: &mut Outputs) {
         let heard = match line {
-            Line::Whole(line) => FromWorker::parse(line).and_then(|word| self.take(word, now, outputs)),
+            Line::Whole(line) => self.parse(line).and_then(|word| self.take(word, now, outputs)),
             Line::TooLong => Err(format!("a line of more than {MAX_LINE} bytes")),
         };
         match heard {
@@ -218,6 +224,18 @@ impl WorkerState {
         }
         self.update_window(now);
         self.restore_prefetch(outputs);
+    }
+
+    fn parse(&mut self, line: &[u8]) -> Result<FromWorker, String> {
+        let has_key = |id: &str| self.numbers.get(id).is_some_and(|number| self.keyed.contains(number));
+        let (word, is_left_out) = FromWorker::parse_for(line, has_key)?;
+        if is_left_out && !std::mem::replace(&mut self.has_warned_of_fields, true) {
+            tracing::warn!(
+                "the fields for state and follow-ups in a worker's \"done\" have no effect, because its message has \
+                 no key and no follow-up has \"to\": if they should have one, send the message with a key"
+            );
+        }
+        Ok(word)
     }
 
     /// The worker says and hears nothing any more.
@@ -289,6 +307,9 @@ impl WorkerState {
             self.numbers.insert(message.id.clone(), number);
             let mut delivery = Delivery::new(message);
             delivery.details.asked = self.asked.contains(&number);
+            if delivery.key.is_some() {
+                self.keyed.insert(number);
+            }
             delivery.write(to);
         }
     }
@@ -506,6 +527,7 @@ impl WorkerState {
                 word => word.clone(),
             };
             self.asked.remove(&number);
+            self.keyed.remove(&number);
             outputs.settlements.push(Settlement { hand: number, word });
             if self.settled.len() >= SETTLED_KNOWN.max(prefetch) {
                 self.settled.pop_front();

@@ -240,8 +240,14 @@ fn key_and_state_are_fields_of_the_line_and_no_headers() {
 
 #[test]
 fn effects_lose_a_reply_that_nobody_waits_for_and_reject_their_message_if_they_are_too_large() {
-    let mut scene = starting(&[1, 2, 3]);
-    scene.state.deliver(vec![Hand { asks: false, ..hand(4) }], scene.now);
+    let mut scene = starting(&[]);
+    let keyed = |number| {
+        let (mut hand, mut marks) = (Hand { asks: number != 4, ..hand(number) }, Marks::default());
+        marks.key = Some(format!("k{number}"));
+        marks.put_into(&mut hand.headers);
+        hand
+    };
+    scene.state.deliver((1..=4).map(keyed).collect(), scene.now);
     scene.lines();
     let mut word = |line: &str| scene.say(line).settlements.remove(0).word;
     for (id, reply) in [("m1", Some(Payload::from("yes"))), ("m4", None)] {
@@ -253,6 +259,20 @@ fn effects_lose_a_reply_that_nobody_waits_for_and_reject_their_message_if_they_a
     assert!(matches!(large, Word::Rejected { error } if error.contains("the new state has")));
     let later = Word::RetryAfter { error: "busy".into(), after: LIMIT };
     assert_eq!(word(r#"{"type":"failed","id":"m3","error":"busy","retry_after_ms":30000}"#), later);
+}
+
+#[test]
+fn a_worker_may_have_own_fields_with_the_names_of_effects_if_its_message_has_no_key() {
+    let mut scene = starting(&[1, 2, 3, 4, 5]);
+    scene.lines();
+    let mut word = |number: u64, fields: &str| {
+        scene.say(&format!(r#"{{"type":"done","id":"m{number}",{fields}}}"#)).settlements.remove(0).word
+    };
+    let own = [r#""state":"finished""#, r#""state":{"step":3}"#, r#""send":true"#, r#""send":[{"mail":"a"}]"#];
+    for (number, fields) in (1..).zip(own) {
+        assert_eq!(word(number, fields), Word::Done { reply: None }, "{fields}");
+    }
+    assert!(matches!(word(5, r#""send":[{"to":"/t/m"}]"#), Word::DoneWith(_)));
 }
 
 #[test]
