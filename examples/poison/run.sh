@@ -6,7 +6,7 @@ here=$(dirname "$0")
 
 pando apply "$here/poison.toml" --wait
 for pool in once thrice endless; do
-  seq 1 100 | sed 's/^\(17\|50\|83\)$/poison &/; s/^[0-9]/order &/' | pando send "poison/$pool" --lines -
+  seq 1 100 | sed 's/^\(17\|50\|83\)$/poison &/; s/^[0-9]/order &/' | pando send "poison/$pool" --lines - --id 'order-{}'
 done
 
 # Waits until so many messages of a pool are done (or dead), at most 60 s.

@@ -126,6 +126,8 @@ async fn messages_and_dead_letters_show_their_key_state_and_expiry() {
 
     pando(&cluster, "send k/idle late --id late --expires 1ms").with_code(0);
     until_printed(&cluster, "dead-letters ls k/idle --cause expired", "late");
+    let late = pando(&cluster, "dead-letters show k/idle late --output json").with_code(0).stdout;
+    assert!(late.contains("\"expires\": 1"), "{late}");
 }
 
 #[tokio::test]

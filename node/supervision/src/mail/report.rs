@@ -396,7 +396,7 @@ fn letter(of: &Path, number: u64, letter: &DeadLetter, whole: bool) -> DeadLette
         why: why.clone(),
         died: *wall,
         enqueued: content.wall,
-        headers: marked_headers(content, whole, state.clone().filter(|_| whole), None),
+        headers: marked_headers(content, whole, state.clone().filter(|_| whole), Some(content.wall)),
         payload,
         payload_base64,
         bytes: content.payload.len() as u64,
