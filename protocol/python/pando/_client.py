@@ -10,7 +10,8 @@ import concurrent.futures
 import os
 import ssl
 import threading
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+import weakref
+from collections.abc import Awaitable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from ._content import MAX_PAYLOAD, Duration, Fields, NewMessage, Reply, mailbox_path, milliseconds
@@ -20,6 +21,7 @@ from ._http_connections import Endpoint
 from ._node_socket import NodeSocket
 
 T = TypeVar("T")
+NodeSockets = dict[tuple[int, asyncio.AbstractEventLoop], NodeSocket]
 # `send_many` cuts its messages into batches of this many, or of MAX_PAYLOAD bytes. Workers can begin after the first one.
 BATCH = 1000
 
@@ -43,7 +45,8 @@ class Client:
         self._urls, self._token, self._tls, self._server_name = urls, token, tls, server_name
         # By process id. After a fork the entry of the parent stays, because dropping it would disturb the parent's sockets.
         self._http_apis: dict[int, HttpApi] = {}
-        self._node_sockets: dict[tuple[int, asyncio.AbstractEventLoop], NodeSocket] = {}
+        self._node_sockets: NodeSockets = {}
+        weakref.finalize(self, _close, self._node_sockets)
         if urls is not None:
             self._endpoints(urls)  # A mistake shows at once.
 
@@ -121,15 +124,7 @@ class Client:
         """Closes the connections. A later call opens new ones."""
         if http_api := self._http_apis.pop(os.getpid(), None):
             _wait(http_api.close())
-        self._close_node_sockets(lambda _: True)
-
-    def _close_node_sockets(self, is_meant: Callable[[asyncio.AbstractEventLoop], bool]) -> None:
-        for pid, loop in list(self._node_sockets):
-            if pid == os.getpid() and is_meant(loop) and (node_socket := self._node_sockets.pop((pid, loop), None)):
-                if loop.is_running():
-                    loop.call_soon_threadsafe(node_socket.close)
-                else:
-                    node_socket.close()
+        _close(self._node_sockets)
 
     def _addresses(self) -> str | Sequence[str] | None:
         return self._urls or os.environ.get("PANDO_URLS")
@@ -165,7 +160,7 @@ class Client:
             return self._http_apis[pid]
         place = pid, asyncio.get_running_loop()
         if not (node_socket := self._node_sockets.get(place)):
-            self._close_node_sockets(lambda loop: loop.is_closed())
+            _close(self._node_sockets, only_abandoned=True)
             node_socket = self._node_sockets[place] = self._new_node_socket()
         return node_socket
 
@@ -182,6 +177,15 @@ class Client:
         if not urls:
             raise ValueError("urls is empty: pass the HTTP address of at least one node")
         return [Endpoint(url.strip(), self._tls, self._server_name) for url in (urls.split(",") if isinstance(urls, str) else urls)]
+
+
+def _close(node_sockets: NodeSockets, only_abandoned: bool = False) -> None:
+    for (pid, loop), node_socket in list(node_sockets.items()):
+        if pid == os.getpid() and (not only_abandoned or node_socket.is_abandoned()) and node_sockets.pop((pid, loop), None):
+            if loop.is_running():
+                loop.call_soon_threadsafe(node_socket.close)
+            else:
+                node_socket.close()
 
 
 def _batches(messages: Iterable[object]) -> list[list[Fields]]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import json
 import os
 import queue
@@ -13,6 +12,7 @@ import threading
 import time
 import traceback
 from collections.abc import Callable
+from typing import Any
 
 from ._content import Fields, to_line
 from ._errors import Error, Reject, Retry
@@ -57,10 +57,7 @@ class Link:
         self._failure: Exception | None = None
         if threading.current_thread() is threading.main_thread():
             # These handlers stay after `finish`, because the signal may arrive while the program cleans up.
-            for number in (signal.SIGTERM, signal.SIGINT):
-                former = signal.signal(number, lambda *_: self.stop())
-                # A process that a handler forks, for example with multiprocessing, must still obey the signal.
-                os.register_at_fork(after_in_child=functools.partial(signal.signal, number, former or signal.SIG_DFL))
+            _restore_in_forks({number: signal.signal(number, lambda *_: self.stop()) for number in (signal.SIGTERM, signal.SIGINT)})
         if reconfigure := getattr(sys.stdout, "reconfigure", None):
             reconfigure(line_buffering=True)  # Otherwise `print` reaches the log late, and not at all after a crash.
         self._say({"type": "ready", "starts": True, "concurrency": concurrency})
@@ -205,6 +202,24 @@ class Link:
             self._give_back()
         elif line["type"] == "error":
             _log(f"the node refused a line of this worker: {line.get('error')}")
+
+
+def _restore_in_forks(handlers: dict[signal.Signals, Any]) -> None:
+    """A process that a handler forks, for example with multiprocessing, must obey these signals from its first moment."""
+    own = threading.local()
+
+    def block() -> None:
+        own.mask = signal.pthread_sigmask(signal.SIG_BLOCK, handlers)
+
+    def unblock() -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, own.mask)
+
+    def restore() -> None:
+        for number, handler in handlers.items():
+            signal.signal(number, handler or signal.SIG_DFL)
+        unblock()
+
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=restore)
 
 
 def _log(text: str) -> None:

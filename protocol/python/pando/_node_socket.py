@@ -6,6 +6,7 @@ import asyncio
 import itertools
 import json
 import socket
+import threading
 import time
 
 from ._content import Fields, Reply, get_bytes, give_ids, to_line
@@ -33,7 +34,8 @@ class NodeSocket:
 
     def __init__(self, address: str, secret: str) -> None:
         self._address, self._secret = address, secret
-        self._loop = asyncio.get_running_loop()
+        self._loop, self._thread = asyncio.get_running_loop(), threading.current_thread()
+        self._is_closed = False
         self._socket: socket.socket | None = None
         # The callers wait for their answers, which bounds what is not written yet.
         self._unwritten, self._unread = bytearray(), bytearray()
@@ -52,20 +54,30 @@ class NodeSocket:
 
     def close(self) -> None:
         """Ends the connection. Call it in the thread of the loop, or while that does not run."""
+        self._is_closed = True
         self._disconnect(_unavailable("the client was closed"))
 
+    def is_abandoned(self) -> bool:
+        """Whether its loop will not run again."""
+        return self._loop.is_closed() or not (self._thread.is_alive() or self._loop.is_running())
+
     async def _call(self, request: Fields, timeout: float) -> Fields:
-        deadline, left = time.monotonic() + timeout, timeout
-        while True:
+        deadline, left, is_repeated = time.monotonic() + timeout, timeout, False
+        while not self._is_closed:
             try:
                 if request["op"] == "ask":
                     return await self._try({**request, "timeout_ms": max(round(left * 1000), 1)}, left + GRACE)
                 return await self._try(request, left)
             except Unavailable:
-                left = deadline - time.monotonic() - PAUSE
+                left, is_repeated = deadline - time.monotonic() - PAUSE, True
                 if left <= 0:
                     raise
+            except (Refused, Forbidden, MailboxFull) as error:
+                if is_repeated:
+                    raise Unavailable(f"an earlier try may have stored the message, and the next was refused: {error}") from None
+                raise
             await asyncio.sleep(PAUSE)
+        raise Unavailable("the client was closed: the message may or may not be stored")
 
     async def _try(self, request: Fields, timeout: float) -> Fields:
         ref = next(self._refs)

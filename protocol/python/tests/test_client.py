@@ -74,6 +74,12 @@ class InsideAChild(unittest.TestCase):
             self.assertEqual(tasks.result(SOON), 1)
         self.assertIsNone(nodes[0].hear())
 
+    def test_closing_the_client_ends_a_call(self) -> None:
+        sent = self.callers.submit(self.client.send_blocking, "/t/m", timeout=100 * SOON)
+        self.accept().hear()
+        self.client.close()
+        self.assertRaisesRegex(pando.Unavailable, "client was closed", sent.result, SOON)
+
     def test_a_failed_batch_says_how_many_were_stored_before_it(self) -> None:
         sent = self.callers.submit(self.client.send_many_blocking, "/t/m", [*range(1001), bytes(1 << 20), "never"])
         node = self.accept()
@@ -94,7 +100,7 @@ class InsideAChild(unittest.TestCase):
         self.assertEqual(node.hear()["message"]["id"], first["message"]["id"])
         node.close()
         self.accept().say({"op": "error", "ref": None, "kind": "forbidden", "error": "wrong secret"})
-        self.assertRaisesRegex(pando.Forbidden, "wrong secret", asked.result, SOON)
+        self.assertRaisesRegex(pando.Unavailable, "may have stored.*wrong secret", asked.result, SOON)
 
     def test_a_program_that_has_sent_exits_without_a_warning(self) -> None:
         command = [sys.executable, "-B", "-c", "import pando; pando.send_blocking('/t/m')"]

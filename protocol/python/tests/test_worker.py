@@ -195,10 +195,8 @@ class Concurrency(unittest.TestCase):
             import multiprocessing
             def handler(message):
                 fork = multiprocessing.get_context("fork")
-                runs = fork.Event()
-                process = fork.Process(target=lambda: (runs.set(), time.sleep(20)))
+                process = fork.Process(target=lambda: time.sleep(20))
                 process.start()
-                runs.wait()
                 process.terminate()
                 process.join()
                 return process.exitcode

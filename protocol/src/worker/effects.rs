@@ -61,8 +61,11 @@ pub(super) fn names_a_target(send: &RawField) -> bool {
     struct Entry {
         to: Option<IgnoredAny>,
     }
-    let entries = send.as_ref().and_then(|raw| from_json::<Vec<Entry>>(raw.get().as_bytes()).ok());
-    entries.is_some_and(|entries| entries.iter().any(|entry| entry.to.is_some()))
+    let has_target = |entry: &RawValue| {
+        entry.get().starts_with('{') && from_json::<Entry>(entry.get().as_bytes()).is_ok_and(|entry| entry.to.is_some())
+    };
+    let entries = send.as_ref().and_then(|raw| from_json::<Vec<Box<RawValue>>>(raw.get().as_bytes()).ok());
+    entries.is_some_and(|entries| entries.iter().any(|entry| has_target(entry)))
 }
 
 /// Whether a plain `done` says the same.

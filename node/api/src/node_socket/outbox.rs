@@ -194,13 +194,9 @@ impl Outbox {
                 }
                 Err(full @ Rejection::MailboxFull { .. }) => {
                     // What is at least as large has no room either. Trying each would cost thousands of writes.
-                    // But a message with an id may be a duplicate, which needs no room.
                     let (count, weight) = (part[0].messages.len(), part[0].weight);
-                    let is_as_large = |other: &mut QueuedRequest| {
-                        other.messages.len() >= count
-                            && other.weight >= weight
-                            && other.messages.iter().all(|one| one.id.is_none())
-                    };
+                    let is_as_large =
+                        |other: &mut QueuedRequest| other.messages.len() >= count && other.weight >= weight;
                     refuse_all(part, &full);
                     for later in &mut parts {
                         refuse_all(later.extract_if(.., is_as_large), &full);

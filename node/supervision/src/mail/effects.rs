@@ -26,7 +26,10 @@ impl Mail<'_> {
         };
         let stores_state = matches!(effects.state, StateChange::Replace(_));
         let targets: BTreeSet<_> = follow_ups.iter().map(|(to, ..)| to).chain(stores_state.then_some(at)).collect();
-        let sizes: Vec<_> = targets.into_iter().map(|to| (to.clone(), Size::of(self.cluster, at, to))).collect();
+        // A reply expires by itself.
+        let reply = effects.reply.as_ref().map_or(0, |reply| reply.len() as u64);
+        let size = |to: &Path| (to.clone(), Size::of(self.cluster, at, to).plus(reply));
+        let sizes: Vec<_> = targets.into_iter().map(size).collect();
         let mailbox = self.mailbox(at);
         match (key, effects.state) {
             _ if mailbox.is_being_purged() => {}

@@ -28,6 +28,11 @@ impl Size {
             bytes: sum.bytes + mailbox.bytes,
         })
     }
+
+    /// Adds what does not count as growth.
+    pub fn plus(self, bytes: u64) -> Self {
+        Self { bytes: self.bytes + bytes, ..self }
+    }
 }
 
 /// The limits that a mailbox exceeds by more than their own size.
@@ -35,6 +40,7 @@ impl Size {
 struct Excess {
     messages: bool,
     bytes: bool,
+    cluster_bytes: bool,
 }
 
 impl Excess {
@@ -44,12 +50,13 @@ impl Excess {
         };
         Self {
             messages: mailbox.count() > 2 * u64::from(mailbox.spec.max_messages),
-            bytes: mailbox.bytes > 2 * mailbox.spec.max_bytes || cluster.head.mail_bytes > 2 * MAX_MAIL_BYTES,
+            bytes: mailbox.bytes > 2 * mailbox.spec.max_bytes,
+            cluster_bytes: cluster.head.mail_bytes > 2 * MAX_MAIL_BYTES,
         }
     }
 
     fn any(&self) -> bool {
-        self.messages || self.bytes
+        self.messages || self.bytes || self.cluster_bytes
     }
 }
 
@@ -57,11 +64,15 @@ impl Mail<'_> {
     /// Pauses the mailbox `at` if a result has left `target` overfull. `before` is their size before that result.
     ///
     /// If the target is the mailbox itself, or waits for it, only an operator could end the pause. So the mailbox then
-    /// pauses only if the result has made the excess worse.
+    /// pauses only if the result has made the excess worse. That also holds for the limit of the whole cluster.
     pub(super) fn pause_if_overfull(&mut self, at: &Path, target: Path, before: Size) {
         let mut excess = Excess::of(self.cluster, &target);
-        if excess.any() && waits_for(self.cluster, &target, at) {
-            let after = Size::of(self.cluster, at, &target);
+        if !excess.any() {
+            return;
+        }
+        let after = Size::of(self.cluster, at, &target);
+        excess.cluster_bytes &= after.bytes > before.bytes;
+        if waits_for(self.cluster, &target, at) {
             excess.messages &= after.messages > before.messages;
             excess.bytes &= after.bytes > before.bytes;
         }

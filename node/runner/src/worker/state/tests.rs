@@ -263,16 +263,17 @@ fn effects_lose_a_reply_that_nobody_waits_for_and_reject_their_message_if_they_a
 
 #[test]
 fn a_worker_may_have_own_fields_with_the_names_of_effects_if_its_message_has_no_key() {
-    let mut scene = starting(&[1, 2, 3, 4, 5]);
+    let mut scene = starting(&[1, 2, 3, 4, 5, 6]);
     scene.lines();
     let mut word = |number: u64, fields: &str| {
         scene.say(&format!(r#"{{"type":"done","id":"m{number}",{fields}}}"#)).settlements.remove(0).word
     };
-    let own = [r#""state":"finished""#, r#""state":{"step":3}"#, r#""send":true"#, r#""send":[{"mail":"a"}]"#];
+    let own = [r#""state":"finished""#, r#""state":{"step":3}"#, r#""send":true"#, r#""send":[{"mail":"a"},["b"]]"#];
     for (number, fields) in (1..).zip(own) {
         assert_eq!(word(number, fields), Word::Done { reply: None }, "{fields}");
     }
     assert!(matches!(word(5, r#""send":[{"to":"/t/m"}]"#), Word::DoneWith(_)));
+    assert!(matches!(word(6, r#""send":[{"to":"/t/m"},null]"#), Word::Rejected { .. }));
 }
 
 #[test]
