@@ -77,6 +77,14 @@ fn a_node_that_has_slept_kills_its_children_although_its_guard_hangs() {
 }
 
 #[test]
+fn a_node_keeps_a_guard_whose_late_answers_have_arrived() {
+    let trace = simulate(
+        "--seeds 300471 --seconds 3 --faults 1109+1891:pause-guard:leader 1216+1784:suspend:n2 1898+1102:pause-guard:n4",
+    );
+    assert_eq!(trace.matches("the guard is killed").count(), 1, "{trace}");
+}
+
+#[test]
 fn a_node_that_has_slept_keeps_a_guard_that_works() {
     let trace = simulate("--seeds 2 --seconds 1 --faults 100+3000:suspend:n1");
     assert_in_order(&trace, &["silent beyond its lease", "n1: nothing is left of session", "a session is granted"]);

@@ -17,6 +17,8 @@ use crate::surroundings::{now, trace};
 
 /// A node must bear a shorter pause of its guard. Its own limit is half a lease.
 const LONG_PAUSE: Duration = Duration::from_millis(950);
+/// The time from the decision of a node to the death of its guard.
+const KILL_ON_ITS_WAY: Duration = Duration::from_millis(3);
 
 /// A guard with its children. It runs apart from its node, so it goes on while the node is paused or dead.
 pub struct Guard {
@@ -29,6 +31,8 @@ pub struct Guard {
     pub is_paused: bool,
     /// When it last ran, on the boot clock.
     last_ran: BootTime,
+    /// When it last hung.
+    last_hung: Option<BootTime>,
     /// The endings that its reapers have reported meanwhile.
     unread: Vec<GuardInput>,
     buffer: Vec<u8>,
@@ -51,6 +55,7 @@ impl Guard {
             is_killed: false,
             is_paused: false,
             last_ran: BootTime::after_boot(Duration::ZERO),
+            last_hung: None,
             unread: Vec::new(),
             buffer: vec![0; MESSAGE_LIMIT],
             outgoing: VecDeque::new(),
@@ -68,8 +73,13 @@ impl Guard {
         self.children.values_mut().for_each(|child| child.kill(at));
     }
 
-    /// Whether its node has a reason to kill it: it has been silent for long, or it has missed a deadline.
-    pub fn hangs(&self, clock: BootTime) -> bool {
+    /// Whether its node has a reason to kill it. The node may decide that just before the guard continues.
+    pub fn may_be_killed(&self, clock: BootTime) -> bool {
+        self.hangs(clock) || self.last_hung.is_some_and(|hung| clock <= hung.plus(KILL_ON_ITS_WAY))
+    }
+
+    /// Whether it has been silent for long, or has missed a deadline.
+    fn hangs(&self, clock: BootTime) -> bool {
         let has_missed_deadline = self.rules.next_deadline().is_some_and(|deadline| deadline <= clock);
         self.is_paused && (self.last_ran.plus(LONG_PAUSE) <= clock || has_missed_deadline)
     }
@@ -88,6 +98,7 @@ impl Guard {
             return;
         }
         if self.is_paused {
+            self.last_hung = self.hangs(clock).then_some(clock);
             return;
         }
         self.last_ran = clock;

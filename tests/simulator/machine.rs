@@ -222,7 +222,7 @@ impl Machine {
             let clock = PlayedHost(self.link.clone()).now();
             if self.link.kills_guard.swap(false, Ordering::Relaxed) {
                 guard.kill();
-                self.node.iter_mut().for_each(|node| node.may_end |= guard.hangs(clock));
+                self.node.iter_mut().for_each(|node| node.may_end |= guard.may_be_killed(clock));
             }
             guard.is_paused = self.condition.is_guard_paused && self.node.is_some() && !self.condition.is_paused;
             guard.step(clock, books);

@@ -256,7 +256,7 @@ impl<P: Processes> Runner<P> {
             }
             // Guard and lease are checked before any action. A process that was paused resumes here, and its session
             // may be over.
-            if let Some(silence) = self.silence(matches!(input, RunnerInput::Time)) {
+            if let Some(silence) = self.silence(&input) {
                 return Err(self.without_guard(silence, &mut feeds.children).await);
             }
             self.end_lease();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pando_protocol::session::Observation;
 use tokio::sync::mpsc;
 
-use super::{Runner, SessionState};
+use super::{Runner, RunnerInput, SessionState};
 use crate::error::{RunnerError, Silence};
 use crate::guard::messages::FromGuard;
 use crate::messages::{ChildEvent, ChildOrder, Processes};
@@ -40,14 +40,15 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Returns the message that the guard has failed to send in time, if any. `is_idle` says that no event waits to be
-    /// read.
-    pub(super) fn silence(&mut self, is_idle: bool) -> Option<Silence> {
+    /// Returns the message that the guard has failed to send in time, if any. `input` has just woken the runner.
+    pub(super) fn silence(&mut self, input: &RunnerInput) -> Option<Silence> {
         let now = self.processes.now();
-        if self.guard.is_silent(now) {
+        // A guard that continues after a pause sends several messages, and the overdue answer may be the last of them.
+        if self.guard.is_silent(now) && !matches!(input, RunnerInput::Child(_)) {
             return Some(Silence::Unanswered(self.guard.patience()));
         }
-        if is_idle && self.guard.fence_is_overdue(now) {
+        // Only if the timer has woken the runner, no event waits to be read.
+        if matches!(input, RunnerInput::Time) && self.guard.fence_is_overdue(now) {
             return Some(Silence::Unfenced);
         }
         let SessionState::Held(session) = &mut self.state else { return None };
