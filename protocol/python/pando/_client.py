@@ -181,7 +181,9 @@ class Client:
 
 def _close(node_sockets: NodeSockets, only_abandoned: bool = False) -> None:
     for (pid, loop), node_socket in list(node_sockets.items()):
-        if pid == os.getpid() and (not only_abandoned or node_socket.is_abandoned()) and node_sockets.pop((pid, loop), None):
+        if pid != os.getpid() or (only_abandoned and not node_socket.is_abandoned()):
+            continue
+        if node_sockets.pop((pid, loop), None) is not None:
             if loop.is_running():
                 loop.call_soon_threadsafe(node_socket.close)
             else:
