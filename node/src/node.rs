@@ -175,6 +175,7 @@ fn serve_api(
     if let Some((control, freshness)) = control.clone().zip(api.freshness.clone()) {
         let identify = crate::cluster_id::follow_state(peers.affiliation().clone(), control.clone(), freshness.clone());
         tasks.spawn(until_stopped(stop, identify));
+        tasks.spawn_on(until_stopped(stop, api.clone().fetch_files_of_moves(control.clone())), &Pool::Work.handle());
         let follow = crate::api::file_upkeep::run(resources.files.clone(), control, freshness);
         tasks.spawn_on(until_stopped(stop, follow), &Pool::Work.handle());
     }

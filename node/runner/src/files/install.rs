@@ -11,10 +11,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path as FilePath, PathBuf};
 
 use pando_protocol::files::{Checksum, ChildFile};
-use rustix::fs::{AtFlags, Mode, OFlags, mkdirat, openat, renameat, unlinkat};
-use rustix::io::Errno;
+use rustix::fs::{AtFlags, Mode, OFlags, openat, renameat, unlinkat};
 
 use super::folder::{FileFolder, SparingWriter, copy_checked};
+use super::writer::{FolderWriter, enter};
 
 /// The name of a file while it is being written.
 const PARTIAL: &str = ".pando-partial";
@@ -89,22 +89,14 @@ impl ChildFolder {
             fs::create_dir_all(&self.work)?;
         }
         let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
-        let mut folder = OwnedFd::from(File::open(&self.work)?);
-        for part in self.child.split('/').chain(above.split('/')).filter(|part| !part.is_empty()) {
-            if creates
-                && let Err(error) = mkdirat(&folder, part, Mode::from_raw_mode(0o755))
-                && error != Errno::EXIST
-            {
-                return Err(error.into());
-            }
-            folder = match openat(&folder, part, CAREFUL | OFlags::DIRECTORY, Mode::empty()) {
-                Err(Errno::NOTDIR | Errno::LOOP) => {
-                    return Err(io::Error::other(format!("{part:?} is a file or a symbolic link: remove it")));
-                }
-                opened => opened?,
-            };
-        }
-        Ok((folder, name))
+        let mut parts = self.child.split('/').chain(above.split('/')).filter(|part| !part.is_empty());
+        let work = OwnedFd::from(File::open(&self.work)?);
+        Ok((parts.try_fold(work, |folder, part| enter(&folder, part.as_ref(), creates))?, name))
+    }
+
+    /// Creates the folder, for writing packages into it.
+    pub fn writer(&self) -> io::Result<FolderWriter> {
+        self.parent("", true).map(|(folder, _)| FolderWriter::of_child(folder))
     }
 }
 
