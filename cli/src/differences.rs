@@ -22,7 +22,12 @@ pub fn render(differences: &[Difference], same: &str, colour: bool) -> String {
 }
 
 /// The same, with the text that `below` returns under each line.
-pub fn render_with(differences: &[Difference], same: &str, colour: bool, mut below: impl FnMut(&Difference) -> String) -> String {
+pub fn render_with(
+    differences: &[Difference],
+    same: &str,
+    colour: bool,
+    mut below: impl FnMut(&Difference) -> String,
+) -> String {
     if differences.is_empty() {
         return format!("{same}\n");
     }

@@ -13,7 +13,10 @@ use crate::{output, waiting};
 /// One line for each move.
 pub fn render(moves: &[Move]) -> String {
     let width = moves.iter().map(|one| one.path.as_str().len()).max().unwrap_or_default();
-    moves.iter().map(|Move { path, from, to }| format!("> {:width$}  moves from {from} to {to}\n", path.as_str())).collect()
+    moves
+        .iter()
+        .map(|Move { path, from, to }| format!("> {:width$}  moves from {from} to {to}\n", path.as_str()))
+        .collect()
 }
 
 /// Makes the moves, and returns how many were asked for. The cluster itself lets the workers of a pool take turns.

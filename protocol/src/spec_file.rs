@@ -31,9 +31,9 @@ mod keys;
 mod mistake;
 mod packing;
 mod places;
+mod scan;
 #[cfg(feature = "json")]
 mod schema;
-mod scan;
 mod sources;
 mod spelling;
 mod tables;
@@ -286,8 +286,9 @@ fn parse_sources(
         Format::Json => json::parse(text),
     };
     let document = document.map_err(|findings| characters::explain(text, findings));
-    document.and_then(|document| walk::tree(text, document, around)).map_err(|findings| {
-        SpecFileError::Mistakes { file_name: file_name.into(), mistakes: mistake::located(text, findings) }
+    document.and_then(|document| walk::tree(text, document, around)).map_err(|findings| SpecFileError::Mistakes {
+        file_name: file_name.into(),
+        mistakes: mistake::located(text, findings),
     })
 }
 

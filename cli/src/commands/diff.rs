@@ -47,7 +47,8 @@ impl DiffCommand {
     /// The file is wrong, or the cluster cannot be reached. With `--exit-code`, also if something differs.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let spec = self.input.read()?.bundle.spec;
-        let differs = with(target, async |connection| show_differences(connection, spec, self.keep_size, self.reading).await);
+        let differs =
+            with(target, async |connection| show_differences(connection, spec, self.keep_size, self.reading).await);
         if differs.await? && self.exit_code { Err(Failure::said(Code::Failed)) } else { Ok(()) }
     }
 }
@@ -56,7 +57,12 @@ impl DiffCommand {
 ///
 /// # Errors
 /// The cluster would refuse the spec, or cannot be reached.
-pub async fn show_differences(connection: &Connection, mut spec: TreeSpec, keeps_sizes: bool, reading: Reading) -> Result<bool, Failure> {
+pub async fn show_differences(
+    connection: &Connection,
+    mut spec: TreeSpec,
+    keeps_sizes: bool,
+    reading: Reading,
+) -> Result<bool, Failure> {
     if keeps_sizes {
         keep_sizes(connection, &mut spec).await?;
     }
@@ -86,7 +92,9 @@ pub async fn show_differences(connection: &Connection, mut spec: TreeSpec, keeps
 
 /// There are no values to show for a new tree, or if the cluster is too old to show its spec.
 async fn changed(connection: &Connection, mut new: TreeSpec) -> BTreeMap<Path, Vec<ChangedValue>> {
-    let Ok(old) = connection.spec(new.name.clone(), None, true).await.map(|read| read.value) else { return BTreeMap::new() };
+    let Ok(old) = connection.spec(new.name.clone(), None, true).await.map(|read| read.value) else {
+        return BTreeMap::new();
+    };
     // No valid spec has a hidden value.
     if old.check().is_err() {
         new.hide_secrets();

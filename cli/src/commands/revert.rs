@@ -74,7 +74,8 @@ impl RevertCommand {
         if !self.wait {
             return Ok(());
         }
-        let settled = waiting::until_deployed(connection, &root, begun, WaitLimit(self.timeout), None, Duration::ZERO).await?;
+        let settled =
+            waiting::until_deployed(connection, &root, begun, WaitLimit(self.timeout), None, Duration::ZERO).await?;
         output::emit(&waiting::whole(&root, &settled))
     }
 

@@ -56,7 +56,8 @@ impl Connection {
     /// The cluster cannot be reached, no majority can store a file, or a download fails.
     pub async fn send_files(&self, SpecSources { bundle, packages, .. }: &SpecSources) -> Result<(), Failure> {
         let small = bundle.contents.iter().map(|(file, content)| (*file, content.len()));
-        let sizes: BTreeMap<Checksum, usize> = small.chain(packages.iter().flat_map(|one| one.pieces.iter().copied())).collect();
+        let sizes: BTreeMap<Checksum, usize> =
+            small.chain(packages.iter().flat_map(|one| one.pieces.iter().copied())).collect();
         let mut transfer = Transfer { line: ProgressLine::new(), sent: 0, total: 0, reported: Instant::now() };
         if !sizes.is_empty() {
             let asked = self.file_call(FileCall::Missing(sizes.keys().copied().collect())).await?;
@@ -74,13 +75,20 @@ impl Connection {
         self.await_downloads(&bundle.spec, &mut transfer.line).await
     }
 
-    async fn send_pieces(&self, package: &LocalPackage, mut missing: BTreeSet<Checksum>, transfer: &mut Transfer) -> Result<(), Failure> {
+    async fn send_pieces(
+        &self,
+        package: &LocalPackage,
+        mut missing: BTreeSet<Checksum>,
+        transfer: &mut Transfer,
+    ) -> Result<(), Failure> {
         if missing.is_empty() {
             return Ok(());
         }
         let ((read, mut pieces), package) = (mpsc::channel(1), package.clone());
         let reader = tokio::task::spawn_blocking(move || {
-            package.read(|piece, content| (!missing.remove(&piece) || read.blocking_send(content).is_ok()) && !missing.is_empty())
+            package.read(|piece, content| {
+                (!missing.remove(&piece) || read.blocking_send(content).is_ok()) && !missing.is_empty()
+            })
         });
         let stored = stream::poll_fn(move |context| pieces.poll_recv(context)).map(async |content| {
             let length = content.len();

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt};
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use pando_protocol::added;
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::files::{Checksum, ChildFile, FileCall, FileReply, MAX_SENT_FILE, MAX_TREE_FILES};
@@ -57,7 +57,8 @@ impl Api {
         if let Operation::Apply(spec, _) = change.operation() {
             return self.admit_sent_files(control, spec).await;
         }
-        let (Change::Revert { tree, to, .. } | Change::Planned(PlannedChange::RevertKeepingSizes { tree, to, .. })) = change
+        let (Change::Revert { tree, to, .. } | Change::Planned(PlannedChange::RevertKeepingSizes { tree, to, .. })) =
+            change
         else {
             return Ok(());
         };
@@ -72,7 +73,8 @@ impl Api {
                 continue;
             }
             for file in process.files.iter().filter(|file| file.url.is_some()) {
-                let (suits, call) = (|node: &Node| process.place.require.is_subset(&node.labels), PeerFileCall::Download(file.clone()));
+                let (suits, call) =
+                    (|node: &Node| process.place.require.is_subset(&node.labels), PeerFileCall::Download(file.clone()));
                 downloads.push(self.download_ahead(control, child.clone(), suits, call).boxed());
             }
         }
@@ -159,7 +161,12 @@ impl Api {
         }
     }
 
-    async fn prepare_ahead(&self, control: &Control, child: Path, spec: Arc<ProcessSpec>) -> Result<Vec<NodeName>, Rejection> {
+    async fn prepare_ahead(
+        &self,
+        control: &Control,
+        child: Path,
+        spec: Arc<ProcessSpec>,
+    ) -> Result<Vec<NodeName>, Rejection> {
         let call = PeerFileCall::Prepare(spec.clone());
         let suits = |node: &Node| {
             let is_able = node.too_old_for(&spec).is_none() && node.can_enforce(spec.needed_abilities());

@@ -135,7 +135,9 @@ fn read_path(query: &Query) -> Option<Path> {
     match query {
         Query::Tree(path) | Query::Usage(path) | Query::Where(path) | Query::Mailboxes(path) => path.clone(),
         Query::Jobs(path) => path.clone(),
-        Query::Explain(path) | Query::History(path) | Query::Settled(path) | Query::Deployment(path) => Some(path.clone()),
+        Query::Explain(path) | Query::History(path) | Query::Settled(path) | Query::Deployment(path) => {
+            Some(path.clone())
+        }
         Query::Moves(MoveGoal::Rebalance(path)) => path.clone(),
         Query::Messages { of, .. }
         | Query::Message { of, .. }
@@ -245,6 +247,9 @@ fn deed(call: &Call) -> Deed {
             | Query::Members
             | Query::Diff(_)
             | Query::Settled(_)
+            | Query::Deployment(_)
+            | Query::Moves(_)
+            | Query::Spec { with_secrets: false, .. }
             | Query::Mailboxes(_)
             | Query::Messages { .. }
             | Query::Message { .. }
@@ -254,7 +259,7 @@ fn deed(call: &Call) -> Deed {
             | Query::DeadLetters { .. }
             | Query::DeadLetter { .. } => Deed::Look,
             Query::Asked { .. } => Deed::Produce,
-            Query::Tokens(_) => Deed::Operate,
+            Query::Tokens(_) | Query::Spec { with_secrets: true, .. } => Deed::Operate,
         },
         // Files may hold secrets, so a viewer cannot read them either.
         Call::Files(_) => Deed::Operate,
@@ -286,6 +291,7 @@ fn deed_of(change: &Change) -> Deed {
         | Operation::Job(..)
         | Operation::Scale { .. }
         | Operation::OnDemand(_)
+        | Operation::Planned(_)
         | Operation::Token(_)
         | Operation::Pause(_)
         | Operation::Resume(_)

@@ -20,8 +20,8 @@ use rustix::process::{Gid, Resource, Rlimit, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use super::messages::{Confinement, StartOrder};
-use super::{ownership, variable_file};
 use super::sys::accounts;
+use super::{ownership, variable_file};
 
 /// A [`Confinement`] for which only system calls of the new process remain.
 #[derive(Debug, Default)]
@@ -47,7 +47,9 @@ impl PreparedConfinement {
         let Confinement { run_as, umask, env_files, limits, cgroup, .. } = order.confinement.as_ref();
         let mut prepared = Self { umask: *umask, open_files: limits.open_files, ..Self::default() };
         for (name, file) in env_files {
-            let value = open_secret(file).and_then(read_secret).map_err(|error| format!("cannot read {name} from {file:?}: {error}"))?;
+            let value = open_secret(file)
+                .and_then(read_secret)
+                .map_err(|error| format!("cannot read {name} from {file:?}: {error}"))?;
             set_default(environment, name, &value);
         }
         add_variable_files(&order.confinement, environment)?;

@@ -122,7 +122,8 @@ fn become_runc(arguments: &[String]) -> Result<Infallible, String> {
     let [verb, plan, words @ ..] = arguments else { return Err(INTERNAL.into()) };
     let (plan, runc): (ContainerPlan, _) = (serde_json::from_str(plan).map_err(|_| INTERNAL)?, Runc::find()?);
     let lock = File::open(plan.image.join(SETTINGS_FILE)).map_err(cannot("open its image"))?;
-    let settings: ImageSettings = serde_json::from_reader(io::BufReader::new(&lock)).map_err(|error| error.to_string())?;
+    let settings: ImageSettings =
+        serde_json::from_reader(io::BufReader::new(&lock)).map_err(|error| error.to_string())?;
     let account = Account::look_up(&plan.image.join(CONTENT_FOLDER), &plan.run_as, &settings.user)?;
     let process = config::process(&plan, &settings, &account, words)?;
     if verb == "exec" {
@@ -132,10 +133,17 @@ fn become_runc(arguments: &[String]) -> Result<Infallible, String> {
         let described = format!("/proc/self/fd/{}", file.as_raw_fd());
         return Err(runc.command().args(["exec", "--process", &described, &runc.name(plan.run)]).exec().to_string());
     }
-    flock(&lock, FlockOperation::LockShared).and_then(|()| fcntl_setfd(&lock, FdFlags::empty())).map_err(cannot("lock its image"))?;
+    flock(&lock, FlockOperation::LockShared)
+        .and_then(|()| fcntl_setfd(&lock, FdFlags::empty()))
+        .map_err(cannot("lock its image"))?;
     runc.forget_ended(&plan);
     hand_over(&plan, &account).map_err(cannot("give its folder to its user"))?;
-    let cgroup = plan.cgroup.as_ref().map(RunCgroup::make_room_for_container).transpose().map_err(cannot("divide its cgroup"))?;
+    let cgroup = plan
+        .cgroup
+        .as_ref()
+        .map(RunCgroup::make_room_for_container)
+        .transpose()
+        .map_err(cannot("divide its cgroup"))?;
     let folder = plan.work.join(changes_folder(plan.run));
     let config = config::container(&plan, process, &folder.join("root"), cgroup.as_deref())?;
     mount_root(&folder, &plan.image.join(CONTENT_FOLDER)).map_err(cannot("mount its image with overlayfs"))?;

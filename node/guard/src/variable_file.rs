@@ -26,7 +26,8 @@ fn entry(text: &str) -> Result<(Option<Variable>, &str), &'static str> {
         return Ok((None, after_line));
     }
     let (before, plain) = line.split_once('=').ok_or("has no =: write NAME=VALUE")?;
-    let exported = before.strip_prefix("export").filter(|name| name.starts_with([' ', '\t']) && !name.trim().is_empty());
+    let exported =
+        before.strip_prefix("export").filter(|name| name.starts_with([' ', '\t']) && !name.trim().is_empty());
     let name = exported.unwrap_or(before).trim();
     if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
         return Err("has no valid name: use letters, digits and _");
@@ -61,7 +62,11 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), &'static str> {
     }
     let (rest, after) = chars.as_str().split_once('\n').unwrap_or((chars.as_str(), ""));
     let is_over = rest.trim().is_empty() || rest.trim_start().starts_with('#');
-    if is_over { Ok((value, after)) } else { Err("goes on after its closing quote: put the whole value into the quotes") }
+    if is_over {
+        Ok((value, after))
+    } else {
+        Err("goes on after its closing quote: put the whole value into the quotes")
+    }
 }
 
 #[cfg(test)]
@@ -72,8 +77,14 @@ mod tests {
     fn files_are_read_as_people_write_them() {
         let file = "\u{feff}# a comment\r\n\r\nexport A=1\r\n  B = two words # why\nC=\"x\\n\\\"y\\\" # \\d\"\n; old\n\
                     D='$HOME\nand more'  # why\nE=\nexport=a#b=c";
-        let expected =
-            [("A", "1"), ("B", "two words"), ("C", "x\n\"y\" # \\d"), ("D", "$HOME\nand more"), ("E", ""), ("export", "a#b=c")];
+        let expected = [
+            ("A", "1"),
+            ("B", "two words"),
+            ("C", "x\n\"y\" # \\d"),
+            ("D", "$HOME\nand more"),
+            ("E", ""),
+            ("export", "a#b=c"),
+        ];
         assert_eq!(parse(file.as_bytes()).unwrap(), expected.map(|(name, value)| (name.into(), value.into())));
     }
 

@@ -122,12 +122,19 @@ impl NodeFiles {
                 Some(content) => return PeerFileAnswer::Content(content),
                 None => Ok(BTreeSet::new()),
             },
-            PeerFileCall::Download(file) => match timeout(DOWNLOAD_POLL, self.downloads.finish(&file, Default::default())).await {
-                Ok(done) => done.map(|()| [file.checksum].into()),
-                Err(_) => Ok(BTreeSet::new()),
-            },
+            PeerFileCall::Download(file) => {
+                match timeout(DOWNLOAD_POLL, self.downloads.finish(&file, Default::default())).await {
+                    Ok(done) => done.map(|()| [file.checksum].into()),
+                    Err(_) => Ok(BTreeSet::new()),
+                }
+            }
             PeerFileCall::Prepare(spec) => {
-                let first = spec.files.iter().map(|file| file.checksum).chain(spec.all_packages().flat_map(|one| one.pieces.iter().copied())).next();
+                let first = spec
+                    .files
+                    .iter()
+                    .map(|file| file.checksum)
+                    .chain(spec.all_packages().flat_map(|one| one.pieces.iter().copied()))
+                    .next();
                 match timeout(DOWNLOAD_POLL, self.prepare(spec)).await {
                     Ok(done) => done.map(|()| first.into_iter().collect()),
                     Err(_) => Ok(BTreeSet::new()),

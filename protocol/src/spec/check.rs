@@ -64,7 +64,8 @@ impl TreeSpec {
             check.refuse(&root, "children", what);
         }
         if check.has_packages && check.mistakes.is_empty() && self.sent_files().len() > MAX_TREE_FILES {
-            let what = format!("its files need more than {MAX_TREE_FILES} pieces, which is about 4 GiB: use several trees");
+            let what =
+                format!("its files need more than {MAX_TREE_FILES} pieces, which is about 4 GiB: use several trees");
             check.refuse(&root, "children", what);
         }
         if check.mistakes.is_empty() {

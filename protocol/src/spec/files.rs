@@ -106,7 +106,9 @@ impl ProcessSpec {
             is_name && value.chars().all(|c| c == ' ' || c.is_ascii_graphic())
         };
         if let Some((name, _)) = headers().find(|header| !is_header(header)) {
-            return Some(format!("the header {name:?} is not possible: use letters, digits and - in its name, and ASCII in its value"));
+            return Some(format!(
+                "the header {name:?} is not possible: use letters, digits and - in its name, and ASCII in its value"
+            ));
         }
         let pieces: usize = self.all_packages().map(|package| package.pieces.len()).sum();
         if pieces > MAX_CHILD_PIECES || self.packages.len() > MAX_CHILD_FILES {

@@ -140,7 +140,14 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("on_exit" => process.on_exit = exit_rules())),
     (PROCESSES, key!("max_children" => max_children = integer(1..=MAX_SPAWNED))),
     (PROCESSES, key!("parameters" => process.on_demand = parameters())),
-    (PROCESSES, SpecKey { name: "count", read: |reader, element, member| reader.count(element, member), shape: shape!(count()) }),
+    (
+        PROCESSES,
+        SpecKey {
+            name: "count",
+            read: |reader, element, member| reader.count(element, member),
+            shape: shape!(count()),
+        },
+    ),
     (PROCESSES, key!("mailbox" => process.mailbox = mailbox())),
     (PROCESSES, key!("sends_to" => process.sends_to = dependencies())),
     (PROCESSES, key!("redirect_stderr" => process.redirect_stderr = boolean())),

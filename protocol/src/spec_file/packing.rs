@@ -64,7 +64,9 @@ impl LocalPackage {
         let mut cutter = Cutter { piece: Vec::new(), take, has_failed: false };
         let whole = |error| unreadable(&self.path, &error);
         match &self.entries {
-            None => File::open(&self.path).and_then(|mut file| io::copy(&mut file, &mut cutter)).map(drop).map_err(whole)?,
+            None => {
+                File::open(&self.path).and_then(|mut file| io::copy(&mut file, &mut cutter)).map_err(whole)?;
+            }
             Some(entries) => {
                 let mut archive = Builder::new(&mut cutter);
                 for entry in entries {

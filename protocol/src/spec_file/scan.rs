@@ -59,7 +59,8 @@ impl Exclusion {
 pub(super) fn scan(top: &Path, exclude: &[Exclusion], keep_links: bool) -> Result<Vec<Entry>, String> {
     let (mut entries, mut waiting) = (Vec::new(), vec![(top.to_owned(), String::new())]);
     let (mut files, mut bytes) = (0, 0);
-    let too_many = || format!("{top:?} has more than {MAX_PACKAGE_FILES} files or folders: leave some out with exclude");
+    let too_many =
+        || format!("{top:?} has more than {MAX_PACKAGE_FILES} files or folders: leave some out with exclude");
     while let Some((path, name)) = waiting.pop() {
         let metadata = if keep_links && !name.is_empty() { fs::symlink_metadata(&path) } else { fs::metadata(&path) };
         let metadata = metadata.map_err(|error| match path.is_symlink() {
@@ -90,7 +91,9 @@ pub(super) fn scan(top: &Path, exclude: &[Exclusion], keep_links: bool) -> Resul
             return Err(too_many());
         }
         if bytes > MAX_PACKAGE_BYTES {
-            return Err(format!("{top:?} is larger than 1 GiB: leave something out, or let the nodes download it from a URL"));
+            return Err(format!(
+                "{top:?} is larger than 1 GiB: leave something out, or let the nodes download it from a URL"
+            ));
         }
     }
     Ok(entries)

@@ -99,10 +99,18 @@ impl FileSources {
                 EntryKind::File { .. } | EntryKind::Folder { .. } | EntryKind::Link { .. } => return false,
             }
         }
-        earlier + files <= MAX_CHILD_FILES && self.files + files <= MAX_TREE_FILES && self.bytes + new_bytes <= MAX_SENT_BYTES
+        earlier + files <= MAX_CHILD_FILES
+            && self.files + files <= MAX_TREE_FILES
+            && self.bytes + new_bytes <= MAX_SENT_BYTES
     }
 
-    fn read_one_by_one(&mut self, from: &Path, to: &str, entries: &[Entry], keys: &FileKeys) -> Result<Vec<ChildFile>, String> {
+    fn read_one_by_one(
+        &mut self,
+        from: &Path,
+        to: &str,
+        entries: &[Entry],
+        keys: &FileKeys,
+    ) -> Result<Vec<ChildFile>, String> {
         let mut files = Vec::new();
         for Entry { path, name, mode, kind } in entries {
             match kind {

@@ -71,11 +71,12 @@ fn read(
     }
     keys.extend([("id".into(), CHILD.into()), ("restart".into(), "temporary".into())]);
     let text = json!({ "name": tree, "children": [keys] }).to_string();
-    let mut sources = parse_sources("the task", Format::Json, &text, around).map_err(|error| match error.mistakes() {
-        [] => error.to_string(),
-        // Nobody has seen the text, so its lines and columns would not help.
-        mistakes => mistakes.iter().map(sentence).collect::<Vec<_>>().join("; "),
-    })?;
+    let mut sources =
+        parse_sources("the task", Format::Json, &text, around).map_err(|error| match error.mistakes() {
+            [] => error.to_string(),
+            // Nobody has seen the text, so its lines and columns would not help.
+            mistakes => mistakes.iter().map(sentence).collect::<Vec<_>>().join("; "),
+        })?;
     for child in &mut sources.bundle.spec.root.children {
         if let Work::Process(process) = &mut child.work {
             Arc::make_mut(process).on_demand = Some(Box::new(OnDemand::Task { abandon_after }));

@@ -121,7 +121,8 @@ impl<'t> SpecReader<'t> {
         element: &Element,
         range: RangeInclusive<T>,
     ) -> Option<T> {
-        let value = self.number(element).and_then(|value| T::try_from(value).ok()).filter(|value| range.contains(value));
+        let value =
+            self.number(element).and_then(|value| T::try_from(value).ok()).filter(|value| range.contains(value));
         if value.is_none() {
             self.wrong(element, &format!("an integer from {} to {}", range.start(), range.end()));
         }

@@ -49,11 +49,20 @@ struct Filler {
 }
 
 impl Filler {
-    fn declare(&mut self, text: &str, KeyValue { key, key_span, element }: &KeyValue, given: &BTreeMap<String, String>) {
+    fn declare(
+        &mut self,
+        text: &str,
+        KeyValue { key, key_span, element }: &KeyValue,
+        given: &BTreeMap<String, String>,
+    ) {
         if key.is_empty() || !key.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c)) {
-            self.refuse(key_span, format!("{:?} is not the name of a variable: use letters, digits, _ and -", shortened(key)));
+            self.refuse(
+                key_span,
+                format!("{:?} is not the name of a variable: use letters, digits, _ and -", shortened(key)),
+            );
         }
-        let is_required = |entry: &KeyValue| entry.key == "required" && matches!(entry.element.value, ElementValue::Boolean(true));
+        let is_required =
+            |entry: &KeyValue| entry.key == "required" && matches!(entry.element.value, ElementValue::Boolean(true));
         let default = match &element.value {
             ElementValue::Text(value) => Some(value.clone()),
             ElementValue::Integer(_) | ElementValue::Decimal | ElementValue::Boolean(_) => {
@@ -66,7 +75,10 @@ impl Filler {
             }
         };
         let value = given.get(key).cloned().or(default).unwrap_or_else(|| {
-            self.refuse(key_span, format!("the variable {key} has no value: add --var {key}=VALUE, or give it a default"));
+            self.refuse(
+                key_span,
+                format!("the variable {key} has no value: add --var {key}=VALUE, or give it a default"),
+            );
             String::new()
         });
         self.values.insert(key.clone(), value);
@@ -114,7 +126,8 @@ impl Filler {
     }
 
     fn unknown(&mut self, span: &TextSpan, name: &str, subject: &str) {
-        let what = format!("{subject} the variable {:?}, but the spec does not declare it under variables", shortened(name));
+        let what =
+            format!("{subject} the variable {:?}, but the spec does not declare it under variables", shortened(name));
         // A spec with thousands of mistakes is refused quickly.
         let known = self.values.keys().map(String::as_str).take(if self.findings.len() < 20 { 200 } else { 0 });
         self.findings.push(RawMistake { nearest: nearest(name, known), ..RawMistake::new(span.clone(), what) });

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::variables::substitute;
-use super::{SpecBundle, SpecSources, Surroundings};
 use super::document::{Element, ElementValue, TextSpan};
 use super::keys::{self, MemberKeys, MemberKind};
 use super::mistake::RawMistake;
 use super::tables::is_misspelled;
 use super::values::{SpecReader, TableEntries};
+use super::variables::substitute;
+use super::{SpecBundle, SpecSources, Surroundings};
 use crate::ids::{ChildId, Path, TreeName};
 use crate::spec::{
     Backoff, ChildSpec, Intensity, MAX_BACKOFF, Pool, ProcessSpec, SpecMistake, SupervisorSpec, TreeSpec, Work,
@@ -29,7 +29,11 @@ mod schedules;
 mod template;
 
 /// The tree that the document describes, checked as a whole; or every mistake in it.
-pub(super) fn tree(text: &str, mut document: Element, around: Surroundings<'_>) -> Result<SpecSources, Vec<RawMistake>> {
+pub(super) fn tree(
+    text: &str,
+    mut document: Element,
+    around: Surroundings<'_>,
+) -> Result<SpecSources, Vec<RawMistake>> {
     let (mut reader, options) = (SpecReader::new(text, Path::root(&placeholder(0))), around.options.cloned());
     (reader.sources.folder, reader.sources.may_pack) = (around.folder.map(Into::into), options.is_some());
     let options = options.unwrap_or_default();

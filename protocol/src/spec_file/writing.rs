@@ -99,7 +99,8 @@ fn single_values(keys: Keys) -> BTreeMap<String, String> {
 /// A file or package with a short checksum.
 fn summary(mut entry: Value) -> String {
     if let Some(table) = entry.as_object_mut() {
-        let of_pieces = table.remove("pieces").map(|all| crate::files::Checksum::of(all.to_string().as_bytes()).to_string());
+        let of_pieces =
+            table.remove("pieces").map(|all| crate::files::Checksum::of(all.to_string().as_bytes()).to_string());
         let checksum = table.remove("sha256").and_then(|text| text.as_str().map(String::from)).or(of_pieces);
         table.extend(checksum.map(|text| ("content".into(), text[..12].into())));
     }
@@ -112,8 +113,11 @@ fn inline(value: &Value) -> String {
         Value::Array(items) => format!("[{}]", Vec::from_iter(items.iter().map(inline)).join(", ")),
         Value::Object(table) if table.is_empty() => "{}".into(),
         Value::Object(table) => {
-            let is_bare = |key: &str| !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
-            let entry = |(key, value): (&String, _)| format!("{} = {}", if is_bare(key) { key.clone() } else { quoted(key) }, inline(value));
+            let is_bare =
+                |key: &str| !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+            let entry = |(key, value): (&String, _)| {
+                format!("{} = {}", if is_bare(key) { key.clone() } else { quoted(key) }, inline(value))
+            };
             format!("{{ {} }}", Vec::from_iter(table.iter().map(entry)).join(", "))
         }
         other => other.to_string(),

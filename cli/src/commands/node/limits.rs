@@ -16,7 +16,11 @@ pub fn render(rows: &[NodeRow], colour: bool) -> String {
             None => vec!["it has not reported its limits: it or a voter may be too old"],
             Some(_) => {
                 let lacks = [(user, "it does not run as root"), (images || !user, "it lacks runc or CAP_SYS_ADMIN")];
-                cgroup_problem.as_deref().into_iter().chain(lacks.into_iter().filter(|(has, _)| !has).map(|(_, why)| why)).collect()
+                cgroup_problem
+                    .as_deref()
+                    .into_iter()
+                    .chain(lacks.into_iter().filter(|(has, _)| !has).map(|(_, why)| why))
+                    .collect()
             }
         };
         let files = if open_files == 0 { can(false) } else { format!("up to {open_files}").into() };

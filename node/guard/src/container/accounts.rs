@@ -20,7 +20,8 @@ impl Account {
         let (default_user, default_group) = default.split_once(':').unwrap_or((default, ""));
         let default_group = Some(default_group).filter(|name| user.is_none() && !name.is_empty());
         let name = user.as_deref().unwrap_or(if default_user.is_empty() { "0" } else { default_user });
-        let [users, groups] = ["etc/passwd", "etc/group"].map(|file| fs::read_to_string(root.join(file)).unwrap_or_default());
+        let [users, groups] =
+            ["etc/passwd", "etc/group"].map(|file| fs::read_to_string(root.join(file)).unwrap_or_default());
         let unknown = |kind, name: &str| format!("its image has no {kind} {name:?}: use one that it has, or a number");
         let entry = find(&users, name);
         let uid = id_of(name, entry.as_deref()).ok_or_else(|| unknown("user", name))?;
@@ -29,7 +30,8 @@ impl Account {
             Some(group) => id_of(group, find(&groups, group).as_deref()).ok_or_else(|| unknown("group", group))?,
             None => field(3).and_then(|gid| gid.parse().ok()).unwrap_or(uid),
         };
-        let has_user = |fields: &Vec<&str>| fields.get(3).is_some_and(|all| all.split(',').any(|one| Some(one) == field(0)));
+        let has_user =
+            |fields: &Vec<&str>| fields.get(3).is_some_and(|all| all.split(',').any(|one| Some(one) == field(0)));
         let further = rows(&groups).filter(has_user).filter_map(|fields| fields.get(2)?.parse().ok());
         Ok(Self { uid, gid, groups: [gid].into_iter().chain(further).collect(), home: field(5).unwrap_or("/").into() })
     }

@@ -12,21 +12,37 @@ use super::{ContainerPlan, ImageSettings};
 const USUAL_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// What root may do in a container. Images use these to own their files and to change to their user.
 const CAPABILITIES: [&str; 10] = [
-    "CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_FOWNER", "CAP_FSETID", "CAP_KILL", "CAP_NET_BIND_SERVICE", "CAP_SETGID",
-    "CAP_SETPCAP", "CAP_SETUID", "CAP_SYS_CHROOT",
+    "CAP_CHOWN",
+    "CAP_DAC_OVERRIDE",
+    "CAP_FOWNER",
+    "CAP_FSETID",
+    "CAP_KILL",
+    "CAP_NET_BIND_SERVICE",
+    "CAP_SETGID",
+    "CAP_SETPCAP",
+    "CAP_SETUID",
+    "CAP_SYS_CHROOT",
 ];
 
 /// The main process or a probe. Its variables are those of this process, on top of those of the image.
-pub(super) fn process(plan: &ContainerPlan, image: &ImageSettings, account: &Account, words: &[String]) -> Result<Value, String> {
+pub(super) fn process(
+    plan: &ContainerPlan,
+    image: &ImageSettings,
+    account: &Account,
+    words: &[String],
+) -> Result<Value, String> {
     let arguments = if words.is_empty() { &image.command } else { words };
     if arguments.is_empty() {
         return Err("its image names no program: add the key command".into());
     }
     let mut env = BTreeMap::from([("PATH".to_owned(), USUAL_PATH.to_owned()), ("HOME".into(), account.home.clone())]);
-    env.extend(image.env.iter().filter_map(|entry| entry.split_once('=')).map(|(name, value)| (name.into(), value.into())));
+    env.extend(
+        image.env.iter().filter_map(|entry| entry.split_once('=')).map(|(name, value)| (name.into(), value.into())),
+    );
     for (name, value) in std::env::vars_os() {
         let name = name.to_string_lossy().into_owned();
-        let value = value.into_string().map_err(|_| format!("runc cannot pass on {name}, because its value is not UTF-8"))?;
+        let value =
+            value.into_string().map_err(|_| format!("runc cannot pass on {name}, because its value is not UTF-8"))?;
         env.insert(name, value);
     }
     let cwd = match &plan.cwd {
@@ -45,7 +61,12 @@ pub(super) fn process(plan: &ContainerPlan, image: &ImageSettings, account: &Acc
 }
 
 /// The whole container. It shares the network of its node.
-pub(super) fn container(plan: &ContainerPlan, process: Value, root: &Path, cgroup: Option<&Path>) -> Result<Value, String> {
+pub(super) fn container(
+    plan: &ContainerPlan,
+    process: Value,
+    root: &Path,
+    cgroup: Option<&Path>,
+) -> Result<Value, String> {
     let special = [
         ("/proc", "proc", "nosuid,noexec,nodev"),
         ("/dev", "tmpfs", "nosuid,mode=755,size=65536k"),

@@ -8,8 +8,8 @@ use pando_protocol::spec::{Command, ProcessSpec};
 
 use super::environment::{BaseEnvironment, RunIdentity, Sockets, inherited};
 use crate::files::unpacked_folder;
-use crate::guard::container::ContainerPlan;
 use crate::guard::cgroups::{Cgroups, RunCgroup};
+use crate::guard::container::ContainerPlan;
 use crate::guard::messages::{Confinement, Outlives, RunId, StartOrder};
 use crate::own_folder;
 

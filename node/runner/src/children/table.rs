@@ -258,7 +258,8 @@ impl RunTable {
 
     /// The child and the spec of a run that has a process and is not being stopped.
     pub fn running(&self, incarnation: Incarnation) -> Option<(&Path, &Arc<ProcessSpec>)> {
-        let run = self.runs.get(&incarnation).filter(|run| run.process.is_some() && run.end.is_none() && !run.stopping)?;
+        let run =
+            self.runs.get(&incarnation).filter(|run| run.process.is_some() && run.end.is_none() && !run.stopping)?;
         Some((&run.path, &run.spec))
     }
 

@@ -84,7 +84,11 @@ impl Unpacker {
             EntryType::XGlobalHeader => return Ok(()),
             // runc provides the devices.
             _ if self.has_layers => return Ok(()),
-            _ => return Err(io::Error::other("it is a pipe or a device, but only files, folders and links are unpacked")),
+            _ => {
+                return Err(io::Error::other(
+                    "it is a pipe or a device, but only files, folders and links are unpacked",
+                ));
+            }
         };
         if self.has_layers {
             let id = |id: io::Result<u64>| id.ok().and_then(|id| u32::try_from(id).ok()).filter(|id| *id != u32::MAX);
@@ -106,7 +110,8 @@ impl Unpacker {
             // Some Windows programs separate folders with backslashes.
             let name = String::from_utf8_lossy(entry.name_raw()).replace('\\', "/");
             let (is_folder, is_link, size) = (name.ends_with('/'), entry.is_symlink(), entry.size());
-            let mode = entry.unix_mode().filter(|mode| mode & 0o777 != 0).unwrap_or(if is_folder { 0o755 } else { 0o644 });
+            let mode =
+                entry.unix_mode().filter(|mode| mode & 0o777 != 0).unwrap_or(if is_folder { 0o755 } else { 0o644 });
             let mut write = || {
                 let Some(path) = self.admit(name.as_ref())? else { return Ok(()) };
                 if is_link {
@@ -131,14 +136,19 @@ impl Unpacker {
         let deleted = match last.as_bytes() {
             _ if !self.has_layers => return Ok(Some(path)),
             OPAQUE => self.writer.names_in(folder)?,
-            name if let Some(rest) = name.strip_prefix(WHITEOUT) => vec![below(std::ffi::OsStr::from_bytes(rest).as_ref())?],
+            name if let Some(rest) = name.strip_prefix(WHITEOUT) => {
+                vec![below(std::ffi::OsStr::from_bytes(rest).as_ref())?]
+            }
             _ => {
                 self.of_layer.extend(path.ancestors().map(Path::to_owned));
                 return Ok(Some(path));
             }
         };
         let deleted = deleted.iter().filter(|name| name.file_name().is_some()).map(|name| folder.join(name));
-        deleted.filter(|path| !self.of_layer.contains(path)).try_for_each(|path| self.writer.remove(&path)).map(|()| None)
+        deleted
+            .filter(|path| !self.of_layer.contains(path))
+            .try_for_each(|path| self.writer.remove(&path))
+            .map(|()| None)
     }
 
     fn file(&mut self, path: &Path, content: &mut impl Read, size: u64) -> io::Result<File> {

@@ -57,12 +57,16 @@ impl Parts {
             [true, _] => self.json("manifest.json".as_ref())?,
             [false, true] => self.images_of_index("index.json".as_ref(), MAX_INDEXES)?,
             [false, false] => {
-                return Err(io::Error::other("it is not an image: make the archive with `docker save`, not `docker export`"));
+                return Err(io::Error::other(
+                    "it is not an image: make the archive with `docker save`, not `docker export`",
+                ));
             }
         };
         match images.len() {
             1 => Ok(images.remove(0)),
-            count => Err(io::Error::other(format!("it has {count} images for linux/{}: save exactly one", Arch::default()))),
+            count => {
+                Err(io::Error::other(format!("it has {count} images for linux/{}: save exactly one", Arch::default())))
+            }
         }
     }
 
@@ -70,7 +74,11 @@ impl Parts {
     fn images_of_index(&self, index: &Path, depth_left: usize) -> io::Result<Vec<ImageFiles>> {
         let (index, mut images): (ImageIndex, _) = (self.json(index)?, Vec::new());
         for entry in index.manifests() {
-            if entry.platform().as_ref().is_some_and(|it| (it.os(), it.architecture()) != (&Os::Linux, &Arch::default())) {
+            if entry
+                .platform()
+                .as_ref()
+                .is_some_and(|it| (it.os(), it.architecture()) != (&Os::Linux, &Arch::default()))
+            {
                 continue;
             }
             let kind = entry.media_type().to_string();
@@ -78,7 +86,10 @@ impl Parts {
                 images.extend(self.images_of_index(&blob(entry), depth_left - 1)?);
             } else {
                 let manifest: ImageManifest = self.json(&blob(entry))?;
-                images.push(ImageFiles { config: blob(manifest.config()), layers: manifest.layers().iter().map(blob).collect() });
+                images.push(ImageFiles {
+                    config: blob(manifest.config()),
+                    layers: manifest.layers().iter().map(blob).collect(),
+                });
             }
             // Several tags may name one image.
             images.dedup_by(|one, other| one.config == other.config);

@@ -50,7 +50,10 @@ impl NodeFiles {
         }
         let (data, spec) = (self.data.clone(), spec.clone());
         let install = move |folder: super::ChildFolder| {
-            folder.writer().and_then(|mut child| unpacked::install(&data, &spec.packages, &mut child)).map_err(cannot_write)
+            folder
+                .writer()
+                .and_then(|mut child| unpacked::install(&data, &spec.packages, &mut child))
+                .map_err(cannot_write)
         };
         self.in_folder(child, install).await
     }
@@ -71,7 +74,10 @@ impl NodeFiles {
                 pieces.push((checksum, files.source(&piece, &spec).await?));
             }
             let _turn = files.unpacking_turn.lock().await;
-            let unpack = move || unpacked::unpack(package.kind, &pieces, &target).map_err(|error| format!("cannot unpack {name:?}: {error}"));
+            let unpack = move || {
+                unpacked::unpack(package.kind, &pieces, &target)
+                    .map_err(|error| format!("cannot unpack {name:?}: {error}"))
+            };
             on_own_thread(unpack).await
         };
         self.unpacking.finish(key, work).await

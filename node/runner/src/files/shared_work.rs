@@ -22,7 +22,11 @@ impl<K> Default for SharedWork<K> {
 
 impl<K: Ord + Clone + Send + 'static> SharedWork<K> {
     /// Waits for the work with this key. `work` runs only if none is under way.
-    pub async fn finish(&self, key: K, work: impl Future<Output = Result<(), String>> + Send + 'static) -> Result<(), String> {
+    pub async fn finish(
+        &self,
+        key: K,
+        work: impl Future<Output = Result<(), String>> + Send + 'static,
+    ) -> Result<(), String> {
         let begin = || {
             let ((report, outcome), all, key) = (watch::channel(None), self.clone(), key.clone());
             Pool::Work.handle().spawn(async move {

@@ -109,7 +109,8 @@ pub(super) fn install(data: &Path, packages: &[Package], child: &mut FolderWrite
 }
 
 fn heading(data: &Path, packages: &[Package]) -> String {
-    let named: String = packages.iter().map(|one| format!("{:?}{}\0", unpacked_folder(data, one).file_name(), one.to)).collect();
+    let named: String =
+        packages.iter().map(|one| format!("{:?}{}\0", unpacked_folder(data, one).file_name(), one.to)).collect();
     format!("{}\0", Checksum::of(named.as_bytes()))
 }
 

@@ -8,9 +8,9 @@ use pando_protocol::spec::CheckHeaders;
 use tokio::time::Instant;
 use ureq::http::{Response, Uri};
 use ureq::tls::{RootCerts, TlsConfig};
+use ureq::typestate::WithoutBody;
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Buffers, ConnectionDetails, Connector, DefaultConnector, NextTimeout, Transport};
-use ureq::typestate::WithoutBody;
 use ureq::{Agent, Body, Error, Proxy, RequestBuilder};
 
 use super::proxies::{Variables, proxy_for};

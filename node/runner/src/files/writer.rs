@@ -100,11 +100,12 @@ impl FolderWriter {
     /// Removes an entry if it is there.
     pub fn remove(&mut self, path: &Path) -> io::Result<()> {
         let replaces_folders = self.replaces_folders;
-        let removed = self.parent(path, false).and_then(|(above, name)| match unlinkat(above, name, AtFlags::empty()) {
-            Err(Errno::ISDIR) if replaces_folders => fs::remove_dir_all(pinned(above).join(name)),
-            Err(Errno::ISDIR) => Ok(unlinkat(above, name, AtFlags::REMOVEDIR)?),
-            other => Ok(other?),
-        });
+        let removed =
+            self.parent(path, false).and_then(|(above, name)| match unlinkat(above, name, AtFlags::empty()) {
+                Err(Errno::ISDIR) if replaces_folders => fs::remove_dir_all(pinned(above).join(name)),
+                Err(Errno::ISDIR) => Ok(unlinkat(above, name, AtFlags::REMOVEDIR)?),
+                other => Ok(other?),
+            });
         removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
     }
 
@@ -127,7 +128,10 @@ impl FolderWriter {
     fn open(&mut self, folder: &Path, creates: bool) -> io::Result<&OwnedFd> {
         let opened = match self.last.take().filter(|(known, _)| known == folder) {
             Some(known) => known,
-            None => (folder.into(), folder.iter().try_fold(self.root.try_clone()?, |above, part| enter(&above, part, creates))?),
+            None => (
+                folder.into(),
+                folder.iter().try_fold(self.root.try_clone()?, |above, part| enter(&above, part, creates))?,
+            ),
         };
         Ok(&self.last.insert(opened).1)
     }

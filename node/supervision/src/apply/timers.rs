@@ -62,7 +62,11 @@ fn one_by_one(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
 fn give_up(cluster: &mut Cluster, wall: u64, timer: &DueTimer) -> Vec<Event> {
     let mut change = Transition::new(cluster, wall);
     let path = match timer {
-        DueTimer::Member(_, path) | DueTimer::Mailbox(_, path) | DueTimer::Pace(path) | DueTimer::Task(path) | DueTimer::Rest(path) => path,
+        DueTimer::Member(_, path)
+        | DueTimer::Mailbox(_, path)
+        | DueTimer::Pace(path)
+        | DueTimer::Task(path)
+        | DueTimer::Rest(path) => path,
         DueTimer::Departure(Departure { node, .. }) => {
             let text = format!("a rule panicked while the children of {node} ended: please report this bug");
             change.event(EventKind::RulePanicked, None, Some(node), text);
@@ -119,7 +123,9 @@ impl DueTimer {
             Self::Task(root) => cluster.tasks.remove(root),
             Self::Rest(pool) => {
                 cluster.index.turns.set_rest(pool, None);
-                if let Some(Body::Supervisor(pool)) = cluster.members.get_mut(pool).map(|at| &mut Arc::make_mut(at).body) {
+                if let Some(Body::Supervisor(pool)) =
+                    cluster.members.get_mut(pool).map(|at| &mut Arc::make_mut(at).body)
+                {
                     pool.rests_until = None;
                 }
             }

@@ -28,7 +28,8 @@ impl Transition<'_> {
         for id in Vec::from_iter(self.cluster.spawned_below(at).cloned()) {
             let (path, node) = (at.child(&id), id.as_str().parse().ok().and_then(|name| nodes.get::<NodeName>(&name)));
             // A node that shuts down stops its runs in order, and a run on a silent node may come back.
-            let is_up_to_its_node = node.is_some_and(|node| node.current.is_none()) && self.cluster.run(&path).is_some();
+            let is_up_to_its_node =
+                node.is_some_and(|node| node.current.is_none()) && self.cluster.run(&path).is_some();
             if !node.is_some_and(|node| is_wanted(node)) && !is_up_to_its_node {
                 leave_rollout(self, &path);
                 self.remove(&path, None);

@@ -134,7 +134,11 @@ impl Transition<'_> {
     /// Whether a run waits for its files at a node that can still take it.
     fn is_fetching(&self, path: &Path) -> bool {
         let Some(Obstacle::Files(_, node, _)) = awaited_files(self.cluster, path) else { return false };
-        self.cluster.nodes.get(&node).zip(self.cluster.process(path)).is_some_and(|(node, process)| takes(node, process))
+        self.cluster
+            .nodes
+            .get(&node)
+            .zip(self.cluster.process(path))
+            .is_some_and(|(node, process)| takes(node, process))
     }
 
     /// Whether the nodes that are reserved for these runs have their files. The other nodes are asked to get them.

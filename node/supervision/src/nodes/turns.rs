@@ -89,7 +89,7 @@ impl Transition<'_> {
             return;
         }
         self.update_index();
-        if self.cluster.index.turns.is_idle() && self.cluster.index.leaving.lines().next().is_none() {
+        if self.cluster.index.turns.is_idle() && self.cluster.index.leaving.is_empty() {
             return;
         }
         let mut takers = BTreeSet::new();
@@ -183,7 +183,8 @@ impl Transition<'_> {
 
     fn has_stand_in(&mut self, worker: &Path) -> bool {
         let Some(pool) = pool_of(self.cluster, worker).cloned() else { return true };
-        self.cluster.index.turns.spares.contains(worker) || self.provide_spares(&pool, pace_of(self.cluster, &pool).extra)
+        self.cluster.index.turns.spares.contains(worker)
+            || self.provide_spares(&pool, pace_of(self.cluster, &pool).extra)
     }
 
     /// A worker has become ready. If others wait for their turn, it must first stay so for `healthy_for`.

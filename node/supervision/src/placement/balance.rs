@@ -48,7 +48,9 @@ pub fn moves(cluster: &Cluster, goal: &MoveGoal) -> Vec<Move> {
         let before = found.len();
         candidates.retain(|path| {
             let must_leave = matches!(goal, MoveGoal::Leave(_));
-            let Some((from, to, session)) = better_node(change.cluster, path, &leaving, must_leave) else { return true };
+            let Some((from, to, session)) = better_node(change.cluster, path, &leaving, must_leave) else {
+                return true;
+            };
             change.reserve(path, to.clone(), session);
             *leaving.entry(from.clone()).or_default() += 1;
             found.push(Move { path: (*path).clone(), from, to });
@@ -78,7 +80,8 @@ fn better_node(
         (rank, *name, node.current)
     });
     // A node that has failed to start the child would fail again. Of equal nodes the first wins, and that is its own.
-    let usable = ranks.filter(|(rank, name, _)| if *name == here { !must_leave } else { rank.penalty == 0 && !rank.has_refused });
+    let usable = ranks
+        .filter(|(rank, name, _)| if *name == here { !must_leave } else { rank.penalty == 0 && !rank.has_refused });
     let (_, best, session) = usable.min_by_key(|(rank, ..)| *rank).filter(|(_, name, _)| *name != here)?;
     Some((here.clone(), best.clone(), session?))
 }

@@ -26,7 +26,9 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
         is_its_node(path, process, name) && colocation.as_ref().is_none_or(|together| together.fits(name, node))
     });
     let Some(fits) = fits else {
-        if let Some((name, node)) = cluster.nodes.iter().find(|(name, _)| process.spec.on_every_node && is_its_node(path, process, name)) {
+        if let Some((name, node)) =
+            cluster.nodes.iter().find(|(name, _)| process.spec.on_every_node && is_its_node(path, process, name))
+        {
             return Err(format!("its node {name} {}", obstacle(node, process).unwrap_or_default()));
         }
         return Err(nothing_fits(cluster, process, |name, node| colocation.as_ref()?.obstacle(name, node)));

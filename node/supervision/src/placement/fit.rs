@@ -76,9 +76,7 @@ pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Proc
     let penalty = penalties.map(|refusal| refusal.count_at(cluster.head.now)).fold(0, u32::saturating_add);
     let children: usize = node.sessions.values().map(|session| session.assigned.len() + session.kept.len()).sum();
     let incoming = cluster.incoming(name) as usize;
-    let is_destination = |process: &&Process| {
-        matches!(&process.phase, ProcessPhase::Assigned(run) if run.destination().is_some_and(|to| to.node == *name))
-    };
+    let is_destination = |process: &&Process| matches!(&process.phase, ProcessPhase::Assigned(run) if run.destination().is_some_and(|to| to.node == *name));
     Rank {
         is_no_destination: !all.iter().any(is_destination),
         has_refused: all.iter().any(|process| process.refused_by.contains(name)),
@@ -90,7 +88,12 @@ pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Proc
 }
 
 /// For each of `nodes`, the siblings of a child that are near it.
-pub(crate) fn crowds(cluster: &Cluster, path: &Path, spec: &ProcessSpec, nodes: &[(&NodeName, &Node)]) -> Vec<(u32, u32)> {
+pub(crate) fn crowds(
+    cluster: &Cluster,
+    path: &Path,
+    spec: &ProcessSpec,
+    nodes: &[(&NodeName, &Node)],
+) -> Vec<(u32, u32)> {
     let near = spec.place.spread.as_ref().map(|key| cluster.siblings_near(path, key, nodes));
     near.unwrap_or_else(|| vec![0; nodes.len()]).into_iter().zip(cluster.workers_on(path, nodes)).collect()
 }

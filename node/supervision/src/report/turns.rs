@@ -7,7 +7,7 @@ use pando_protocol::ids::{Incarnation, NodeName, Path};
 use pando_protocol::spec::ProcessSpec;
 
 use crate::placement::choice::choose;
-use crate::state::cluster::{Cluster, FileArrival, Run, Wish};
+use crate::state::cluster::{Cluster, FileArrival, Member, Run, Wish};
 use crate::state::queries::is_drained;
 use crate::state::subtree::within;
 use crate::state::text::human;
@@ -70,7 +70,7 @@ pub(super) fn what_a_turn_waits_for(cluster: &Cluster, path: &Path, run: &Run) -
 
 pub(super) fn describe(cluster: &Cluster, obstacle: &Obstacle) -> String {
     match obstacle {
-        Obstacle::Away(worker) if cluster.member(worker).is_some_and(|member| member.has_failed_alone()) => {
+        Obstacle::Away(worker) if cluster.member(worker).is_some_and(Member::has_failed_alone) => {
             format!("{worker} has failed; start it again, or go on without it after `pando stop {worker}`")
         }
         Obstacle::Away(worker) => format!("{worker} must be healthy first"),

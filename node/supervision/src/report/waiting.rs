@@ -57,8 +57,7 @@ impl WaitReasons {
         upwards(path).find_map(|at| {
             let above = at.parent()?;
             cluster.supervisor(&above).filter(|above| above.is_stopping() || above.taken_down().contains(at.name()))?;
-            let first =
-                self.going_down.entry(above).or_insert_with_key(|above| next_to_stop(cluster, above));
+            let first = self.going_down.entry(above).or_insert_with_key(|above| next_to_stop(cluster, above));
             first.clone().filter(|first| *first != at)
         })
     }

@@ -88,7 +88,9 @@ impl TreePorts {
             let (spec, count) = match &child.work {
                 Work::Process(spec) => (spec, 1),
                 Work::Pool(pool) if pool.process.on_every_node => (&pool.process, 1),
-                Work::Pool(pool) => (&pool.process, pool.count.saturating_add(policies.spares_of(&at.child(&child.id)))),
+                Work::Pool(pool) => {
+                    (&pool.process, pool.count.saturating_add(policies.spares_of(&at.child(&child.id))))
+                }
                 Work::Supervisor(below) => {
                     self.add(&at.child(&child.id), below, policies);
                     continue;

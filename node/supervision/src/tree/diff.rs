@@ -166,7 +166,10 @@ fn compare_supervisor(
                 });
             }
             for gone in leaving.into_iter().map(|id| path.child(id)) {
-                if cluster.member(&gone).is_some_and(|member| (!member.removed && !member.is_spare()) || member.is_converting()) {
+                if cluster
+                    .member(&gone)
+                    .is_some_and(|member| (!member.removed && !member.is_spare()) || member.is_converting())
+                {
                     found.push(Difference::new(gone, DifferenceKind::Removed));
                 }
             }

@@ -156,7 +156,10 @@ impl Transition<'_> {
             }
         }
         self.to_turn.insert(pool);
-        Some(vec![Difference { at_once: Some(policy.at_once), ..Difference::new(path.clone(), DifferenceKind::Restarted) }])
+        Some(vec![Difference {
+            at_once: Some(policy.at_once),
+            ..Difference::new(path.clone(), DifferenceKind::Restarted)
+        }])
     }
 
     fn restart_now(&mut self, path: &Path) {

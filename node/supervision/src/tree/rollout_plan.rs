@@ -117,7 +117,9 @@ fn paces(cluster: &Cluster, spec: &TreeSpec, origin: SpecOrigin) -> BTreeMap<Pat
 
 /// Whether a change restarts a process, may move it, or may make it unhealthy.
 fn is_risky(Difference { what, keys, .. }: &Difference) -> bool {
-    *what != DifferenceKind::Changed || affects_placement(keys) || keys.iter().any(|key| key == "alive" || key == "files")
+    *what != DifferenceKind::Changed
+        || affects_placement(keys)
+        || keys.iter().any(|key| key == "alive" || key == "files")
 }
 
 /// The supervisors whose children restart together or stay together.

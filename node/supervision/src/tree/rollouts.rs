@@ -220,7 +220,8 @@ pub(super) fn running<'c>(cluster: &'c Cluster, scope: &Path) -> Option<&'c Roll
 /// Gives an outdated process its new spec, just as a spec without `update` would.
 fn replace(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) {
     // The new run waits for all its dependencies.
-    if let Some(known) = change.cluster.rollouts.processes.get(path).filter(|known| !known.excused.is_empty()).cloned() {
+    if let Some(known) = change.cluster.rollouts.processes.get(path).filter(|known| !known.excused.is_empty()).cloned()
+    {
         change.cluster.rollouts.set_process(path, Replacement { excused: BTreeSet::new(), ..known });
     }
     let before = change.cluster.clone();
@@ -244,7 +245,8 @@ fn replace(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) {
         true => ReplacementStage::Passed,
         false => ReplacementStage::OnTrial { deadline: cluster.head.now + policy.within, passes: None },
     };
-    let replacement = Replacement { stage, old_run: replaced_run(cluster, path), ..cluster.rollouts.processes[path].clone() };
+    let replacement =
+        Replacement { stage, old_run: replaced_run(cluster, path), ..cluster.rollouts.processes[path].clone() };
     cluster.rollouts.set_process(path, replacement);
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::spec::{ChildSpec, ProcessSpec, Work};
 
-use crate::state::cluster::Cluster;
+use crate::state::cluster::{Cluster, Run};
 use crate::state::event_facts::EventFacts;
 use crate::state::queries::goes_on;
 use crate::state::rollouts::{Replacement, ReplacementStage};
@@ -26,7 +26,8 @@ impl Transition<'_> {
             if self.cluster.member(path).is_none() && goes_on(self.cluster, pool) {
                 self.add_spare(pool, path, &spec);
             }
-            let is_right = self.cluster.member(path).is_some_and(|member| !member.removed && member.is_spare()) && self.cluster.process(path).is_some_and(|process| process.spec == spec);
+            let is_right = self.cluster.member(path).is_some_and(|member| !member.removed && member.is_spare())
+                && self.cluster.process(path).is_some_and(|process| process.spec == spec);
             if is_right {
                 self.put_spare_on_trial(pool, path);
             }
@@ -78,7 +79,7 @@ impl Transition<'_> {
         let spec = spec_of_spares(cluster, pool);
         let is_of_use = |spare: &Path| {
             let has_version = cluster.process(spare).map(|process| &process.spec) == spec;
-            (stands_in && cluster.run(spare).is_some_and(|run| run.serves())) || (has_work && has_version)
+            (stands_in && cluster.run(spare).is_some_and(Run::serves)) || (has_work && has_version)
         };
         let useless: Vec<Path> = spares.into_iter().filter(|spare| !is_of_use(spare)).cloned().collect();
         for spare in useless {

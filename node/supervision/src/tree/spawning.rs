@@ -75,7 +75,8 @@ impl Transition<'_> {
     /// Drops what the state keeps about a spawned child beside its member.
     pub fn forget_spawned(&mut self, path: &Path) {
         self.cluster.spawned.remove(path);
-        self.nodes_changed |= path.parent().is_some_and(|above| self.cluster.index.links.on_every_node.contains(&above));
+        self.nodes_changed |=
+            path.parent().is_some_and(|above| self.cluster.index.links.on_every_node.contains(&above));
         leave_rollout(self, path);
         self.event(EventKind::ChildGone, Some(path), None, format!("{path} is gone"));
     }

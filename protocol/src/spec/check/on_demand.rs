@@ -53,7 +53,11 @@ impl Check {
             self.refuse(at, "count", what);
         }
         if process.parameters().is_some_and(|parameters| !parameters.is_empty()) {
-            self.refuse(at, "parameters", "nobody spawns a child on every node, so it has no parameters: remove this key");
+            self.refuse(
+                at,
+                "parameters",
+                "nobody spawns a child on every node, so it has no parameters: remove this key",
+            );
         }
     }
 

@@ -19,7 +19,8 @@ pub(super) fn inherit(children: &mut [ChildSpec], defaults: &ProcessSpec) {
 }
 
 fn complete(process: &mut ProcessSpec, defaults: &ProcessSpec) {
-    let is_unset = |(name, _): &(&String, &String)| !process.env.contains_key(*name) && !process.env_files.contains_key(*name);
+    let is_unset =
+        |(name, _): &(&String, &String)| !process.env.contains_key(*name) && !process.env_files.contains_key(*name);
     let [values, files] = [&defaults.env, &defaults.env_files]
         .map(|all| Vec::from_iter(all.iter().filter(is_unset).map(|(name, value)| (name.clone(), value.clone()))));
     process.env.extend(values);

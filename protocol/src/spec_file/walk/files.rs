@@ -46,7 +46,12 @@ impl SpecReader<'_> {
             ElementValue::Text(text) => vec![text.as_str()],
             _ => self.texts(element, "an array of patterns such as [\".env\", \"*.log\"]")?,
         };
-        texts.into_iter().map(Exclusion::new).collect::<Result<_, _>>().map_err(|why| self.refuse(&element.span, why)).ok()
+        texts
+            .into_iter()
+            .map(Exclusion::new)
+            .collect::<Result<_, _>>()
+            .map_err(|why| self.refuse(&element.span, why))
+            .ok()
     }
 
     pub fn pieces(&mut self, element: &Element) -> Option<Box<[Checksum]>> {
@@ -86,7 +91,12 @@ impl SpecReader<'_> {
     }
 
     /// Notes why an entry could not be resolved, with a similar name if its file is missing.
-    pub(super) fn unless_refused<T>(&mut self, element: &Element, entry: &FileKeys, resolved: Result<T, String>) -> Option<T> {
+    pub(super) fn unless_refused<T>(
+        &mut self,
+        element: &Element,
+        entry: &FileKeys,
+        resolved: Result<T, String>,
+    ) -> Option<T> {
         let refuse = |what| {
             let path = self.sources.folder.as_ref().zip(entry.from.as_ref()).map(|(folder, from)| folder.join(from));
             let nearest = path.filter(|path| !path.exists() && !path.is_symlink()).and_then(|path| similar_name(&path));
@@ -115,25 +125,39 @@ impl SpecReader<'_> {
         } else {
             let checksum = entry.sha256.ok_or_else(|| without_checksum(from))?;
             let to = target(from.split(['?', '#']).next().unwrap_or(from), to, false);
-            Shipment::Files(vec![ChildFile { to, checksum, mode: entry.mode.unwrap_or(DEFAULT_MODE), url: entry.url() }])
+            Shipment::Files(vec![ChildFile {
+                to,
+                checksum,
+                mode: entry.mode.unwrap_or(DEFAULT_MODE),
+                url: entry.url(),
+            }])
         };
         let mistake = match &shipment {
             Shipment::Files(files) => files.iter().find_map(ChildFile::mistake),
-            Shipment::Package(_) if entry.reload => {
-                Some("only small files can be reloaded: name them in an entry of their own, and exclude them here".into())
-            }
+            Shipment::Package(_) if entry.reload => Some(
+                "only small files can be reloaded: name them in an entry of their own, and exclude them here".into(),
+            ),
             Shipment::Package(package) => package.mistake(),
         };
         mistake.map_or(Ok(shipment), Err)
     }
 
     /// A stream that is sent or downloaded as it is, or that the cluster has already.
-    pub(super) fn resolve_archive(&mut self, entry: &FileKeys, to: String, kind: PackageKind) -> Result<Package, String> {
+    pub(super) fn resolve_archive(
+        &mut self,
+        entry: &FileKeys,
+        to: String,
+        kind: PackageKind,
+    ) -> Result<Package, String> {
         let pieces = match (&entry.pieces, self.local_path(entry)?) {
             (Some(pieces), _) if entry.from.is_none() && entry.sha256.is_none() => pieces.clone(),
-            (Some(_), _) => return Err("pieces names what the cluster has already: remove it, or from and sha256".into()),
+            (Some(_), _) => {
+                return Err("pieces names what the cluster has already: remove it, or from and sha256".into());
+            }
             (None, Some(path)) => self.sources.read_archive(&path, entry.sha256)?,
-            (None, None) => [entry.sha256.ok_or_else(|| without_checksum(entry.from.as_deref().unwrap_or_default()))?].into(),
+            (None, None) => {
+                [entry.sha256.ok_or_else(|| without_checksum(entry.from.as_deref().unwrap_or_default()))?].into()
+            }
         };
         Ok(Package { url: entry.url(), ..Package::new(to, kind, pieces) })
     }

@@ -39,7 +39,8 @@ impl SpecReader<'_> {
         let (mut environment, mut files) = (BTreeMap::new(), BTreeMap::new());
         for entry in fields.entries() {
             self.places.variable(&self.at, entry);
-            let is_misplaced = keys::is_member_key(&entry.key) && !KEYS_THAT_MAY_BE_VARIABLES.contains(&entry.key.as_str());
+            let is_misplaced =
+                keys::is_member_key(&entry.key) && !KEYS_THAT_MAY_BE_VARIABLES.contains(&entry.key.as_str());
             if let ElementValue::Table(table) = &entry.element.value
                 && (!is_misplaced || table.iter().any(|inner| inner.key == "file"))
             {
@@ -167,7 +168,9 @@ impl SpecReader<'_> {
 
     pub fn node_losses(&mut self, element: &Element) -> Option<Attempts> {
         match element.value {
-            ElementValue::Text(_) if self.number(element).is_none() => self.choice(element, &[("unlimited", Attempts::Unlimited)]),
+            ElementValue::Text(_) if self.number(element).is_none() => {
+                self.choice(element, &[("unlimited", Attempts::Unlimited)])
+            }
             _ => self.integer(element, crate::spec::NODE_LOSSES).map(Attempts::Limited),
         }
     }

@@ -119,10 +119,17 @@ fn supervisor(spec: &SupervisorSpec) -> Keys {
 fn policies(TreePolicies { update, after, when_spent, schedules: _ }: &TreePolicies, at: &Path) -> Keys {
     let pace = |UpdatePolicy { at_once, healthy_for, within, otherwise, extra }: UpdatePolicy| {
         let times = [("healthy_for", time(healthy_for)), ("within", time(within))];
-        [("at_once", at_once.into()), ("otherwise", word(otherwise)), ("extra", extra.into())].into_iter().chain(times).collect()
+        [("at_once", at_once.into()), ("otherwise", word(otherwise)), ("extra", extra.into())]
+            .into_iter()
+            .chain(times)
+            .collect()
     };
     let update = update.get(at).map(|policy| table(changed(pace(*policy), &pace(UpdatePolicy::default()))));
-    vec![("update", update.into()), ("after", texts(after.get(at).into_iter().flatten())), ("when_spent", when_spent.get(at).map(word).into())]
+    vec![
+        ("update", update.into()),
+        ("after", texts(after.get(at).into_iter().flatten())),
+        ("when_spent", when_spent.get(at).map(word).into()),
+    ]
 }
 
 fn child(child: &ChildSpec, policies: &TreePolicies, at: &Path) -> Keys {
@@ -142,9 +149,7 @@ fn child(child: &ChildSpec, policies: &TreePolicies, at: &Path) -> Keys {
             ([process(spec, schedules), vec![size, budget]].concat(), usual_restart)
         }
     };
-    let delays = |Backoff { base, cap, factor, jitter, reset_after }: Backoff| {
-        json!({ "base": time(base), "cap": time(cap), "factor": factor, "jitter": jitter, "reset_after": time(reset_after) })
-    };
+    let delays = |Backoff { base, cap, factor, jitter, reset_after }: Backoff| json!({ "base": time(base), "cap": time(cap), "factor": factor, "jitter": jitter, "reset_after": time(reset_after) });
     let own = vec![
         ("restart", (*restart != usual_restart).then(|| word(restart)).into()),
         ("backoff", (*backoff != Backoff::default()).then(|| delays(*backoff)).into()),
@@ -161,11 +166,45 @@ fn process(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
 fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
     // A new field does not compile here until it is written.
     let ProcessSpec {
-        command: program, env, env_files, variable_files, cwd, shutdown, stop_signal, normal_exit, intensity: budget, slots,
-        place, on_exit, on_disconnect, mailbox, port, ports, reload_signal, run_as, umask, redirect_stderr, max_node_losses,
-        job, sends_to, image,
-        ready: _, alive: _, check_options: _, service: _, allowed_clients: _, proxy_protocol: _, limits: _, on_demand: _,
-        on_every_node: _, files: _, packages: _, reloaded_files: _, download_headers: _, is_attached: _, local_restarts: _,
+        command: program,
+        env,
+        env_files,
+        variable_files,
+        cwd,
+        shutdown,
+        stop_signal,
+        normal_exit,
+        intensity: budget,
+        slots,
+        place,
+        on_exit,
+        on_disconnect,
+        mailbox,
+        port,
+        ports,
+        reload_signal,
+        run_as,
+        umask,
+        redirect_stderr,
+        max_node_losses,
+        job,
+        sends_to,
+        image,
+        ready: _,
+        alive: _,
+        check_options: _,
+        service: _,
+        allowed_clients: _,
+        proxy_protocol: _,
+        limits: _,
+        on_demand: _,
+        on_every_node: _,
+        files: _,
+        packages: _,
+        reloaded_files: _,
+        download_headers: _,
+        is_attached: _,
+        local_restarts: _,
     } = spec;
     let values = env.iter().map(|(name, value)| (name.clone(), secret(value)));
     let env = values.chain(env_files.iter().map(|(name, file)| (name.clone(), json!({ "file": file }))));
@@ -176,8 +215,10 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
         ExitMatch::Signal(which) => json!({ "signal": signal(which), "do": word(rule.action) }),
     });
     let parameters = spec.parameters().into_iter().flatten();
-    let parameters = parameters.map(|(name, default)| default.as_ref().map_or(name.clone(), |value| format!("{name}={value}")));
-    let place = vec![("require", texts(&place.require)), ("prefer", texts(&place.prefer)), ("spread", json!(place.spread))];
+    let parameters =
+        parameters.map(|(name, default)| default.as_ref().map_or(name.clone(), |value| format!("{name}={value}")));
+    let place =
+        vec![("require", texts(&place.require)), ("prefer", texts(&place.prefer)), ("spread", json!(place.spread))];
     let (limits, run_as) = (spec.resource_limits(), run_as.as_deref().cloned().unwrap_or_default());
     let mut keys = vec![
         ("image", image.as_ref().map(|image| table(archive(spec, &image.archive))).into()),
@@ -191,7 +232,10 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
         ("group", json!(run_as.group)),
         ("umask", umask.map(|umask| format!("{umask:03o}")).into()),
         ("port", json!(port)),
-        ("ports", ports.iter().map(|port| (port.name.clone(), port.number.map_or("auto".into(), Value::from))).collect()),
+        (
+            "ports",
+            ports.iter().map(|port| (port.name.clone(), port.number.map_or("auto".into(), Value::from))).collect(),
+        ),
         ("service", service(spec).into()),
         ("ready", ready(spec).into()),
         ("alive", alive(spec).into()),
@@ -201,7 +245,14 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
         ("normal_exit", json!(normal_exit)),
         ("on_exit", rules.collect()),
         ("intensity", budget.map(intensity).into()),
-        ("on_disconnect", if let OnDisconnect::StopAfter(wait) = on_disconnect { json!({ "stop_after": time(*wait) }) } else { word(on_disconnect) }),
+        (
+            "on_disconnect",
+            if let OnDisconnect::StopAfter(wait) = on_disconnect {
+                json!({ "stop_after": time(*wait) })
+            } else {
+                word(on_disconnect)
+            },
+        ),
         ("max_node_losses", max_node_losses.map(attempts).into()),
         ("slots", (*slots).into()),
         ("place", table(place)),
@@ -216,7 +267,10 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
     ];
     if let Some(job) = job {
         keys.extend(job.schedule.as_ref().map_or_else(|| vec![("job", true.into())], schedule));
-        keys.extend([("timeout", job.timeout.map(time).into()), ("retries", (job.retries > 0).then_some(job.retries).into())]);
+        keys.extend([
+            ("timeout", job.timeout.map(time).into()),
+            ("retries", (job.retries > 0).then_some(job.retries).into()),
+        ]);
     }
     keys
 }
@@ -250,9 +304,13 @@ fn source(spec: &ProcessSpec, checksum: Checksum, url: Option<&str>) -> Keys {
 fn service(spec: &ProcessSpec) -> Option<Value> {
     let keys = |ServiceSpec { address, port, to, wait, drain }: &ServiceSpec| {
         let times = [("wait", time(*wait)), ("drain", time(*drain))];
-        [("port", json!(port)), ("to", json!(to)), ("address", address.to_string().into())].into_iter().chain(times).collect()
+        [("port", json!(port)), ("to", json!(to)), ("address", address.to_string().into())]
+            .into_iter()
+            .chain(times)
+            .collect()
     };
-    let clients = vec![("allow", texts(&spec.allowed_clients)), ("proxy_protocol", spec.proxy_protocol.map(word).into())];
+    let clients =
+        vec![("allow", texts(&spec.allowed_clients)), ("proxy_protocol", spec.proxy_protocol.map(word).into())];
     Some(table([changed(keys(spec.service.as_ref()?), &keys(&ServiceSpec::default())), clients].concat()))
 }
 
@@ -298,7 +356,17 @@ fn alive(spec: &ProcessSpec) -> Option<Value> {
 
 fn mailbox_table(mailbox: &MailboxSpec, schedules: &[ScheduleSpec]) -> Value {
     let keys = |mailbox: &MailboxSpec| {
-        let MailboxSpec { max_attempts, retry_delay, handling_timeout, prefetch, max_messages, max_bytes, suspect_after, max_node_losses, hold_failed_keys } = *mailbox;
+        let MailboxSpec {
+            max_attempts,
+            retry_delay,
+            handling_timeout,
+            prefetch,
+            max_messages,
+            max_bytes,
+            suspect_after,
+            max_node_losses,
+            hold_failed_keys,
+        } = *mailbox;
         vec![
             ("max_attempts", attempts(max_attempts)),
             ("retry_delay", time(retry_delay)),
@@ -317,7 +385,13 @@ fn mailbox_table(mailbox: &MailboxSpec, schedules: &[ScheduleSpec]) -> Value {
 
 fn schedule(schedule: &ScheduleSpec) -> Keys {
     let keys = |ScheduleSpec { cron, zone, payload, missed, missed_after }: &ScheduleSpec| {
-        vec![("cron", json!(cron)), ("zone", json!(zone)), ("payload", json!(payload)), ("missed", word(missed)), ("missed_after", time(*missed_after))]
+        vec![
+            ("cron", json!(cron)),
+            ("zone", json!(zone)),
+            ("payload", json!(payload)),
+            ("missed", word(missed)),
+            ("missed_after", time(*missed_after)),
+        ]
     };
     changed(keys(schedule), &keys(&ScheduleSpec::default()))
 }

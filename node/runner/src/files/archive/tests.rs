@@ -40,7 +40,10 @@ fn each_kind_of_archive_arrives_with_its_modes_but_without_setuid() {
         let folder = tempfile::tempdir().unwrap();
         unpack(&mut Unpacker::new(folder.path(), false).unwrap(), &archive).unwrap();
         let app = folder.path().join("bin/app");
-        assert_eq!((fs::read(&app).unwrap(), app.metadata().unwrap().permissions().mode() & 0o7777), (b"code".into(), 0o750));
+        assert_eq!(
+            (fs::read(&app).unwrap(), app.metadata().unwrap().permissions().mode() & 0o7777),
+            (b"code".into(), 0o750)
+        );
     }
 }
 
@@ -78,7 +81,8 @@ fn a_damaged_or_unknown_archive_is_refused() {
 fn a_layer_deletes_and_replaces_what_lower_layers_have() {
     let (folder, file) = (tempfile::tempdir().unwrap(), EntryType::Regular);
     let mut unpacker = Unpacker::new(folder.path(), true).unwrap();
-    unpack(&mut unpacker, &tar(&[("a/old", file, ""), ("b/c", file, ""), ("d/e", file, ""), ("kept", file, "")])).unwrap();
+    unpack(&mut unpacker, &tar(&[("a/old", file, ""), ("b/c", file, ""), ("d/e", file, ""), ("kept", file, "")]))
+        .unwrap();
     let upper = [("a/new", file, ""), ("a/.wh..wh..opq", file, ""), (".wh.b", file, ""), ("d", file, "")];
     unpack(&mut unpacker, &tar(&upper)).unwrap();
     let there = ["a/old", "a/new", "b", "d/e", "d", "kept", ".wh.b"].map(|name| folder.path().join(name).exists());

@@ -50,7 +50,8 @@ impl Cluster {
     pub(crate) fn dependents_of<'c>(&'c self, member: &'c Path) -> impl Iterator<Item = &'c Path> {
         let all = &self.index.links.dependents;
         let above = (!all.is_empty()).then(|| upwards(member).skip(1)).into_iter().flatten();
-        let holders = entries_within(all, member).map(|(_, holders)| holders).chain(above.filter_map(|at| all.get(&at)));
+        let holders =
+            entries_within(all, member).map(|(_, holders)| holders).chain(above.filter_map(|at| all.get(&at)));
         holders.flatten().filter(|holder| !holder.is_within(member))
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::Path;
 
-use crate::state::cluster::{Cluster, DownReason, FileArrival, ProcessPhase, Wish};
+use crate::state::cluster::{Cluster, DownReason, FileArrival, Member, ProcessPhase, Run, Wish};
 use crate::state::subtree::within;
 use crate::state::turns::{leaves_in_turn, pace_of, pool_of, turn_taker};
 
@@ -65,10 +65,10 @@ impl Turns {
             ProcessPhase::Pending(_) => true,
             ProcessPhase::Down(reason) => *reason == DownReason::Failed,
         });
-        let is_held = member.is_some_and(|member| member.is_held());
+        let is_held = member.is_some_and(Member::is_held);
         set(&mut self.away, path, is_away && !is_held && pool_of(cluster, path).is_some());
-        set(&mut self.restarts, path, run.and_then(|run| run.wish()) == Some(Wish::Restart));
-        set(&mut self.moves, path, run.and_then(|run| run.wish()) == Some(Wish::Move));
+        set(&mut self.restarts, path, run.and_then(Run::wish) == Some(Wish::Restart));
+        set(&mut self.moves, path, run.and_then(Run::wish) == Some(Wish::Move));
         set(&mut self.leavers, path, run.is_some_and(|run| leaves_in_turn(cluster, path, run)));
         set(&mut self.spares, path, process.is_some_and(|process| process.is_spare));
         let destination = run.and_then(|run| run.destination());
