@@ -125,7 +125,7 @@ fn random_sequences_with_children_on_demand_break_no_rule_and_heal() {
 
 #[test]
 fn random_sequences_with_planned_work_break_no_rule_and_heal() {
-    sequences_reach([EventKind::ChildSpawned, EventKind::ChildGone], planned::run);
+    sequences_reach([EventKind::ChildSpawned, EventKind::RemovalRequested], planned::run);
 }
 
 #[test]

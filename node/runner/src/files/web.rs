@@ -193,7 +193,13 @@ mod tests {
             ["../b?x=1".into(), format!("http://{direct}/c")].map(|to| format!("302 Found\r\nLocation: {to}"));
         let (proxy, at_proxy) = serve(redirects.into());
         let variables = |name: &str| (name == "http_proxy").then(|| format!("http://pro:x%40y@{proxy}"));
-        assert_eq!(get("http://me:pw@files.test:8080/dir/a", &variables).unwrap().read_to_string().unwrap(), "ok");
+        assert_eq!(
+            get("http://me:pw@files.test:8080/dir/a", &CheckHeaders::new(), &variables)
+                .unwrap()
+                .read_to_string()
+                .unwrap(),
+            "ok"
+        );
         let (at_proxy, at_server) = (at_proxy.join().unwrap(), at_server.join().unwrap());
         for (head, path) in at_proxy.iter().zip(["dir/a", "b?x=1"]) {
             assert!(head.starts_with(&format!("GET http://files.test:8080/{path} HTTP/1.1\n")), "{head}");
@@ -209,7 +215,8 @@ mod tests {
     #[test]
     fn an_https_url_gets_a_tunnel() {
         let (proxy, at_proxy) = serve(vec!["403 Forbidden".into()]);
-        get("https://files.test/a", &|name| (name == "HTTPS_PROXY").then(|| proxy.clone())).unwrap_err();
+        get("https://files.test/a", &CheckHeaders::new(), &|name| (name == "HTTPS_PROXY").then(|| proxy.clone()))
+            .unwrap_err();
         assert!(at_proxy.join().unwrap()[0].starts_with("CONNECT files.test:443 "));
     }
 

@@ -177,6 +177,8 @@ impl Transition<'_> {
             return Offer::Taken;
         };
         self.reserve(path, node, session);
+        // Temporary members of its group may have stayed on the drained node only for its sake.
+        self.room_changed |= is_leaving;
         self.stop_run(path, if is_leaving { StopReason::Drain } else { StopReason::Rebalance });
         Offer::Taken
     }
