@@ -293,8 +293,10 @@ async fn launch_children(
     node_socket: Option<String>,
 ) -> Result<(ChildProcesses, mpsc::Receiver<ChildEvent>)> {
     let Resources { config, directory, disk, traces, files, .. } = resources;
-    let mut options =
-        ChildOptions::new(config.name.clone(), config.data.clone(), mark, lock).context("cannot find this program")?;
+    // runc accepts only absolute paths without links.
+    #[expect(clippy::disallowed_methods, reason = "once, before any child runs")]
+    let data = config.data.canonicalize().context("cannot resolve the path of the data folder")?;
+    let mut options = ChildOptions::new(config.name.clone(), data, mark, lock).context("cannot find this program")?;
     options.identity.clone_from(&config.identity);
     options.voters = voters_to_tell(&config.name, directory, None);
     options.obituary_limit = obituary_limit(&config.times);

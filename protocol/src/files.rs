@@ -117,3 +117,18 @@ impl fmt::Debug for Checksum {
         fmt::Display::fmt(self, f)
     }
 }
+
+impl FileCall {
+    /// The calls that let the nodes try the files of a child before its spec is applied, each with a name for messages.
+    pub fn ahead_of(child: &Path, process: &ProcessSpec) -> Vec<(String, Self)> {
+        if process.must_be_prepared() {
+            let call = Self::Prepare { child: child.clone(), spec: Arc::new(process.clone()) };
+            return vec![(format!("the program of {child}"), call)];
+        }
+        let download = |file: &ChildFile| {
+            let (child, require) = (child.clone(), process.place.require.clone());
+            (format!("{:?}", file.to), Self::Download { child, require, file: file.clone() })
+        };
+        process.files.iter().filter(|file| file.url.is_some()).map(download).collect()
+    }
+}

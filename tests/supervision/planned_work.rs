@@ -239,3 +239,38 @@ fn a_child_on_every_node_follows_the_nodes_that_match() {
     world.advance(ms(5_000));
     assert_eq!(serving(&world), ["n3:a", "n4:a"]);
 }
+
+#[test]
+fn a_worker_on_a_silent_node_counts_as_away() {
+    let mut world = cluster(&["n1", "n2"], &web("a", 2, "on_disconnect = 'keep'"));
+    world.join("n3", 100, &[]);
+    world.sim.lose(&"n1".parse().unwrap(), pando_supervision::EndProof::Lease).unwrap();
+    drain(&mut world, "n2");
+    world.advance(ms(60_000));
+    assert_eq!(serving(&world), ["n2:a"]);
+}
+
+#[test]
+fn a_drain_tries_another_node_if_the_first_cannot_get_the_files() {
+    let mut world = cluster(&["n1"], &written("name = 't'", &[("app", FILE)]));
+    ["n2", "n3"].iter().for_each(|node| world.join(node, 100, &[]));
+    drain(&mut world, "n1");
+    for problem in [Some("its disk is full".to_owned()), None] {
+        let wish = report::turns::file_wishes(&world.sim.cluster).remove(0);
+        world
+            .change(Change::Planned(PlannedChange::FilesFetched { node: wish.node, runs: wish.runs, problem }))
+            .unwrap();
+    }
+    world.settle();
+    assert_eq!(world.node_of("/t/app").as_deref(), Some("n3"));
+}
+
+#[test]
+fn a_stopped_child_on_every_node_stays_stopped_when_its_node_returns() {
+    let mut world = cluster(&["n1", "n2"], &written("name = 't'", &[("web", "count = 'every_node'\nenv.V = 'a'")]));
+    world.stop("/t/web/n2");
+    world.lose("n2");
+    world.rejoin("n2");
+    world.advance(ms(5_000));
+    assert_eq!(serving(&world), ["n1:a"]);
+}

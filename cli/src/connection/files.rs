@@ -1,7 +1,6 @@
 //! Brings the files of a spec into the cluster before the spec is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -114,23 +113,12 @@ impl Connection {
 
     async fn await_downloads(&self, spec: &TreeSpec, progress: &mut ProgressLine) -> Result<(), Failure> {
         for (child, process) in spec.children_with_files() {
-            let downloads = process.files.iter().filter(|file| file.url.is_some()).map(|file| {
-                let (child, require) = (child.clone(), process.place.require.clone());
-                (format!("downloading {:?}", file.to), FileCall::Download { child, require, file: file.clone() })
-            });
-            let calls = match process.must_be_prepared() {
-                true => {
-                    let call = FileCall::Prepare { child: child.clone(), spec: Arc::new(process.clone()) };
-                    vec![(format!("unpacking the files of {child}"), call)]
-                }
-                false => downloads.collect(),
-            };
-            for (what, call) in calls {
+            for (name, call) in FileCall::ahead_of(&child, process) {
                 while let FileReply::Downloading(nodes) = self.file_call(call.clone()).await?
                     && !nodes.is_empty()
                 {
                     let nodes: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
-                    progress.show(&format!("{what} on {}", nodes.join(", ")));
+                    progress.show(&format!("downloading {name} on {}", nodes.join(", ")));
                 }
             }
         }

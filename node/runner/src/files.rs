@@ -166,12 +166,14 @@ impl NodeFiles {
         child: &str,
         spec: Arc<ProcessSpec>,
     ) -> Result<(), String> {
+        // A package may bring files that the last spec listed one by one, so those go first.
+        let known = spec.clone();
+        if !spec.is_transitory() {
+            self.in_folder(child, move |folder| folder.update_list(&known.files)).await?;
+        }
         self.install_packages((path, run), child, &spec).await?;
         let known = spec.clone();
-        let missing = match spec.is_transitory() {
-            true => spec.files.to_vec(),
-            false => self.in_folder(child, move |folder| folder.update_list(&known.files)).await?,
-        };
+        let missing = self.in_folder(child, move |folder| Ok(folder.missing(&known.files))).await?;
         for file in missing {
             let _shown = file.url.is_some().then(|| self.awaited.add(path, run, &file.to));
             // A damaged source is deleted when it is read, so the second try gets a new one.

@@ -67,9 +67,7 @@ impl UpgradeCommand {
         }
         let trees = whole_trees(connection).await?;
         if cluster.rules.is_some_and(|rules| rules >= added::DEPLOYING.since) {
-            let mut moves = confirmed(connection.moves(MoveGoal::Leave(node.clone())).await?)?;
-            moves.retain(|one| trees.iter().any(|tree| one.path.is_within(tree)));
-            moving::make(connection, &moves, WaitLimit(None)).await?;
+            move_workers_away(connection, node).await?;
         }
         // The timeout is for the restart. The workers have had the times of their specs.
         let started = Instant::now();
@@ -106,6 +104,19 @@ async fn installed_build(
 }
 
 /// A tree that is broken before the upgrade must not hold it up.
+async fn move_workers_away(connection: &Connection, node: &NodeName) -> Result<(), Failure> {
+    let moves = confirmed(connection.moves(MoveGoal::Leave(node.clone())).await?)?;
+    for of_pool in moves.chunk_by(|one, other| one.path.parent() == other.path.parent()) {
+        let Some(pool) = of_pool[0].path.parent() else { continue };
+        if confirmed(connection.settled(pool.clone()).await?)?.whole {
+            moving::make(connection, of_pool, WaitLimit(None)).await?;
+        } else {
+            emit(&format!("{pool} is not whole, so its workers on {node} stop together\n"))?;
+        }
+    }
+    Ok(())
+}
+
 async fn whole_trees(connection: &Connection) -> Result<Vec<Path>, Failure> {
     let mut whole = Vec::new();
     for root in confirmed(connection.roots(Linearizable).await?)? {

@@ -73,6 +73,8 @@ pub(super) fn container(
         ("/dev/pts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620"),
         ("/dev/shm", "tmpfs", "nosuid,noexec,nodev,mode=1777"),
         ("/sys", "sysfs", "nosuid,noexec,nodev,ro"),
+        // Runtimes such as the JVM size their heap by the limits that they find here.
+        ("/sys/fs/cgroup", "cgroup", "nosuid,noexec,nodev,ro"),
     ];
     let special = special.map(|(to, kind, options)| {
         json!({ "destination": to, "type": kind, "source": kind, "options": Vec::from_iter(options.split(',')) })

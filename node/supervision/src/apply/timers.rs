@@ -139,6 +139,9 @@ impl DueTimer {
             Self::Rest(pool) => {
                 change.work += CHILD;
                 change.to_turn.insert(pool.clone());
+                // Its update may have waited too.
+                let updated = crate::state::subtree::entries_within(&change.cluster.rollouts.processes, pool).next();
+                change.to_pace.extend(updated.map(|(worker, _)| worker.clone()));
             }
             Self::Departure(departure) => change.continue_departure(departure.clone()),
             Self::Pace(path) => {

@@ -4,7 +4,7 @@ use pando_protocol::ids::{ChildId, NodeName, Path};
 use pando_protocol::spec::{ChildSpec, Work};
 
 use crate::placement::fit::has_labels;
-use crate::state::cluster::Node;
+use crate::state::cluster::{Member, Node};
 use crate::state::transition::Transition;
 use crate::tree::rollouts::leave_rollout;
 use crate::tree::specs::ensure_room_for;
@@ -30,7 +30,9 @@ impl Transition<'_> {
             // A node that shuts down stops its runs in order, and a run on a silent node may come back.
             let is_up_to_its_node =
                 node.is_some_and(|node| node.current.is_none()) && self.cluster.run(&path).is_some();
-            if !node.is_some_and(|node| is_wanted(node)) && !is_up_to_its_node {
+            // What an operator has stopped must not start again when its node returns.
+            let is_held = node.is_some() && self.cluster.member(&path).is_some_and(Member::is_held);
+            if !node.is_some_and(|node| is_wanted(node)) && !is_up_to_its_node && !is_held {
                 leave_rollout(self, &path);
                 self.remove(&path, None);
             }

@@ -133,7 +133,7 @@ impl Transition<'_> {
 
     /// Whether a run waits for its files at a node that can still take it.
     fn is_fetching(&self, path: &Path) -> bool {
-        let Some(Obstacle::Files(_, node, _)) = awaited_files(self.cluster, path) else { return false };
+        let Some(Obstacle::Files(_, node, None)) = awaited_files(self.cluster, path) else { return false };
         self.cluster
             .nodes
             .get(&node)

@@ -4,6 +4,7 @@
 //! `at_once` workers of its pool are away, and while the spare workers serve. `state/turns.rs` answers these questions.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use pando_protocol::deploy::{Move, PlannedChange};
 use pando_protocol::ids::{Incarnation, NodeName, Path};
@@ -13,16 +14,21 @@ use pando_protocol::rejection::Rejection;
 use crate::endings::causes::MAX_WHY;
 use crate::placement::balance::may_move_alone;
 use crate::placement::fit::takes;
-use crate::state::cluster::{Destination, FileArrival, ProcessPhase, Run, RunPlan, StopReason, Wish};
+use crate::state::cluster::{Destination, FileArrival, ProcessPhase, Refusal, Run, RunPlan, StopReason, Wish};
 use crate::state::groups::is_taken_down_with;
 use crate::state::queries::{goes_on, is_drained};
 use crate::state::steps::{CHILD, NEXT_STEP};
-use crate::state::subtree::{entries_within, within};
+use crate::state::subtree::within;
 use crate::state::text::clipped;
 use crate::state::transition::Transition;
-use crate::state::turns::{awaited_files, busy_workers, own_obstacle, pace_of, pool_of, turn_taker};
+use crate::state::turns::{
+    Obstacle, awaited_files, busy_workers, on_trial, own_obstacle, pace_of, pool_of, turn_taker,
+};
 use crate::tree::revert::{PoolSizes, revert};
 use crate::versions::RULES_7;
+
+/// A pool looks past so many runs that wait for a dependent.
+const MAX_SKIPPED: usize = 16;
 
 /// What came of offering a turn to a run.
 #[derive(PartialEq, Eq)]
@@ -30,7 +36,10 @@ enum Offer {
     Taken,
     /// The run cannot have what was planned for it, so the next one is asked.
     Dropped,
+    /// The other runs that wait need the same.
     Blocked,
+    /// A run on another node may be able to go.
+    BlockedOnItsNode,
 }
 
 impl Transition<'_> {
@@ -61,10 +70,24 @@ impl Transition<'_> {
     }
 
     fn note_files(&mut self, path: &Path, run: Incarnation, node: &NodeName, problem: Option<&str>) {
-        let destination = self.cluster.run(path).filter(|known| known.incarnation == run).and_then(Run::destination);
-        if destination.is_some_and(|to| to.node == *node && to.files != FileArrival::Arrived) {
-            let files = problem.map_or(FileArrival::Arrived, |why| FileArrival::Failed(clipped(why, MAX_WHY).into()));
-            self.edit_plan(path, |plan| plan.destination = Some(Destination { node: node.clone(), files }));
+        let Some(run) = self.cluster.run(path).filter(|known| known.incarnation == run) else { return };
+        if !run.destination().is_some_and(|to| to.node == *node && to.files != FileArrival::Arrived) {
+            return;
+        }
+        let is_optional = run.wish() == Some(Wish::Move) && problem.is_some();
+        let why = problem.map(|why| clipped(why, MAX_WHY).to_owned());
+        let files = why.clone().map_or(FileArrival::Arrived, FileArrival::Failed);
+        self.edit_plan(path, |plan| match is_optional {
+            true => *plan = RunPlan::default(),
+            false => plan.destination = Some(Destination { node: node.clone(), files }),
+        });
+        // A failure counts like a failed start, so the next choice prefers another node.
+        if let Some(why) = why {
+            let at = self.now();
+            let refusals = &mut self.process(path).refusals;
+            let count = refusals.get(node).map_or(0, |refusal| refusal.count_at(at)).saturating_add(1);
+            refusals.insert(node.clone(), Refusal { count, at, why, failing_for: Duration::ZERO });
+            self.cluster.update_refused(path);
         }
     }
 
@@ -133,6 +156,7 @@ impl Transition<'_> {
         let at_once = pace_of(self.cluster, at).at_once;
         let mut free = at_once as usize - busy_workers(self.cluster, at, at_once).len();
         for waiting in [&turns.restarts, &turns.leavers, &turns.moves] {
+            let mut skipped = 0;
             for path in within(waiting, at) {
                 if free == 0 {
                     return;
@@ -140,8 +164,8 @@ impl Transition<'_> {
                 match self.offer_turn(path) {
                     Offer::Taken => free -= 1,
                     Offer::Dropped => {}
-                    // The others of its kind need the same.
-                    Offer::Blocked => break,
+                    Offer::BlockedOnItsNode if skipped < MAX_SKIPPED => skipped += 1,
+                    Offer::Blocked | Offer::BlockedOnItsNode => break,
                 }
             }
         }
@@ -149,8 +173,10 @@ impl Transition<'_> {
 
     fn offer_turn(&mut self, path: &Path) -> Offer {
         let Some(run) = self.cluster.healthy_run(path).cloned() else { return Offer::Dropped };
-        if own_obstacle(self.cluster, path).is_some() {
-            return Offer::Blocked;
+        match own_obstacle(self.cluster, path) {
+            Some(Obstacle::Dependent(_)) => return Offer::BlockedOnItsNode,
+            Some(_) => return Offer::Blocked,
+            None => {}
         }
         let is_leaving = is_drained(self.cluster, &run.node) && may_move_alone(self.cluster, path);
         let place = match (run.wish(), run.destination()) {
@@ -199,7 +225,7 @@ impl Transition<'_> {
         let time = pace_of(self.cluster, &pool).healthy_for;
         let is_awaited = turns.waiting(&pool).chain(within(&turns.spares, &pool)).next().is_some();
         // An update judges its own workers.
-        let is_updated = entries_within(&self.cluster.rollouts.processes, worker).next().is_some();
+        let is_updated = on_trial(self.cluster, &pool).any(|other| other == worker);
         if pool != *worker && is_awaited && !time.is_zero() && !is_updated {
             self.supervisor(&pool).rests_until = Some(self.now() + time);
         }

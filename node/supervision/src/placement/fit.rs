@@ -5,7 +5,7 @@ use std::time::Duration;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::ProcessSpec;
 
-use crate::state::cluster::{Cluster, Node, Process, ProcessPhase, Refusal};
+use crate::state::cluster::{Cluster, FileArrival, Node, Process, ProcessPhase, Refusal};
 use crate::state::queries::{free, used};
 
 /// The time in which a penalty halves.
@@ -76,7 +76,7 @@ pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Proc
     let penalty = penalties.map(|refusal| refusal.count_at(cluster.head.now)).fold(0, u32::saturating_add);
     let children: usize = node.sessions.values().map(|session| session.assigned.len() + session.kept.len()).sum();
     let incoming = cluster.incoming(name) as usize;
-    let is_destination = |process: &&Process| matches!(&process.phase, ProcessPhase::Assigned(run) if run.destination().is_some_and(|to| to.node == *name));
+    let is_destination = |process: &&Process| matches!(&process.phase, ProcessPhase::Assigned(run) if run.destination().is_some_and(|to| to.node == *name && !matches!(to.files, FileArrival::Failed(_))));
     Rank {
         is_no_destination: !all.iter().any(is_destination),
         has_refused: all.iter().any(|process| process.refused_by.contains(name)),

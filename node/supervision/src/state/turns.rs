@@ -6,7 +6,7 @@ use std::time::Duration;
 use pando_protocol::ids::{ChildId, NodeName, Path};
 use pando_protocol::spec::UpdatePolicy;
 
-use crate::state::cluster::{Cluster, FileArrival, Run};
+use crate::state::cluster::{Cluster, FileArrival, Member, Run};
 use crate::state::groups::{colocated_by, group_of};
 use crate::state::queries::{is_drained, is_temporary};
 use crate::state::rollouts::ReplacementStage;
@@ -85,9 +85,10 @@ pub(crate) fn spare_paths(cluster: &Cluster, pool: &Path, extra: u32) -> Vec<Pat
     (count..count + extra).map(|index| pool.child(&ChildId::index(index))).collect()
 }
 
-/// The first spare worker that cannot stand in for another yet.
+/// The first spare worker that cannot stand in for another yet. An operator who stops it does without it.
 pub(crate) fn missing_spare(cluster: &Cluster, pool: &Path, extra: u32) -> Option<Path> {
-    spare_paths(cluster, pool, extra).into_iter().find(|spare| {
+    let is_wanted = |spare: &Path| !cluster.member(spare).is_some_and(Member::is_held);
+    spare_paths(cluster, pool, extra).into_iter().filter(is_wanted).find(|spare| {
         let is_on_trial = matches!(cluster.rollouts.stage(spare), Some(ReplacementStage::OnTrial { .. }));
         cluster.healthy_run(spare).is_none() || (is_on_trial && on_trial(cluster, pool).any(|path| path == spare))
     })

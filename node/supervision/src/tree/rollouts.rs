@@ -161,7 +161,8 @@ fn has_turn(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) -> b
     if change.cluster.healthy_run(path).is_none() {
         return true;
     }
-    busy_workers(change.cluster, &pool, policy.at_once).len() < policy.at_once as usize
+    change.cluster.supervisor(&pool).is_some_and(|pool| pool.rests_until.is_none())
+        && busy_workers(change.cluster, &pool, policy.at_once).len() < policy.at_once as usize
         && change.provide_spares(&pool, policy.extra)
 }
 

@@ -61,7 +61,7 @@ impl Turns {
         let member = cluster.member(path).filter(|member| !member.removed);
         let (process, run) = member.map_or((None, None), |member| (member.process(), member.run()));
         let is_away = process.is_some_and(|process| match &process.phase {
-            ProcessPhase::Assigned(run) => !run.serves(),
+            ProcessPhase::Assigned(run) => !run.serves() || cluster.is_unreachable(run),
             ProcessPhase::Pending(_) => true,
             ProcessPhase::Down(reason) => *reason == DownReason::Failed,
         });
