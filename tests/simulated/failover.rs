@@ -129,3 +129,29 @@ fn nodes_with_a_broken_link_to_the_leader_keep_their_children() {
     assert_in_order(&trace, &["the voter n3 gets no log", HEALED]);
     assert_only_victims_suffer(&trace, &[]);
 }
+
+#[test]
+fn a_node_takes_another_detour_if_either_hop_of_the_first_one_breaks() {
+    for hop in ["power:n3", "cut:n3:1"] {
+        let trace = simulate(&format!("--seeds 506024 --seconds 2 --faults 165+2500:one-way:n2:1 685+1900:{hop}"));
+        assert!(lines_with(&trace, "ends: Signal").iter().all(|line| node_of(line) == "n3"), "{trace}");
+    }
+}
+
+#[test]
+fn repeated_acknowledgements_do_not_hide_a_broken_link() {
+    let faults = "0+2000:thin:all:10 250+1:large:all:1000 373+1627:one-way:n3:1";
+    assert_only_victims_suffer(&simulate(&format!("--seeds 501825 --seconds 2 --faults {faults}")), &[]);
+}
+
+#[test]
+fn a_large_entry_for_four_followers_on_a_thin_link_costs_no_election() {
+    let trace = simulate("--seeds 507045 --seconds 2 --faults 0+2000:thin:all:10 250+1:large:all:1000");
+    assert!(lines_with(&trace, LEADS).is_empty(), "{trace}");
+}
+
+#[test]
+fn older_rules_may_count_two_node_losses_in_one_step() {
+    let faults = "0+2000:loss:n1:1 375+1625:pause:n2 1109+282:kill:all";
+    assert_in_order(&simulate(&format!("--seeds 505287 --seconds 2 --faults {faults}")), &["obituary", HEALED]);
+}

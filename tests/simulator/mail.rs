@@ -11,6 +11,9 @@ use crate::clients::{MAX_ATTEMPTS, MAX_NODE_LOSSES};
 use crate::keys;
 use crate::surroundings::violate;
 
+/// From this version of the rules on, an accused message goes only to a node that has answered a probe.
+const HAS_PROBES: u32 = 7;
+
 /// What the states of a run have shown about its only mailbox.
 #[derive(Default)]
 pub struct MailHistory {
@@ -18,6 +21,8 @@ pub struct MailHistory {
     numbers: BTreeMap<String, u64>,
     /// The sessions that a message was delivered to, by its number.
     holders: BTreeMap<u64, BTreeSet<SessionId>>,
+    /// The sessions of the last state, if that had rules without probes.
+    without_probes: BTreeSet<SessionId>,
 }
 
 impl MailHistory {
@@ -35,6 +40,7 @@ impl MailHistory {
                 self.holders.entry(delivery.message).or_default().insert(*id);
             }
         }
+        self.note_unseen_holders(cluster);
         for (name, kind) in dead_letters(cluster) {
             let crashes = books.poisonings.get(&name).copied().unwrap_or(0);
             let holders = self.numbers.get(&name).and_then(|number| self.holders.get(number)).into_iter().flatten();
@@ -49,6 +55,14 @@ impl MailHistory {
                 violate("messages die only by the rule", details);
             }
         }
+    }
+
+    /// Without a probe, a message can go from a lost session to one that ends in the same step. No state shows that.
+    fn note_unseen_holders(&mut self, cluster: &Cluster) {
+        let current: BTreeSet<SessionId> = cluster.nodes.values().filter_map(|node| node.current).collect();
+        let ended = &self.without_probes - &current;
+        self.holders.values_mut().filter(|all| !all.is_disjoint(&ended)).for_each(|all| all.extend(&ended));
+        self.without_probes = if cluster.head.rules < HAS_PROBES { current } else { BTreeSet::new() };
     }
 }
 

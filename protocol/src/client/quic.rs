@@ -25,6 +25,7 @@ mod queueing;
 mod socket;
 
 pub use purpose::Purpose;
+pub use queueing::acknowledged_packets;
 
 /// The times of a network and what its cards can do.
 #[derive(Debug, Clone)]

@@ -3,7 +3,9 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
+use futures_util::FutureExt;
 use futures_util::future::select_ok;
+use pando_protocol::client::quic::acknowledged_packets;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
 use pando_protocol::session::RunnerWord;
@@ -14,7 +16,7 @@ use super::{REDIAL, Stream, VoterLink};
 use crate::transport::{Lane, detour};
 
 /// How the streams of a session reach a voter.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Route {
     Direct,
     /// Through the voter with this name and address.
@@ -62,7 +64,11 @@ impl VoterLink {
         loop {
             let better = match route {
                 Route::Direct => self.around_silence().await,
-                Route::Via(..) => self.direct_again().await,
+                Route::Via(..) => tokio::select! {
+                    biased;
+                    direct = self.direct_again() => Some(direct),
+                    other = self.around_broken_detour(route) => Some(other),
+                },
             };
             if let Some(better) = better {
                 return better;
@@ -74,23 +80,42 @@ impl VoterLink {
     async fn around_silence(&self) -> Option<(Route, Stream)> {
         self.silence.notified().await;
         let Ok(connection) = self.first_hop(&Route::Direct).await else { return self.find_detour().await };
-        let before = acknowledgements(&connection);
-        self.find_detour().await.filter(|_| acknowledgements(&connection) == before)
+        let before = acknowledged_packets(&connection);
+        self.find_detour().await.filter(|_| acknowledged_packets(&connection) == before)
     }
 
-    async fn direct_again(&self) -> Option<(Route, Stream)> {
-        sleep(REDIAL).await;
-        if !self.peers.round_trip(Lane::Session, &self.name, &self.address, self.dial).await {
-            return None;
+    async fn direct_again(&self) -> (Route, Stream) {
+        loop {
+            sleep(REDIAL).await;
+            if self.peers.round_trip(Lane::Session, &self.name, &self.address, self.dial).await
+                && let Ok(lease) = self.open(&Route::Direct, Channel::Lease).await
+            {
+                return (Route::Direct, lease);
+            }
         }
-        Some((Route::Direct, self.open(&Route::Direct, Channel::Lease).await.ok()?))
+    }
+
+    /// Acknowledgements say nothing about the second hop of a detour. So this tries the whole way again and again, and
+    /// returns another detour if that opens first although it began later.
+    async fn around_broken_detour(&self, route: &Route) -> (Route, Stream) {
+        loop {
+            sleep(self.dial / 4).await;
+            let found = tokio::select! {
+                biased;
+                Ok(_) = self.open(route, Channel::Lease) => None,
+                found = sleep(self.dial / 4).then(|()| self.find_detour()) => found,
+            };
+            if let Some(other) = found.filter(|(other, _)| other != route) {
+                return other;
+            }
+        }
     }
 
     /// Returns a function to call before each beat. It notes whether the earlier beats have arrived.
     pub(super) fn watch_beats(&self, connection: Connection) -> impl FnMut() {
         let (mut seen, mut since) = (0, Instant::now());
         move || {
-            let now = acknowledgements(&connection);
+            let now = acknowledged_packets(&connection);
             if std::mem::replace(&mut seen, now) != now {
                 self.unacknowledged.store(0, Ordering::Relaxed);
                 since = Instant::now();
@@ -100,8 +125,4 @@ impl VoterLink {
             }
         }
     }
-}
-
-fn acknowledgements(connection: &Connection) -> u64 {
-    connection.stats().frame_rx.acks
 }

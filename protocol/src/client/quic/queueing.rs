@@ -7,6 +7,7 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quinn::Connection;
 use quinn::congestion::{Controller, ControllerFactory, CubicConfig};
 use quinn_proto::RttEstimator;
 
@@ -14,8 +15,16 @@ use quinn_proto::RttEstimator;
 const QUEUE_TARGET: Duration = Duration::from_millis(40);
 /// The ceiling always allows so many packets. A peer acknowledges every second one at once.
 const FEWEST_PACKETS: u64 = 4;
+/// The first ceiling. A leader sends a large entry to all followers at once, and their first windows must not fill its link.
+const FIRST_PACKETS: u64 = 10;
 /// If packets are late for so long although hardly any are sent, the path itself has become longer.
 const NEW_PATH_AFTER: Duration = Duration::from_secs(2);
+
+/// How many packets of a connection have arrived. The statistics of quinn count frames instead, and a peer that hears
+/// nothing any more keeps repeating its last acknowledgement.
+pub fn acknowledged_packets(connection: &Connection) -> u64 {
+    connection.congestion_state().into_any().downcast::<CappedCubic>().map_or(0, |controller| controller.packets)
+}
 
 /// Makes the congestion controller of each connection.
 pub(super) struct ShortQueues(pub(super) Arc<CubicConfig>);
@@ -23,8 +32,7 @@ pub(super) struct ShortQueues(pub(super) Arc<CubicConfig>);
 impl ControllerFactory for ShortQueues {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
         let cubic = self.0.clone().build(now, mtu);
-        let ceiling = Ceiling::new(cubic.initial_window(), mtu, now);
-        Box::new(CappedCubic { cubic, ceiling, acknowledged: None })
+        Box::new(CappedCubic { cubic, ceiling: Ceiling::new(mtu, now), acknowledged: None, packets: 0 })
     }
 }
 
@@ -33,6 +41,8 @@ struct CappedCubic {
     ceiling: Ceiling,
     /// The bytes of the acknowledgement that is being read, and when the newest of them were sent.
     acknowledged: Option<(u64, Instant)>,
+    /// All packets that were acknowledged.
+    packets: u64,
 }
 
 impl Controller for CappedCubic {
@@ -44,6 +54,7 @@ impl Controller for CappedCubic {
         // Cubic must not grow a window that the ceiling keeps it from trying.
         let is_capped = self.cubic.window() > self.ceiling.bytes.saturating_mul(2);
         self.cubic.on_ack(now, sent, bytes, app_limited || is_capped, rtt);
+        self.packets += 1;
         let (before, newest) = self.acknowledged.unwrap_or((0, sent));
         self.acknowledged = Some((before + bytes, newest.max(sent)));
     }
@@ -62,6 +73,7 @@ impl Controller for CappedCubic {
     fn on_mtu_update(&mut self, mtu: u16) {
         self.cubic.on_mtu_update(mtu);
         self.ceiling.floor = FEWEST_PACKETS * u64::from(mtu);
+        self.ceiling.bytes = self.ceiling.bytes.max(FIRST_PACKETS * u64::from(mtu));
     }
 
     fn window(&self) -> u64 {
@@ -95,8 +107,9 @@ struct Ceiling {
 }
 
 impl Ceiling {
-    fn new(bytes: u64, mtu: u16, now: Instant) -> Self {
-        Self { bytes, floor: FEWEST_PACKETS * u64::from(mtu), idle: Duration::MAX, lowered: now, late_since: None }
+    fn new(mtu: u16, now: Instant) -> Self {
+        let [bytes, floor] = [FIRST_PACKETS, FEWEST_PACKETS].map(|packets| packets * u64::from(mtu));
+        Self { bytes, floor, idle: Duration::MAX, lowered: now, late_since: None }
     }
 
     /// Notes that `acknowledged` of the `in_flight` bytes have arrived. The newest of them was sent at `sent`.
@@ -141,7 +154,7 @@ mod tests {
 
     fn after_handshake(path: Duration) -> (Ceiling, Instant) {
         let now = Instant::now();
-        let mut ceiling = Ceiling::new(65_000, 1_200, now);
+        let mut ceiling = Ceiling::new(1_200, now);
         ceiling.note(now + path, now, 100, 100);
         (ceiling, now + path)
     }
