@@ -1,5 +1,6 @@
 //! One client for the length of a command, with the deadline of each call and answers of the type that was asked for.
 
+mod deploys;
 mod files;
 mod mail;
 
@@ -25,6 +26,7 @@ use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{ClusterRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow};
 use tokio::time::{Instant, timeout};
 
+pub use self::deploys::is_too_old;
 pub use self::mail::SendMode;
 use crate::context::{self, Environment, Target};
 use crate::exit::{Code, Failure};
@@ -207,11 +209,7 @@ impl Connection {
     pub async fn troubles(&self) -> Result<Vec<Trouble>, Failure> {
         let take = |found| if let Found::Troubles(troubles) = found { Some(troubles) } else { None };
         match self.read(Query::Troubles, Freshness::Stale, take).await {
-            Err(failure)
-                if matches!(failure.rejection(), Some(Rejection::BadRequest(_) | Rejection::RulesTooOld { .. })) =>
-            {
-                Ok(Vec::new())
-            }
+            Err(failure) if is_too_old(&failure) => Ok(Vec::new()),
             read => Ok(read?.value),
         }
     }

@@ -18,11 +18,21 @@ pub async fn make(target: &Target, change: Change, same: &str) -> Result<(), Fai
 
 /// One line for each difference; `same` where there is none.
 pub fn render(differences: &[Difference], same: &str, colour: bool) -> String {
+    render_with(differences, same, colour, |_| String::new())
+}
+
+/// The same, with the text that `below` returns under each line.
+pub fn render_with(
+    differences: &[Difference],
+    same: &str,
+    colour: bool,
+    mut below: impl FnMut(&Difference) -> String,
+) -> String {
     if differences.is_empty() {
         return format!("{same}\n");
     }
     let width = differences.iter().map(|difference| difference.path.as_str().len()).max().unwrap_or_default();
-    differences.iter().map(|difference| line(difference, width, colour)).collect()
+    differences.iter().map(|difference| line(difference, width, colour) + &below(difference)).collect()
 }
 
 fn line(difference: &Difference, width: usize, colour: bool) -> String {

@@ -18,10 +18,12 @@ mod differences;
 mod exit;
 mod following;
 mod message_text;
+mod moving;
 mod output;
 #[cfg(test)]
 mod scripted_node;
 mod sender;
+mod spec_input;
 mod stderr;
 mod terminal;
 mod values;

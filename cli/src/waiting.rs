@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
+use pando_protocol::deploy::Deployment;
 use pando_protocol::ids::Path;
 use pando_protocol::message::Settled;
-use pando_protocol::readiness::{ReadinessVerdict, ReadinessWatch};
+use pando_protocol::readiness::{DeployWatch, ReadinessVerdict, ReadinessWatch};
 use pando_protocol::sentences;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::connection::{Connection, unconfirmed};
+use crate::connection::{Connection, Read, unconfirmed};
 use crate::exit::{Code, Failure};
 use crate::human;
 use crate::stderr::say;
@@ -91,13 +92,43 @@ pub async fn until_whole(
     limit: WaitLimit,
 ) -> Result<Settled, Failure> {
     let mut readiness = ReadinessWatch::new(path.clone(), limit.time());
-    until(&readiness.goal(), started, limit.time(), async || {
-        let read = connection.settled(path.clone()).await?;
-        if !read.view.confirmed {
-            return Ok(WaitProgress::Unsure(unconfirmed(&read.view)));
+    follow(connection, path, started, limit, |at, seen| readiness.judge(at, &seen.settled)).await
+}
+
+/// Waits until a tree is whole with the spec that it has just got. See [`DeployWatch::new`] for the last two arguments.
+///
+/// # Errors
+/// As [`until_whole`]. Also if the spec is replaced or reverted, or if a child has failed and is not restarted.
+pub async fn until_deployed(
+    connection: &Connection,
+    root: &Path,
+    started: Instant,
+    limit: WaitLimit,
+    fingerprint: Option<u64>,
+    healthy_for: Duration,
+) -> Result<Settled, Failure> {
+    let mut deploy = DeployWatch::new(root.clone(), limit.0.unwrap_or(Duration::MAX), fingerprint, healthy_for);
+    follow(connection, root, started, limit, |at, seen| deploy.judge(at, seen)).await
+}
+
+async fn follow(
+    connection: &Connection,
+    path: &Path,
+    started: Instant,
+    limit: WaitLimit,
+    mut judge: impl FnMut(Duration, &Deployment) -> ReadinessVerdict,
+) -> Result<Settled, Failure> {
+    let (mut turns_left, mut last_turn) = (u64::MAX, started);
+    until(&format!("{path} to be whole"), started, limit.time(), async || {
+        let Read { value: seen, view } = connection.deployment(path.clone()).await?;
+        if !view.confirmed {
+            return Ok(WaitProgress::Unsure(unconfirmed(&view)));
         }
-        let is_extended = read.value.updating && limit.0.is_none();
-        Ok(match judge(&mut readiness, started.elapsed(), read.value)? {
+        if seen.turns_left < turns_left {
+            (turns_left, last_turn) = (seen.turns_left, Instant::now());
+        }
+        let is_extended = limit.0.is_none() && (seen.settled.updating || last_turn.elapsed() <= seen.allowance + PAUSE);
+        Ok(match progress(judge(started.elapsed(), &seen), seen.settled)? {
             WaitProgress::NotYet(seen) if is_extended => WaitProgress::UnderWay(seen),
             other => other,
         })
@@ -105,7 +136,8 @@ pub async fn until_whole(
     .await
 }
 
-/// The value of `--timeout`. Without one, the time in which a rolling update is in progress does not count.
+/// The value of `--timeout`. Without one, the time does not count in which an update is in progress, or which
+/// the spec grants its children to get ready. It also begins again with each worker that gets its turn.
 #[derive(Debug, Clone, Copy)]
 pub struct WaitLimit(pub Option<Duration>);
 
@@ -133,8 +165,8 @@ pub fn whole(path: &Path, settled: &Settled) -> String {
     }
 }
 
-fn judge(readiness: &mut ReadinessWatch, at: Duration, settled: Settled) -> Result<WaitProgress<Settled>, Failure> {
-    match readiness.judge(at, &settled) {
+fn progress(verdict: ReadinessVerdict, settled: Settled) -> Result<WaitProgress<Settled>, Failure> {
+    match verdict {
         ReadinessVerdict::Ready => Ok(WaitProgress::There(settled)),
         ReadinessVerdict::NotYet(seen) => Ok(WaitProgress::NotYet(seen)),
         ReadinessVerdict::Hopeless(why) => Err(Failure::failed(anyhow!(why))),
@@ -146,6 +178,10 @@ mod tests {
     use pando_protocol::view::Verdict;
 
     use super::*;
+
+    fn judge(readiness: &mut ReadinessWatch, at: Duration, settled: Settled) -> Result<WaitProgress<Settled>, Failure> {
+        progress(readiness.judge(at, &settled), settled)
+    }
 
     fn settled(ready: u32, failed: Option<&str>) -> Settled {
         let missing = if ready < 2 { vec!["/shop/web waits for a node with disk=ssd".to_owned()] } else { Vec::new() };

@@ -175,6 +175,7 @@ fn serve_api(
     if let Some((control, freshness)) = control.clone().zip(api.freshness.clone()) {
         let identify = crate::cluster_id::follow_state(peers.affiliation().clone(), control.clone(), freshness.clone());
         tasks.spawn(until_stopped(stop, identify));
+        tasks.spawn_on(until_stopped(stop, api.clone().fetch_files_of_moves(control.clone())), &Pool::Work.handle());
         let follow = crate::api::file_upkeep::run(resources.files.clone(), control, freshness);
         tasks.spawn_on(until_stopped(stop, follow), &Pool::Work.handle());
     }
@@ -292,8 +293,10 @@ async fn launch_children(
     node_socket: Option<String>,
 ) -> Result<(ChildProcesses, mpsc::Receiver<ChildEvent>)> {
     let Resources { config, directory, disk, traces, files, .. } = resources;
-    let mut options =
-        ChildOptions::new(config.name.clone(), config.data.clone(), mark, lock).context("cannot find this program")?;
+    // runc accepts only absolute paths without links.
+    #[expect(clippy::disallowed_methods, reason = "once, before any child runs")]
+    let data = config.data.canonicalize().context("cannot resolve the path of the data folder")?;
+    let mut options = ChildOptions::new(config.name.clone(), data, mark, lock).context("cannot find this program")?;
     options.identity.clone_from(&config.identity);
     options.voters = voters_to_tell(&config.name, directory, None);
     options.obituary_limit = obituary_limit(&config.times);

@@ -40,6 +40,7 @@ pub fn main(rules: u32) -> ExitCode {
     match words.next().as_deref().and_then(|word| word.to_str()) {
         Some("guard") => guard::main(&mut host::report_death),
         Some("sweep") => guard::sentinel::main(words.next().unwrap_or_default().as_ref()),
+        Some("container") => guard::container::main(words),
         Some("launch") => launcher::main(words),
         Some("--help" | "-h" | "help") => {
             _ = io::stdout().write_all(HELP.as_bytes());

@@ -5,16 +5,17 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{NodeName, Path};
-use crate::spec::Label;
+use crate::spec::{Label, ProcessSpec};
 
 /// The largest file that a client can send. It fits into one frame.
 pub const MAX_SENT_FILE: usize = 2 << 20;
-/// The most bytes that are sent with one spec. Every voter stores them for each spec that it keeps.
+/// The most bytes in the small files of one spec, which the client holds in memory. Further files become packages.
 pub const MAX_SENT_BYTES: usize = 32 << 20;
 /// The most files in one tree. Their names and checksums must fit into one log entry with the spec.
 pub const MAX_TREE_FILES: usize = 4_096;
@@ -55,6 +56,13 @@ pub enum FileCall {
         require: BTreeSet<Label>,
         /// The file.
         file: ChildFile,
+    },
+    /// Works like [`Self::Download`] for all files, packages and the image of a process. The nodes also unpack them.
+    Prepare {
+        /// The child or pool.
+        child: Path,
+        /// Its next spec.
+        spec: Arc<ProcessSpec>,
     },
 }
 
@@ -107,5 +115,20 @@ impl fmt::Display for Checksum {
 impl fmt::Debug for Checksum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
+    }
+}
+
+impl FileCall {
+    /// The calls that let the nodes try the files of a child before its spec is applied, each with a name for messages.
+    pub fn ahead_of(child: &Path, process: &ProcessSpec) -> Vec<(String, Self)> {
+        if process.must_be_prepared() {
+            let call = Self::Prepare { child: child.clone(), spec: Arc::new(process.clone()) };
+            return vec![(format!("the program of {child}"), call)];
+        }
+        let download = |file: &ChildFile| {
+            let (child, require) = (child.clone(), process.place.require.clone());
+            (format!("{:?}", file.to), Self::Download { child, require, file: file.clone() })
+        };
+        process.files.iter().filter(|file| file.url.is_some()).map(download).collect()
     }
 }

@@ -21,6 +21,7 @@ pub mod codec;
 #[cfg(feature = "spec-files")]
 pub mod cron;
 mod cron_fields;
+pub mod deploy;
 pub mod files;
 #[cfg(any(test, feature = "golden"))]
 pub mod golden;
@@ -37,6 +38,7 @@ pub mod mail;
 pub mod message;
 pub mod on_demand;
 pub mod operation;
+pub mod package;
 #[cfg(feature = "client")]
 pub mod page;
 pub mod readiness;

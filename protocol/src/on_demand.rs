@@ -10,6 +10,8 @@ use crate::spec::{ChildSpec, Pool, ProcessSpec, TreeSpec, Work};
 
 /// The most that the `max_children` of one tree may add up to. A new spec visits all these children in one step.
 pub const MAX_SPAWNED: u32 = 20_000;
+/// The most nodes that get a child with `count = "every_node"`.
+pub const MAX_EVERY_NODE: u32 = 2_000;
 /// The most parameters of a template.
 pub const MAX_PARAMETERS: usize = 32;
 /// The most bytes in the names and values of a child's parameters. Every voter holds them in memory.
@@ -62,6 +64,11 @@ impl ProcessSpec {
     /// The parameters, if this is the process of a template.
     pub fn parameters(&self) -> Option<&Parameters> {
         if let OnDemand::Template(parameters) = self.on_demand.as_deref()? { Some(parameters) } else { None }
+    }
+
+    /// Whether its children have ever new names, so that each run gets a folder that is deleted at its end.
+    pub fn is_transitory(&self) -> bool {
+        self.on_demand.is_some() && !self.on_every_node
     }
 
     /// How long this process outlives its client, if it is a task.

@@ -4,6 +4,7 @@
 //! logs use both. Only this file and the table of features tell them apart.
 
 use crate::backup::RestoreStep;
+use crate::deploy::PlannedChange;
 use crate::ids::{NodeName, Path, TreeName};
 use crate::job::JobAction;
 use crate::keyed::Sending;
@@ -42,6 +43,7 @@ pub enum Operation<'a> {
     PurgeMessages { from: &'a Path, ids: &'a [String] },
     Job(&'a Path, JobAction),
     DeleteStates { from: &'a Path, keys: Option<&'a [String]> },
+    Planned(&'a PlannedChange),
 }
 
 impl Change {
@@ -115,6 +117,7 @@ impl Change {
             }
             Self::DeleteStates { from, keys } => Operation::DeleteStates { from, keys: keys.as_deref() },
             Self::CancelScheduled { from, ids } => Operation::CancelScheduled { from, ids: ids.as_deref() },
+            Self::Planned(change) => Operation::Planned(change),
             Self::Token(change) => Operation::Token(change),
             Self::Restore(step) => Operation::Restore(step),
             Self::Pause(path) => Operation::Pause(path),

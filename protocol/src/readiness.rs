@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::deploy::Deployment;
 use crate::ids::Path;
 use crate::message::Settled;
 
@@ -58,5 +59,48 @@ impl ReadinessWatch {
             None => format!("; missing: {}", settled.missing.join("; ")),
         };
         ReadinessVerdict::NotYet(format!("{} of {} ready{rest}", settled.ready, settled.configured))
+    }
+}
+
+/// Judges repeated looks at a tree that has just got a spec. Being whole is not enough: it must be whole with that spec.
+#[derive(Debug)]
+pub struct DeployWatch {
+    readiness: ReadinessWatch,
+    fingerprint: Option<u64>,
+    crashes: Option<u64>,
+}
+
+impl DeployWatch {
+    /// Begins a wait of at most `limit` for the spec with this fingerprint. Without one, the first look shows which spec
+    /// is meant. The tree must stay whole for `healthy_for`, or for half of `limit` if that is less.
+    pub fn new(root: Path, limit: Duration, fingerprint: Option<u64>, healthy_for: Duration) -> Self {
+        let readiness = ReadinessWatch { path: root, hold: HOLD.max(healthy_for).min(limit / 2), whole_since: None };
+        Self { readiness, fingerprint, crashes: None }
+    }
+
+    /// Judges a look that was taken so long after the wait began.
+    pub fn judge(&mut self, at: Duration, deployment: &Deployment) -> ReadinessVerdict {
+        let Deployment { settled, spec, fingerprint, failure, crashes, .. } = deployment;
+        let root = self.readiness.path.clone();
+        // An older cluster names no spec.
+        let is_replaced = *spec > 0 && *self.fingerprint.get_or_insert(*fingerprint) != *fingerprint;
+        if is_replaced && settled.reverted.is_none() {
+            return ReadinessVerdict::Hopeless(format!(
+                "somebody has replaced this spec, and {root} has its spec {spec} now: `pando events` says who"
+            ));
+        }
+        if let Some(failure) = failure.as_ref().filter(|_| settled.reverted.is_none() && settled.failed.is_none()) {
+            return ReadinessVerdict::Hopeless(failure.clone());
+        }
+        // A crash and its restart can both lie between two looks.
+        if self.crashes.replace(*crashes).is_some_and(|earlier| earlier != *crashes) {
+            self.readiness.whole_since = None;
+        }
+        match (self.readiness.judge(at, settled), &settled.reverted) {
+            (ReadinessVerdict::Ready, Some(why)) => ReadinessVerdict::Hopeless(format!(
+                "the update was reverted, because {why}; {root} runs its previous spec again"
+            )),
+            (verdict, _) => verdict,
+        }
     }
 }

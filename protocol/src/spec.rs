@@ -11,10 +11,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::added::table as added;
-use crate::files::ChildFile;
+use crate::files::{Checksum, ChildFile};
 use crate::ids::{ChildId, Path, TreeName};
 use crate::job::JobSpec;
 use crate::on_demand::OnDemand;
+use crate::package::{Image, Package};
 
 mod budget;
 mod check;
@@ -34,6 +35,8 @@ mod signal;
 mod warnings;
 
 pub use check::SpecMistake;
+#[cfg(all(feature = "json", feature = "spec-files"))]
+pub(crate) use check::Written;
 pub use clients::{IpNetwork, MAX_NETWORKS, ProxyProtocol};
 pub use cycles::find_cycle;
 pub use disconnect::{MIN_STOP_AFTER, OnDisconnect};
@@ -41,7 +44,7 @@ pub use health::{CheckHeaders, CheckOptions, LivenessCheck, LivenessSpec, Networ
 pub use label::Label;
 pub use limits::{Enforcement, NodeAbilities, ResourceLimits, RunAs};
 pub use mailbox::{Attempts, MailboxSpec};
-pub use policies::{MAX_DEPENDENCIES, Otherwise, TreePolicies, UpdatePolicy, WhenSpent};
+pub use policies::{MAX_DEPENDENCIES, MAX_EXTRA, Otherwise, TreePolicies, UpdatePolicy, WhenSpent};
 pub use ports::{MAX_PORTS, MAX_SERVICES, NamedPort, PLAIN_PORT, ServiceSpec};
 pub use schedule::{MAX_SCHEDULES, Missed, ScheduleSpec};
 pub use signal::Signal;
@@ -252,6 +255,24 @@ pub struct ProcessSpec {
     /// Further mailboxes to which it may send. A path also stands for all mailboxes below it.
     #[serde(default, with = "added::SendsToKey")]
     pub sends_to: BTreeSet<Path>,
+    /// Whether it is the process of a template that has one child on each node that can take it.
+    #[serde(default, with = "added::EveryNode")]
+    pub on_every_node: bool,
+    /// Files on the node with many variables each. A later file wins, and `env` wins over all.
+    #[serde(default, with = "added::VariableFiles")]
+    pub variable_files: Box<[String]>,
+    /// The large files, folders and archives that are unpacked into its own folder, before `files` are copied.
+    #[serde(default, with = "added::Packages")]
+    pub packages: Box<[Package]>,
+    /// The paths of those `files` whose change sends `reload_signal` instead of restarting the process.
+    #[serde(default, with = "added::ReloadedFiles")]
+    pub reloaded_files: BTreeSet<String>,
+    /// The headers with which nodes download a file, by its checksum.
+    #[serde(default, with = "added::DownloadHeaders")]
+    pub download_headers: BTreeMap<Checksum, CheckHeaders>,
+    /// Set if it runs in a container. An empty `command` then stands for that of the image.
+    #[serde(default, with = "added::ImageKey")]
+    pub image: Option<Box<Image>>,
 }
 
 /// A program and its arguments.
@@ -499,6 +520,12 @@ impl ProcessSpec {
             local_restarts: None,
             job: None,
             sends_to: BTreeSet::new(),
+            on_every_node: false,
+            variable_files: Box::default(),
+            packages: Box::default(),
+            reloaded_files: BTreeSet::new(),
+            download_headers: BTreeMap::new(),
+            image: None,
             alive: None,
             port: None,
             ports: Box::default(),

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use crate::files::Checksum;
+use crate::ids::TreeName;
 use crate::input::{is_wide_text, without_bom};
 use crate::spec::TreeSpec;
 
@@ -28,7 +29,9 @@ mod invisible;
 mod json;
 mod keys;
 mod mistake;
+mod packing;
 mod places;
+mod scan;
 #[cfg(feature = "json")]
 mod schema;
 mod sources;
@@ -38,15 +41,21 @@ mod tables;
 mod task;
 mod toml;
 mod values;
+mod variables;
 mod walk;
+#[cfg(feature = "json")]
+mod writing;
 
 pub(crate) use keys::is_member_key;
 pub use mistake::Mistake;
+pub use packing::LocalPackage;
 #[cfg(feature = "json")]
 pub use schema::json_schemas;
 pub(crate) use spelling::nearest as nearest_word;
 #[cfg(feature = "json")]
-pub use task::{read_task, task_path};
+pub use task::{read_task, read_task_sources, task_path};
+#[cfg(feature = "json")]
+pub use writing::{ChangedValue, changed_values, to_json, to_toml};
 
 /// Most bytes in a spec file: a larger one is refused before it is read.
 pub const MAX_FILE: u64 = 1 << 20;
@@ -58,6 +67,35 @@ pub struct SpecBundle {
     pub spec: TreeSpec,
     /// The voters must have these files before the spec is applied.
     pub contents: BTreeMap<Checksum, Bytes>,
+}
+
+/// A spec with all that it sends: its small files, and the packages that are read again when they are sent.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct SpecSources {
+    /// The spec and its small files.
+    pub bundle: SpecBundle,
+    /// Its large files, folders, archives and images.
+    pub packages: Vec<LocalPackage>,
+}
+
+/// What makes one spec file serve several environments.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct ReadOptions {
+    /// The name of the tree, instead of the one in the file. Paths into the own tree follow it.
+    pub name: Option<TreeName>,
+    /// Values for the variables that the file declares.
+    pub variables: BTreeMap<String, String>,
+}
+
+/// What a spec may take from outside its text.
+#[derive(Clone, Copy, Default)]
+struct Surroundings<'a> {
+    /// The folder in which relative paths begin. Without one, nothing is read from the disk.
+    folder: Option<&'a Path>,
+    /// These are given only by callers that can send packages.
+    options: Option<&'a ReadOptions>,
 }
 
 /// How a spec is written.
@@ -146,6 +184,31 @@ pub fn read(path: &Path) -> Result<TreeSpec, SpecFileError> {
 /// # Errors
 /// The same as for [`read`].
 pub fn read_bundle(path: &Path) -> Result<SpecBundle, SpecFileError> {
+    read_file(path, None).map(|sources| sources.bundle)
+}
+
+/// Does the same as [`read_bundle`], and also takes large files, archives and images.
+///
+/// # Errors
+/// The same as for [`read`].
+pub fn read_sources(path: &Path, options: &ReadOptions) -> Result<SpecSources, SpecFileError> {
+    read_file(path, Some(options))
+}
+
+/// Does the same as [`read_sources`] for a stream. Relative paths begin in `folder`.
+///
+/// # Errors
+/// The same as for [`read_from`].
+pub fn read_sources_from(
+    file_name: &str,
+    source: impl Read,
+    folder: &Path,
+    options: &ReadOptions,
+) -> Result<SpecSources, SpecFileError> {
+    read_stream(file_name, None, source, Surroundings { folder: Some(folder), options: Some(options) })
+}
+
+fn read_file(path: &Path, options: Option<&ReadOptions>) -> Result<SpecSources, SpecFileError> {
     let unreadable = |source| SpecFileError::Unreadable { file: path.to_owned(), source };
     // Asked before it is opened: to open a pipe would wait for its other end.
     let metadata = path.metadata().map_err(unreadable)?;
@@ -153,7 +216,8 @@ pub fn read_bundle(path: &Path) -> Result<SpecBundle, SpecFileError> {
         return Err(SpecFileError::NotAFile(path.to_owned()));
     }
     let format = Format::of(path).ok_or_else(|| SpecFileError::UnknownKind(path.to_owned()))?;
-    read_bundle_from(&path.display().to_string(), Some(format), File::open(path).map_err(unreadable)?, path.parent())
+    let around = Surroundings { folder: path.parent(), options };
+    read_stream(&path.display().to_string(), Some(format), File::open(path).map_err(unreadable)?, around)
 }
 
 /// Reads the spec of a tree from a stream. Without a `format`, the spec is JSON if it begins with a brace, else TOML.
@@ -174,6 +238,15 @@ pub fn read_bundle_from(
     source: impl Read,
     folder: Option<&Path>,
 ) -> Result<SpecBundle, SpecFileError> {
+    read_stream(file_name, format, source, Surroundings { folder, options: None }).map(|sources| sources.bundle)
+}
+
+fn read_stream(
+    file_name: &str,
+    format: Option<Format>,
+    source: impl Read,
+    around: Surroundings<'_>,
+) -> Result<SpecSources, SpecFileError> {
     let mut bytes = Vec::new();
     let unreadable = |source| SpecFileError::Unreadable { file: file_name.into(), source };
     if source.take(MAX_FILE + 1).read_to_end(&mut bytes).map_err(unreadable)? as u64 > MAX_FILE {
@@ -186,7 +259,7 @@ pub fn read_bundle_from(
     let text = str::from_utf8(bytes).map_err(|error| not_utf8(file_name.into(), &bytes[..error.valid_up_to()]))?;
     let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with(['/', '*', '#']));
     let guess = if first.is_some_and(|line| line.starts_with('{')) { Format::Json } else { Format::Toml };
-    parse_bundle(file_name, format.unwrap_or(guess), text, folder)
+    parse_sources(file_name, format.unwrap_or(guess), text, around)
 }
 
 /// Reads the spec of a tree from a text. `file_name` is what mistakes call it: `-` or `standard input`, say.
@@ -194,15 +267,15 @@ pub fn read_bundle_from(
 /// # Errors
 /// [`SpecFileError::TooLarge`] and [`SpecFileError::Mistakes`].
 pub fn parse(file_name: &str, format: Format, text: &str) -> Result<TreeSpec, SpecFileError> {
-    parse_bundle(file_name, format, text, None).map(|bundle| bundle.spec)
+    parse_sources(file_name, format, text, Surroundings::default()).map(|sources| sources.bundle.spec)
 }
 
-fn parse_bundle(
+fn parse_sources(
     file_name: &str,
     format: Format,
     text: &str,
-    folder: Option<&Path>,
-) -> Result<SpecBundle, SpecFileError> {
+    around: Surroundings<'_>,
+) -> Result<SpecSources, SpecFileError> {
     if text.len() as u64 > MAX_FILE {
         return Err(SpecFileError::TooLarge { file_name: file_name.into() });
     }
@@ -213,8 +286,9 @@ fn parse_bundle(
         Format::Json => json::parse(text),
     };
     let document = document.map_err(|findings| characters::explain(text, findings));
-    document.and_then(|document| walk::tree(text, &document, folder.map(Path::to_owned))).map_err(|findings| {
-        SpecFileError::Mistakes { file_name: file_name.into(), mistakes: mistake::located(text, findings) }
+    document.and_then(|document| walk::tree(text, document, around)).map_err(|findings| SpecFileError::Mistakes {
+        file_name: file_name.into(),
+        mistakes: mistake::located(text, findings),
     })
 }
 

@@ -6,7 +6,9 @@ use pando_tests::cluster::{Cluster, Options};
 use super::{Ran, TREE, apply_with_mailboxes, pando, spec_file};
 
 /// Every verb that reads.
-const READING: [&str; 25] = [
+const READING: [&str; 27] = [
+    "spec t",
+    "rebalance --dry-run",
     "tree",
     "status",
     "explain /t/stay",
@@ -85,7 +87,8 @@ const PRODUCING: [&str; 5] = [
     "ask /t/fed hello --timeout 0s",
 ];
 /// Every verb that asks no cluster, and those that need a terminal, a browser, a backup, a dead letter, a message or a state.
-const OTHERS: [&str; 13] = [
+const OTHERS: [&str; 14] = [
+    "check",
     "certs renew",
     "completions",
     "dev kill",

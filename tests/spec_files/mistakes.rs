@@ -59,7 +59,7 @@ fn a_key_of_another_kind_of_member_is_refused_with_its_owner() {
     case(ROOT, "restart = \"permanent\"", (2, 1), "restart", "not a key of the root", None);
     case((CHILD, ""), "name = \"x\"", (5, 1), "name", "not a key of a process: only of the root", Some("id"));
     case((CHILD, ""), "strategy = \"one_for_one\"", (5, 1), "strategy", "not a key of a process", None);
-    for key in ["shutdown = \"5s\"", "ready = {}", "place = {}", "env = {}", "slots = 1"] {
+    for key in ["shutdown = \"5s\"", "ready = {}", "place = {}", "slots = 1"] {
         let error = toml(&format!("{}{key}{}", SUPERVISOR.0, SUPERVISOR.1)).unwrap_err();
         assert_eq!((error.mistakes()[0].line, error.mistakes()[0].column), (4, 1), "{error}");
     }
@@ -278,7 +278,7 @@ fn a_worker_is_not_kept_while_its_node_is_silent() {
 #[test]
 fn a_pool_has_workers_and_does_not_end() {
     case((CHILD, ""), "count = 0", (5, 9), "0", "at least 1 worker", None);
-    case((CHILD, ""), "count = \"three\"", (5, 9), "three", "expected an integer", None);
+    case((CHILD, ""), "count = \"three\"", (5, 9), "three", "expected a number", None);
     case((CHILD, ""), "count = 10001", (2, 1), "[[children]]", "10003 members in one tree", None);
     case((CHILD, ""), "count = 4294967295", (2, 1), "[[children]]", "4294967297 members in one tree", None);
     case(SUPERVISOR, "count = 2", (4, 1), "count", "not a key of a supervisor: only of a process", None);

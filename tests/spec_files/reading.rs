@@ -117,6 +117,12 @@ fn web() -> ChildSpec {
         files: Box::default(),
         max_node_losses: None,
         redirect_stderr: false,
+        on_every_node: false,
+        variable_files: Box::default(),
+        packages: Box::default(),
+        reloaded_files: Default::default(),
+        download_headers: Default::default(),
+        image: None,
     };
     let work = Work::Process(Arc::new(process));
     ChildSpec { id: "web".parse().unwrap(), restart: Restart::Transient, backoff, significant: true, work }

@@ -145,7 +145,6 @@ fn values_are_read_as_people_type_them() {
     }
     for (line, advice) in [
         ("umask = 022", "need quotes: \"022\""),
-        ("env_file = '.env'", "set -a; . ./.env"),
         ("cpu = -1", "a number of cores"),
         ("port = 1\nservice = { port = 2, allow = [] }", "nobody could connect"),
         ("port = 1\nservice = { port = 2, allow = ['10.0.0.0/33'] }", "from 0 to 32"),

@@ -37,6 +37,7 @@ mod on_demand;
 mod operators;
 mod outages;
 mod placement;
+mod planned_work;
 mod properties;
 mod random_mail;
 mod recorded_logs;

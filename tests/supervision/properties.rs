@@ -10,7 +10,7 @@ use pando_tests::rules::coverage::{Coverage, OF_JOBS, OF_POLICIES};
 use pando_tests::rules::generator;
 use pando_tests::rules::on_demand;
 use pando_tests::rules::sim::Sim;
-use pando_tests::rules::{is_long_run, jobs, outages, policies};
+use pando_tests::rules::{is_long_run, jobs, outages, planned, policies};
 
 /// Commands of one sequence, before its healing.
 const COMMANDS: usize = 200;
@@ -121,6 +121,11 @@ fn random_sequences_with_updates_dependencies_and_holds_break_no_rule_and_heal()
 #[test]
 fn random_sequences_with_children_on_demand_break_no_rule_and_heal() {
     sequences_reach([EventKind::ChildSpawned, EventKind::ChildGone], on_demand::run);
+}
+
+#[test]
+fn random_sequences_with_planned_work_break_no_rule_and_heal() {
+    sequences_reach([EventKind::ChildSpawned, EventKind::RemovalRequested], planned::run);
 }
 
 #[test]

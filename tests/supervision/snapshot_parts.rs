@@ -76,6 +76,7 @@ fn pool() -> Member {
         auto_shutdown: AutoShutdown::Never,
         colocate: false,
         recovery: None,
+        rests_until: None,
         is_pool: true,
         max_children: None,
         children: children.collect(),

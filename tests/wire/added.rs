@@ -102,7 +102,7 @@ pub fn compare(golden: &mut Golden) {
         line(182, |of: Member| of.fatal_runs, Some(Arc::new(evidence))),
         line(183, |of: Head| of.loss_watch, Arc::new(watch)),
     ];
-    let outages = [of_outages(golden), of_jobs(golden), of_keys()].concat();
+    let outages = [of_outages(golden), of_jobs(golden), of_keys(), of_deploys(golden)].concat();
     golden.bytes(
         "added",
         &[&lines[..], &of_schedules(), &of_policies(), &on_demand(), &health_and_limits(), &of_services(), &outages]
@@ -224,6 +224,48 @@ fn of_keys() -> Vec<(String, Vec<u8>)> {
     ]
 }
 
+fn of_deploys(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
+    use pando_protocol::ids::Incarnation;
+    use pando_protocol::package::{Image, Mount, Package, PackageKind};
+    use pando_protocol::spec::NodeAbilities;
+    use pando_supervision::cluster::{Destination, FileArrival, Process, RunPlan, StopReason, Supervisor, Wish};
+    use pando_supervision::state::event_facts::EventFacts;
+    use pando_supervision::state::rollouts::Replacement;
+
+    let (text, checksum) = (|| String::from("text"), Checksum([7; 32]));
+    let package = |kind| Package::new(text(), kind, [checksum].into());
+    let mut downloaded = package(PackageKind::Archive);
+    downloaded.url = Some("https://example.com/a.zip".into());
+    let mut mount = Mount::default();
+    (mount.from, mount.to, mount.read_only) = ("/a".into(), "/b".into(), true);
+    let mut image = Image::new(package(PackageKind::Image));
+    image.mounts.push(mount);
+    let plan = |wish, files| {
+        let destination = Some(Destination { node: "n1".parse().unwrap(), files });
+        line(428, |of: Run| of.plan, Some(Box::new(RunPlan { wish, destination })))
+    };
+    golden.values("Rebalance", &[StopReason::Rebalance]);
+    golden.values("SpareEvents", &[EventFacts::SpareAdded, EventFacts::SpareRemoved]);
+    vec![
+        line(420, |of: UpdatePolicy| of.extra, 2),
+        line(421, |of: ProcessSpec| of.on_every_node, true),
+        line(422, |of: ProcessSpec| of.variable_files, [text()].into()),
+        line(423, |of: ProcessSpec| of.packages, [package(PackageKind::Files), downloaded].into()),
+        line(424, |of: ProcessSpec| of.reloaded_files, [text()].into()),
+        line(425, |of: ProcessSpec| of.download_headers, [(checksum, [("a".into(), text())].into())].into()),
+        line(426, |of: ProcessSpec| of.image, Some(Box::new(image))),
+        line(427, |of: NodeAbilities| of.images, true),
+        plan(None, FileArrival::Awaited),
+        plan(Some(Wish::Restart), FileArrival::Failed(text())),
+        plan(Some(Wish::Move), FileArrival::Arrived),
+        line(429, |of: Process| of.is_spare, true),
+        line(430, |of: Supervisor| of.rests_until, Some(Duration::from_millis(1_500))),
+        line(431, |of: Replacement| of.old_run, Some(Incarnation(300))),
+        line(432, |of: Replacement| of.unready_runs, 2),
+        line(433, |of: Replacement| of.excused, ["/t/j".parse().unwrap()].into()),
+    ]
+}
+
 fn of_services() -> Vec<(String, Vec<u8>)> {
     use pando_protocol::service::UnservedAddress;
     use pando_protocol::spec::{CheckOptions, NamedPort, NetworkCheck, ProxyProtocol, Recheck, ServiceSpec};
@@ -301,7 +343,8 @@ fn health_and_limits() -> Vec<(String, Vec<u8>)> {
         )
     };
     let limits = ResourceLimits { memory: Some(1), millicores: Some(2), processes: Some(3), open_files: Some(4) };
-    let abilities = NodeAbilities { memory: true, cpu: false, processes: true, open_files: 9, user: false };
+    let abilities =
+        NodeAbilities { memory: true, cpu: false, processes: true, open_files: 9, user: false, images: false };
     let enforces = Enforcement { abilities, cgroup_problem: Some(text()) };
     let recovery = PoolRecovery { restarting: "/t/p/0".parse().ok(), waiting: [(time, 1_u32)].into_iter().collect() };
     vec![

@@ -3,6 +3,7 @@
 use pando_protocol::ids::{NodeName, Path};
 
 mod backups;
+mod deploys;
 mod elements;
 mod entries;
 mod files;

@@ -1,50 +1,108 @@
 //! `pando diff`: what applying a spec file would change.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
 
 use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::json::DifferenceJson;
+use pando_protocol::message::Difference;
+use pando_protocol::spec::TreeSpec;
+use pando_protocol::spec_file::{ChangedValue, changed_values};
+use serde::Serialize;
 
-use crate::commands::apply::read_spec;
 use crate::commands::job::NextTimes;
-use crate::connection::{Reading, with};
+use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
-use crate::exit::Failure;
+use crate::exit::{Code, Failure};
 use crate::output::OutputFormat;
+use crate::spec_input::{SpecInput, keep_sizes, warn_about_labels};
 use crate::{differences, output};
 
-/// Shows what applying a spec file would change
+/// Shows what applying a spec file would change, with the old and the new values
 #[derive(Debug, Args)]
 pub struct DiffCommand {
-    /// Spec file, TOML or JSON; `-` reads standard input
-    file: PathBuf,
+    #[command(flatten)]
+    input: SpecInput,
+    /// Compare as `pando apply --keep-size` would apply
+    #[arg(long)]
+    keep_size: bool,
+    /// Exit with 1 if something differs
+    #[arg(long)]
+    exit_code: bool,
     #[command(flatten)]
     reading: Reading,
 }
 
+#[derive(Serialize)]
+struct DifferenceWithValues {
+    #[serde(flatten)]
+    difference: DifferenceJson,
+    values: Vec<ChangedValue>,
+}
+
 impl DiffCommand {
-    /// Shows the differences; exits with 0 whether or not there are any.
+    /// Shows the differences.
     ///
     /// # Errors
-    /// The file is wrong, or the cluster cannot be reached.
+    /// The file is wrong, or the cluster cannot be reached. With `--exit-code`, also if something differs.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let spec = read_spec(&self.file)?.spec;
-        let same = format!("{} already matches the spec: apply would change nothing", Path::root(&spec.name));
-        let next_times = NextTimes::of(&spec);
-        with(target, async |connection| {
-            let read = connection.diff(spec, self.reading.freshness()).await?;
-            match self.reading.output {
-                OutputFormat::Table => {
-                    output::emit(&differences::render(&read.value, &same, output::wants_colour()))?;
-                    next_times.show(connection).await?;
-                }
-                OutputFormat::Json => {
-                    output::emit_json(&read.value.into_iter().map(DifferenceJson::from).collect::<Vec<_>>())?;
-                }
-            }
-            self.reading.judge(&read.view)
-        })
-        .await
+        let spec = self.input.read()?.bundle.spec;
+        let differs =
+            with(target, async |connection| show_differences(connection, spec, self.keep_size, self.reading).await);
+        if differs.await? && self.exit_code { Err(Failure::said(Code::Failed)) } else { Ok(()) }
     }
+}
+
+/// Prints what applying a spec would change, and returns whether that is anything.
+///
+/// # Errors
+/// The cluster would refuse the spec, or cannot be reached.
+pub async fn show_differences(
+    connection: &Connection,
+    mut spec: TreeSpec,
+    keeps_sizes: bool,
+    reading: Reading,
+) -> Result<bool, Failure> {
+    if keeps_sizes {
+        keep_sizes(connection, &mut spec).await?;
+    }
+    let read = connection.diff(spec.clone(), reading.freshness()).await?;
+    let differs = !read.value.is_empty();
+    let mut values = if differs && !reading.stale { changed(connection, spec.clone()).await } else { BTreeMap::new() };
+    // The values of a pool stand with the first of its workers.
+    let mut values_of = |one: &Difference| {
+        let of_pool = one.path.parent().filter(|_| one.path.index().is_some());
+        values.remove(&one.path).or_else(|| values.remove(&of_pool?)).unwrap_or_default()
+    };
+    match reading.output {
+        OutputFormat::Table => {
+            let same = format!("{} already matches the spec: apply would change nothing", Path::root(&spec.name));
+            let below = |one: &Difference| values_of(one).iter().map(line).collect();
+            output::emit(&differences::render_with(&read.value, &same, output::wants_colour(), below))?;
+            NextTimes::of(&spec).show(connection).await?;
+        }
+        OutputFormat::Json => {
+            let with_values = |one| DifferenceWithValues { values: values_of(&one), difference: one.into() };
+            output::emit_json(&Vec::from_iter(read.value.into_iter().map(with_values)))?;
+        }
+    }
+    warn_about_labels(connection, &spec).await;
+    reading.judge(&read.view).map(|()| differs)
+}
+
+/// There are no values to show for a new tree, or if the cluster is too old to show its spec.
+async fn changed(connection: &Connection, mut new: TreeSpec) -> BTreeMap<Path, Vec<ChangedValue>> {
+    let Ok(old) = connection.spec(new.name.clone(), None, true).await.map(|read| read.value) else {
+        return BTreeMap::new();
+    };
+    // No valid spec has a hidden value.
+    if old.check().is_err() {
+        new.hide_secrets();
+    }
+    changed_values(&old, &new)
+}
+
+fn line(ChangedValue { key, old, new, .. }: &ChangedValue) -> String {
+    let [old, new] = [old, new].map(|value| value.as_deref().unwrap_or("(not set)"));
+    format!("    {}: {old} -> {new}\n", key.escape_debug())
 }

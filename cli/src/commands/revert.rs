@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use pando_protocol::deploy::PlannedChange;
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::message::Change;
 use pando_protocol::view::SpecRow;
@@ -28,8 +29,11 @@ pub struct RevertCommand {
     /// Restore the spec with this number instead
     #[arg(long, value_name = "NUMBER", value_parser = |text: &str| values::number::<u64>(text, "the number of a spec"))]
     to: Option<u64>,
+    /// Leave each pool at its present size
+    #[arg(long)]
+    keep_size: bool,
     /// List the kept specs, and change nothing
-    #[arg(long, conflicts_with_all = ["to", "wait", "dead_letter", "purge"])]
+    #[arg(long, conflicts_with_all = ["to", "wait", "dead_letter", "purge", "keep_size"])]
     list: bool,
     /// How --list shows the specs
     #[arg(long, value_enum, default_value_t, requires = "list")]
@@ -59,14 +63,19 @@ impl RevertCommand {
 
     async fn revert(&self, connection: &Connection) -> Result<(), Failure> {
         let (root, begun) = (Path::root(&self.tree), Instant::now());
-        let change = Change::Revert { tree: self.tree.clone(), to: self.to, leftover: self.leaving.leftover() };
+        let (tree, to, leftover) = (self.tree.clone(), self.to, self.leaving.leftover());
+        let change = match self.keep_size {
+            true => Change::Planned(PlannedChange::RevertKeepingSizes { tree, to, leftover }),
+            false => Change::Revert { tree, to, leftover },
+        };
         let changed = connection.change(change).await?;
         let same = format!("{root} has that spec now: no child had to be changed");
         output::emit(&differences::render(&changed.differences, &same, output::wants_colour()))?;
         if !self.wait {
             return Ok(());
         }
-        let settled = waiting::until_whole(connection, &root, begun, WaitLimit(self.timeout)).await?;
+        let settled =
+            waiting::until_deployed(connection, &root, begun, WaitLimit(self.timeout), None, Duration::ZERO).await?;
         output::emit(&waiting::whole(&root, &settled))
     }
 

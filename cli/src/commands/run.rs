@@ -14,7 +14,7 @@ use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::ids::TreeName;
 use pando_protocol::on_demand::ABANDON_AFTER;
-use pando_protocol::spec_file::{SpecBundle, read_task};
+use pando_protocol::spec_file::{SpecSources, read_task_sources};
 use ring::rand::{SystemRandom, generate};
 
 use self::ending::{CUT_SHORT, TaskEnding};
@@ -53,21 +53,21 @@ impl RunCommand {
     /// The flags are wrong, or the cluster refuses the task or cannot be reached.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let (name, time) = (new_name()?, self.abandon_after.unwrap_or(ABANDON_AFTER));
-        let bundle = self.process.keys().and_then(|keys| read_task(&name, keys, time, Some("".as_ref())));
-        let bundle = bundle.map_err(|why| Failure::usage(anyhow!(why)))?;
-        let code = with(target, async |connection| self.attempts(connection, bundle, time).await).await?;
+        let sources = self.process.keys().and_then(|keys| read_task_sources(&name, keys, time, "".as_ref()));
+        let sources = sources.map_err(|why| Failure::usage(anyhow!(why)))?;
+        let code = with(target, async |connection| self.attempts(connection, sources, time).await).await?;
         // A return would wait for a thread that may still be writing to a full pipe.
         std::process::exit(code.into())
     }
 
-    async fn attempts(&self, connection: &Connection, mut bundle: SpecBundle, time: Duration) -> Result<u8, Failure> {
-        connection.send_files(&bundle).await?;
+    async fn attempts(&self, connection: &Connection, mut sources: SpecSources, time: Duration) -> Result<u8, Failure> {
+        connection.send_files(&sources).await?;
         let mut interrupts = Interrupts::catch().map_err(Failure::failed)?;
         let most = self.retry.unwrap_or(0);
         let (mut repeats, mut input) = (1..=most, TaskInput::new(!self.no_input));
         loop {
-            let task = Task::new(connection, bundle.spec.name.clone(), time);
-            let why = match task.run(bundle.spec.clone(), &mut input, &mut interrupts).await? {
+            let task = Task::new(connection, sources.bundle.spec.name.clone(), time);
+            let why = match task.run(sources.bundle.spec.clone(), &mut input, &mut interrupts).await? {
                 TaskEnding::Final { code, remark } => {
                     remark.iter().for_each(|remark| stderr::say(format_args!("pando: {remark}")));
                     return Ok(code);
@@ -88,8 +88,8 @@ impl RunCommand {
                 return Ok(CUT_SHORT);
             }
             stderr::say(format_args!("pando: running the task again (retry {repeat} of {most})"));
-            bundle.spec.name = new_name()?;
-            connection.send_files(&bundle).await?;
+            sources.bundle.spec.name = new_name()?;
+            connection.send_files(&sources).await?;
         }
     }
 }

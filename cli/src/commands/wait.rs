@@ -11,7 +11,7 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::OutputFormat;
 use crate::waiting::WaitLimit;
-use crate::{human, output, values, waiting};
+use crate::{human, output, stderr, values, waiting};
 
 /// Waits until every child that should run at or below a path is ready
 ///
@@ -22,7 +22,7 @@ pub struct WaitCommand {
     /// Tree, supervisor or child
     #[arg(value_parser = values::path)]
     path: Path,
-    /// How long to wait [default: 60s, or longer while a rolling update is in progress]
+    /// How long to wait [default: 60s beyond the times in the spec, and longer during a rolling update]
     #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]
     timeout: Option<Duration>,
     /// How the outcome is shown
@@ -41,6 +41,9 @@ impl WaitCommand {
         let settled =
             with(target, async |connection| waiting::until_whole(connection, &path, begun, WaitLimit(timeout)).await)
                 .await?;
+        if let Some(why) = &settled.reverted {
+            stderr::say(format_args!("pando: the last update of /{} was reverted, because {why}", path.tree()));
+        }
         match output {
             OutputFormat::Table => output::emit(&waiting::whole(&path, &settled)),
             OutputFormat::Json => output::emit_json(&settled),

@@ -1,36 +1,103 @@
 //! Brings the files of a spec into the cluster before the spec is applied.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pando_protocol::files::{FileCall, FileReply};
+use anyhow::anyhow;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use pando_protocol::files::{Checksum, FileCall, FileReply};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Call, Reply};
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::SpecBundle;
+use pando_protocol::spec_file::{LocalPackage, SpecSources};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::{Connection, another_question, unexpected};
 use crate::exit::Failure;
+use crate::stderr;
 use crate::terminal::ProgressLine;
 
 /// A file travels twice: to one voter, and from there to the others. Each way may take 10 s.
 const FILE_LIMIT: Duration = Duration::from_secs(25);
+/// One piece travels while the voters store the other. More would only crowd a thin link.
+const PIECES_AT_ONCE: usize = 2;
+/// Without a terminal, a transfer prints a line this often.
+const REPORT_EVERY: Duration = Duration::from_secs(10);
+const BAR_WIDTH: usize = 30;
+
+/// How much of a transfer is done.
+struct Transfer {
+    line: ProgressLine,
+    sent: usize,
+    total: usize,
+    reported: Instant,
+}
+
+impl Transfer {
+    fn add(&mut self, bytes: usize) {
+        self.sent += bytes;
+        let [sent, total] = [self.sent, self.total].map(|bytes| bytes as f64 / f64::from(1 << 20));
+        let done = "#".repeat(self.sent * BAR_WIDTH / self.total.max(1));
+        let text = format!("sending files [{done:BAR_WIDTH$}] {sent:.1} of {total:.1} MiB");
+        self.line.show(&text);
+        if !self.line.is_visible() && self.reported.elapsed() >= REPORT_EVERY {
+            self.reported = Instant::now();
+            stderr::say(format_args!("pando: {text}"));
+        }
+    }
+}
 
 impl Connection {
     /// Sends the files that the voters lack, and waits until the nodes have downloaded those with a URL.
     ///
     /// # Errors
     /// The cluster cannot be reached, no majority can store a file, or a download fails.
-    pub async fn send_files(&self, SpecBundle { spec, contents }: &SpecBundle) -> Result<(), Failure> {
-        let mut progress = ProgressLine::new();
-        if !contents.is_empty() {
-            let asked = self.file_call(FileCall::Missing(contents.keys().copied().collect())).await?;
-            let FileReply::Missing(missing) = asked else { return Err(another_question()) };
-            for (index, content) in missing.iter().filter_map(|file| contents.get(file)).enumerate() {
-                progress.show(&format!("sending file {} of {}", index + 1, missing.len()));
+    pub async fn send_files(&self, SpecSources { bundle, packages, .. }: &SpecSources) -> Result<(), Failure> {
+        let small = bundle.contents.iter().map(|(file, content)| (*file, content.len()));
+        let sizes: BTreeMap<Checksum, usize> =
+            small.chain(packages.iter().flat_map(|one| one.pieces.iter().copied())).collect();
+        let mut transfer = Transfer { line: ProgressLine::new(), sent: 0, total: 0, reported: Instant::now() };
+        if !sizes.is_empty() {
+            let asked = self.file_call(FileCall::Missing(sizes.keys().copied().collect())).await?;
+            let FileReply::Missing(mut missing) = asked else { return Err(another_question()) };
+            transfer.total = missing.iter().filter_map(|file| sizes.get(file)).sum();
+            for (_, content) in bundle.contents.iter().filter(|(file, _)| missing.remove(file)) {
                 self.file_call(FileCall::Store(content.clone())).await?;
+                transfer.add(content.len());
+            }
+            for package in packages {
+                let pieces = package.pieces.iter().map(|(piece, _)| *piece).filter(|piece| missing.remove(piece));
+                self.send_pieces(package, pieces.collect(), &mut transfer).await?;
             }
         }
-        self.await_downloads(spec, &mut progress).await
+        self.await_downloads(&bundle.spec, &mut transfer.line).await
+    }
+
+    async fn send_pieces(
+        &self,
+        package: &LocalPackage,
+        mut missing: BTreeSet<Checksum>,
+        transfer: &mut Transfer,
+    ) -> Result<(), Failure> {
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let ((read, mut pieces), package) = (mpsc::channel(1), package.clone());
+        let reader = tokio::task::spawn_blocking(move || {
+            package.read(|piece, content| {
+                (!missing.remove(&piece) || read.blocking_send(content).is_ok()) && !missing.is_empty()
+            })
+        });
+        let stored = stream::poll_fn(move |context| pieces.poll_recv(context)).map(async |content| {
+            let length = content.len();
+            self.file_call(FileCall::Store(content)).await.map(|_| length)
+        });
+        let mut stored = stored.buffer_unordered(PIECES_AT_ONCE);
+        while let Some(length) = stored.try_next().await? {
+            transfer.add(length);
+        }
+        reader.await.map_err(Failure::failed)?.map_err(|why| Failure::failed(anyhow!(why)))
     }
 
     /// Sends one request about files.
@@ -46,14 +113,12 @@ impl Connection {
 
     async fn await_downloads(&self, spec: &TreeSpec, progress: &mut ProgressLine) -> Result<(), Failure> {
         for (child, process) in spec.children_with_files() {
-            for file in process.files.iter().filter(|file| file.url.is_some()) {
-                let (child, require) = (child.clone(), process.place.require.clone());
-                let call = FileCall::Download { child, require, file: file.clone() };
+            for (name, call) in FileCall::ahead_of(&child, process) {
                 while let FileReply::Downloading(nodes) = self.file_call(call.clone()).await?
                     && !nodes.is_empty()
                 {
                     let nodes: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
-                    progress.show(&format!("downloading {:?} on {}", file.to, nodes.join(", ")));
+                    progress.show(&format!("downloading {name} on {}", nodes.join(", ")));
                 }
             }
         }

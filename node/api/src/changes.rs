@@ -43,8 +43,8 @@ impl Api {
         self.change_once(Some(caller), change).await
     }
 
-    /// Works like [`Self::change`] for a message of a child of this node. It also waits while the cluster is busy.
-    pub(super) async fn change_for_child(self: &Arc<Self>, change: Change) -> Result<Changed, Rejection> {
+    /// Works like [`Self::change`] for this node itself, or for a message of one of its children. It also waits while the cluster is busy.
+    pub(super) async fn own_change(self: &Arc<Self>, change: Change) -> Result<Changed, Rejection> {
         self.change_once(None, change).await
     }
 

@@ -1,18 +1,21 @@
 //! Requests about files, and the checks that keep every file of a spec on a majority of the voters.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use pando_protocol::added;
+use pando_protocol::deploy::PlannedChange;
 use pando_protocol::files::{Checksum, ChildFile, FileCall, FileReply, MAX_SENT_FILE, MAX_TREE_FILES};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::{Answer, Change, MemberChange, Reply};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::{Label, TreeSpec};
+use pando_protocol::spec::{ProcessSpec, TreeSpec};
+use pando_supervision::cluster::Node;
 use pando_supervision::tree::revert::spec_to_restore;
 use tokio::time::Instant;
 
@@ -39,7 +42,12 @@ impl Api {
             FileCall::Store(content) => FileReply::Stored(self.store_file(control, content).await?),
             FileCall::Fetch(file) => FileReply::Content(self.files.fetch(file).await.map_err(Rejection::BadRequest)?),
             FileCall::Download { child, require, file } => {
-                FileReply::Downloading(self.download_ahead(control, child, &require, file).await?)
+                let suits = |node: &Node| require.is_subset(&node.labels);
+                FileReply::Downloading(self.download_ahead(control, child, suits, PeerFileCall::Download(file)).await?)
+            }
+            FileCall::Prepare { child, spec } => {
+                versions::await_rules(control, added::DEPLOYING).await?;
+                FileReply::Downloading(self.prepare_ahead(control, child, spec).await?)
             }
         }))
     }
@@ -49,15 +57,25 @@ impl Api {
         if let Operation::Apply(spec, _) = change.operation() {
             return self.admit_sent_files(control, spec).await;
         }
-        let Change::Revert { tree, to, .. } = change else { return Ok(()) };
+        let (Change::Revert { tree, to, .. } | Change::Planned(PlannedChange::RevertKeepingSizes { tree, to, .. })) =
+            change
+        else {
+            return Ok(());
+        };
         // The rules refuse a revert to a spec that does not exist.
         let Ok(kept) = spec_to_restore(&control.cluster(), tree, *to) else { return Ok(()) };
         self.admit_sent_files(control, &kept.spec).await?;
         // A revert is urgent. It does not wait for a download that is still going on after its first second.
         let mut downloads = Vec::new();
         for (child, process) in kept.spec.children_with_files() {
+            if process.must_be_prepared() {
+                downloads.push(self.prepare_ahead(control, child, Arc::new(process.clone())).boxed());
+                continue;
+            }
             for file in process.files.iter().filter(|file| file.url.is_some()) {
-                downloads.push(self.download_ahead(control, child.clone(), &process.place.require, file.clone()));
+                let (suits, call) =
+                    (|node: &Node| process.place.require.is_subset(&node.labels), PeerFileCall::Download(file.clone()));
+                downloads.push(self.download_ahead(control, child.clone(), suits, call).boxed());
             }
         }
         try_join_all(downloads).await.map(drop)
@@ -82,6 +100,13 @@ impl Api {
                 let why = format!(
                     "needs the file {to:?} (sha256 {checksum}), which no majority of the voters has: send it first; \
                      `pando apply` does that for the files that a spec names by their path"
+                );
+                return Err(Rejection::WrongState { path, why });
+            }
+            if let Some(piece) = process.sent_files().find(|piece| missing.contains(piece)) {
+                let why = format!(
+                    "needs the piece {piece} of a folder, archive or image, which no majority of the voters has: name \
+                     the local path in the spec, so that `pando apply` sends it"
                 );
                 return Err(Rejection::WrongState { path, why });
             }
@@ -136,25 +161,39 @@ impl Api {
         }
     }
 
+    async fn prepare_ahead(
+        &self,
+        control: &Control,
+        child: Path,
+        spec: Arc<ProcessSpec>,
+    ) -> Result<Vec<NodeName>, Rejection> {
+        let call = PeerFileCall::Prepare(spec.clone());
+        let suits = |node: &Node| {
+            let is_able = node.too_old_for(&spec).is_none() && node.can_enforce(spec.needed_abilities());
+            is_able && spec.place.require.is_subset(&node.labels)
+        };
+        self.download_ahead(control, child, suits, call).await
+    }
+
     /// Returns the nodes that are still downloading. A node that does not answer downloads when the child starts.
     async fn download_ahead(
         &self,
         control: &Control,
         child: Path,
-        require: &BTreeSet<Label>,
-        file: ChildFile,
+        suits: impl Fn(&Node) -> bool,
+        call: PeerFileCall,
     ) -> Result<Vec<NodeName>, Rejection> {
         let cluster = control.cluster();
         let homes: BTreeSet<_> =
             cluster.walk(&child).iter().filter_map(|path| Some(&cluster.run(path)?.node)).collect();
         let (mut nodes, mut others): (Addresses, Addresses) = (cluster.nodes.iter())
-            .filter(|(_, node)| node.current.is_some() && !node.drained && require.is_subset(&node.labels))
+            .filter(|(_, node)| node.current.is_some() && !node.drained && suits(node))
             .map(|(name, node)| (name.clone(), node.address.clone()))
             .partition(|(name, _)| homes.contains(name));
         if nodes.is_empty() {
             nodes.extend(others.pop_first());
         }
-        let answers = self.ask_nodes(nodes, PeerFileCall::Download(file), |answers| answers.failure.is_some()).await;
+        let answers = self.ask_nodes(nodes, call, |answers| answers.failure.is_some()).await;
         if let Some((node, why)) = answers.failure {
             let why = format!("would not start, so nothing was changed: {node} {why}");
             return Err(Rejection::WrongState { path: child, why });
@@ -187,7 +226,7 @@ impl Api {
         answers
     }
 
-    async fn ask_node(&self, name: &NodeName, address: &str, call: PeerFileCall) -> Option<PeerFileAnswer> {
+    pub(super) async fn ask_node(&self, name: &NodeName, address: &str, call: PeerFileCall) -> Option<PeerFileAnswer> {
         let limit = if matches!(call, PeerFileCall::Put(_)) { TRANSFER_LIMIT } else { QUESTION_LIMIT };
         if *name == self.own {
             return tokio::time::timeout(limit, self.files.answer(call)).await.ok();

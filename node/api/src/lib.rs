@@ -21,6 +21,7 @@ mod confirm;
 mod events;
 pub mod file_upkeep;
 mod files;
+mod files_of_moves;
 mod forward;
 mod inspect;
 mod items;

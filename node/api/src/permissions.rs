@@ -11,6 +11,7 @@
 //! again. Nothing is gained by telling it the client's role: it would have that word from the same node, and a node may write
 //! into the log whatever it likes. A viewer cannot get round its node, because it may open no other channel than a client's.
 
+use pando_protocol::deploy::{MoveGoal, PlannedChange};
 use pando_protocol::files::FileCall;
 use pando_protocol::ids::{ClientId, NodeName, Path};
 use pando_protocol::message::{Call, Change, Channel, Query, Write};
@@ -121,7 +122,7 @@ fn stays_within(call: &Call, within: &Path) -> bool {
         Call::Read { query, .. } => is_within(read_path(query)),
         // A stored file has no effect until a spec names it.
         Call::Files(FileCall::Missing(_) | FileCall::Store(_)) => true,
-        Call::Files(FileCall::Download { child, .. }) => child.is_within(within),
+        Call::Files(FileCall::Download { child, .. } | FileCall::Prepare { child, .. }) => child.is_within(within),
         Call::Kill { path, .. } | Call::Reload(path) | Call::Logs { path, .. } => path.is_within(within),
         Call::Task(call) => call.path.is_within(within),
         // The stream leaves out the events of other paths.
@@ -134,7 +135,10 @@ fn read_path(query: &Query) -> Option<Path> {
     match query {
         Query::Tree(path) | Query::Usage(path) | Query::Where(path) | Query::Mailboxes(path) => path.clone(),
         Query::Jobs(path) => path.clone(),
-        Query::Explain(path) | Query::History(path) | Query::Settled(path) => Some(path.clone()),
+        Query::Explain(path) | Query::History(path) | Query::Settled(path) | Query::Deployment(path) => {
+            Some(path.clone())
+        }
+        Query::Moves(MoveGoal::Rebalance(path)) => path.clone(),
         Query::Messages { of, .. }
         | Query::Message { of, .. }
         | Query::Scheduled { of, .. }
@@ -144,7 +148,7 @@ fn read_path(query: &Query) -> Option<Path> {
         | Query::Key { of, .. }
         | Query::Asked { of, .. } => Some(of.clone()),
         Query::Diff(spec) => Some(Path::root(&spec.name)),
-        Query::Specs(tree) => Some(Path::root(tree)),
+        Query::Specs(tree) | Query::Spec { tree, .. } => Some(Path::root(tree)),
         _ => None,
     }
 }
@@ -153,7 +157,13 @@ fn changed_path(change: &Change) -> Option<Path> {
     match change.operation() {
         Operation::OnDemand(change) => Some(change.path()),
         Operation::Apply(spec, ..) => Some(Path::root(&spec.name)),
-        Operation::Delete(tree, _) | Operation::Revert { tree, .. } => Some(Path::root(tree)),
+        Operation::Delete(tree, _)
+        | Operation::Revert { tree, .. }
+        | Operation::Planned(PlannedChange::RevertKeepingSizes { tree, .. }) => Some(Path::root(tree)),
+        Operation::Planned(PlannedChange::Move(moves)) => {
+            let mut upwards = std::iter::successors(Some(moves.first()?.path.clone()), Path::parent);
+            upwards.find(|above| moves.iter().all(|one| one.path.is_within(above)))
+        }
         Operation::Start(path)
         | Operation::Stop(path)
         | Operation::Restart(path)
@@ -237,6 +247,9 @@ fn deed(call: &Call) -> Deed {
             | Query::Members
             | Query::Diff(_)
             | Query::Settled(_)
+            | Query::Deployment(_)
+            | Query::Moves(_)
+            | Query::Spec { with_secrets: false, .. }
             | Query::Mailboxes(_)
             | Query::Messages { .. }
             | Query::Message { .. }
@@ -246,7 +259,7 @@ fn deed(call: &Call) -> Deed {
             | Query::DeadLetters { .. }
             | Query::DeadLetter { .. } => Deed::Look,
             Query::Asked { .. } => Deed::Produce,
-            Query::Tokens(_) => Deed::Operate,
+            Query::Tokens(_) | Query::Spec { with_secrets: true, .. } => Deed::Operate,
         },
         // Files may hold secrets, so a viewer cannot read them either.
         Call::Files(_) => Deed::Operate,
@@ -278,6 +291,7 @@ fn deed_of(change: &Change) -> Deed {
         | Operation::Job(..)
         | Operation::Scale { .. }
         | Operation::OnDemand(_)
+        | Operation::Planned(_)
         | Operation::Token(_)
         | Operation::Pause(_)
         | Operation::Resume(_)

@@ -1,8 +1,10 @@
 //! The answers that come from the state alone, and what they cost.
 
+use pando_protocol::deploy::MoveGoal;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Query};
 use pando_protocol::rejection::Rejection;
+use pando_supervision::placement::balance;
 use pando_supervision::{Cluster, mail, report, tree::specs};
 
 use crate::memory::Memory;
@@ -23,6 +25,20 @@ pub fn find(cluster: &Cluster, query: Query) -> Result<Found, Rejection> {
             Found::Tree(existing(cluster, &path, |cluster, path| Some(report::tree(cluster, Some(path))))?)
         }
         Query::Specs(tree) => Found::Specs(report::kept_specs(cluster, &tree)?),
+        Query::Spec { tree, number, with_secrets } => {
+            let mut spec = report::kept_spec(cluster, &tree, number)?;
+            if !with_secrets {
+                spec.hide_secrets();
+            }
+            Found::Spec(Box::new(spec))
+        }
+        Query::Deployment(path) => Found::Deployment(Box::new(existing(cluster, &path, report::deployment)?)),
+        Query::Moves(goal) => {
+            if let MoveGoal::Rebalance(Some(path)) = &goal {
+                existing(cluster, path, |_, _| Some(()))?;
+            }
+            Found::Moves(balance::moves(cluster, &goal))
+        }
         Query::Where(None) => Found::Instances(report::services::instances(cluster, None)),
         Query::Where(Some(path)) => Found::Instances(existing(cluster, &path, |cluster, path| {
             Some(report::services::instances(cluster, Some(path)))
@@ -89,6 +105,9 @@ pub fn is_long(cluster: &Cluster, query: &Query) -> bool {
         Query::Mailboxes(_) if cluster.timetable.schedules.len() > FEW => true,
         Query::Tree(None) | Query::Usage(None) | Query::Where(None) | Query::Roots | Query::Mailboxes(None) => is_large,
         Query::Jobs(None) => is_large,
+        Query::Moves(_) => cluster.members.len() * cluster.nodes.len() > FEW,
+        Query::Spec { tree, .. } => has_many(&Path::root(tree)),
+        Query::Deployment(path) => is_searched(path) || has_many(&Path::root(&path.tree())),
         Query::Tree(Some(path))
         | Query::Jobs(Some(path))
         | Query::Usage(Some(path))

@@ -49,7 +49,11 @@ impl Cgroups {
         let lacks =
             (!missing.is_empty()).then(|| format!("its cgroup has no controller for {missing}: delegate all of them"));
         let cgroup_problem = runs.clone().err().or(lacks);
+        let runc = crate::container::find_runc();
+        let images = runc.is_ok();
         tracing::info!(
+            images,
+            why_no_images = runc.err(),
             memory,
             cpu,
             processes,
@@ -58,7 +62,7 @@ impl Cgroups {
             why = cgroup_problem,
             "the limits that this node can enforce"
         );
-        let abilities = NodeAbilities { memory, cpu, processes, open_files, user };
+        let abilities = NodeAbilities { memory, cpu, processes, open_files, user, images };
         Self { runs: runs.ok(), enforcement: Arc::new(Enforcement { abilities, cgroup_problem }) }
     }
 

@@ -4,22 +4,24 @@
 //! through the node.
 #![expect(clippy::disallowed_methods, reason = "in a reaper or its child, which hold up only their run")]
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{OpenOptionsExt, fchown, lchown};
+use std::os::unix::fs::{fchown, lchown};
 use std::path::{Path, PathBuf};
 
 use pando_protocol::spec::{MAX_COMMAND_BYTES, RunAs};
-use rustix::fs::Mode;
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 use rustix::process::{Gid, Resource, Rlimit, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use super::messages::{Confinement, StartOrder};
-use super::ownership;
 use super::sys::accounts;
+use super::{ownership, variable_file};
 
 /// A [`Confinement`] for which only system calls of the new process remain.
 #[derive(Debug, Default)]
@@ -45,9 +47,12 @@ impl PreparedConfinement {
         let Confinement { run_as, umask, env_files, limits, cgroup, .. } = order.confinement.as_ref();
         let mut prepared = Self { umask: *umask, open_files: limits.open_files, ..Self::default() };
         for (name, file) in env_files {
-            let value = read_secret(file).map_err(|error| format!("cannot read {name} from {file:?}: {error}"))?;
+            let value = open_secret(file)
+                .and_then(read_secret)
+                .map_err(|error| format!("cannot read {name} from {file:?}: {error}"))?;
             set_default(environment, name, &value);
         }
+        add_variable_files(&order.confinement, environment)?;
         if let Some(run_as) = run_as {
             let account = RunAccount::look_up(run_as, environment)?;
             let folder = account.take_over(order, output);
@@ -143,10 +148,46 @@ impl RunAccount {
     }
 }
 
+/// Adds the variables of `env_file` that nothing else has set.
+fn add_variable_files(confinement: &Confinement, environment: &mut Vec<Vec<u8>>) -> Result<(), String> {
+    let Confinement { variable_files, inherited, work, own_folder, .. } = confinement;
+    let mut variables = BTreeMap::new();
+    for path in variable_files {
+        let work = Path::new(OsStr::from_bytes(work));
+        let file = if path.starts_with('/') { open_secret(path) } else { open_below(work, own_folder, path) };
+        let content = file.and_then(read_secret).map_err(|error| error.to_string());
+        let read = content.and_then(|content| variable_file::parse(&content));
+        variables.extend(read.map_err(|why| format!("cannot read its env_file {path:?}: {why}"))?);
+    }
+    for (name, value) in variables {
+        if inherited.contains(&name) {
+            environment.retain(|entry| !entry.starts_with(format!("{name}=").as_bytes()));
+        }
+        set_default(environment, &name, value.as_bytes());
+    }
+    Ok(())
+}
+
+/// Without the first flag, opening a named pipe would wait for a writer.
+const WITHOUT_WAITING: OFlags = OFlags::NONBLOCK.union(OFlags::NOCTTY).union(OFlags::CLOEXEC);
+
+fn open_secret(path: &str) -> io::Result<File> {
+    Ok(rustix::fs::open(path, WITHOUT_WAITING, Mode::empty())?.into())
+}
+
+/// The child can change its own folder, and the reaper may run as root. So this follows no link.
+fn open_below(work: &Path, own_folder: &str, path: &str) -> io::Result<File> {
+    let mut parts = own_folder.split('/').chain(path.split('/')).filter(|part| !part.is_empty());
+    parts.try_fold(File::open(work)?, |above, part| {
+        match rustix::fs::openat(above, part, WITHOUT_WAITING | OFlags::NOFOLLOW, Mode::empty()) {
+            Err(Errno::NOENT) => Err(io::Error::other("the child's own folder has no such file: send it with files")),
+            opened => Ok(opened?.into()),
+        }
+    })
+}
+
 /// The content of a file without its final line break. No error quotes the content.
-fn read_secret(path: &str) -> io::Result<Vec<u8>> {
-    // Without the flag, opening a named pipe would wait for a writer.
-    let file = File::options().read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path)?;
+fn read_secret(file: File) -> io::Result<Vec<u8>> {
     if !file.metadata()?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }

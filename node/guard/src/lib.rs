@@ -32,6 +32,7 @@ use rustix::process::{PidfdFlags, Signal};
 pub mod cgroups;
 mod clock;
 mod confinement;
+pub mod container;
 mod driver;
 mod exec;
 pub mod journal;
@@ -50,6 +51,7 @@ pub mod socket;
 mod sweep;
 pub mod sys;
 pub mod tree;
+mod variable_file;
 
 pub use clock::BootTime;
 pub use lock::{GuardLock, LOCK_FILE, LockError};

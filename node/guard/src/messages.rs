@@ -210,6 +210,10 @@ pub struct Confinement {
     pub umask: Option<u16>,
     /// Variables, each with the file that holds its value.
     pub env_files: BTreeMap<String, String>,
+    /// Files with many variables. A relative path begins in the child's own folder.
+    pub variable_files: Vec<String>,
+    /// The variables that only come from the node's own environment, so that such a file may replace them.
+    pub inherited: Vec<String>,
     /// The limits. A probe has none.
     pub limits: ResourceLimits,
     /// The cgroup to create. A probe has none.

@@ -10,6 +10,15 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use rustix::process::Pid;
 
+/// Gives this process mounts of its own, which vanish when its last process has ended.
+///
+/// # Errors
+/// The process lacks the right.
+pub(crate) fn unshare_mounts() -> io::Result<()> {
+    // SAFETY: this flag changes no memory and no descriptor of the process.
+    if unsafe { libc::unshare(libc::CLONE_NEWNS) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// Which side of a fork this is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fork {

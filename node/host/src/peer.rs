@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use pando_protocol::live::LiveRun;
 use pando_protocol::logs::{LogPositions, LogReadOptions};
 use pando_protocol::message::{Answer, Call, Channel, LogLine, Query};
 use pando_protocol::service::UnservedAddress;
-use pando_protocol::spec::Signal;
+use pando_protocol::spec::{ProcessSpec, Signal};
 use pando_protocol::trouble::Trouble;
 use serde::{Deserialize, Serialize};
 
@@ -138,6 +139,8 @@ pub enum PeerFileCall {
     Get(Checksum),
     /// Downloads a file into the cache. If that takes long, the node answers early and continues.
     Download(ChildFile),
+    /// Gets and unpacks all files of a process. The answer names one of them once all are there, and is early otherwise.
+    Prepare(Arc<ProcessSpec>),
 }
 
 /// The answer to a [`PeerFileCall`].

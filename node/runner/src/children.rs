@@ -24,6 +24,7 @@ mod preparing;
 mod probe;
 mod proxy_header;
 mod ready;
+mod reloads;
 mod run;
 mod secrets;
 mod setup;

@@ -3,15 +3,21 @@
 //! ```text
 //!   pando apply ──► files/stored on the voters ──┬──► work/PATH, the child's own folder
 //!                        │ on other nodes        │
-//!   a URL ──────────► files/cache ───────────────┘
+//!   a URL ──────────► files/cache ───────────────┴──► files/unpacked ──► work/PATH, or a container
 //! ```
 
+mod archive;
 mod awaited;
 mod download;
 mod folder;
+mod image;
 mod install;
+mod packages;
 mod proxies;
+mod shared_work;
+mod unpacked;
 mod web;
+mod writer;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -33,6 +39,8 @@ use self::download::Downloads;
 pub use self::folder::FileFolder;
 pub use self::folder::SparingWriter;
 use self::install::ChildFolder;
+use self::shared_work::SharedWork;
+pub use self::unpacked::unpacked_folder;
 use crate::directory::Directory;
 use crate::peer::{PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall};
 use crate::threads::{self, DiskThreads, DropAside};
@@ -53,6 +61,11 @@ pub struct NodeFiles {
     installing: Arc<[Arc<Mutex<()>>; INSTALLS_AT_ONCE]>,
     /// One file at a time comes from the voters, so that the workers of a pool do not all fetch the same one.
     fetching: Arc<Mutex<()>>,
+    /// The specs whose files are being fetched ahead, and the packages that are being fetched and unpacked.
+    preparing: SharedWork<Checksum>,
+    unpacking: SharedWork<PathBuf>,
+    /// One package is unpacked at a time, which leaves the disk to the log.
+    unpacking_turn: Arc<Mutex<()>>,
     /// Wakes the upkeep if a stored file may be missing or surplus.
     pub changed: Arc<Notify>,
 }
@@ -70,6 +83,9 @@ impl NodeFiles {
             others: None,
             installing: Arc::default(),
             fetching: Arc::default(),
+            preparing: SharedWork::default(),
+            unpacking: SharedWork::default(),
+            unpacking_turn: Arc::default(),
             changed: Arc::default(),
         }
     }
@@ -106,10 +122,24 @@ impl NodeFiles {
                 Some(content) => return PeerFileAnswer::Content(content),
                 None => Ok(BTreeSet::new()),
             },
-            PeerFileCall::Download(file) => match timeout(DOWNLOAD_POLL, self.downloads.finish(&file)).await {
-                Ok(done) => done.map(|()| [file.checksum].into()),
-                Err(_) => Ok(BTreeSet::new()),
-            },
+            PeerFileCall::Download(file) => {
+                match timeout(DOWNLOAD_POLL, self.downloads.finish(&file, Default::default())).await {
+                    Ok(done) => done.map(|()| [file.checksum].into()),
+                    Err(_) => Ok(BTreeSet::new()),
+                }
+            }
+            PeerFileCall::Prepare(spec) => {
+                let first = spec
+                    .files
+                    .iter()
+                    .map(|file| file.checksum)
+                    .chain(spec.all_packages().flat_map(|one| one.pieces.iter().copied()))
+                    .next();
+                match timeout(DOWNLOAD_POLL, self.prepare(spec)).await {
+                    Ok(done) => done.map(|()| first.into_iter().collect()),
+                    Err(_) => Ok(BTreeSet::new()),
+                }
+            }
         };
         has.map_or_else(PeerFileAnswer::Failed, PeerFileAnswer::Has)
     }
@@ -136,15 +166,19 @@ impl NodeFiles {
         child: &str,
         spec: Arc<ProcessSpec>,
     ) -> Result<(), String> {
-        let missing = match spec.on_demand {
-            Some(_) => spec.files.to_vec(),
-            None => self.in_folder(child, move |folder| folder.update_list(&spec.files)).await?,
-        };
+        // A package may bring files that the last spec listed one by one, so those go first.
+        let known = spec.clone();
+        if !spec.is_transitory() {
+            self.in_folder(child, move |folder| folder.update_list(&known.files)).await?;
+        }
+        self.install_packages((path, run), child, &spec).await?;
+        let known = spec.clone();
+        let missing = self.in_folder(child, move |folder| Ok(folder.missing(&known.files))).await?;
         for file in missing {
             let _shown = file.url.is_some().then(|| self.awaited.add(path, run, &file.to));
             // A damaged source is deleted when it is read, so the second try gets a new one.
-            if self.copy(child, &file, self.source(&file).await?).await.is_err() {
-                self.copy(child, &file, self.source(&file).await?).await?;
+            if self.copy(child, &file, self.source(&file, &spec).await?).await.is_err() {
+                self.copy(child, &file, self.source(&file, &spec).await?).await?;
             }
         }
         Ok(())
@@ -156,9 +190,10 @@ impl NodeFiles {
     }
 
     /// Brings a file onto this node, and returns the folder that has it.
-    async fn source(&self, file: &ChildFile) -> Result<FileFolder, String> {
+    async fn source(&self, file: &ChildFile, spec: &ProcessSpec) -> Result<FileFolder, String> {
         if file.url.is_some() {
-            return self.downloads.finish(file).await.map(|()| self.cache.clone());
+            let headers = spec.download_headers.get(&file.checksum).cloned().unwrap_or_default();
+            return self.downloads.finish(file, headers).await.map(|()| self.cache.clone());
         }
         let end = Instant::now() + FETCH_PATIENCE;
         loop {

@@ -10,6 +10,7 @@ use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::spec::{OnDisconnect, ProcessSpec};
 use tokio::sync::watch;
 
+use crate::guard::container;
 use crate::threads::DiskThreads;
 
 /// The folder below `work/` for the folders of single runs. No tree can have this name.
@@ -17,7 +18,7 @@ const OF_RUNS: &str = ".runs";
 
 /// The own folder of a run, relative to `work/`.
 pub fn name(child: &Path, run: Incarnation, spec: &ProcessSpec) -> String {
-    if spec.on_demand.is_some() { format!("{OF_RUNS}/{}", run.0) } else { child.as_str()[1..].into() }
+    if spec.is_transitory() { format!("{OF_RUNS}/{}", run.0) } else { child.as_str()[1..].into() }
 }
 
 /// Deletes the folders of single runs. Clones share the deletions that are under way.
@@ -36,15 +37,17 @@ impl RunFolders {
 
     /// Deletes the folder of a run that is over, unless the child keeps it. This does not wait, because a folder may be large.
     pub fn discard(&self, run: Incarnation, spec: &ProcessSpec) {
-        if spec.on_demand.is_none() {
+        let own = spec.is_transitory().then(|| format!("{OF_RUNS}/{}", run.0));
+        let of_container = spec.image.as_ref().map(|_| container::changes_folder(run.0));
+        let folders: Vec<PathBuf> = own.into_iter().chain(of_container).map(|name| self.work.join(name)).collect();
+        if folders.is_empty() {
             return;
         }
-        let folder = self.work.join(OF_RUNS).join(run.0.to_string());
         // Only such a child starts again with the same incarnation, and so with the same folder.
         let deleting = (spec.on_disconnect == OnDisconnect::Continue).then(|| self.deleting.clone());
         deleting.iter().for_each(|deleting| deleting.send_modify(|runs| runs.push(run)));
         DiskThreads::Bulk.detach(move || {
-            delete(&folder);
+            folders.iter().for_each(|folder| delete(folder));
             let remove =
                 |runs: &mut Vec<_>| _ = runs.iter().position(|other| *other == run).map(|at| runs.swap_remove(at));
             deleting.iter().for_each(|deleting| deleting.send_modify(remove));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pando_protocol::deploy::PlannedChange;
 use pando_protocol::ids::{Path, TokenName, TreeName};
 use pando_protocol::job::JobAction;
 use pando_protocol::message::{Change, Changed, Difference};
@@ -124,6 +125,7 @@ fn is_routine(cluster: &Cluster, change: &Change) -> bool {
         Operation::Stop(path) => is_task(&path.tree()),
         Operation::OnDemand(_)
         | Operation::Scale { .. }
+        | Operation::Planned(PlannedChange::FilesFetched { .. })
         | Operation::Job(_, JobAction::Run)
         | Operation::CancelScheduled { ids: Some(_), .. } => true,
         _ => false,

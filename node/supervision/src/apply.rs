@@ -16,7 +16,7 @@ use crate::state::clients::{earlier_reply, remember};
 use crate::state::cluster::Cluster;
 use crate::state::transition::Transition;
 use crate::tree::dependencies::advance_gates;
-use crate::tree::revert::revert;
+use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::rollouts::advance_rollouts;
 use crate::tree::specs::SpecOrigin;
 use crate::versions::{RULES_3, RULES_7};
@@ -55,6 +55,7 @@ pub fn next_deadline(cluster: &Cluster) -> Option<Duration> {
         first(&cluster.rollouts.timers),
         first(&cluster.gates.timers),
         first(&cluster.tasks.timers),
+        first(&cluster.index.turns.timers),
         cluster.queue_resumes,
         departure,
         cooldown,
@@ -70,11 +71,15 @@ impl Transition<'_> {
     pub(crate) fn settle(&mut self) {
         self.begin_step();
         loop {
+            self.follow_nodes();
             self.start_postponed();
             self.place_waiting();
             if let Some(path) = self.unsettled.pop_last() {
                 self.restart_next_unhealthy(&path);
                 self.advance_groups(&path);
+                self.to_turn.insert(path);
+            } else if !self.to_turn.is_empty() {
+                self.advance_turns();
             } else if self.to_pace.is_empty() {
                 break;
             } else {
@@ -169,7 +174,8 @@ impl Transition<'_> {
         let moved = |count| (Vec::new(), Some(MailChanged::Moved(count)));
         let (differences, mail) = match request.operation() {
             Operation::Apply(spec, leftover) => (self.apply_spec(spec.clone(), leftover, SpecOrigin::Apply)?, None),
-            Operation::Revert { tree, to, leftover } => (revert(self, tree, to, leftover)?, None),
+            Operation::Revert { tree, to, leftover } => (revert(self, tree, to, leftover, PoolSizes::Restored)?, None),
+            Operation::Planned(change) => (self.change_plans(change)?, None),
             Operation::Delete(tree, leftover) => (self.delete(tree, leftover)?, None),
             Operation::Scale { pool, count } => (self.scale(pool, count)?, None),
             Operation::OnDemand(change) => (self.change_on_demand(change)?, None),
@@ -217,6 +223,7 @@ impl Transition<'_> {
             self.without_room.clear();
             if self.offer_room() {
                 self.drain_into_free_room();
+                self.take_due_turns();
             }
         }
     }

@@ -1,6 +1,7 @@
 //! On which node a child runs, and how it waits if no node has room.
 
 pub(crate) mod assignment;
+pub mod balance;
 pub(crate) mod brake;
 pub mod choice;
 pub(crate) mod colocation;

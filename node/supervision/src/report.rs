@@ -1,5 +1,6 @@
 //! What people see of the state. Nothing here changes it.
 
+mod deploys;
 mod events;
 pub(crate) mod explain;
 mod jobs;
@@ -8,9 +9,11 @@ mod policies;
 pub mod reach;
 pub mod services;
 mod start_failures;
+pub mod turns;
 pub mod views;
 pub(crate) mod waiting;
 
+pub use deploys::{deployment, kept_spec};
 pub use explain::explain;
 pub use jobs::jobs;
 pub use policies::kept_specs;

@@ -31,3 +31,4 @@ pub(crate) mod subtree;
 pub mod suspicion;
 pub(crate) mod text;
 pub mod transition;
+pub(crate) mod turns;

@@ -10,6 +10,7 @@ pub(crate) mod operators;
 pub mod revert;
 mod rollout_plan;
 pub(crate) mod rollouts;
+mod spares;
 mod spawning;
 pub mod specs;
 pub(crate) mod stopping;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::table::{CLUSTER_ID, FILES, Feature, KEYS, RELOAD, SCHEDULING, SERVICES, TOKENS, UPGRADE};
+use super::table::{CLUSTER_ID, DEPLOYING, FILES, Feature, KEYS, RELOAD, SCHEDULING, SERVICES, TOKENS, UPGRADE};
 use crate::codec;
 use crate::mail::{NewMessage, Settlement, Word};
 use crate::message::{Call, Change, Query};
@@ -31,6 +31,7 @@ pub fn of_change(change: &Change) -> Option<Feature> {
         Change::OnDemand(_) => (5, "a request about children on demand"),
         Change::Job(..) => (7, "a request about a job"),
         Change::DeleteStates { .. } => return Some(KEYS),
+        Change::Planned(_) => return Some(DEPLOYING),
         Change::SendWith(sending) if sending.child.is_some() => (7, "sending from a child"),
         Change::SendWith(_) => return Some(KEYS),
         Change::Revert { .. } => (5, "reverting a tree"),
@@ -83,6 +84,7 @@ fn of_query(query: &Query) -> Option<Feature> {
         Query::Troubles => (7, "showing troubles"),
         Query::Jobs(_) => (7, "listing jobs"),
         Query::Keys { .. } | Query::Key { .. } => return Some(KEYS),
+        Query::Spec { .. } | Query::Deployment(_) | Query::Moves(_) => return Some(DEPLOYING),
         Query::Specs(_) => (5, "listing the specs of a tree"),
         Query::Usage(_) => (5, "showing the resource usage"),
         Query::Roots => (3, "a summary of all trees"),

@@ -163,6 +163,22 @@ fields! {
     406 LetterState: Detail since 7, "the state that a dead letter met";
     407 LetterHoldsKey: Detail since 7, "whether a dead letter holds its key";
     408 OverfullTargets: Detail since 7, "the overfull mailboxes for which a mailbox pauses";
+
+    // Deploying: 420 to 449.
+    420 ExtraWorkers: Demand since 7, "the spec key update.extra";
+    421 EveryNode: Demand since 7, "count = \"every_node\"";
+    422 VariableFiles: Demand since 7, "the spec key env_file";
+    423 Packages: Demand since 7, "sending large files, whole folders or archives";
+    424 ReloadedFiles: Demand since 7, "the spec key files.reload";
+    425 DownloadHeaders: Demand since 7, "the spec key files.headers";
+    426 ImageKey: Demand since 7, "the spec key image";
+    427 RunsImages: Detail since 7, "whether a node can run images";
+    428 RunPlan: Detail since 7, "the planned stop of a run";
+    429 SpareWorker: Detail since 7, "whether a worker is a spare one";
+    430 PoolRest: Detail since 7, "the time until which a pool waits between two turns";
+    431 ReplacedRun: Detail since 7, "the old run that an update waits for";
+    432 UnreadyRuns: Detail since 7, "the new runs that never became ready";
+    433 ExcusedDependencies: Detail since 7, "the dependencies that an old version does not wait for";
 }
 
 /// The command with which the leader records the version of a node.
@@ -206,3 +222,6 @@ pub const RELOAD: Feature = Feature { since: 5, name: "reloading a child" };
 
 /// The requests about keys, and the results of workers with state, follow-ups or a retry delay.
 pub const KEYS: Feature = Feature { since: 7, name: "using keys, state, follow-ups, expiries or chosen retry delays" };
+
+/// The requests about moves, and about the specs and deploys of a tree.
+pub const DEPLOYING: Feature = Feature { since: 7, name: "moving children in turn, or showing a spec" };

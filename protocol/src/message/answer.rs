@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Changed, Difference, MembersChanged};
 use crate::added::table as added;
 use crate::backup::BackupRecord;
+use crate::deploy::{Deployment, Move};
 use crate::files::FileReply;
 use crate::ids::{Incarnation, NodeName, Path};
 use crate::job::JobRow;
@@ -16,6 +17,7 @@ use crate::mail::{DeadLetterRow, MailboxRow, MessageRow, Payload};
 use crate::rejection::Rejection;
 use crate::service::InstanceRow;
 use crate::session::Build;
+use crate::spec::TreeSpec;
 use crate::token::TokenRow;
 use crate::trouble::Trouble;
 use crate::view::{ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow, Verdict};
@@ -127,6 +129,12 @@ pub enum Found {
         /// The numbers of the whole mailbox.
         summary: KeySummary,
     },
+    /// A kept spec.
+    Spec(Box<TreeSpec>),
+    /// How far the work on a tree is.
+    Deployment(Box<Deployment>),
+    /// Moves, those of the workers of pools first.
+    Moves(Vec<Move>),
 }
 
 /// What became of a message whose sender waits for a reply.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::added::table as added;
 use crate::backup::RestoreStep;
+use crate::deploy::PlannedChange;
 use crate::ids::{ClientId, NodeName, Path, TreeName};
 use crate::job::JobAction;
 use crate::keyed::Sending;
@@ -147,6 +148,8 @@ pub enum Change {
     },
     /// Sends messages with keys or expiries, or for a child. Older nodes refuse it, so they cannot ignore a key.
     SendWith(Box<Sending>),
+    /// Moves children in turn, or reverts a tree with the sizes of its pools.
+    Planned(PlannedChange),
 }
 
 /// What a change did.

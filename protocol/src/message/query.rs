@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::deploy::MoveGoal;
 use crate::ids::{NodeName, Path, TreeName};
 use crate::mail::Letters;
 use crate::spec::TreeSpec;
@@ -132,4 +133,17 @@ pub enum Query {
         /// The key.
         key: String,
     },
+    /// A kept spec of a tree: [`Found::Spec`].
+    Spec {
+        /// The tree.
+        tree: TreeName,
+        /// The number of the spec; `None` for the current one.
+        number: Option<u64>,
+        /// Whether to include the values of `env`, of headers and of URLs. Only an admin may ask for them.
+        with_secrets: bool,
+    },
+    /// How far the work at and below a path is: [`Found::Deployment`].
+    Deployment(Path),
+    /// The moves that would reach a goal: [`Found::Moves`].
+    Moves(MoveGoal),
 }

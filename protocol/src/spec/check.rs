@@ -11,6 +11,7 @@ use super::{
     MAX_MAX_RESTARTS, MAX_MEMBERS, MAX_MESSAGES, MAX_PREFETCH, MAX_TIME, MIN_BACKOFF, MailboxSpec, Pool, Restart,
     SupervisorSpec, TreeSpec, Work, budget,
 };
+use crate::files::MAX_TREE_FILES;
 use crate::ids::{MAX_DEPTH, Path};
 use crate::mail::MAX_MAIL_BYTES;
 
@@ -20,7 +21,7 @@ mod health;
 mod jobs;
 mod on_demand;
 mod ports;
-mod process;
+pub(super) mod process;
 
 /// A mistake that a spec has as a whole. `at` names the member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -45,6 +46,7 @@ impl TreeSpec {
         let mut check = Check {
             members: 0,
             files: 0,
+            has_packages: false,
             spawned: 0,
             cron_jobs: 0,
             mistakes: Vec::new(),
@@ -61,6 +63,11 @@ impl TreeSpec {
             );
             check.refuse(&root, "children", what);
         }
+        if check.has_packages && check.mistakes.is_empty() && self.sent_files().len() > MAX_TREE_FILES {
+            let what =
+                format!("its files need more than {MAX_TREE_FILES} pieces, which is about 4 GiB: use several trees");
+            check.refuse(&root, "children", what);
+        }
         if check.mistakes.is_empty() {
             check.mistakes.extend(self.policy_mistakes().into_iter().take(MAX_MISTAKES));
         }
@@ -71,6 +78,7 @@ impl TreeSpec {
 struct Check {
     members: usize,
     files: usize,
+    has_packages: bool,
     /// The sum of the `max_children` so far.
     spawned: u32,
     cron_jobs: usize,
@@ -296,7 +304,7 @@ impl Check {
 }
 
 /// A duration as a spec file has it: `25h`, `90m`, `50ms`.
-pub(super) struct Written(pub Duration);
+pub(crate) struct Written(pub Duration);
 
 impl fmt::Display for Written {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,5 +1,6 @@
 //! Which clients a service takes, and how its child learns who they are. See `docs/addresses.md`.
 
+use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
@@ -29,6 +30,12 @@ impl IpNetwork {
     /// Whether it contains all IPv4 addresses or all IPv6 addresses.
     pub(super) fn is_everything(&self) -> bool {
         self.prefix == 0
+    }
+}
+
+impl fmt::Display for IpNetwork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.address, self.prefix)
     }
 }
 

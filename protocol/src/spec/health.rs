@@ -160,6 +160,16 @@ impl NetworkCheck {
     }
 }
 
+impl Ready {
+    /// The time in which a process must get ready. It is `None` if the process is ready once it has started.
+    pub fn within(&self) -> Option<Duration> {
+        match self {
+            Self::Started => None,
+            Self::Exec { within, .. } | Self::Notify { within } | Self::Network { within, .. } => Some(*within),
+        }
+    }
+}
+
 impl ProcessSpec {
     /// The further keys of its checks, or their defaults.
     pub fn checks(&self) -> &CheckOptions {

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::ProcessSpec;
+use crate::added::table as added;
 
 /// The limits of one run. `None` means no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +49,9 @@ pub struct NodeAbilities {
     pub open_files: u32,
     /// The keys `user` and `group`.
     pub user: bool,
+    /// The key `image`.
+    #[serde(default, with = "added::RunsImages")]
+    pub images: bool,
 }
 
 impl NodeAbilities {
@@ -60,6 +64,7 @@ impl NodeAbilities {
             processes: self.processes || other.processes,
             open_files: self.open_files.max(other.open_files),
             user: self.user || other.user,
+            images: self.images || other.images,
         }
     }
 
@@ -95,6 +100,7 @@ impl ProcessSpec {
             processes: processes.is_some(),
             open_files: open_files.unwrap_or(0),
             user: self.run_as.is_some(),
+            images: self.image.is_some(),
         }
     }
 }

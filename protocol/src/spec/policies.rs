@@ -14,6 +14,8 @@ use crate::ids::Path;
 
 /// The most paths that one `after` may name. Every start of the child looks at all of them.
 pub const MAX_DEPENDENCIES: usize = 16;
+/// The most that `update.extra` can be. Each turn of a pool looks at all its spare workers.
+pub const MAX_EXTRA: u32 = 100;
 
 /// The policies of a tree, by the path of the member that has the key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,16 +41,19 @@ pub struct UpdatePolicy {
     pub at_once: u32,
     /// How long a new process must stay ready before the next one is replaced.
     pub healthy_for: Duration,
-    /// The time for one process, from the stop of its old version to the end of `healthy_for`.
+    /// The time for one process, from the end of its old version to the end of `healthy_for`.
     pub within: Duration,
     /// What follows if a new process fails.
     pub otherwise: Otherwise,
+    /// How many spare workers a pool starts before it stops one for planned work.
+    #[serde(default, with = "added::ExtraWorkers")]
+    pub extra: u32,
 }
 
 impl Default for UpdatePolicy {
     fn default() -> Self {
         let (healthy_for, within) = (Duration::from_secs(10), Duration::from_secs(300));
-        Self { at_once: 1, healthy_for, within, otherwise: Otherwise::Halt }
+        Self { at_once: 1, healthy_for, within, otherwise: Otherwise::Halt, extra: 0 }
     }
 }
 
@@ -94,6 +99,11 @@ impl TreeSpec {
         for (at, (key, what)) in update.iter().filter_map(|(at, policy)| Some((at, policy.mistake()?))) {
             refuse(at, key, what);
         }
+        for (at, work) in children.iter().filter(|_| update.values().any(|policy| policy.extra > 0)) {
+            if let Some(what) = mistake_about_spares(work, self.policies.spares_of(at), update.contains_key(at)) {
+                refuse(at, "update.extra", what);
+            }
+        }
         for (at, needs) in after {
             if needs.len() > MAX_DEPENDENCIES {
                 let what = format!(
@@ -122,11 +132,43 @@ impl TreeSpec {
     }
 }
 
+impl TreePolicies {
+    /// The key `update` of the member at `path`, or of the nearest supervisor above it that has one.
+    pub fn update_of(&self, path: &Path) -> Option<&UpdatePolicy> {
+        let mut upwards = std::iter::successors(Some(path.clone()), Path::parent);
+        (!self.update.is_empty()).then(|| upwards.find_map(|at| self.update.get(&at)))?
+    }
+
+    /// How many spare workers the pool at `path` may have.
+    pub fn spares_of(&self, path: &Path) -> u32 {
+        self.update_of(path).map_or(0, |policy| policy.extra)
+    }
+}
+
+/// `is_own` says whether the member itself has the key.
+fn mistake_about_spares(work: &Work, extra: u32, is_own: bool) -> Option<String> {
+    match work {
+        Work::Pool(pool) if pool.process.parameters().is_none() => {
+            let highest = u64::from(pool.process.all_ports().filter_map(|port| port.number).max()?);
+            (highest + u64::from(pool.count) + u64::from(extra) > 1 << 16)
+                .then(|| "the spare workers would need ports above 65535: choose a lower port".into())
+        }
+        _ if extra == 0 || !is_own => None,
+        Work::Process(_) => {
+            Some("only a pool has spare workers, because a single child never runs twice: add count = 1".into())
+        }
+        Work::Pool(_) => Some("only a pool with a number in count has spare workers: remove extra".into()),
+        Work::Supervisor(_) => None,
+    }
+}
+
 impl UpdatePolicy {
     fn mistake(&self) -> Option<(&'static str, String)> {
         let (healthy_for, within) = (Written(self.healthy_for), Written(self.within));
         if self.at_once == 0 {
             Some(("update.at_once", "zero: an update replaces at least 1 process at a time".into()))
+        } else if self.extra > MAX_EXTRA {
+            Some(("update.extra", format!("a pool may have at most {MAX_EXTRA} spare workers")))
         } else if self.within > MAX_TIME {
             Some(("update.within", format!("{within} is longer than a year (8760h)")))
         } else if self.within <= self.healthy_for {

@@ -73,6 +73,12 @@ impl Default for ServiceSpec {
 }
 
 impl ProcessSpec {
+    /// The number of one of its fixed ports in the process at `path`.
+    pub fn port_at(&self, port: &NamedPort, path: &Path) -> Option<u16> {
+        // The name of such a child is that of its node, also if it is a number.
+        if self.on_every_node { port.number } else { port.number_at(path) }
+    }
+
     /// Whether it has the key `port` or `ports`.
     pub fn has_ports(&self) -> bool {
         self.port.is_some() || !self.ports.is_empty()

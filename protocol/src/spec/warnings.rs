@@ -30,7 +30,25 @@ impl TreeSpec {
             let scheduled = self.children().into_iter().filter(|(at, _)| self.policies.schedules.contains_key(at));
             warnings.extend(scheduled.filter_map(|(at, child)| default_timeout(at, &child.work)));
         }
+        if !self.policies.update.is_empty() {
+            let children = self.children().into_iter();
+            warnings.extend(children.filter_map(|(at, child)| self.short_trial(at, &child.work)));
+        }
         warnings
+    }
+
+    /// An update would fail although the process gets ready in the time that its own key allows.
+    fn short_trial(&self, at: Path, work: &Work) -> Option<SpecMistake> {
+        let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = work else { return None };
+        let (policy, ready) = (self.policies.update_of(&at)?, spec.ready.within()?);
+        let what = format!(
+            "allows {}, but an update gives a new process only {} to be ready and then healthy for {}: raise update.within",
+            Written(ready),
+            Written(policy.within),
+            Written(policy.healthy_for)
+        );
+        let is_short = spec.job.is_none() && ready.saturating_add(policy.healthy_for) > policy.within;
+        is_short.then(|| SpecMistake { at, key: "ready.within".into(), what })
     }
 }
 

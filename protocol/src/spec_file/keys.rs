@@ -6,11 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::document::Element;
+use super::scan::Exclusion;
 use super::values::SpecReader;
 use crate::files::Checksum;
 use crate::ids::Path;
 use crate::job::MAX_RETRIES;
 use crate::on_demand::MAX_SPAWNED;
+use crate::package::Mount;
 use crate::spec::{
     AutoShutdown, Backoff, CheckHeaders, CheckOptions, ChildSpec, Command, ExitAction, Intensity, IpNetwork,
     MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER, MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed,
@@ -63,6 +65,8 @@ macro_rules! key {
 /// The keys of the root and of children, each with the kinds of members that have it.
 pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (ROOT, part_of_path("name")),
+    // The values of variables are in place before any key is read.
+    (ROOT, SpecKey { name: "variables", read: |_, _, _| (), shape: shape!(variables()) }),
     (CHILDREN, part_of_path("id")),
     (PROCESSES, key!("command" => process.command = command())),
     (SUPERVISORS, key!("strategy" => strategy = choice(STRATEGIES))),
@@ -76,9 +80,26 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (CHILDREN, key!("significant" => significant = boolean())),
     (PROCESSES, key!("normal_exit" => process.normal_exit = codes())),
     (PROCESSES, key!("on_disconnect" => process.on_disconnect = on_disconnect())),
-    (PROCESSES, key!("env" => environment = environment())),
-    (PROCESSES, key!("cwd" => process.cwd = working_folder())),
-    (PROCESSES, key!("files" => process.files = files())),
+    (ALL, key!("env" => environment = environment())),
+    (ALL, key!("env_file" => process.variable_files = variable_files())),
+    (ALL, key!("cwd" => process.cwd = working_folder())),
+    (
+        PROCESSES,
+        SpecKey {
+            name: "files",
+            read: |reader, element, member| reader.files(element, &mut member.process),
+            shape: shape!(files()),
+        },
+    ),
+    (
+        PROCESSES,
+        SpecKey {
+            name: "image",
+            read: |reader, element, member| _ = reader.image(element, &mut member.process),
+            shape: shape!(image()),
+        },
+    ),
+    (PROCESSES, key!("mounts" => mounts = mounts())),
     (PROCESSES, key!("max_node_losses" => process.max_node_losses = node_losses())),
     (PROCESSES, key!("slots" => process.slots = integer(1..=u32::MAX))),
     (
@@ -112,14 +133,21 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (PROCESSES, key!("cpu" => limits.millicores = millicores())),
     (PROCESSES, key!("processes" => limits.processes = integer(1..=u32::MAX))),
     (PROCESSES, key!("open_files" => limits.open_files = integer(1..=u32::MAX))),
-    (PROCESSES, key!("user" => run_as.user = account())),
-    (PROCESSES, key!("group" => run_as.group = account())),
+    (ALL, key!("user" => run_as.user = account())),
+    (ALL, key!("group" => run_as.group = account())),
     (PROCESSES, key!("umask" => process.umask = umask())),
     (PROCESSES, key!("place" => process.place = place())),
     (PROCESSES, key!("on_exit" => process.on_exit = exit_rules())),
     (PROCESSES, key!("max_children" => max_children = integer(1..=MAX_SPAWNED))),
     (PROCESSES, key!("parameters" => process.on_demand = parameters())),
-    (PROCESSES, key!("count" => count = integer(0..=u32::MAX))),
+    (
+        PROCESSES,
+        SpecKey {
+            name: "count",
+            read: |reader, element, member| reader.count(element, member),
+            shape: shape!(count()),
+        },
+    ),
     (PROCESSES, key!("mailbox" => process.mailbox = mailbox())),
     (PROCESSES, key!("sends_to" => process.sends_to = dependencies())),
     (PROCESSES, key!("redirect_stderr" => process.redirect_stderr = boolean())),
@@ -165,6 +193,7 @@ pub(super) const UPDATE: &[SpecKey<UpdatePolicy>] = &[
     key!("healthy_for" => healthy_for = duration("10s")),
     key!("within" => within = duration("5m")),
     key!("otherwise" => otherwise = choice(OTHERWISE)),
+    key!("extra" => extra = extra()),
 ];
 
 pub(super) const ALIVE: &[SpecKey<AliveKeys>] = &[
@@ -211,6 +240,25 @@ pub(super) const FILES: &[SpecKey<FileKeys>] = &[
     key!("to" => to = string("a path such as \"bin/app\"")),
     key!("sha256" => sha256 = checksum()),
     key!("mode" => mode = file_mode()),
+    key!("exclude" => exclude = patterns()),
+    key!("keep_links" => keep_links = boolean()),
+    key!("unpack" => unpack = boolean()),
+    key!("reload" => reload = boolean()),
+    key!("headers" => headers = headers()),
+    key!("pieces" => pieces = pieces()),
+];
+
+pub(super) const IMAGE: &[SpecKey<FileKeys>] = &[
+    key!("from" => from = string("a path such as \"app.tar\", or a URL")),
+    key!("sha256" => sha256 = checksum()),
+    key!("headers" => headers = headers()),
+    key!("pieces" => pieces = pieces()),
+];
+
+pub(super) const MOUNT: &[SpecKey<Mount>] = &[
+    key!("from" => from = string("a path on the node, such as \"/srv/data\"")),
+    key!("to" => to = string("a path in the container, such as \"/data\"")),
+    key!("read_only" => read_only = boolean()),
 ];
 
 pub(super) const MAILBOX: &[SpecKey<MailboxSpec>] = &[
@@ -319,6 +367,7 @@ pub(super) struct MemberKeys {
     pub count: Option<u32>,
     pub max_children: Option<u32>,
     pub job: JobKeys,
+    pub mounts: Vec<Mount>,
 }
 
 impl Default for MemberKeys {
@@ -343,6 +392,7 @@ impl Default for MemberKeys {
             count: None,
             max_children: None,
             job: JobKeys::default(),
+            mounts: Vec::new(),
         }
     }
 }
@@ -432,13 +482,19 @@ pub(super) struct ExitRuleKeys {
     pub action: Option<ExitAction>,
 }
 
-/// The values of [`FILES`].
+/// The values of [`FILES`] and [`IMAGE`].
 #[derive(Default)]
 pub(super) struct FileKeys {
     pub from: Option<String>,
     pub to: Option<String>,
     pub sha256: Option<Checksum>,
     pub mode: Option<u32>,
+    pub exclude: Vec<Exclusion>,
+    pub keep_links: bool,
+    pub unpack: bool,
+    pub reload: bool,
+    pub headers: CheckHeaders,
+    pub pieces: Option<Box<[Checksum]>>,
 }
 
 /// Stands in for a command that is missing or has a mistake. The spec is refused in both cases.

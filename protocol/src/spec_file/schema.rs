@@ -17,7 +17,7 @@ pub fn json_schemas() -> BTreeMap<String, Value> {
     all.table("SpecTask", MemberKind::Process.keys().filter(|key| !REFUSED.contains(&key.name)));
     for (name, required, text) in [
         ("Spec", "name", "A tree. It has the same keys as a spec file."),
-        ("SpecChild", "id", "A process if it has `command`, or a supervisor if it has `children`."),
+        ("SpecChild", "id", "A process if it has `command` or `image`, or a supervisor if it has `children`."),
         ("SpecTask", "command", "A process that runs once."),
     ] {
         let schema = all.0.entry(name.into()).or_default();
@@ -58,7 +58,13 @@ impl SpecSchemas {
             "attempts" | "node_losses" => either([integer, words(&["unlimited"])]),
             "command" | "labels" | "parameters" => list(text),
             "codes" => list(integer),
-            "dependencies" => either([list(text.clone()), text]),
+            "count" => either([integer, words(&["every_node"])]),
+            "extra" => either([integer, boolean]),
+            "pieces" => list(text),
+            "variables" => map(either([text, json!({ "type": "number" }), boolean, map(json!({ "type": "boolean" }))])),
+            "image" => either([text, self.table("SpecImage", keys::IMAGE)]),
+            "mounts" => list(either([text, self.table("SpecMount", keys::MOUNT)])),
+            "dependencies" | "variable_files" | "patterns" => either([list(text.clone()), text]),
             "children" => list(reference("SpecChild")),
             "environment" => {
                 map(either([text, json!({ "type": "number" }), boolean, self.table("SpecVariable", keys::VARIABLE)]))

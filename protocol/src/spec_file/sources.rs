@@ -1,53 +1,132 @@
 //! Reads the files and folders that a spec names from the disk of the client.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Read};
-use std::os::unix::fs::PermissionsExt;
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use crate::files::{Checksum, ChildFile, MAX_SENT_BYTES, MAX_SENT_FILE, MAX_TREE_FILES};
+use super::keys::FileKeys;
+use super::packing::LocalPackage;
+use super::scan::{Entry, EntryKind, scan, unreadable};
+use crate::files::{Checksum, ChildFile, MAX_CHILD_FILES, MAX_SENT_BYTES, MAX_SENT_FILE, MAX_TREE_FILES};
+use crate::package::{Package, PackageKind};
 
-/// Tools change these folders all the time, and each change would restart the child.
-const SKIPPED: [&str; 2] = [".git", "__pycache__"];
 /// The write permissions of group and others are dropped, because they depend on the umask of whoever applies the spec.
 const KEPT_MODE: u32 = 0o755;
+const NO_PACKAGES: &str = "only `pando apply` can send that";
 
 /// The files that were read for one spec.
 #[derive(Default)]
 pub(super) struct FileSources {
     /// The folder in which relative paths begin. If it is `None`, nothing is read from the disk.
     pub folder: Option<PathBuf>,
+    /// Whether the caller can send packages.
+    pub may_pack: bool,
     pub contents: BTreeMap<Checksum, Bytes>,
+    pub packages: Vec<LocalPackage>,
     checksums: BTreeMap<PathBuf, Checksum>,
     bytes: usize,
-    visited: usize,
+    files: usize,
+}
+
+/// What an entry of `files` stands for.
+pub(super) enum Shipment {
+    Files(Vec<ChildFile>),
+    Package(Package),
 }
 
 impl FileSources {
-    /// Reads a file, or all files below a folder. `to` is empty for the child's own folder.
-    pub fn read(&mut self, from: &Path, to: &str) -> Result<Vec<ChildFile>, String> {
+    /// Reads a file, or all below a folder. `to` is empty for the child's own folder. The child has `earlier` files already.
+    pub fn read(&mut self, from: &Path, to: &str, keys: &FileKeys, earlier: usize) -> Result<Shipment, String> {
+        let mut entries = scan(from, &keys.exclude, keys.keep_links)?;
+        if !self.may_pack || self.fit_one_by_one(&entries, earlier) {
+            return self.read_one_by_one(from, to, &entries, keys).map(Shipment::Files);
+        }
+        if let Some(expected) = keys.sha256 {
+            ensure_checksum(from, expected)?;
+        }
+        let is_file = |entry: &&mut Entry| matches!(entry.kind, EntryKind::File { .. });
+        entries.iter_mut().filter(is_file).for_each(|file| file.mode = keys.mode.unwrap_or(file.mode));
+        let to = if from.is_dir() {
+            entries.remove(0);
+            to
+        } else {
+            let (folder, name) = to.rsplit_once('/').filter(|_| !to.starts_with('/')).unwrap_or(("", to));
+            let file = ChildFile { to: to.into(), checksum: Checksum([0; 32]), mode: entries[0].mode, url: None };
+            file.mistake().map_or(Ok(()), Err)?;
+            entries[0].name = name.into();
+            folder
+        };
+        Ok(Shipment::Package(Package::new(to.into(), PackageKind::Files, self.pack(from, Some(entries))?)))
+    }
+
+    /// Reads an archive or an image, which is sent as it is.
+    pub fn read_archive(&mut self, from: &Path, sha256: Option<Checksum>) -> Result<Box<[Checksum]>, String> {
+        if !self.may_pack {
+            return Err(format!("{from:?} is an archive: {NO_PACKAGES}"));
+        }
+        if from.is_dir() {
+            return Err(format!("{from:?} is a folder, but an archive is expected here"));
+        }
+        if scan(from, &[], false)?[0].kind == (EntryKind::File { bytes: 0 }) {
+            return Err(format!("{from:?} is empty, but an archive is expected here"));
+        }
+        sha256.map_or(Ok(()), |expected| ensure_checksum(from, expected))?;
+        self.pack(from, None)
+    }
+
+    /// Several children may name the same files, which are read once.
+    fn pack(&mut self, from: &Path, entries: Option<Vec<Entry>>) -> Result<Box<[Checksum]>, String> {
+        let known = self.packages.iter().position(|known| known.path == from && known.entries == entries);
+        if known.is_none() {
+            self.packages.push(LocalPackage::new(from.into(), entries)?);
+        }
+        Ok(self.packages[known.unwrap_or(self.packages.len() - 1)].pieces.iter().map(|(piece, _)| *piece).collect())
+    }
+
+    /// Whether a list of single files says the same, and stays within the limits of such lists.
+    fn fit_one_by_one(&self, entries: &[Entry], earlier: usize) -> bool {
+        let (mut files, mut new_bytes) = (0, 0);
+        for entry in entries {
+            match entry.kind {
+                EntryKind::File { bytes } if bytes <= MAX_SENT_FILE as u64 => {
+                    files += 1;
+                    new_bytes += if self.checksums.contains_key(&entry.path) { 0 } else { bytes as usize };
+                }
+                EntryKind::Folder { is_empty: false } => {}
+                EntryKind::File { .. } | EntryKind::Folder { .. } | EntryKind::Link { .. } => return false,
+            }
+        }
+        earlier + files <= MAX_CHILD_FILES
+            && self.files + files <= MAX_TREE_FILES
+            && self.bytes + new_bytes <= MAX_SENT_BYTES
+    }
+
+    fn read_one_by_one(
+        &mut self,
+        from: &Path,
+        to: &str,
+        entries: &[Entry],
+        keys: &FileKeys,
+    ) -> Result<Vec<ChildFile>, String> {
         let mut files = Vec::new();
-        let mut waiting = vec![(from.to_owned(), to.to_owned())];
-        while let Some((path, to)) = waiting.pop() {
-            self.visited += 1;
-            // Folders count too, so that a loop of symbolic links comes to an end.
-            if self.visited + waiting.len() > 2 * MAX_TREE_FILES {
+        for Entry { path, name, mode, kind } in entries {
+            match kind {
+                EntryKind::Folder { .. } => continue,
+                EntryKind::Link { .. } => return Err(format!("{path:?} is a link: {NO_PACKAGES}")),
+                EntryKind::File { .. } => self.files += 1,
+            }
+            if self.files > 2 * MAX_TREE_FILES {
                 return Err(format!("a tree may have at most {MAX_TREE_FILES} files: pack them into an archive"));
             }
-            let metadata = fs::metadata(&path).map_err(|error| unreadable(&path, &error))?;
-            if metadata.is_dir() {
-                let names = names_in(&path).map_err(|error| unreadable(&path, &error))?;
-                let prefix = if to.is_empty() { to } else { to + "/" };
-                waiting.extend(names.iter().map(|name| (path.join(name), format!("{prefix}{name}"))));
-            } else if metadata.is_file() {
-                let mode = metadata.permissions().mode() & KEPT_MODE;
-                files.push(ChildFile { to, checksum: self.checksum(&path)?, mode, url: None });
-            } else {
-                return Err(format!("{path:?} is a pipe, socket or device: only files and folders can be sent"));
+            let to = [to, name].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/");
+            let checksum = self.checksum(path)?;
+            if keys.sha256.is_some_and(|expected| expected != checksum) {
+                return Err(format!("{to:?} has the checksum {checksum}: correct sha256, or remove it"));
             }
+            files.push(ChildFile { to, checksum, mode: keys.mode.unwrap_or(mode & KEPT_MODE), url: None });
         }
         if files.is_empty() { Err(format!("the folder {from:?} has no files")) } else { Ok(files) }
     }
@@ -75,17 +154,15 @@ impl FileSources {
     }
 }
 
-/// The names in a folder. Of a huge folder, it lists only enough to exceed the limit.
-pub(super) fn names_in(folder: &Path) -> io::Result<Vec<String>> {
-    let mut names = Vec::new();
-    for entry in fs::read_dir(Path::new(".").join(folder))?.take(2 * MAX_TREE_FILES) {
-        let name = entry?.file_name().into_string();
-        names.push(name.map_err(|name| io::Error::other(format!("the name {name:?} is not UTF-8")))?);
+fn ensure_checksum(path: &Path, expected: Checksum) -> Result<(), String> {
+    let (mut digest, mut block) = (ring::digest::Context::new(&ring::digest::SHA256), Vec::new());
+    let mut file = File::open(path).map_err(|error| unreadable(path, &error))?;
+    while (&mut file).take(1 << 20).read_to_end(&mut block).map_err(|error| unreadable(path, &error))? > 0 {
+        digest.update(&block);
+        block.clear();
     }
-    names.retain(|name| !SKIPPED.contains(&name.as_str()));
-    Ok(names)
-}
-
-fn unreadable(path: &Path, error: &io::Error) -> String {
-    format!("cannot read {path:?}: {error}")
+    match Checksum::from(digest.finish()) {
+        found if found == expected => Ok(()),
+        found => Err(format!("{path:?} has the checksum {found}: correct sha256, or remove it")),
+    }
 }

@@ -23,6 +23,10 @@ pub(super) fn our_word_for<'w>(word: &str, mut known: impl Iterator<Item = &'w s
         "rollingupdate" | "updateconfig" => "update",
         "replicas" => "count",
         "environment" => "env",
+        "envfile" | "envfiles" | "environmentfile" | "dotenv" => "env_file",
+        "volumes" => "mounts",
+        "vars" | "variable" => "variables",
+        "maxsurge" | "surge" => "extra",
         "workingdir" | "workingdirectory" | "workdir" | "directory" => "cwd",
         "execstart" | "cmd" | "entrypoint" => "command",
         "httpheaders" | "header" => "headers",
@@ -37,9 +41,7 @@ pub(super) fn our_word_for<'w>(word: &str, mut known: impl Iterator<Item = &'w s
 /// What to do instead of a key that other supervisors have and Pando has not.
 pub(super) fn advice_for(word: &str) -> Option<&'static str> {
     match word.to_lowercase().replace(['_', '-'], "").as_str() {
-        "envfile" | "envfiles" | "environmentfile" | "dotenv" => Some(
-            r#"Pando reads no file of many variables. Write env = { NAME = { file = "/path" } } for each secret, or command = ["sh", "-c", "set -a; . ./.env; exec PROGRAM"]"#,
-        ),
+        "hidden" => Some("`pando spec` shows this value only to an admin: write the value here"),
         _ => None,
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::{Format, Mistake, SpecBundle, parse_bundle};
+use super::{Format, Mistake, ReadOptions, SpecBundle, SpecSources, Surroundings, parse_sources};
 use crate::ids::{Path, TreeName};
 use crate::on_demand::OnDemand;
 use crate::spec::Work;
@@ -40,26 +40,49 @@ pub fn task_path(tree: &TreeName) -> Path {
 /// The mistakes in the keys.
 pub fn read_task(
     tree: &TreeName,
-    mut keys: Map<String, Value>,
+    keys: Map<String, Value>,
     abandon_after: Duration,
     folder: Option<&std::path::Path>,
 ) -> Result<SpecBundle, String> {
+    read(tree, keys, abandon_after, Surroundings { folder, options: None }).map(|sources| sources.bundle)
+}
+
+/// Does the same as [`read_task`], and also takes large files and folders below `folder`.
+///
+/// # Errors
+/// The same as for [`read_task`].
+pub fn read_task_sources(
+    tree: &TreeName,
+    keys: Map<String, Value>,
+    abandon_after: Duration,
+    folder: &std::path::Path,
+) -> Result<SpecSources, String> {
+    read(tree, keys, abandon_after, Surroundings { folder: Some(folder), options: Some(&ReadOptions::default()) })
+}
+
+fn read(
+    tree: &TreeName,
+    mut keys: Map<String, Value>,
+    abandon_after: Duration,
+    around: Surroundings<'_>,
+) -> Result<SpecSources, String> {
     if let Some(key) = REFUSED.iter().find(|key| keys.contains_key(**key)) {
         return Err(format!("a task cannot have the key {key}: remove it, or apply a tree instead"));
     }
     keys.extend([("id".into(), CHILD.into()), ("restart".into(), "temporary".into())]);
     let text = json!({ "name": tree, "children": [keys] }).to_string();
-    let mut bundle = parse_bundle("the task", Format::Json, &text, folder).map_err(|error| match error.mistakes() {
-        [] => error.to_string(),
-        // Nobody has seen the text, so its lines and columns would not help.
-        mistakes => mistakes.iter().map(sentence).collect::<Vec<_>>().join("; "),
-    })?;
-    for child in &mut bundle.spec.root.children {
+    let mut sources =
+        parse_sources("the task", Format::Json, &text, around).map_err(|error| match error.mistakes() {
+            [] => error.to_string(),
+            // Nobody has seen the text, so its lines and columns would not help.
+            mistakes => mistakes.iter().map(sentence).collect::<Vec<_>>().join("; "),
+        })?;
+    for child in &mut sources.bundle.spec.root.children {
         if let Work::Process(process) = &mut child.work {
             Arc::make_mut(process).on_demand = Some(Box::new(OnDemand::Task { abandon_after }));
         }
     }
-    Ok(bundle)
+    Ok(sources)
 }
 
 fn sentence(Mistake { what, expected, .. }: &Mistake) -> String {

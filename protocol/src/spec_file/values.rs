@@ -1,5 +1,6 @@
 //! Reading single values: each asks for one type, and says what was expected and what came.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use super::mistake::RawMistake;
 use super::places::Places;
 use super::sources::FileSources;
 use super::{duration, spelling};
-use crate::ids::Path;
+use crate::ids::{Path, TreeName};
 use crate::spec::TreePolicies;
 
 /// What is found while a document is read. Its methods answer `None` after they have noted a mistake.
@@ -21,6 +22,10 @@ pub(super) struct SpecReader<'t> {
     pub places: Places,
     pub policies: TreePolicies,
     pub sources: FileSources,
+    /// Where the texts begin that hold the value of a variable. Such a text may stand for a number or a boolean.
+    pub filled: BTreeSet<usize>,
+    /// The name of the tree in the file, if the caller has chosen another one.
+    pub written_name: Option<TreeName>,
 }
 
 /// The entries of a table.
@@ -53,6 +58,8 @@ impl<'t> SpecReader<'t> {
             places: Places::default(),
             policies: TreePolicies::default(),
             sources: FileSources::default(),
+            filled: BTreeSet::new(),
+            written_name: None,
         }
     }
 
@@ -90,11 +97,22 @@ impl<'t> SpecReader<'t> {
     }
 
     pub fn boolean(&mut self, element: &Element) -> Option<bool> {
-        let ElementValue::Boolean(value) = element.value else {
+        let value = if let ElementValue::Boolean(value) = element.value { Some(value) } else { self.variable(element) };
+        if value.is_none() {
             self.wrong(element, "true or false");
-            return None;
-        };
-        Some(value)
+        }
+        value
+    }
+
+    /// The value if it is an integer. This notes no mistake.
+    pub fn number(&self, element: &Element) -> Option<i128> {
+        if let ElementValue::Integer(value) = element.value { Some(value) } else { self.variable(element) }
+    }
+
+    /// The value of a text that came from a variable, as another type.
+    fn variable<T: std::str::FromStr>(&self, element: &Element) -> Option<T> {
+        let ElementValue::Text(text) = &element.value else { return None };
+        self.filled.contains(&element.span.start).then(|| text.trim().to_ascii_lowercase().parse().ok())?
     }
 
     /// An integer within `range`.
@@ -103,10 +121,8 @@ impl<'t> SpecReader<'t> {
         element: &Element,
         range: RangeInclusive<T>,
     ) -> Option<T> {
-        let value = match element.value {
-            ElementValue::Integer(value) => T::try_from(value).ok().filter(|value| range.contains(value)),
-            _ => None,
-        };
+        let value =
+            self.number(element).and_then(|value| T::try_from(value).ok()).filter(|value| range.contains(value));
         if value.is_none() {
             self.wrong(element, &format!("an integer from {} to {}", range.start(), range.end()));
         }

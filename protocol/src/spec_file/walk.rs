@@ -1,24 +1,26 @@
 //! From a document to the spec of a tree: supervisors and their children.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::SpecBundle;
 use super::document::{Element, ElementValue, TextSpan};
 use super::keys::{self, MemberKeys, MemberKind};
 use super::mistake::RawMistake;
 use super::tables::is_misspelled;
 use super::values::{SpecReader, TableEntries};
+use super::variables::substitute;
+use super::{SpecBundle, SpecSources, Surroundings};
 use crate::ids::{ChildId, Path, TreeName};
 use crate::spec::{
     Backoff, ChildSpec, Intensity, MAX_BACKOFF, Pool, ProcessSpec, SpecMistake, SupervisorSpec, TreeSpec, Work,
 };
 
 mod confinement;
+mod defaults;
 mod disconnect;
 mod files;
 mod health;
+mod images;
 pub(super) mod jobs;
 mod policies;
 mod ports;
@@ -27,21 +29,30 @@ mod schedules;
 mod template;
 
 /// The tree that the document describes, checked as a whole; or every mistake in it.
-pub(super) fn tree(text: &str, document: &Element, folder: Option<PathBuf>) -> Result<SpecBundle, Vec<RawMistake>> {
-    let mut reader = SpecReader::new(text, Path::root(&placeholder(0)));
-    reader.sources.folder = folder;
+pub(super) fn tree(
+    text: &str,
+    mut document: Element,
+    around: Surroundings<'_>,
+) -> Result<SpecSources, Vec<RawMistake>> {
+    let (mut reader, options) = (SpecReader::new(text, Path::root(&placeholder(0))), around.options.cloned());
+    (reader.sources.folder, reader.sources.may_pack) = (around.folder.map(Into::into), options.is_some());
+    let options = options.unwrap_or_default();
+    reader.filled = substitute(text, &mut document, &options.variables)?;
+    let document = &document;
     let Some(fields) = reader.table(document, "a table with name and children") else {
         return Err(reader.findings);
     };
     let start = document.span.start..document.span.start;
-    let name = reader.tree_name(fields, &start).unwrap_or_else(|| placeholder(0));
+    let needs_name = options.name.is_none() || fields.get("name").is_some();
+    let mut name = needs_name.then(|| reader.tree_name(fields, &start)).flatten().unwrap_or_else(|| placeholder(0));
+    reader.written_name = options.name.map(|chosen| std::mem::replace(&mut name, chosen));
     reader.at = Path::root(&name);
     reader.places.member(&reader.at, fields.get("name").map_or(start.clone(), |element| element.span.clone()));
     if fields.get("children").is_none() {
         reader.refuse(&start, "no children: a tree needs at least one, each with an id and a command");
         reader.places.unread_children(&reader.at);
     }
-    let root = supervisor(reader.member(fields, MemberKind::Root));
+    let root = supervisor(reader.member(fields, MemberKind::Root).with_whole_process());
     let mut spec = TreeSpec { name, root, policies: reader.policies };
     let mut findings = reader.findings;
     let mut mistakes = spec.check().err().unwrap_or_default();
@@ -53,7 +64,8 @@ pub(super) fn tree(text: &str, document: &Element, folder: Option<PathBuf>) -> R
     if !mistakes.is_empty() {
         findings.extend(reader.places.locate(mistakes, &findings));
     }
-    if findings.is_empty() { Ok(SpecBundle { spec, contents: reader.sources.contents }) } else { Err(findings) }
+    let (bundle, packages) = (SpecBundle { spec, contents: reader.sources.contents }, reader.sources.packages);
+    if findings.is_empty() { Ok(SpecSources { bundle, packages }) } else { Err(findings) }
 }
 
 /// Makes the budget of the supervisor or pool at `target` unlimited.
@@ -108,6 +120,7 @@ impl SpecReader<'_> {
         let earlier = self.findings.len();
         let mut member = self.member(fields, kind).with_whole_process();
         self.complete_template(fields, &mut member);
+        self.complete_image(fields, &mut member);
         if kind == MemberKind::Process {
             self.complete_job(fields, &mut member, self.findings.len() == earlier);
         }
@@ -143,7 +156,7 @@ impl SpecReader<'_> {
     }
 
     fn kind(&mut self, fields: TableEntries<'_>, span: &TextSpan) -> MemberKind {
-        match (fields.entry("command"), fields.entry("children")) {
+        match (fields.entry("command").or(fields.entry("image")), fields.entry("children")) {
             (Some(_), None) => MemberKind::Process,
             (None, Some(_)) => MemberKind::Supervisor,
             (Some(command), Some(children)) => {
@@ -193,7 +206,8 @@ impl SpecReader<'_> {
 }
 
 fn supervisor(member: MemberKeys) -> SupervisorSpec {
-    let MemberKeys { strategy, intensity, auto_shutdown, colocate, children, .. } = member;
+    let MemberKeys { strategy, intensity, auto_shutdown, colocate, mut children, process, .. } = member;
+    defaults::inherit(&mut children, &process);
     let colocate = colocate.unwrap_or(strategy.is_group());
     SupervisorSpec { strategy, intensity: intensity.unwrap_or_default(), auto_shutdown, colocate, children }
 }

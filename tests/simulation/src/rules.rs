@@ -25,6 +25,7 @@ pub mod outages;
 pub mod payers;
 pub mod picture;
 pub mod places;
+pub mod planned;
 pub mod policies;
 pub mod replay;
 pub mod runner;

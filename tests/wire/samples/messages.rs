@@ -54,6 +54,7 @@ pub fn calls() -> Vec<Call> {
     let steps = [StreamStep::Read(300), StreamStep::Write(300, vec![0, 255].into()), StreamStep::Close];
     calls.extend(steps.map(|step| Call::Task(TaskCall::new(path(), node(), Incarnation(4), step))));
     calls.extend(super::files::calls().map(Call::Files));
+    calls.extend(super::deploys::calls());
     calls
 }
 
@@ -173,6 +174,7 @@ pub fn answers() -> Vec<Answer> {
     );
     answers.push(Err(Rejection::Busy { node: node(), why: "too many large reads are waiting".into() }));
     answers.extend(super::files::replies().map(|reply| Ok(Reply::Files(reply))));
+    answers.extend(super::deploys::found(settled()).map(found));
     answers
 }
 

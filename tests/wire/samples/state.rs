@@ -226,6 +226,7 @@ fn process(phase: ProcessPhase) -> Process {
         Refusal { count: 2, at: Duration::from_secs(3), why: "no such program".into(), failing_for: Duration::ZERO };
     Process {
         passed_jobs: Default::default(),
+        is_spare: false,
         job: None,
         spec: Arc::new(super::specs::processes().remove(1)),
         window: Window::default(),
@@ -248,6 +249,7 @@ fn process_phases() -> Vec<ProcessPhase> {
     let run = |stage, stopping| Run {
         stop: None,
         outage: None,
+        plan: None,
         incarnation: Incarnation(5),
         node: super::node(),
         session: SessionId(3),
@@ -298,6 +300,7 @@ fn supervisor(phase: SupervisorPhase) -> Supervisor {
         auto_shutdown: AutoShutdown::Never,
         colocate: true,
         recovery: None,
+        rests_until: None,
         is_pool: true,
         max_children: None,
         children: [child(), "load".parse().unwrap()].into_iter().collect(),

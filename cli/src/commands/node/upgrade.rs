@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::added;
+use pando_protocol::deploy::MoveGoal;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::Freshness::Linearizable;
 use pando_protocol::rejection::Rejection;
@@ -18,12 +19,12 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::emit;
 use crate::waiting::{WaitLimit, WaitProgress};
-use crate::{human, waiting};
+use crate::{human, moving, waiting};
 
 /// Restarts a node with the program that is installed on its machine, and waits until the cluster has recovered
 ///
-/// Install the new package or replace pando-node first. The command checks the new program, moves leadership away and
-/// restarts the node. It returns when the node has caught up and all trees that were whole are whole again. If the node
+/// Install the new package or replace pando-node first. The command checks the new program, moves the workers of
+/// pools away in turn, moves leadership away and restarts the node. It returns when the node has caught up and all trees that were whole are whole again. If the node
 /// already runs the installed program, nothing happens.
 #[derive(Debug, Args)]
 pub struct UpgradeCommand {
@@ -47,7 +48,7 @@ impl UpgradeCommand {
     }
 
     async fn upgrade(&self, connection: &Connection) -> Result<(), Failure> {
-        let (node, started) = (&self.node, Instant::now());
+        let node = &self.node;
         let session = session_of(connection, node).await?.ok_or_else(|| {
             Failure::refused(anyhow!("node {node} is not up: start it, and it runs the program that is installed"))
         })?;
@@ -65,6 +66,11 @@ impl UpgradeCommand {
             return Err(Rejection::WrongNodeState { node: node.clone(), why }.into());
         }
         let trees = whole_trees(connection).await?;
+        if cluster.rules.is_some_and(|rules| rules >= added::DEPLOYING.since) {
+            move_workers_away(connection, node).await?;
+        }
+        // The timeout is for the restart. The workers have had the times of their specs.
+        let started = Instant::now();
         if cluster.leader.as_ref() == Some(node) && cluster.voters.len() > 1 {
             emit(&format!("{} leads now\n", connection.transfer(None).await?))?;
         }
@@ -98,6 +104,19 @@ async fn installed_build(
 }
 
 /// A tree that is broken before the upgrade must not hold it up.
+async fn move_workers_away(connection: &Connection, node: &NodeName) -> Result<(), Failure> {
+    let moves = confirmed(connection.moves(MoveGoal::Leave(node.clone())).await?)?;
+    for of_pool in moves.chunk_by(|one, other| one.path.parent() == other.path.parent()) {
+        let Some(pool) = of_pool[0].path.parent() else { continue };
+        if confirmed(connection.settled(pool.clone()).await?)?.whole {
+            moving::make(connection, of_pool, WaitLimit(None)).await?;
+        } else {
+            emit(&format!("{pool} is not whole, so its workers on {node} stop together\n"))?;
+        }
+    }
+    Ok(())
+}
+
 async fn whole_trees(connection: &Connection) -> Result<Vec<Path>, Failure> {
     let mut whole = Vec::new();
     for root in confirmed(connection.roots(Linearizable).await?)? {

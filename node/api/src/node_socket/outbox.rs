@@ -216,7 +216,7 @@ impl Outbox {
         sending.when = requests[0].when;
         sending.asks = requests[0].is_ask.then(|| self.reply_name.clone());
         sending.child = Some((api.own.clone(), self.child.clone()));
-        match api.change_for_child(Change::SendWith(Box::new(sending))).await?.mail {
+        match api.own_change(Change::SendWith(Box::new(sending))).await?.mail {
             Some(MailChanged::Sent(sent)) => Ok(sent),
             _ => Err(mismatch()),
         }

@@ -1,6 +1,7 @@
 //! Keeps the time for applying one entry bounded: commands that touch many members or messages go into entries of their
 //! own.
 
+use pando_protocol::deploy::PlannedChange;
 use pando_protocol::ids::{NodeName, Path, TreeName};
 use pando_protocol::mail::{Letters, Word};
 use pando_protocol::operation::Operation;
@@ -59,7 +60,9 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
     match change.operation() {
         Operation::Apply(spec, _) => members(&spec.root).max(of_tree(&spec.name)),
         Operation::OnDemand(_) | Operation::Job(..) => 1,
-        Operation::Revert { .. } => MOST,
+        Operation::Planned(PlannedChange::Move(moves)) => moves.len() as u64,
+        Operation::Planned(PlannedChange::FilesFetched { runs, .. }) => runs.len() as u64,
+        Operation::Revert { .. } | Operation::Planned(_) => MOST,
         Operation::Delete(tree, _) => of_tree(tree),
         Operation::Start(path) | Operation::Stop(path) | Operation::Restart(path) | Operation::Quarantine(path) => {
             at(path)

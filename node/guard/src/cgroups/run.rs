@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pando_protocol::cause::ReachedLimit;
@@ -37,6 +37,16 @@ impl RunCgroup {
             self.set("pids.max", processes)?;
         }
         File::options().write(true).open(self.0.join("cgroup.procs"))
+    }
+
+    /// Moves this process into a leaf, and returns the path of a second leaf as runc wants it. A cgroup with
+    /// processes cannot have another below it. The limits of the run cover both.
+    pub(crate) fn make_room_for_container(&self) -> io::Result<PathBuf> {
+        let leaf = self.0.join("runc");
+        fs::create_dir(&leaf)?;
+        write(&leaf.join("cgroup.procs"), 0)?;
+        let below_root = self.0.strip_prefix("/sys/fs/cgroup").map_err(io::Error::other)?;
+        Ok(Path::new("/").join(below_root).join("container"))
     }
 
     /// Whether the kernel has killed a process in it for lack of memory, at whichever limit.

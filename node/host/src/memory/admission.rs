@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use pando_protocol::backup::RestoreAction;
 use pando_protocol::codec;
+use pando_protocol::deploy::PlannedChange;
 use pando_protocol::ids::{ClientId, NodeName};
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Change, Write};
@@ -94,6 +95,10 @@ fn fits_messages(cluster: &Cluster, added: u64, capacity: &Capacity) -> bool {
 fn growth(cluster: &Cluster, change: &Change) -> u64 {
     let more =
         |now: u64, before: u64| if now > MAX_MEMBERS as u64 { 0 } else { now.saturating_sub(before) * MEMBER_BYTES };
+    let of_revert = |tree, to| {
+        let specs = spec_to_restore(cluster, tree, to).ok().zip(cluster.trees.get(tree));
+        specs.map_or(0, |(kept, current)| more(fixed_members(&kept.spec.root), fixed_members(&current.root)))
+    };
     match change.operation() {
         Operation::Send { to, messages, .. } => {
             let Some(mailbox) = cluster.mailbox(to) else { return 0 };
@@ -112,10 +117,8 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
                 .map_or((0, 0), |tree| (fixed_members(&tree.root), bytes(tree) + SMALL_EDIT));
             more(fixed_members(&spec.root), count) + bytes(spec).saturating_sub(size)
         }
-        Operation::Revert { tree, to, .. } => {
-            let specs = spec_to_restore(cluster, tree, to).ok().zip(cluster.trees.get(tree));
-            specs.map_or(0, |(kept, current)| more(fixed_members(&kept.spec.root), fixed_members(&current.root)))
-        }
+        Operation::Revert { tree, to, .. } => of_revert(tree, to),
+        Operation::Planned(PlannedChange::RevertKeepingSizes { tree, to, .. }) => of_revert(tree, *to),
         Operation::Restore(step) => match &step.action {
             // The number comes from a file, and must not overflow a sum.
             RestoreAction::Begin(summary) => summary.state_bytes.min(1 << 40),
@@ -129,6 +132,7 @@ fn growth(cluster: &Cluster, change: &Change) -> u64 {
         }
         Operation::Delete(..)
         | Operation::OnDemand(_)
+        | Operation::Planned(_)
         | Operation::Start(_)
         | Operation::Stop(_)
         | Operation::Restart(_)

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::guard_link::{Buffer, GuardLink};
 use super::guard_queue::GuardQueue;
 use super::preparing::{PreparedRun, PreparingRuns};
+use super::reloads::Reloads;
 use super::table::RunTable;
 use super::{ChildOptions, ChildrenError, GuardProcess};
 use crate::guard::GuardLock;
@@ -31,6 +32,7 @@ enum DriverInput {
     Report(Incarnation, RunReport),
     Sent(io::Result<()>),
     Prepared(Result<PreparedRun, Box<ChildEvent>>),
+    Reloaded(Incarnation, bool),
     Published,
     NobodyListens,
 }
@@ -52,6 +54,7 @@ pub struct ChildDriver {
     reports: mpsc::UnboundedReceiver<(Incarnation, RunReport)>,
     table: RunTable,
     preparing: PreparingRuns,
+    reloads: Reloads,
     outbox: GuardQueue,
     configuration: Configuration,
     leaving: Vec<oneshot::Sender<()>>,
@@ -85,6 +88,7 @@ impl ChildDriver {
             renewals,
             events,
             reports,
+            reloads: Reloads::new(options.files.clone()),
             preparing: PreparingRuns::new(options.files, sockets, options.disk, table.folders.clone()),
             table,
             lock: Some(options.lock),
@@ -150,6 +154,7 @@ impl ChildDriver {
                 order = self.orders.recv() => DriverInput::Order(order),
                 Some((incarnation, report)) = self.reports.recv() => DriverInput::Report(incarnation, report),
                 Some(prepared) = self.preparing.next() => DriverInput::Prepared(prepared),
+                Some((run, has_files)) = self.reloads.next() => DriverInput::Reloaded(run, has_files),
             };
             if let Some(ending) = self.take(input) {
                 return ending;
@@ -180,6 +185,7 @@ impl ChildDriver {
             DriverInput::Report(incarnation, report) => self.table.take_report(incarnation, report, &mut self.outbox),
             DriverInput::Prepared(Ok((start, socket))) => self.table.start(start, socket, &mut self.outbox),
             DriverInput::Prepared(Err(failure)) => self.table.events.push_back(*failure),
+            DriverInput::Reloaded(run, has_files) => self.finish_reload(run, has_files),
             DriverInput::Published => {}
         }
         if !self.leaving.is_empty() && !self.left && self.table.is_empty() {
@@ -193,8 +199,16 @@ impl ChildDriver {
         let Some(order) = self.preparing.filter(order, &mut self.table.events) else { return };
         match order {
             ChildOrder::Start(start) => self.table.start(start, None, &mut self.outbox),
-            ChildOrder::Adapt(incarnation, spec) => self.table.adapt(incarnation, spec),
-            ChildOrder::Stop(incarnation) => self.table.stop(incarnation, None, &mut self.outbox),
+            ChildOrder::Adapt(incarnation, spec) => {
+                if let Some((path, _)) = self.table.running(incarnation).filter(|(_, old)| old.files != spec.files) {
+                    self.reloads.begin(path.clone(), incarnation, spec.clone());
+                }
+                self.table.adapt(incarnation, spec);
+            }
+            ChildOrder::Stop(incarnation) => {
+                self.reloads.cancel(incarnation);
+                self.table.stop(incarnation, None, &mut self.outbox);
+            }
             ChildOrder::Deliver(deliveries) => self.table.deliver(deliveries),
             ChildOrder::HoldWorkers(holds) => self.table.hold_workers(holds),
             ChildOrder::Kill(incarnation) => self.table.kill(incarnation, &mut self.outbox),
@@ -221,6 +235,16 @@ impl ChildDriver {
                 self.leaving.push(reply);
                 self.table.stop_all(grace, &mut self.outbox);
             }
+        }
+    }
+
+    /// Sends the reload signal if the new files are there, and otherwise tries again.
+    fn finish_reload(&mut self, run: Incarnation, has_files: bool) {
+        let Some((path, spec)) = self.table.running(run) else { return };
+        match spec.reload_signal.filter(|_| has_files) {
+            Some(signal) => _ = self.table.signal(run, signal, &mut self.outbox),
+            None if has_files => {}
+            None => self.reloads.begin(path.clone(), run, spec.clone()),
         }
     }
 

@@ -82,6 +82,10 @@ impl BaseEnvironment {
     /// The whole environment of a run, as `KEY=VALUE`, sorted by key.
     pub fn of_run(&self, run: RunIdentity<'_>, spec: &ProcessSpec, sockets: Sockets<'_>) -> Vec<Vec<u8>> {
         let mut variables = self.variables.clone();
+        if spec.image.is_some() {
+            // An image brings its own.
+            PASSED_ON.iter().for_each(|name| _ = variables.remove(OsStr::new(name)));
+        }
         // The reaper sets these.
         for name in spec.env_files.keys().map(String::as_str).chain(spec.run_as.as_ref().map(|_| "HOME")) {
             variables.remove(OsStr::new(name));
@@ -132,6 +136,12 @@ impl BaseEnvironment {
         }
         variables.into_iter().map(|(key, value)| entry(key, &value)).collect()
     }
+}
+
+/// The variables that a run gets only because its node has them.
+pub fn inherited(spec: &ProcessSpec) -> Vec<String> {
+    let is_own = |name: &str| spec.env.contains_key(name) || spec.env_files.contains_key(name);
+    PASSED_ON.into_iter().filter(|name| !is_own(name) && !spec.variable_files.is_empty()).map(String::from).collect()
 }
 
 fn append(path: OsString, folder: Option<&FilePath>) -> OsString {

@@ -51,8 +51,8 @@ impl RunPorts {
         let mut ports = Self { proxy_protocol: spec.proxy_protocol, ..Self::default() };
         for port in spec.all_ports() {
             let number = match port.number {
-                Some(_) => port
-                    .number_at(path)
+                Some(_) => spec
+                    .port_at(&port, path)
                     .ok_or("its port would be above 65535: lower the port or the count of its pool")?,
                 None => ports.reserve().map_err(|error| format!("cannot find a free port for it: {error}"))?,
             };

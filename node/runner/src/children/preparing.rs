@@ -92,7 +92,7 @@ impl PreparingRuns {
     }
 
     fn needs_the_disk(&self, RunStart { incarnation, spec, .. }: &RunStart) -> bool {
-        !spec.files.is_empty() || spec.mailbox.is_some() || self.sources.folders.is_deleting(*incarnation)
+        spec.has_files() || spec.mailbox.is_some() || self.sources.folders.is_deleting(*incarnation)
     }
 
     fn begin(&mut self, start: RunStart) {
@@ -113,7 +113,7 @@ impl RunSources {
         folder: &str,
         spec: Arc<ProcessSpec>,
     ) -> Result<Option<WorkerSocket>, String> {
-        if !spec.files.is_empty() {
+        if spec.has_files() {
             self.files.install(run, folder, spec.clone()).await?;
         }
         let socket = match (&spec.mailbox, &spec.run_as) {

@@ -6,8 +6,10 @@ use std::path::{Path as FilePath, PathBuf};
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::spec::{Command, ProcessSpec};
 
-use super::environment::{BaseEnvironment, RunIdentity, Sockets};
+use super::environment::{BaseEnvironment, RunIdentity, Sockets, inherited};
+use crate::files::unpacked_folder;
 use crate::guard::cgroups::{Cgroups, RunCgroup};
+use crate::guard::container::ContainerPlan;
 use crate::guard::messages::{Confinement, Outlives, RunId, StartOrder};
 use crate::own_folder;
 
@@ -21,6 +23,7 @@ pub struct RunSetup {
     make_folder: bool,
     outlives: Outlives,
     confinement: Box<Confinement>,
+    container: Option<Box<ContainerPlan>>,
 }
 
 impl RunSetup {
@@ -35,7 +38,24 @@ impl RunSetup {
     ) -> Self {
         let own_folder = own_folder::name(run.path, run.incarnation, spec);
         let (folder, make_folder) = working_folder(work.join(&own_folder), spec);
+        let container = spec.image.as_ref().map(|image| {
+            Box::new(ContainerPlan {
+                run: run.incarnation.0,
+                image: unpacked_folder(work.parent().unwrap_or(work), &image.archive),
+                work: work.to_owned(),
+                own_folder: own_folder.clone(),
+                cwd: spec.cwd.clone(),
+                run_as: spec.run_as.as_deref().cloned().unwrap_or_default(),
+                umask: spec.umask,
+                mounts: image.mounts.clone(),
+                worker_socket: sockets.worker.map(Into::into),
+                cgroup: cgroups.of_run(run.incarnation),
+            })
+        });
+        // runc needs root. It changes the user and the umask inside the container.
+        let is_plain = container.is_none();
         Self {
+            container,
             incarnation: run.incarnation,
             session: run.session,
             environment: base.of_run(run, spec, sockets),
@@ -43,8 +63,10 @@ impl RunSetup {
             make_folder,
             outlives: Outlives::of(spec),
             confinement: Box::new(Confinement {
-                run_as: spec.run_as.as_deref().cloned(),
-                umask: spec.umask,
+                run_as: spec.run_as.as_deref().filter(|_| is_plain).cloned(),
+                umask: spec.umask.filter(|_| is_plain),
+                variable_files: spec.variable_files.to_vec(),
+                inherited: inherited(spec),
                 env_files: spec.env_files.clone(),
                 limits: spec.resource_limits(),
                 cgroup: cgroups.of_run(run.incarnation),
@@ -77,10 +99,14 @@ impl RunSetup {
         if probe > 0 {
             (confinement.limits, confinement.cgroup) = Default::default();
         }
+        let words = std::iter::once(&command.program).chain(&command.args).cloned();
         StartOrder {
             run: RunId { incarnation: self.incarnation, probe },
             session: self.session,
-            command: std::iter::once(&command.program).chain(&command.args).cloned().collect(),
+            command: match &self.container {
+                Some(plan) => plan.command(probe > 0, words.skip(command.program.is_empty().into())),
+                None => words.collect(),
+            },
             environment: self.environment.clone(),
             folder: self.folder.as_os_str().as_bytes().to_vec(),
             make_folder: self.make_folder,
@@ -93,7 +119,7 @@ impl RunSetup {
 /// The working folder, and whether it is made where it is missing: those below the child's own are, a folder that the spec
 /// names absolutely is not.
 fn working_folder(own: PathBuf, spec: &ProcessSpec) -> (PathBuf, bool) {
-    match spec.cwd.as_deref().map(FilePath::new) {
+    match spec.cwd.as_deref().filter(|_| spec.image.is_none()).map(FilePath::new) {
         None => (own, true),
         Some(folder) if folder.is_absolute() => (folder.to_owned(), false),
         Some(folder) => (own.join(folder), true),

@@ -139,7 +139,7 @@ impl RunTable {
             self.events.push_back(ChildEvent::Observed(Observation::NeverStarted { path, incarnation }));
             return;
         }
-        let memory = PathMemory { newest: incarnation, ended: None, is_on_demand: spec.on_demand.is_some() };
+        let memory = PathMemory { newest: incarnation, ended: None, is_on_demand: spec.is_transitory() };
         self.memory_of_paths.insert(path.clone(), memory);
         self.forget_old_paths();
         // The new process may get the id of an earlier victim.
@@ -254,6 +254,13 @@ impl RunTable {
             _ = self.report.send((incarnation, RunReport::KillProbe));
             run.start_checks(incarnation, &self.report);
         }
+    }
+
+    /// The child and the spec of a run that has a process and is not being stopped.
+    pub fn running(&self, incarnation: Incarnation) -> Option<(&Path, &Arc<ProcessSpec>)> {
+        let run =
+            self.runs.get(&incarnation).filter(|run| run.process.is_some() && run.end.is_none() && !run.stopping)?;
+        Some((&run.path, &run.spec))
     }
 
     fn note_end(&mut self, path: &Path, incarnation: Incarnation, spec: &ProcessSpec) {

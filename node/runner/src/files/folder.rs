@@ -139,18 +139,23 @@ pub(super) fn copy_checked(expected: Checksum, mut from: impl Read, to: &mut imp
     }
 }
 
+/// Refuses if so many more bytes would fill the disk of this file.
+pub(super) fn ensure_room(file: &File, bytes: u64) -> io::Result<()> {
+    let Ok(disk) = rustix::fs::fstatvfs(file) else { return Ok(()) };
+    let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+    if free.saturating_sub(bytes) < RESERVE.min(size / 10) {
+        let why = "the disk of the node's data folder is almost full: free space there";
+        return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+    }
+    Ok(())
+}
+
 /// Writes to a file, but refuses to fill the disk.
 pub struct SparingWriter<'f>(pub &'f File);
 
 impl Write for SparingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if let Ok(disk) = rustix::fs::fstatvfs(self.0) {
-            let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-            if free.saturating_sub(bytes.len() as u64) < RESERVE.min(size / 10) {
-                let why = "the disk of the node's data folder is almost full: free space there";
-                return Err(io::Error::new(io::ErrorKind::StorageFull, why));
-            }
-        }
+        ensure_room(self.0, bytes.len() as u64)?;
         self.0.write(bytes)
     }
 

@@ -7,14 +7,14 @@
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Path as FilePath, PathBuf};
 
 use pando_protocol::files::{Checksum, ChildFile};
-use rustix::fs::{AtFlags, Mode, OFlags, mkdirat, openat, renameat, unlinkat};
-use rustix::io::Errno;
+use rustix::fs::{AtFlags, Mode, OFlags, fstat, openat, renameat, unlinkat};
 
 use super::folder::{FileFolder, SparingWriter, copy_checked};
+use super::writer::{FolderWriter, enter};
 
 /// The name of a file while it is being written.
 const PARTIAL: &str = ".pando-partial";
@@ -34,8 +34,8 @@ impl ChildFolder {
         Self { work: data.join("work"), child: format!("/{own_folder}"), lists: data.join("files/installed") }
     }
 
-    /// Removes the files that only the previous spec had, and returns those that are missing or differ.
-    pub fn update_list(&self, files: &[ChildFile]) -> Result<Vec<ChildFile>, String> {
+    /// Removes the files that only the previous spec had.
+    pub fn update_list(&self, files: &[ChildFile]) -> Result<(), String> {
         let list = self.lists.join(Checksum::of(self.child.as_bytes()).to_string());
         let old = fs::read_to_string(&list).unwrap_or_default();
         let new: String = files.iter().map(|file| format!("{} {}\n", file.checksum, file.to)).collect();
@@ -50,7 +50,12 @@ impl ChildFolder {
             let written = fs::create_dir_all(&self.lists).and_then(|()| fs::write(&list, new));
             written.map_err(|error| format!("cannot write to {}: {error}", self.lists.display()))?;
         }
-        Ok(files.iter().filter(|file| self.mode_of(&file.to, file.checksum) != Some(file.mode)).cloned().collect())
+        Ok(())
+    }
+
+    /// The files that are missing or differ.
+    pub fn missing(&self, files: &[ChildFile]) -> Vec<ChildFile> {
+        files.iter().filter(|file| self.mode_of(&file.to, file.checksum) != Some(file.mode)).cloned().collect()
     }
 
     pub fn copy(&self, file: &ChildFile, from: &FileFolder) -> Result<(), String> {
@@ -59,6 +64,9 @@ impl ChildFolder {
             remove_partial();
             let flags = CAREFUL | OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
             let target = File::from(openat(&folder, PARTIAL, flags, Mode::RUSR | Mode::WUSR)?);
+            // A child with its own user may be running, and must be able to read a file that is reloaded.
+            let owner = fstat(&folder)?;
+            _ = fchown(&target, Some(owner.st_uid), Some(owner.st_gid));
             from.copy_to(file.checksum, &mut SparingWriter(&target))
                 .and_then(|()| target.set_permissions(Permissions::from_mode(file.mode)))
                 .and_then(|()| Ok(renameat(&folder, PARTIAL, &folder, name)?))
@@ -89,22 +97,14 @@ impl ChildFolder {
             fs::create_dir_all(&self.work)?;
         }
         let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
-        let mut folder = OwnedFd::from(File::open(&self.work)?);
-        for part in self.child.split('/').chain(above.split('/')).filter(|part| !part.is_empty()) {
-            if creates
-                && let Err(error) = mkdirat(&folder, part, Mode::from_raw_mode(0o755))
-                && error != Errno::EXIST
-            {
-                return Err(error.into());
-            }
-            folder = match openat(&folder, part, CAREFUL | OFlags::DIRECTORY, Mode::empty()) {
-                Err(Errno::NOTDIR | Errno::LOOP) => {
-                    return Err(io::Error::other(format!("{part:?} is a file or a symbolic link: remove it")));
-                }
-                opened => opened?,
-            };
-        }
-        Ok((folder, name))
+        let mut parts = self.child.split('/').chain(above.split('/')).filter(|part| !part.is_empty());
+        let work = OwnedFd::from(File::open(&self.work)?);
+        Ok((parts.try_fold(work, |folder, part| enter(&folder, part.as_ref(), creates))?, name))
+    }
+
+    /// Creates the folder, for writing packages into it.
+    pub fn writer(&self) -> io::Result<FolderWriter> {
+        self.parent("", true).map(|(folder, _)| FolderWriter::of_child(folder))
     }
 }
 
@@ -119,7 +119,8 @@ mod tests {
         let checksum = stored.put(b"sent").unwrap();
         let files =
             Vec::from_iter(paths.iter().map(|to| ChildFile { to: (*to).into(), checksum, mode: 0o640, url: None }));
-        folder.update_list(&files)?.iter().try_for_each(|file| folder.copy(file, &stored))
+        folder.update_list(&files)?;
+        folder.missing(&files).iter().try_for_each(|file| folder.copy(file, &stored))
     }
 
     #[test]

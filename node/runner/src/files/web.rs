@@ -4,12 +4,14 @@ use std::io;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use pando_protocol::spec::CheckHeaders;
 use tokio::time::Instant;
 use ureq::http::{Response, Uri};
 use ureq::tls::{RootCerts, TlsConfig};
+use ureq::typestate::WithoutBody;
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Buffers, ConnectionDetails, Connector, DefaultConnector, NextTimeout, Transport};
-use ureq::{Agent, Body, Error, Proxy};
+use ureq::{Agent, Body, Error, Proxy, RequestBuilder};
 
 use super::proxies::{Variables, proxy_for};
 
@@ -19,12 +21,15 @@ pub const SILENCE_LIMIT: Duration = Duration::from_secs(15);
 pub const DOWNLOAD_LIMIT: Duration = Duration::from_secs(10 * 60);
 const MAX_REDIRECTS: usize = 10;
 
-/// The body at a URL. This blocks.
-pub fn get(url: &str, variables: Variables<'_>) -> Result<Body, Error> {
+/// The body at a URL. The headers may hold a token, so they do not follow a redirect to another server. This blocks.
+pub fn get(url: &str, headers: &CheckHeaders, variables: Variables<'_>) -> Result<Body, Error> {
     let (mut url, end) = (url.to_owned(), Instant::now() + DOWNLOAD_LIMIT);
+    let (mut first_server, none) = (None, CheckHeaders::new());
     for _ in 0..=MAX_REDIRECTS {
         let uri: Uri = url.parse().map_err(|_| unusable("its URL, or one to which it redirects, is not valid"))?;
-        let response = request(&uri, proxy_for(&uri, variables).map_err(unusable)?, end)?;
+        let server = (uri.scheme().cloned(), uri.host().map(str::to_owned), uri.port_u16());
+        let headers = if *first_server.get_or_insert_with(|| server.clone()) == server { headers } else { &none };
+        let response = request(&uri, headers, proxy_for(&uri, variables).map_err(unusable)?, end)?;
         if !response.status().is_redirection() {
             return Ok(response.into_body());
         }
@@ -39,7 +44,7 @@ fn unusable(why: impl Into<String>) -> Error {
     Error::Io(io::Error::new(io::ErrorKind::InvalidData, why.into()))
 }
 
-fn request(uri: &Uri, proxy: Option<Proxy>, end: Instant) -> Result<Response<Body>, Error> {
+fn request(uri: &Uri, headers: &CheckHeaders, proxy: Option<Proxy>, end: Instant) -> Result<Response<Body>, Error> {
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::PlatformVerifier)
         .unversioned_rustls_crypto_provider(pando_protocol::client::tls::provider().into());
@@ -52,25 +57,34 @@ fn request(uri: &Uri, proxy: Option<Proxy>, end: Instant) -> Result<Response<Bod
         .timeout_recv_response(Some(SILENCE_LIMIT))
         .timeout_per_read(Some(SILENCE_LIMIT))
         .timeout_global(Some(end.saturating_duration_since(Instant::now())));
+    let authority = uri.authority().map_or("", |authority| authority.as_str());
+    let (login, host) = authority.rsplit_once('@').map_or((None, authority), |(login, host)| (Some(login), host));
+    let login = login.filter(|_| !headers.contains_key("authorization")).map(|login| ("authorization", basic(login)));
+    let with_headers = |request: RequestBuilder<WithoutBody>| {
+        let all = headers.iter().map(|(name, value)| (name.as_str(), value.clone())).chain(login.clone());
+        all.fold(request, |request, (name, value)| request.header(name, value))
+    };
     let proxy = match proxy {
         Some(proxy) if uri.scheme_str() == Some("http") => proxy,
-        tunnel => return config.proxy(tunnel).build().new_agent().get(uri).call(),
+        tunnel => return with_headers(config.proxy(tunnel).build().new_agent().get(uri)).call(),
     };
     // The library would ask for a tunnel, which proxies allow only to port 443. A plain request goes to the proxy itself.
-    let authority = uri.authority().map_or("", |authority| authority.as_str());
-    let host = authority.rsplit('@').next().unwrap_or_default();
     let connector = DefaultConnector::new().chain(WholeUrl(format!("http://{host}")));
     let agent = Agent::with_parts(config.proxy(None).build(), connector, DefaultResolver::default());
     let (scheme, query) = (proxy.uri().scheme_str().unwrap_or("http"), query_of(uri));
     let mut request = agent.get(format!("{scheme}://{}:{}{}{query}", proxy.host(), proxy.port(), uri.path()));
-    // `Proxy` also serves to decode the user and the password of the URL.
-    for (header, holder) in [("proxy-authorization", proxy), ("authorization", Proxy::new(authority)?)] {
-        if let Some(user) = holder.username() {
-            let secret = BASE64_STANDARD.encode(format!("{user}:{}", holder.password().unwrap_or_default()));
-            request = request.header(header, format!("Basic {secret}"));
-        }
+    if let Some(user) = proxy.username() {
+        let secret = BASE64_STANDARD.encode(format!("{user}:{}", proxy.password().unwrap_or_default()));
+        request = request.header("proxy-authorization", format!("Basic {secret}"));
     }
-    request.header("host", host).call()
+    with_headers(request).header("host", host).call()
+}
+
+/// The header for the `user:password` of a URL, in which signs such as `@` are percent-encoded.
+fn basic(login: &str) -> String {
+    let mut secret: Vec<u8> = percent_encoding::percent_decode_str(login).collect();
+    secret.extend((!login.contains(':')).then_some(b':'));
+    format!("Basic {}", BASE64_STANDARD.encode(secret))
 }
 
 fn query_of(uri: &Uri) -> String {
@@ -179,7 +193,13 @@ mod tests {
             ["../b?x=1".into(), format!("http://{direct}/c")].map(|to| format!("302 Found\r\nLocation: {to}"));
         let (proxy, at_proxy) = serve(redirects.into());
         let variables = |name: &str| (name == "http_proxy").then(|| format!("http://pro:x%40y@{proxy}"));
-        assert_eq!(get("http://me:pw@files.test:8080/dir/a", &variables).unwrap().read_to_string().unwrap(), "ok");
+        assert_eq!(
+            get("http://me:pw@files.test:8080/dir/a", &CheckHeaders::new(), &variables)
+                .unwrap()
+                .read_to_string()
+                .unwrap(),
+            "ok"
+        );
         let (at_proxy, at_server) = (at_proxy.join().unwrap(), at_server.join().unwrap());
         for (head, path) in at_proxy.iter().zip(["dir/a", "b?x=1"]) {
             assert!(head.starts_with(&format!("GET http://files.test:8080/{path} HTTP/1.1\n")), "{head}");
@@ -195,7 +215,8 @@ mod tests {
     #[test]
     fn an_https_url_gets_a_tunnel() {
         let (proxy, at_proxy) = serve(vec!["403 Forbidden".into()]);
-        get("https://files.test/a", &|name| (name == "HTTPS_PROXY").then(|| proxy.clone())).unwrap_err();
+        get("https://files.test/a", &CheckHeaders::new(), &|name| (name == "HTTPS_PROXY").then(|| proxy.clone()))
+            .unwrap_err();
         assert!(at_proxy.join().unwrap()[0].starts_with("CONNECT files.test:443 "));
     }
 

@@ -7,13 +7,14 @@
 //! drops the same timer.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
 
 use crate::command::{Event, EventKind};
 use crate::state::clients::{forget_silent_clients, silent_client};
-use crate::state::cluster::{Cluster, Supervisor, SupervisorPhase};
+use crate::state::cluster::{Body, Cluster, Supervisor, SupervisorPhase};
 use crate::state::deferred::Departure;
 use crate::state::steps::CHILD;
 use crate::state::transition::Transition;
@@ -61,7 +62,11 @@ fn one_by_one(cluster: &mut Cluster, wall: u64) -> Vec<Event> {
 fn give_up(cluster: &mut Cluster, wall: u64, timer: &DueTimer) -> Vec<Event> {
     let mut change = Transition::new(cluster, wall);
     let path = match timer {
-        DueTimer::Member(_, path) | DueTimer::Mailbox(_, path) | DueTimer::Pace(path) | DueTimer::Task(path) => path,
+        DueTimer::Member(_, path)
+        | DueTimer::Mailbox(_, path)
+        | DueTimer::Pace(path)
+        | DueTimer::Task(path)
+        | DueTimer::Rest(path) => path,
         DueTimer::Departure(Departure { node, .. }) => {
             let text = format!("a rule panicked while the children of {node} ended: please report this bug");
             change.event(EventKind::RulePanicked, None, Some(node), text);
@@ -96,6 +101,8 @@ enum DueTimer {
     Member(Duration, Path),
     /// The rolling update or the gate of a member.
     Pace(Path),
+    /// A pool may take its next turn.
+    Rest(Path),
     /// The client of a task is gone.
     Task(Path),
     /// Something of a mailbox.
@@ -114,6 +121,14 @@ impl DueTimer {
                 cluster.gates.stop_timer(path);
             }
             Self::Task(root) => cluster.tasks.remove(root),
+            Self::Rest(pool) => {
+                cluster.index.turns.set_rest(pool, None);
+                if let Some(Body::Supervisor(pool)) =
+                    cluster.members.get_mut(pool).map(|at| &mut Arc::make_mut(at).body)
+                {
+                    pool.rests_until = None;
+                }
+            }
             Self::Departure(_) => _ = cluster.departures.remove(0),
         }
     }
@@ -121,6 +136,13 @@ impl DueTimer {
     fn run(&self, change: &mut Transition<'_>) {
         match self {
             Self::Task(root) => change.abandon_task(root),
+            Self::Rest(pool) => {
+                change.work += CHILD;
+                change.to_turn.insert(pool.clone());
+                // Its update may have waited too.
+                let updated = crate::state::subtree::entries_within(&change.cluster.rollouts.processes, pool).next();
+                change.to_pace.extend(updated.map(|(worker, _)| worker.clone()));
+            }
             Self::Departure(departure) => change.continue_departure(departure.clone()),
             Self::Pace(path) => {
                 change.work += CHILD;
@@ -138,6 +160,7 @@ fn first_timer(cluster: &Cluster) -> Option<DueTimer> {
     let member = due(&cluster.timers).map(|(at, path)| DueTimer::Member(at, path));
     let member = member.or_else(|| cluster.departures.first().cloned().map(DueTimer::Departure));
     let member = member.or_else(|| due(&cluster.tasks.timers).map(|(_, root)| DueTimer::Task(root)));
+    let member = member.or_else(|| due(&cluster.index.turns.timers).map(|(_, pool)| DueTimer::Rest(pool)));
     let pace = || due(&cluster.rollouts.timers).or_else(|| due(&cluster.gates.timers));
     let member = member.or_else(|| pace().map(|(_, path)| DueTimer::Pace(path)));
     member.or_else(|| due(&cluster.mail_timers).map(|(at, path)| DueTimer::Mailbox(at, path)))

@@ -26,7 +26,7 @@ use crate::state::transition::Transition;
 use crate::tree::dependencies::excuse;
 use crate::tree::escalation::Escalation;
 use crate::tree::isolation::hold_down;
-use crate::tree::rollouts::halt_for_failed_child;
+use crate::tree::rollouts::{count_unready_run, halt_for_failed_child};
 use crate::tree::strategies::{group_decision, is_paid_for};
 use crate::versions::{RULES_4, RULES_5, RULES_6, RULES_7};
 
@@ -68,6 +68,8 @@ impl Transition<'_> {
             self.event(EventKind::ChildExited, Some(path), Some(&run.node), text);
         }
         let class = cause.class;
+        count_unready_run(self, path, &run, class);
+        self.nodes_changed |= spec.on_every_node;
         // One ending, one payer: where a rule says what follows from it, no message pays.
         let rule = action_for(&cause, &spec);
         let is_ruled = matches!(rule, Some(ExitAction::Stop | ExitAction::Escalate));
@@ -251,7 +253,7 @@ impl Transition<'_> {
             {
                 self.cut_short(path, cause);
             }
-            Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move) => {
+            Some(StopReason::Shutdown | StopReason::Drain | StopReason::Move | StopReason::Rebalance) => {
                 let owed = owed(self.cluster, run).max(brake);
                 self.start_again_as_member(path, run, cause, "nobody: we asked for it", owed);
                 // The drain would stop a temporary child again as soon as it went back, over and over.

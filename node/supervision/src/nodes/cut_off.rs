@@ -188,5 +188,6 @@ fn continuing_run(spec: &ProcessSpec, incarnation: Incarnation, node: &NodeName,
         gate: GateStage::Ungated,
         stop: None,
         outage: RunOutage::of(spec),
+        plan: None,
     }
 }

@@ -9,7 +9,7 @@ use pando_protocol::rejection::Rejection;
 
 use crate::command::EventKind;
 use crate::placement::fit::lacking_labels;
-use crate::state::cluster::{Cluster, Node, ProcessPhase, Stage, SupervisorPhase};
+use crate::state::cluster::{Cluster, Node, Process, ProcessPhase, Run, RunPlan, Stage, SupervisorPhase};
 use crate::state::queries::{is_held_or_removed, is_startable, is_to_run, runs_on};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
@@ -23,8 +23,9 @@ impl Transition<'_> {
         let mut moves: BTreeSet<Path> = runs_on(known).into_iter().collect();
         let reserved = known.sessions.values().flat_map(|session| &session.kept);
         moves.extend(reserved.filter(|path| !is_held_or_removed(self.cluster, path)).cloned());
-        // A job finishes where it runs, so it does not move.
-        moves.retain(|path| !self.cluster.is_job(path));
+        // A job finishes where it runs, and a child on every node ends, so these do not move.
+        let stays = |process: &Process| process.spec.job.is_some() || process.spec.on_every_node;
+        moves.retain(|path| !self.cluster.process(path).is_some_and(stays));
         if !was_drained {
             self.unindexed.extend(runs_on(known));
             self.node(name).drained = true; // Places that are kept there are ways back from here on.
@@ -49,7 +50,14 @@ impl Transition<'_> {
             if !self.cluster.pending.is_empty() || !self.cluster.apart.is_empty() {
                 self.unindexed.extend(runs_on(known));
             }
+            let was_to_leave = |run: &Run| run.plan.as_ref().is_some_and(|plan| plan.wish.is_none());
+            let planned = runs_on(known).into_iter().filter(|path| self.cluster.run(path).is_some_and(was_to_leave));
+            for path in Vec::from_iter(planned) {
+                self.edit_plan(&path, |plan| *plan = RunPlan::default());
+            }
             self.node(name).drained = false;
+            // Their pools may have started spare workers for them.
+            self.to_turn.extend(self.cluster.index.turns.spares.iter().cloned());
             self.reindex_drained();
             self.event(EventKind::NodeUndrained, None, Some(name), format!("{name} takes work again"));
             self.room_changed = true;

@@ -11,6 +11,7 @@ use pando_protocol::spec::{Restart, Strategy};
 
 use crate::placement::choice::{choose, has_place};
 use crate::placement::drained::keeps_way_back;
+use crate::placement::fit::takes;
 use crate::placement::gathering::{ColocatedSet, taken_along};
 use crate::placement::waiting::cooldown;
 use crate::state::cluster::{Cluster, Group, Process, ProcessPhase, Run, Stage, StopReason, Supervisor};
@@ -23,7 +24,8 @@ use crate::state::queries::{
 };
 use crate::state::steps::{CHILD, NEXT_STEP, is_large};
 use crate::state::transition::Transition;
-use crate::versions::{RULES_3, RULES_6};
+use crate::state::turns::{Obstacle, awaited_files, leaves_in_turn, own_obstacle};
+use crate::versions::{RULES_3, RULES_6, RULES_7};
 
 impl Transition<'_> {
     /// Moves runs off drained nodes, and tries only those for which another node has room.
@@ -76,6 +78,9 @@ impl Transition<'_> {
         for path in temporary {
             self.end_with_its_group(&path, &mut left_on);
         }
+        if self.cluster.follows(RULES_7) {
+            self.take_due_turns();
+        }
     }
 
     /// Keeps places elsewhere for a run and for all that has to go along; then asks it to end. Does nothing where there is no room
@@ -83,6 +88,9 @@ impl Transition<'_> {
     fn move_away(&mut self, path: &Path, without_room: &mut BTreeSet<Path>) {
         let is_here = self.cluster.run(path).is_some_and(|run| is_staying(self.cluster, run));
         if !is_here || !goes_on(self.cluster, path) || is_taken_down_with(self.cluster, path) {
+            return;
+        }
+        if self.cluster.run(path).is_some_and(|run| leaves_in_turn(self.cluster, path, run)) || self.is_fetching(path) {
             return;
         }
         let whole = moves_as_one(self.cluster, path);
@@ -95,11 +103,22 @@ impl Transition<'_> {
             return;
         }
         let MovePlan { leaving, needing, mut unstarted } = moving_with(self.cluster, path);
+        if leaving.iter().any(|path| own_obstacle(self.cluster, path).is_some()) {
+            without_room.extend(whole);
+            return;
+        }
         unstarted.retain(|path| !has_place(self.view(), path));
         let needing = needing.into_iter().filter(|path| !has_place(self.view(), path));
         let needing: Vec<Path> = needing.chain(unstarted.iter().cloned()).collect();
         let ways_back = needing.iter().any(|path| keeps_way_back(self.cluster, path));
+        let place_of = |path: &Path| Some((path.clone(), self.cluster.process(path)?.place.clone()));
+        let former: Vec<_> = needing.iter().filter_map(place_of).collect();
         if self.find_places(needing).is_err() {
+            without_room.extend(whole);
+            return;
+        }
+        if !self.have_files_arrived(&leaving) {
+            former.iter().for_each(|(path, place)| self.give_back_place(path, place.as_ref()));
             without_room.extend(whole);
             return;
         }
@@ -110,6 +129,29 @@ impl Transition<'_> {
         for path in &leaving {
             self.evict(path, StopReason::Drain);
         }
+    }
+
+    /// Whether a run waits for its files at a node that can still take it.
+    fn is_fetching(&self, path: &Path) -> bool {
+        let Some(Obstacle::Files(_, node, None)) = awaited_files(self.cluster, path) else { return false };
+        self.cluster
+            .nodes
+            .get(&node)
+            .zip(self.cluster.process(path))
+            .is_some_and(|(node, process)| takes(node, process))
+    }
+
+    /// Whether the nodes that are reserved for these runs have their files. The other nodes are asked to get them.
+    fn have_files_arrived(&mut self, leaving: &BTreeSet<Path>) -> bool {
+        let mut have_arrived = true;
+        for path in leaving {
+            let process = self.cluster.process(path).filter(|process| process.spec.has_files());
+            let place = process.and_then(|process| process.place.clone()).filter(|_| self.cluster.follows(RULES_7));
+            if let Some(place) = place.filter(|_| self.cluster.healthy_run(path).is_some()) {
+                have_arrived &= self.aim_at(path, &place.node);
+            }
+        }
+        have_arrived
     }
 
     /// Asks a temporary run to end, once nothing of its group is to go on where it is: it is never started again, so it needs no place,

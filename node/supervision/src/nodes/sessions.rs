@@ -93,7 +93,7 @@ impl Transition<'_> {
         self.counted.clear();
         let others_may_come = others_may_come(self.cluster, &name);
         self.cluster.nodes.insert(name.clone(), Arc::new(node));
-        self.room_changed = true;
+        (self.room_changed, self.nodes_changed) = (true, true);
         self.reserve_for_braked(&name, self.cluster.timers.clone().iter().map(|(_, path)| path));
         self.reserve_for_copies(&name, id);
         if others_may_come {
@@ -118,6 +118,7 @@ impl Transition<'_> {
         if is_new {
             self.reserve_for_copies(name, session);
         }
+        self.nodes_changed |= is_new;
         self.room_changed |= is_new || !self.cluster.follows(RULES_6);
         Ok(Done::Rules(rules))
     }
@@ -222,6 +223,7 @@ impl Transition<'_> {
         let ProcessPhase::Assigned(run) = &mut self.process(path).phase else { return };
         let Stage::Started { pid, at } = run.stage else { return };
         run.stage = Stage::Ready { pid, at };
+        self.begin_rest(path);
         self.unsettled.insert(path.clone());
         let text = format!("{path} is ready on {node} (incarnation {incarnation})");
         self.event(EventKind::ChildReady, Some(path), Some(node), text);

@@ -14,7 +14,7 @@ use crate::state::subtree::within;
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
 use crate::tree::stopping::stops_side_by_side;
-use crate::versions::RULES_3;
+use crate::versions::{RULES_3, RULES_7};
 
 impl Transition<'_> {
     /// A node announces its shutdown.
@@ -92,15 +92,33 @@ impl Transition<'_> {
         {
             return; // The end of that worker leads here again.
         }
-        let Some(next) = self.next_to_stop(Path::root(&ended.tree()), name, id) else { return };
-        if within(&runs, &next).nth(children_per_step(self.cluster)).is_some() {
-            return self.stop_last_runs(name, id);
+        // The trees of its dependencies may have waited for it.
+        let needed = self.cluster.named_in_after(ended).into_iter().filter(|_| self.cluster.follows(RULES_7));
+        for tree in BTreeSet::from_iter(needed.map(|needed| needed.tree()).chain([ended.tree()])) {
+            let Some(next) = self.next_to_stop(Path::root(&tree), name, id) else { continue };
+            if within(&runs, &next).nth(children_per_step(self.cluster)).is_some() {
+                return self.stop_last_runs(name, id);
+            }
+            within(&runs, &next).for_each(|run| self.evict(run, StopReason::Shutdown));
         }
-        within(&runs, &next).for_each(|run| self.evict(run, StopReason::Shutdown));
+    }
+
+    /// The last process or pool of a tree that runs under a session, or else what depends on that there.
+    fn next_to_stop(&mut self, root: Path, name: &NodeName, id: SessionId) -> Option<Path> {
+        self.cluster.member(&root)?;
+        let mut next = self.last_run(root, name, id)?;
+        let runs = self.cluster.session(name, id)?.assigned.clone();
+        // Specs with a cycle are refused. The bound only guards against a mistake.
+        for _ in 0..if self.cluster.follows(RULES_7) { runs.len() } else { 0 } {
+            let runs_here = |holder: &&Path| within(&runs, holder).next().is_some();
+            let Some(holder) = self.cluster.dependents_of(&next).find(runs_here).cloned() else { break };
+            next = self.last_run(holder, name, id)?;
+        }
+        Some(next)
     }
 
     /// The last process or pool below `at` that runs under a session.
-    fn next_to_stop(&mut self, mut at: Path, name: &NodeName, id: SessionId) -> Option<Path> {
+    fn last_run(&mut self, mut at: Path, name: &NodeName, id: SessionId) -> Option<Path> {
         while self.cluster.supervisor(&at).is_some() && !stops_side_by_side(self.cluster, &at) {
             at = self.cluster.last_child_on(&at, name, id)?;
         }

@@ -61,6 +61,7 @@ impl Transition<'_> {
 
     fn go_on_under(&mut self, path: &Path, id: SessionId, was_silent: bool) {
         self.set_lost_at(path, None);
+        self.to_turn.insert(path.clone());
         let ProcessPhase::Assigned(run) = &mut self.process(path).phase else { return };
         let Run { node, session: older, slots, incarnation, .. } = run.clone();
         run.session = id;

@@ -131,6 +131,7 @@ impl Transition<'_> {
             gate,
             stop: None,
             outage: RunOutage::of(&process.spec),
+            plan: None,
         };
         process.phase = ProcessPhase::Assigned(run);
         self.cluster.update_spread(path);

@@ -1,14 +1,14 @@
 //! Where a child runs: a pure function of the state, in phases.
 //!
 //! Required labels, then capacity, for all that stays together on one node; among those that have both the best by: not refused in this round, preferred labels, penalty
-//! of failed starts (these order, they never exclude), spread, fewest children, node name.
+//! of failed starts (these order, they never exclude), spread, fewest workers of the same pool, fewest children, node name.
 
 use std::cell::LazyCell;
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::placement::colocation::colocation;
-use crate::placement::fit::{has_labels, has_room, obstacle, rank, takes};
+use crate::placement::fit::{crowds, has_labels, has_room, is_its_node, obstacle, rank, takes};
 use crate::placement::trials::best_for_trial;
 use crate::state::cluster::{Cluster, DownReason, Node, Process, ProcessPhase, Reservation, Run};
 use crate::state::colocated::CachedView;
@@ -23,16 +23,18 @@ pub fn choose(view: CachedView<'_>, path: &Path) -> Result<(NodeName, SessionId)
     let Some(process) = cluster.process(path) else { return Err("it is no process".into()) };
     let colocation = LazyCell::new(|| colocation(view, path)); // Where no node has room, none needs to be asked about others.
     let fits = nodes_that_fit(cluster, process, |name, node| {
-        colocation.as_ref().is_none_or(|together| together.fits(name, node))
+        is_its_node(path, process, name) && colocation.as_ref().is_none_or(|together| together.fits(name, node))
     });
     let Some(fits) = fits else {
+        if let Some((name, node)) =
+            cluster.nodes.iter().find(|(name, _)| process.spec.on_every_node && is_its_node(path, process, name))
+        {
+            return Err(format!("its node {name} {}", obstacle(node, process).unwrap_or_default()));
+        }
         return Err(nothing_fits(cluster, process, |name, node| colocation.as_ref()?.obstacle(name, node)));
     };
     let fits = best_for_trial(cluster, path, process, fits);
-    let crowds = match &process.spec.place.spread {
-        Some(key) => cluster.siblings_near(path, key, &fits),
-        None => vec![0; fits.len()],
-    };
+    let crowds = crowds(cluster, path, &process.spec, &fits);
     // Where a node is chosen for all of a group, the wishes of all count.
     let all = match &*colocation {
         Some(colocation) if colocation.is_open() => colocation.to_come.as_slice(),
@@ -118,7 +120,7 @@ pub(crate) fn fitting_all(view: CachedView<'_>, path: &Path) -> Option<usize> {
 
 pub(crate) fn could_start_elsewhere(cluster: &Cluster, path: &Path) -> bool {
     let Some(process) = cluster.process(path) else { return false };
-    let Some(moving) = moving_along(cluster, path) else { return false };
+    let Some(moving) = moving_along(cluster, path).filter(|_| !process.spec.on_every_node) else { return false };
     let all = || moving.iter().filter_map(|path| cluster.process(path)).chain([process]);
     let needed: u64 = all().map(|process| u64::from(process.spec.slots)).sum();
     cluster.nodes.iter().any(|(name, node)| {

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use pando_protocol::ids::NodeName;
+use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::ProcessSpec;
 
-use crate::state::cluster::{Cluster, Node, Process, Refusal};
+use crate::state::cluster::{Cluster, FileArrival, Node, Process, ProcessPhase, Refusal};
 use crate::state::queries::{free, used};
 
 /// The time in which a penalty halves.
@@ -57,16 +57,50 @@ pub(crate) fn has_room(node: &Node, spec: &ProcessSpec) -> bool {
     used(node) + u64::from(spec.slots) <= u64::from(node.slots)
 }
 
-pub(crate) type Rank = (bool, std::cmp::Reverse<usize>, u32, u32, usize);
+/// How good a choice a node is. The least is the best, and of equal ones the first by name is taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank {
+    /// A node that fetches the files already is kept, or two nodes could take turns for ever.
+    is_no_destination: bool,
+    pub has_refused: bool,
+    preferred: std::cmp::Reverse<usize>,
+    pub penalty: u32,
+    /// The siblings with the same value of the label in `spread`, and the workers of the same pool.
+    crowd: (u32, u32),
+    pub children: usize,
+}
 
-/// The least is the best; of equal ones the first by name is taken.
-pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Process], crowd: u32) -> Rank {
+pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Process], crowd: (u32, u32)) -> Rank {
     let preferred = all.iter().map(|process| process.spec.place.prefer.intersection(&node.labels).count()).sum();
     let penalties = all.iter().filter_map(|process| process.refusals.get(name));
     let penalty = penalties.map(|refusal| refusal.count_at(cluster.head.now)).fold(0, u32::saturating_add);
-    let children = node.sessions.values().map(|session| session.assigned.len() + session.kept.len()).sum();
-    let refused = all.iter().any(|process| process.refused_by.contains(name));
-    (refused, std::cmp::Reverse(preferred), penalty, crowd, children)
+    let children: usize = node.sessions.values().map(|session| session.assigned.len() + session.kept.len()).sum();
+    let incoming = cluster.incoming(name) as usize;
+    let is_destination = |process: &&Process| matches!(&process.phase, ProcessPhase::Assigned(run) if run.destination().is_some_and(|to| to.node == *name && !matches!(to.files, FileArrival::Failed(_))));
+    Rank {
+        is_no_destination: !all.iter().any(is_destination),
+        has_refused: all.iter().any(|process| process.refused_by.contains(name)),
+        preferred: std::cmp::Reverse(preferred),
+        penalty,
+        crowd,
+        children: children + incoming,
+    }
+}
+
+/// For each of `nodes`, the siblings of a child that are near it.
+pub(crate) fn crowds(
+    cluster: &Cluster,
+    path: &Path,
+    spec: &ProcessSpec,
+    nodes: &[(&NodeName, &Node)],
+) -> Vec<(u32, u32)> {
+    let near = spec.place.spread.as_ref().map(|key| cluster.siblings_near(path, key, nodes));
+    near.unwrap_or_else(|| vec![0; nodes.len()]).into_iter().zip(cluster.workers_on(path, nodes)).collect()
+}
+
+/// Whether a child may run on this node at all. A child on every node has the name of its own.
+pub(crate) fn is_its_node(path: &Path, process: &Process, node: &NodeName) -> bool {
+    !process.spec.on_every_node || path.name() == node.as_str()
 }
 
 impl Refusal {

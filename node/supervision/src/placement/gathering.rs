@@ -71,8 +71,9 @@ impl<'a> ColocatedSet<'a> {
         let all: Vec<&Process> = self.needing.iter().map(|(_, process)| *process).collect();
         let nodes = self.cluster.nodes.iter().filter(|(name, node)| self.obstacle(name, node).is_none());
         let staying = |name: &NodeName| self.running.iter().filter(|(_, run)| run.node == *name).count();
-        let best = nodes
-            .min_by_key(|(name, node)| (std::cmp::Reverse(staying(name)), rank(self.cluster, name, node, &all, 0)));
+        let best = nodes.min_by_key(|(name, node)| {
+            (std::cmp::Reverse(staying(name)), rank(self.cluster, name, node, &all, (0, 0)))
+        });
         let (name, node) = best.filter(|(name, _)| staying(name) < self.running.len())?;
         Some((name.clone(), node.current?))
     }

@@ -128,7 +128,7 @@ impl Transition<'_> {
     }
 
     /// Gives up what a child was found a moment ago, without a word: nobody was refused for its sake. What it had before it has again.
-    fn give_back_place(&mut self, path: &Path, former: Option<&Reservation>) {
+    pub fn give_back_place(&mut self, path: &Path, former: Option<&Reservation>) {
         self.take_place(path);
         if let Some(Reservation { node, session, .. }) = former {
             self.reserve(path, node.clone(), *session);

@@ -50,6 +50,8 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
             };
             format!("{path} is no longer sick: it {reason}{}", redrive_hint(mailbox, *dead_letters, *since))
         }
+        EventFacts::SpareAdded => format!("{path} is added as a spare worker, so that another one can stop"),
+        EventFacts::SpareRemoved => format!("the spare worker {path} is no longer needed"),
         EventFacts::JobRun => format!("{path} was run by an operator"),
         EventFacts::JobPaused => format!("the schedule of {path} was paused by an operator"),
         EventFacts::JobResumed => format!("the schedule of {path} was resumed by an operator"),

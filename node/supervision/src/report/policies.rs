@@ -7,10 +7,13 @@ use pando_protocol::message::Settled;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::view::{SpecRow, State, TreeRow, Verdict};
 
+use crate::report::turns::unfinished;
 use crate::state::cluster::Cluster;
-use crate::state::rollouts::{ReplacementStage, Rollout};
+use crate::state::rollouts::{ReplacementStage, Rollout, RolloutQueues};
 use crate::state::subtree::{entries_within, upwards};
 use crate::state::text::human;
+use crate::state::turns::{busy_workers, pool_of};
+use crate::tree::rollouts::has_given_up;
 
 /// The kept specs of a tree, the oldest first.
 ///
@@ -38,8 +41,17 @@ pub(super) fn update_progress(cluster: &Cluster, scope: &Path) -> Option<String>
     Some(match (&rollout.halted, missing) {
         (Some(why), _) => format!("{what} halted, {done}: {why}"),
         (None, Some(missing)) => format!("{what} paused, {done}: the dependency {missing} is not ready"),
-        (None, None) => format!("{what} in progress, {done}"),
+        (None, None) => match awaited_worker(cluster, queues, rollout) {
+            Some(worker) => format!("{what} paused, {done}: {worker} must be healthy first"),
+            None => format!("{what} in progress, {done}"),
+        },
     })
+}
+
+/// The worker for which an update waits although none of its own is on trial.
+fn awaited_worker(cluster: &Cluster, queues: &RolloutQueues, rollout: &Rollout) -> Option<Path> {
+    let (.., next) = queues.outdated.get_min().filter(|_| queues.on_trial.is_empty())?;
+    busy_workers(cluster, pool_of(cluster, next)?, rollout.policy.at_once).first().map(|worker| (*worker).clone())
 }
 
 /// The part of a process in an update.
@@ -111,6 +123,14 @@ pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], sett
     let updates: Vec<_> = updates_of(cluster, path).collect();
     let has_trial = |scope: &Path| cluster.rollouts.queues.get(scope).is_some_and(|queues| !queues.on_trial.is_empty());
     settled.whole &= updates.is_empty();
+    if let Some(next) = unfinished(cluster, path) {
+        let waits = rows.iter().find(|row| row.path == *next).and_then(|row| row.waiting.as_ref());
+        settled.whole = false;
+        settled.missing.push(match waits {
+            Some(reason) => format!("{next} waits: {reason}"),
+            None => format!("the spare worker {next} is still needed"),
+        });
+    }
     settled.updating = updates.iter().any(|(scope, rollout)| rollout.halted.is_none() && has_trial(scope));
     settled.reverted = cluster.current_spec(&path.tree()).and_then(|kept| kept.restored_because.clone());
     let progress =
@@ -132,6 +152,17 @@ pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], sett
             let at = &row.path;
             Some(format!("{at} is quarantined, because it takes its nodes down: fix it, and run `pando start {at}`"))
         };
-        settled.stuck = settled.stuck.take().or_else(convicted);
+        let stranded = || {
+            rows.iter().filter(|row| row.state == State::Waiting).find_map(|row| {
+                let missing = cluster.missing_dependency(&row.path).filter(|at| !cluster.is_cron_job(at))?;
+                let cause = cluster.member(&missing).filter(|member| has_given_up(member))?.last_cause()?;
+                Some(format!(
+                    "{} waits for {missing}, which has failed and stays down: {cause}; `pando start {missing}` or a \
+                     corrected spec starts it again",
+                    row.path
+                ))
+            })
+        };
+        settled.stuck = settled.stuck.take().or_else(convicted).or_else(stranded);
     }
 }

@@ -107,7 +107,7 @@ pub fn instances(cluster: &Cluster, top: Option<&Path>) -> Vec<InstanceRow> {
             node: run.map(|run| run.node.clone()),
             host: run.and_then(|run| cluster.nodes.get(&run.node)).map(|node| host_of(&node.address).into()),
             ready: run.is_some_and(|run| is_up(run) && is_sound(cluster, run)),
-            ports: spec.all_ports().map(|port| (port.name.clone(), port.number_at(path))).collect(),
+            ports: spec.all_ports().map(|port| (port.name.clone(), spec.port_at(&port, path))).collect(),
             main_port: spec.main_port().map(String::from),
             service: service.map(|service| service.address.to_string()),
             served_port: service.map(|service| service.to.clone()),

@@ -160,8 +160,11 @@ impl<'a> PlacementWait<'a> {
         let Body::Process(Process { phase: ProcessPhase::Pending(pending), spec, .. }) = &member.body else {
             return None;
         };
-        let is_plain =
-            pending.not_before <= cluster.head.now && !member.is_held() && !member.removed && spec.job.is_none();
+        let is_plain = pending.not_before <= cluster.head.now
+            && !member.is_held()
+            && !member.removed
+            && spec.job.is_none()
+            && !spec.on_every_node;
         let reason = pending.waits_for.as_deref().filter(|_| is_plain)?;
         // The newer rules work the reason out when it is asked for.
         let reason = (!cluster.follows(RULES_3)).then_some(reason);
@@ -410,6 +413,7 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
         can_spawn: rows.iter().any(|row| {
             (row.kind, row.state) == (Kind::Supervisor, State::Running)
                 && cluster.member(&row.path).is_some_and(Member::is_template)
+                && !cluster.index.links.on_every_node.contains(&row.path)
         }),
     };
     add_outlook(cluster, path, &rows, &mut settled);

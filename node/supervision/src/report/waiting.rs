@@ -13,6 +13,7 @@ use crate::placement::reservations::no_place;
 use crate::placement::waiting::ITS_TURN;
 use crate::report::liveness;
 use crate::report::policies::awaited_dependency;
+use crate::report::turns::{describe, what_a_turn_waits_for};
 use crate::report::views::is_meant_to_run;
 use crate::state::cluster::{
     Body, Cluster, Group, Member, Pending, Process, ProcessPhase, Run, Stage, Supervisor, SupervisorPhase,
@@ -23,6 +24,8 @@ use crate::state::queries::{is_startable, is_temporary};
 use crate::state::subtree::upwards;
 use crate::state::text::human;
 use crate::state::transition::Transition;
+use crate::state::turns::{awaited_files, own_obstacle};
+use crate::tree::stopping::first_to_stop;
 use crate::versions::RULES_3;
 
 /// Answers that one report computes once for a whole group instead of once for each run.
@@ -54,8 +57,7 @@ impl WaitReasons {
         upwards(path).find_map(|at| {
             let above = at.parent()?;
             cluster.supervisor(&above).filter(|above| above.is_stopping() || above.taken_down().contains(at.name()))?;
-            let first =
-                self.going_down.entry(above).or_insert_with_key(|above| cluster.peek_child(above, Sought::LastUp));
+            let first = self.going_down.entry(above).or_insert_with_key(|above| next_to_stop(cluster, above));
             first.clone().filter(|first| *first != at)
         })
     }
@@ -64,6 +66,9 @@ impl WaitReasons {
 /// What a run on a drained node waits for; `None` where it waits for nothing.
 pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut WaitReasons) -> Option<String> {
     let run = cluster.run(path).filter(|run| run.stopping.is_none())?;
+    if let Some(obstacle) = what_a_turn_waits_for(cluster, path, run) {
+        return Some(obstacle);
+    }
     cluster.nodes.get(&run.node).filter(|node| node.drained)?;
     if let Some(group) = group_of(cluster, path).filter(|_| is_temporary(cluster, path)) {
         return Some(format!("the rest of {group} to leave {}, which is drained: it ends then", run.node));
@@ -81,7 +86,11 @@ pub(crate) fn what_a_move_waits_for(cluster: &Cluster, path: &Path, known: &mut 
 
 /// What those miss that have to go along with a run which would have room on its own.
 fn what_others_miss(cluster: &Cluster, path: &Path) -> String {
-    let MovePlan { mut needing, unstarted, .. } = moving_with(cluster, path);
+    let MovePlan { mut needing, unstarted, leaving } = moving_with(cluster, path);
+    let obstacle = |with: &Path| own_obstacle(cluster, with).or_else(|| awaited_files(cluster, with));
+    if let Some((with, obstacle)) = leaving.iter().find_map(|with| Some((with, obstacle(with)?))) {
+        return format!("{with} has to go along, and {}", describe(cluster, &obstacle));
+    }
     needing.extend(unstarted);
     match needing.iter().find_map(|with| Some((with, choose(cluster.into(), with).err()?))) {
         Some((with, reason)) => format!("{with} has to go along, and {reason}"),
@@ -233,7 +242,12 @@ pub(crate) fn turn(cluster: &Cluster, path: &Path) -> Option<String> {
 
 /// What a stop waits for.
 fn unfinished_stop(cluster: &Cluster, path: &Path) -> Option<String> {
-    cluster.peek_child(path, Sought::LastUp).map(|child| format!("{child} stops"))
+    next_to_stop(cluster, path).map(|child| format!("{child} stops"))
+}
+
+fn next_to_stop(cluster: &Cluster, supervisor: &Path) -> Option<Path> {
+    let last = cluster.peek_child(supervisor, Sought::LastUp)?;
+    Some(if cluster.supervisor(supervisor)?.is_stopping() { first_to_stop(cluster, supervisor, last) } else { last })
 }
 
 fn turn_to_stop(first: &Path) -> String {

@@ -18,6 +18,8 @@ impl Node {
         if !keys.is_empty() {
             let why = self.enforces.as_ref().and_then(|enforces| enforces.cgroup_problem.as_deref());
             Some(format!("cannot limit {} ({})", keys.join(" and "), why.unwrap_or("it has not reported its limits")))
+        } else if needed.images && !own.images {
+            Some("cannot run images (it needs root and runc: see its log)".into())
         } else if needed.user && !own.user {
             Some("cannot change the user or group (it does not run as root)".into())
         } else {

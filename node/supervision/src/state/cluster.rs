@@ -37,6 +37,7 @@ mod job;
 mod liveness;
 mod member;
 mod outage;
+mod plan;
 
 pub use children::{Children, Tail};
 pub use job::{JobState, Occasion};
@@ -46,6 +47,7 @@ pub use member::{
     Reservation, Run, Stage, StopReason, Supervisor, SupervisorPhase, Then,
 };
 pub use outage::{CutOffCopy, RunOutage};
+pub use plan::{Destination, FileArrival, RunPlan, Wish};
 
 /// The replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

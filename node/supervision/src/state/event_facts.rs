@@ -87,6 +87,10 @@ pub enum EventFacts {
         /// The first of them, if the operator has named them.
         first: Option<String>,
     },
+    /// A pool has got a spare worker.
+    SpareAdded,
+    /// A pool no longer needs a spare worker.
+    SpareRemoved,
 }
 
 /// Why a worker is no longer sick. Variants are only ever appended.
@@ -130,6 +134,8 @@ impl EventFacts {
             Self::JobSkips { .. } => EventKind::ScheduleDisturbed,
             Self::JobFailed { .. } => EventKind::JobFailed,
             Self::StatesDeleted { .. } => EventKind::MailPurged,
+            Self::SpareAdded => EventKind::ChildSpawned,
+            Self::SpareRemoved => EventKind::RemovalRequested,
         }
     }
 }

@@ -130,6 +130,8 @@ pub(crate) struct Requirements {
     abilities: NodeAbilities,
     /// The supervisor for whose sake it stays together with others.
     pub together: Option<Path>,
+    /// The child itself, if only the node with its name can take it.
+    bound: Option<Path>,
 }
 
 impl Requirements {
@@ -142,6 +144,7 @@ impl Requirements {
             feature: codec::newest_demand(spec),
             abilities: spec.needed_abilities(),
             together: colocated_by(cluster, path),
+            bound: spec.on_every_node.then(|| path.clone()),
         })
     }
 }

@@ -19,15 +19,18 @@ use crate::state::ports::PortIndex;
 use crate::state::steps::LARGE;
 use crate::state::subtree::{entries_within, upwards, within};
 use crate::state::transition::Transition;
+use crate::state::turns::leaves_in_turn;
 use crate::versions::RULES_4;
 use need::RoomNeed;
 use queue::NeedQueue;
 
+mod links;
 mod need;
 mod overflow;
 mod queue;
 mod siblings;
 mod spread;
+mod turns;
 
 pub(crate) use need::open_nodes;
 pub(crate) use queue::Ticket;
@@ -56,6 +59,8 @@ pub(crate) struct Index {
     pub siblings: siblings::Candidates,
     pub spread: spread::Spread,
     pub ports: PortIndex,
+    pub links: links::Links,
+    pub turns: turns::Turns,
 }
 
 impl Index {
@@ -63,6 +68,8 @@ impl Index {
     pub fn of(cluster: &Cluster) -> Self {
         let mut index = Self::default();
         index.update(cluster, cluster.members.keys());
+        index.turns.update(cluster, Vec::from_iter(cluster.members.keys()).into_iter());
+        cluster.trees.values().for_each(|spec| index.links.replace(None, Some(spec)));
         cluster.members.iter().for_each(|(path, member)| index.spread.update(path, member));
         index.removed = cluster
             .members
@@ -99,6 +106,16 @@ impl Index {
             return self.to_leave.get(entry).filter(belongs).cloned().into_iter().collect();
         }
         entries_within(&self.to_leave, entry).map(|(_, turn)| turn).filter(belongs).take(most).cloned().collect()
+    }
+
+    /// Whether the run at `path` has to leave a drained node, and needs no turn for that.
+    pub fn is_leaving(&self, path: &Path) -> bool {
+        self.to_leave.contains_key(path)
+    }
+
+    /// Whether a run at or below `top` waits to restart or move.
+    pub fn has_planned_stop(&self, top: &Path) -> bool {
+        entries_within(&self.to_leave, top).next().is_some() || self.turns.waiting(top).next().is_some()
     }
 
     /// The children and groups at and below `top` that wait for room.
@@ -205,7 +222,7 @@ pub(crate) fn lost_node<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a Nod
 fn turn_to_leave(cluster: &Cluster, path: &Path) -> Option<Ticket> {
     let run = cluster.run(path).filter(|run| run.stopping.is_none())?;
     cluster.nodes.get(&run.node).filter(|node| node.drained)?;
-    if is_taken_down_with(cluster, path) {
+    if is_taken_down_with(cluster, path) || leaves_in_turn(cluster, path, run) {
         return None;
     }
     let is_temporary = cluster.member(path)?.restart == Restart::Temporary;
@@ -240,12 +257,19 @@ impl Transition<'_> {
     /// Notes that the runs which have to leave a drained node may no longer have to, or may need other room.
     pub fn reindex_drained(&mut self) {
         self.unindexed.extend(self.cluster.index.to_leave.keys().cloned());
+        self.unindexed.extend(self.cluster.index.turns.leavers.iter().cloned());
     }
 
     /// Brings the indexes of members up to date.
     pub fn update_index(&mut self) {
         self.update_candidates();
-        if self.unindexed.is_empty() || self.cluster.index.stays_empty(self.cluster, &self.unindexed) {
+        if self.unindexed.is_empty() {
+            return;
+        }
+        let mut turns = std::mem::take(&mut self.cluster.index.turns);
+        turns.update(self.cluster, self.unindexed.iter());
+        self.cluster.index.turns = turns;
+        if self.cluster.index.stays_empty(self.cluster, &self.unindexed) {
             return self.unindexed.clear();
         }
         let mut index = std::mem::take(&mut self.cluster.index);
@@ -272,11 +296,14 @@ impl Cluster {
 
 /// The invariant that the indexes match the state.
 pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
-    let (
-        Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings, spread, removed, refused, ports },
-        built,
-    ) = (&cluster.index, Index::of(cluster));
-    let kept = (due, waiting, colocated, to_leave, leaving, apart, trials, spread, removed, refused, ports);
+    let (index, built) = (&cluster.index, Index::of(cluster));
+    let Index { due, waiting, colocated, to_leave, leaving, apart, trials, siblings, spread, removed, refused, .. } =
+        index;
+    if (&index.links, &index.turns) != (&built.links, &built.turns) {
+        let [kept, built] = [index, &built].map(|index| format!("{:?} and {:?}", index.links, index.turns));
+        return Err(format!("the indexes hold {kept}, and the state gives {built}"));
+    }
+    let kept = (due, waiting, colocated, to_leave, leaving, apart, trials, spread, removed, refused, &index.ports);
     let built = (
         &built.due,
         &built.waiting,

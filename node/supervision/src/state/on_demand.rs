@@ -82,6 +82,11 @@ impl Member {
         matches!(&self.body, Body::Supervisor(supervisor) if supervisor.max_children.is_some())
     }
 
+    /// Whether it is a spare worker of a pool.
+    pub fn is_spare(&self) -> bool {
+        self.process().is_some_and(|process| process.is_spare)
+    }
+
     /// Whether it is the child of a template.
     pub fn is_spawned(&self) -> bool {
         matches!(&self.body, Body::Process(process) if process.spec.parameters().is_some())

@@ -4,15 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::Path;
-use pando_protocol::spec::{Intensity, TreePolicies, WhenSpent};
+use pando_protocol::spec::{Intensity, TreePolicies, WhenSpent, Work};
 
 use crate::state::cluster::{Body, Cluster, Member, Run, Stage};
 use crate::state::groups::is_group;
 use crate::state::queries::is_finished;
-use crate::state::subtree::{ByText, upwards};
+use crate::state::subtree::{ByText, upwards, within};
+use crate::state::turns::pool_of;
 
 impl Cluster {
-    fn policies(&self, path: &Path) -> Option<&TreePolicies> {
+    pub(crate) fn policies(&self, path: &Path) -> Option<&TreePolicies> {
         self.trees.get(&ByText(path.as_str()[1..].split('/').next()?)).map(|tree| &tree.policies)
     }
 
@@ -21,6 +22,9 @@ impl Cluster {
         let mut needed = self.named_in_after(path);
         let has_passed = |job: &Path| self.process(path).is_some_and(|process| process.passed_jobs.contains(job));
         needed.retain(|job| !has_passed(job) || !self.is_job(job));
+        if let Some(replacement) = self.rollouts.processes.get(path) {
+            needed.retain(|dependency| !replacement.excused.contains(dependency));
+        }
         needed
     }
 
@@ -29,7 +33,7 @@ impl Cluster {
         self.named_in_after(path).into_iter().find(|needed| !self.is_available(needed))
     }
 
-    fn named_in_after(&self, path: &Path) -> BTreeSet<Path> {
+    pub(crate) fn named_in_after(&self, path: &Path) -> BTreeSet<Path> {
         let after = self.policies(path).map(|policies| &policies.after).filter(|after| !after.is_empty());
         after.into_iter().flat_map(|after| upwards(path).filter_map(|at| after.get(&at))).flatten().cloned().collect()
     }
@@ -52,10 +56,10 @@ impl Cluster {
             Body::Process(process) if process.spec.job.is_some() => false,
             Body::Process(_) => self.healthy_run(path).is_some(),
             Body::Supervisor(supervisor) if !supervisor.is_up() => false,
-            Body::Supervisor(_) if member.is_template() => true,
+            Body::Supervisor(_) if member.is_template() && !self.index.links.on_every_node.contains(path) => true,
             Body::Supervisor(supervisor) => {
                 let mut children = supervisor.children.iter().map(|id| path.child(id));
-                if supervisor.is_pool {
+                if supervisor.is_pool || member.is_template() {
                     children.any(|worker| self.is_available(&worker))
                 } else {
                     // The last child usually becomes ready last, which ends the search early.
@@ -71,11 +75,28 @@ impl Cluster {
         (run.stopping.is_none() && !run.fails_a_check() && !self.is_unreachable(run)).then_some(run)
     }
 
-    /// Whether a member fails alone: it has `when_spent = "hold"`, or it runs a version that is still being rolled out.
+    /// Whether a member fails alone: it has `when_spent = "hold"`, it runs a version that is still being rolled out, or
+    /// its pool is being restarted in turn.
     pub fn is_isolated(&self, path: &Path) -> bool {
         let policy = self.policies(path).and_then(|policies| nearest_policy(&policies.when_spent, path));
         let holds = matches!(policy, Some((_, WhenSpent::Hold)));
-        (holds && path.parent().is_some_and(|parent| !is_group(self, &parent))) || self.rollouts.is_unproven(path)
+        (holds && path.parent().is_some_and(|parent| !is_group(self, &parent)))
+            || self.rollouts.is_unproven(path)
+            || self.is_tried_by_a_restart(path)
+    }
+
+    /// A restart may bring a broken secret, which must not cost the workers that still serve.
+    fn is_tried_by_a_restart(&self, worker: &Path) -> bool {
+        let turns = &self.index.turns;
+        !turns.is_idle()
+            && (turns.spares.contains(worker)
+                || pool_of(self, worker).is_some_and(|pool| within(&turns.restarts, pool).next().is_some()))
+    }
+
+    /// The key `count` of the pool at `path`.
+    pub(crate) fn pool_size(&self, path: &Path) -> Option<u32> {
+        let child = self.child_spec(path).filter(|child| child.template().is_none())?;
+        if let Work::Pool(pool) = &child.work { Some(pool.count) } else { None }
     }
 
     /// The budget that only the crashes of this process count against. An isolated process gets a copy of its supervisor's.

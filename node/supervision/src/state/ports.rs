@@ -8,7 +8,7 @@ use imbl::OrdMap;
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::service::{ServiceRoute, ServiceTerms};
-use pando_protocol::spec::{MAX_SERVICES, SpecMistake, SupervisorSpec, TreeSpec, Work};
+use pando_protocol::spec::{MAX_SERVICES, SpecMistake, SupervisorSpec, TreePolicies, TreeSpec, Work};
 
 /// The trees that have such ports. It is derived from their specs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -79,17 +79,20 @@ impl PortIndex {
 impl TreePorts {
     fn of(spec: &TreeSpec) -> Option<Self> {
         let mut ports = Self::default();
-        ports.add(&Path::root(&spec.name), &spec.root);
+        ports.add(&Path::root(&spec.name), &spec.root, &spec.policies);
         (ports != Self::default()).then_some(ports)
     }
 
-    fn add(&mut self, at: &Path, supervisor: &SupervisorSpec) {
+    fn add(&mut self, at: &Path, supervisor: &SupervisorSpec, policies: &TreePolicies) {
         for child in &supervisor.children {
             let (spec, count) = match &child.work {
                 Work::Process(spec) => (spec, 1),
-                Work::Pool(pool) => (&pool.process, pool.count),
+                Work::Pool(pool) if pool.process.on_every_node => (&pool.process, 1),
+                Work::Pool(pool) => {
+                    (&pool.process, pool.count.saturating_add(policies.spares_of(&at.child(&child.id))))
+                }
                 Work::Supervisor(below) => {
-                    self.add(&at.child(&child.id), below);
+                    self.add(&at.child(&child.id), below, policies);
                     continue;
                 }
             };

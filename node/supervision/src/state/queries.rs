@@ -37,6 +37,7 @@ pub(crate) fn returns(stopping: Option<StopReason>) -> bool {
             | StopReason::Shutdown
             | StopReason::Drain
             | StopReason::Move
+            | StopReason::Rebalance
             | StopReason::Timeout,
         ) => false,
     }

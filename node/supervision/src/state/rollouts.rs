@@ -1,8 +1,10 @@
 //! The rolling updates that have not finished. `tree/rollouts.rs` has the rules.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use imbl::{OrdMap, OrdSet};
+use pando_protocol::added;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::spec::UpdatePolicy;
 use serde::{Deserialize, Serialize};
@@ -46,6 +48,22 @@ pub struct Replacement {
     pub stage: ReplacementStage,
     /// How often it has crashed after it had passed.
     pub relapses: u32,
+    /// The run of the old version while it stops. The time of the trial begins at its end.
+    #[serde(default, with = "added::ReplacedRun")]
+    pub old_run: Option<Incarnation>,
+    /// How many runs of the new version have ended in a row before they were ready.
+    #[serde(default, with = "added::UnreadyRuns")]
+    pub unready_runs: u32,
+    /// The dependencies that the old version does not wait for: new ones, and those that had finished their work for it.
+    #[serde(default, with = "added::ExcusedDependencies")]
+    pub excused: BTreeSet<Path>,
+}
+
+impl Replacement {
+    /// The part of a process that has not failed in any way yet.
+    pub fn new(scope: Path, order: u32, stage: ReplacementStage) -> Self {
+        Self { scope, order, stage, relapses: 0, old_run: None, unready_runs: 0, excused: BTreeSet::new() }
+    }
 }
 
 /// How far the replacement of one process is.

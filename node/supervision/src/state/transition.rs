@@ -57,6 +57,10 @@ pub(crate) struct Transition<'a> {
     pub to_pace: BTreeSet<Path>,
     /// The roots of trees whose last removed member may have ended.
     pub to_hand_over: BTreeSet<Path>,
+    /// Changed members whose pools or dependents may take their next turn.
+    pub to_turn: BTreeSet<Path>,
+    /// Whether the children with `count = "every_node"` may no longer match the nodes.
+    pub nodes_changed: bool,
     /// The work done so far, in the units of `steps.rs`.
     pub work: usize,
 }
@@ -83,6 +87,8 @@ impl<'a> Transition<'a> {
             kept_back: BTreeMap::new(),
             to_pace: BTreeSet::new(),
             to_hand_over: BTreeSet::new(),
+            to_turn: BTreeSet::new(),
+            nodes_changed: false,
             work: 0,
         }
     }
@@ -135,6 +141,7 @@ impl<'a> Transition<'a> {
 
     pub fn node(&mut self, name: &NodeName) -> &mut Node {
         self.counted.clear();
+        self.nodes_changed = true;
         let node = self.cluster.nodes.get_mut(name).unwrap_or_else(|| panic!("no node {name}"));
         Arc::make_mut(node)
     }

@@ -22,7 +22,7 @@ use crate::versions::{RULES_4, RULES_6, RULES_7};
 /// The key that turns a process into a pool.
 const CONVERSION: &str = "count";
 /// The keys that not every node can enforce.
-const ENFORCED: [&str; 6] = ["memory", "cpu", "processes", "open_files", "user", "group"];
+const ENFORCED: [&str; 7] = ["memory", "cpu", "processes", "open_files", "user", "group", "image"];
 
 /// Compares a spec with its tree, in tree order, and plans its rolling updates.
 /// It does not know yet which of the changed children have to move.
@@ -166,7 +166,10 @@ fn compare_supervisor(
                 });
             }
             for gone in leaving.into_iter().map(|id| path.child(id)) {
-                if cluster.member(&gone).is_some_and(|member| !member.removed || member.is_converting()) {
+                if cluster
+                    .member(&gone)
+                    .is_some_and(|member| (!member.removed && !member.is_spare()) || member.is_converting())
+                {
                     found.push(Difference::new(gone, DifferenceKind::Removed));
                 }
             }
@@ -178,7 +181,22 @@ fn compare_supervisor(
         let known = cluster.member(&below);
         if let Some(known) = known.filter(|known| known.is_template() != child.template().is_some()) {
             let kind = |is_template| if is_template { "template" } else { "child without max_children" };
+            let is_on_all = cluster.index.links.on_every_node.contains(&below)
+                || child.template().is_some_and(|template| template.process.on_every_node);
+            let kind = |is_template| match is_template {
+                true if is_on_all => "child on every node",
+                false if is_on_all => "child on some nodes",
+                _ => kind(is_template),
+            };
             return Err(kind_changed(&below, known, kind(known.is_template()), kind(!known.is_template())));
+        }
+        if let Some((known, template)) = known.zip(child.template())
+            && cluster.index.links.on_every_node.contains(&below) != template.process.on_every_node
+            && cluster.child_spec(&below).is_some()
+        {
+            let kind = |is_on_all| if is_on_all { "child on every node" } else { "template" };
+            let is_on_all = template.process.on_every_node;
+            return Err(kind_changed(&below, known, kind(!is_on_all), kind(is_on_all)));
         }
         let converting = known.filter(|known| changes_kind(known, child) && cluster.follows(RULES_4));
         match &child.work {
@@ -350,12 +368,25 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         redirect_stderr,
         job,
         sends_to,
+        on_every_node,
+        variable_files,
+        packages,
+        reloaded_files,
+        download_headers,
+        image,
     } = spec;
     push_if(keys, known.command != *command, "command");
     push_if(keys, known.env != *env || known.env_files != *env_files, "env");
     push_if(keys, known.on_demand != *on_demand || known.is_attached != *is_attached, "parameters");
     push_if(keys, known.cwd != *cwd, "cwd");
-    push_if(keys, known.files != *files, "files");
+    push_if(keys, known.files != *files || known.packages != *packages, "files");
+    push_if(keys, known.reloaded_files != *reloaded_files, "files.reload");
+    push_if(keys, known.download_headers != *download_headers, "files.headers");
+    push_if(keys, known.variable_files != *variable_files, "env_file");
+    push_if(keys, known.on_every_node != *on_every_node, "count");
+    let [old, new] = [&known.image, image].map(Option::as_deref);
+    push_if(keys, old.map(|image| &image.archive) != new.map(|image| &image.archive), "image");
+    push_if(keys, old.zip(new).is_some_and(|(old, new)| old.mounts != new.mounts), "mounts");
     push_if(keys, known.max_node_losses != *max_node_losses, "max_node_losses");
     push_if(keys, known.shutdown != *shutdown, "shutdown");
     push_if(keys, known.stop_signal != *stop_signal, "stop_signal");
@@ -410,7 +441,8 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
         return restarts;
     }
     keys.iter().any(|key| match (key.as_str(), &known.phase) {
-        ("files" | "parameters", _) => true,
+        ("files", ProcessPhase::Assigned(run)) if run.serves() => !known.spec.only_reloads_files_for(spec),
+        ("files" | "parameters" | "env_file" | "mounts", _) => true,
         (key, _) if ENFORCED.contains(&key) => true,
         ("port" | "ports" | "umask", _) => true,
         // A server either expects the header or does not, from its start on.

@@ -210,7 +210,8 @@ fn job_kind(spec: &ProcessSpec) -> Option<bool> {
 /// Whether a job that has succeeded with the `old` spec has to run again. A cron job waits for its next time instead.
 pub(crate) fn has_new_work(old: &ProcessSpec, new: &ProcessSpec) -> bool {
     let is_same = (&old.command, &old.env, &old.env_files, &old.cwd, &old.files)
-        == (&new.command, &new.env, &new.env_files, &new.cwd, &new.files);
+        == (&new.command, &new.env, &new.env_files, &new.cwd, &new.files)
+        && (&old.packages, &old.image, &old.variable_files) == (&new.packages, &new.image, &new.variable_files);
     new.cron().is_none() && (old.cron().is_some() || !is_same)
 }
 

@@ -8,14 +8,15 @@ use pando_protocol::rejection::Rejection;
 
 use crate::command::EventKind;
 use crate::state::cluster::{
-    Body, Cluster, DownReason, Hold, ProcessPhase, StopReason, Supervisor, SupervisorPhase, Then,
+    Body, Cluster, DownReason, Hold, ProcessPhase, RunPlan, StopReason, Supervisor, SupervisorPhase, Then, Wish,
 };
 use crate::state::nearest::nearest;
-use crate::state::queries::{goes_on, is_finished};
+use crate::state::queries::{goes_on, is_finished, is_held_or_removed};
 use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
+use crate::state::turns::{turn_taker, update_policy};
 use crate::tree::isolation::retry_failed_below;
-use crate::versions::RULES_4;
+use crate::versions::{RULES_4, RULES_7};
 
 impl Transition<'_> {
     /// Lets a member run again: one that was stopped, one that ended, one that a rule stopped.
@@ -130,6 +131,38 @@ impl Transition<'_> {
         self.forgive(path);
         self.mail().allow_last_attempts(path);
         self.event(EventKind::MemberRestarted, Some(path), None, format!("{path} was restarted by an operator"));
+        if let Some(differences) = self.restart_in_turn(path) {
+            return Ok(differences);
+        }
+        self.restart_now(path);
+        Ok(vec![start_difference(self.cluster, path, DifferenceKind::Restarted)])
+    }
+
+    /// Lets the workers that serve wait for their turn, if `path` is a pool with `update` or one of its workers.
+    fn restart_in_turn(&mut self, path: &Path) -> Option<Vec<Difference>> {
+        let cluster = &*self.cluster;
+        let pool = turn_taker(cluster, path);
+        cluster.supervisor(&pool).filter(|pool| pool.is_pool && cluster.follows(RULES_7))?;
+        let policy = update_policy(cluster, &pool).filter(|_| goes_on(cluster, path))?;
+        let mut workers = cluster.walk(path);
+        workers.retain(|worker| cluster.process(worker).is_some() && !is_held_or_removed(cluster, worker));
+        workers.iter().find(|worker| cluster.healthy_run(worker).is_some())?;
+        for worker in &workers {
+            self.forgive(worker);
+            if self.cluster.healthy_run(worker).is_some() {
+                self.edit_plan(worker, |plan| *plan = RunPlan { wish: Some(Wish::Restart), destination: None });
+            } else {
+                self.restart_now(worker);
+            }
+        }
+        self.to_turn.insert(pool);
+        Some(vec![Difference {
+            at_once: Some(policy.at_once),
+            ..Difference::new(path.clone(), DifferenceKind::Restarted)
+        }])
+    }
+
+    fn restart_now(&mut self, path: &Path) {
         let member = self.member(path);
         member.hold = Hold::None;
         match &member.body {
@@ -155,7 +188,6 @@ impl Transition<'_> {
             },
         }
         self.end_delay_of_group(path); // Last: what is stopped here gives its own delay to the group that takes it down.
-        Ok(vec![start_difference(self.cluster, path, DifferenceKind::Restarted)])
     }
 }
 

@@ -10,15 +10,29 @@ use crate::state::spec_history::{KeptSpec, SPECS_KEPT};
 use crate::state::transition::Transition;
 use crate::tree::specs::SpecOrigin;
 
+/// The sizes that pools have after a revert.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PoolSizes {
+    /// Those that the restored spec had last.
+    Restored,
+    /// Those that they have now.
+    Kept,
+}
+
 /// Applies the spec with the number `to`, or the previous one.
 pub(crate) fn revert(
     change: &mut Transition<'_>,
     tree: &TreeName,
     to: Option<u64>,
     leftover: Leftover,
+    sizes: PoolSizes,
 ) -> Result<Vec<Difference>, Rejection> {
     let KeptSpec { number, spec, .. } = spec_to_restore(change.cluster, tree, to)?;
-    change.apply_spec(spec.as_ref().clone(), leftover, SpecOrigin::Revert(number))
+    let mut spec = spec.as_ref().clone();
+    if let Some(current) = change.cluster.trees.get(tree).filter(|_| sizes == PoolSizes::Kept) {
+        spec.keep_sizes_of(current);
+    }
+    change.apply_spec(spec, leftover, SpecOrigin::Revert(number))
 }
 
 /// The spec that a revert would apply.

@@ -9,13 +9,13 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{ChildSpec, ProcessSpec, SupervisorSpec, TreeSpec, UpdatePolicy, Work};
 
 use crate::state::cluster::{Cluster, DownReason, Member};
-use crate::state::policies::nearest_policy;
-use crate::state::queries::goes_on;
+use crate::state::policies::{has_succeeded, nearest_policy};
+use crate::state::queries::{goes_on, is_finished};
 use crate::state::rollouts::{Replacement, ReplacementStage, Rollout};
 use crate::state::subtree::{entries_within, upwards};
 use crate::tree::diff::{affects_placement, own_keys};
 use crate::tree::specs::SpecOrigin;
-use crate::versions::RULES_6;
+use crate::versions::{RULES_6, RULES_7};
 
 /// After so many crashes in a row, an old version is not worth keeping until its turn.
 const CRASH_LOOP: u32 = 3;
@@ -45,6 +45,7 @@ pub(crate) fn plan_rollouts(
     let children = spec.children();
     let mut planner = RolloutPlanner {
         cluster,
+        spec,
         origin,
         differences: differences.iter_mut().map(|one| (one.path.clone(), one)).collect(),
         queued: BTreeSet::new(),
@@ -116,7 +117,9 @@ fn paces(cluster: &Cluster, spec: &TreeSpec, origin: SpecOrigin) -> BTreeMap<Pat
 
 /// Whether a change restarts a process, may move it, or may make it unhealthy.
 fn is_risky(Difference { what, keys, .. }: &Difference) -> bool {
-    *what != DifferenceKind::Changed || affects_placement(keys) || keys.iter().any(|key| key == "alive")
+    *what != DifferenceKind::Changed
+        || affects_placement(keys)
+        || keys.iter().any(|key| key == "alive" || key == "files")
 }
 
 /// The supervisors whose children restart together or stay together.
@@ -128,6 +131,7 @@ fn binding_supervisors(spec: &TreeSpec, children: &[(Path, &ChildSpec)]) -> BTre
 
 struct RolloutPlanner<'a> {
     cluster: &'a Cluster,
+    spec: &'a TreeSpec,
     origin: SpecOrigin,
     differences: BTreeMap<Path, &'a mut Difference>,
     /// The processes that already wait for exactly this change.
@@ -210,9 +214,29 @@ impl RolloutPlanner<'_> {
             let same = former.and_then(|former| former.scopes.get(scope).cloned());
             same.unwrap_or(Rollout { policy, is_revert, halted: None, wake: None })
         });
-        let relapses = former.and_then(|former| former.processes.get(&path)).map_or(0, |known| known.relapses);
         let order = u32::try_from(self.plan.processes.len()).unwrap_or(u32::MAX);
-        self.plan.processes.insert(path, Replacement { scope: scope.clone(), order, stage, relapses });
+        let mut replacement = Replacement::new(scope.clone(), order, stage);
+        if let Some(known) = former.and_then(|former| former.processes.get(&path)) {
+            (replacement.relapses, replacement.unready_runs) = (known.relapses, known.unready_runs);
+        }
+        if self.cluster.follows(RULES_7) && matches!(stage, ReplacementStage::Outdated { .. }) {
+            replacement.excused = self.excused_dependencies(&path, self.cluster.rollouts.processes.get(&path));
+        }
+        self.plan.processes.insert(path, replacement);
+    }
+
+    /// The dependencies of the new spec that the old version of a process must not be judged by.
+    fn excused_dependencies(&self, path: &Path, earlier: Option<&Replacement>) -> BTreeSet<Path> {
+        let (cluster, after) = (self.cluster, &self.spec.policies.after);
+        let mut named: BTreeSet<Path> = upwards(path).filter_map(|at| after.get(&at)).flatten().cloned().collect();
+        let old = cluster.named_in_after(path);
+        let has_finished = |member: &Member| is_finished(member) && has_succeeded(member);
+        named.retain(|needed| {
+            !old.contains(needed)
+                || earlier.is_some_and(|known| known.excused.contains(needed))
+                || cluster.member(needed).is_some_and(has_finished)
+        });
+        named
     }
 
     fn keep_back(&mut self, path: &Path, old: &Arc<ProcessSpec>, is_unproven: bool) -> ReplacementStage {

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_protocol::cause::CauseClass;
-use pando_protocol::ids::Path;
+use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::mail::Leftover;
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
@@ -25,16 +25,19 @@ use crate::state::policies::{has_succeeded, last_class};
 use crate::state::queries::is_to_run;
 use crate::state::rollouts::{Replacement, ReplacementStage, Rollout};
 use crate::state::steps::{CHILD, NEXT_STEP};
-use crate::state::subtree::{entries_within, upwards};
+use crate::state::subtree::{entries_within, upwards, within};
 use crate::state::text::{human, quantity};
 use crate::state::transition::Transition;
+use crate::state::turns::{busy_workers, pool_of};
 use crate::tree::isolation::start_if_wanted;
-use crate::tree::revert::revert;
+use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::rollout_plan::RolloutPlan;
-use crate::versions::RULES_6;
+use crate::versions::{RULES_6, RULES_7};
 
 /// An update fails if one process crashes so often after it had passed. Otherwise its trials could repeat forever.
 const MAX_RELAPSES: u32 = 3;
+/// An update fails if so many runs of one process end in a row before they are ready.
+const MAX_UNREADY: u32 = 3;
 /// How often an update looks at what does not wake it: a dependency that is down, or a worker whose messages fail.
 const RECHECK: Duration = Duration::from_secs(1);
 /// An update follows a chain of dependencies for at most so many links.
@@ -43,7 +46,7 @@ const MAX_CHAIN: usize = 64;
 /// Replaces the updates of a tree with those that were planned for its new spec.
 pub(crate) fn begin_rollouts(change: &mut Transition<'_>, root: &Path, plan: RolloutPlan) {
     change.cluster.rollouts.remove_tree(root);
-    for (path, replacement) in plan.processes {
+    for (path, mut replacement) in plan.processes {
         let is_outdated = matches!(replacement.stage, ReplacementStage::Outdated { .. });
         if !is_outdated
             && plan.started.contains(&replacement.scope)
@@ -52,6 +55,9 @@ pub(crate) fn begin_rollouts(change: &mut Transition<'_>, root: &Path, plan: Rol
             change.forgive(&path);
             change.set_down(&path, DownReason::Supervisor);
             start_if_wanted(change, &path);
+        }
+        if matches!(replacement.stage, ReplacementStage::OnTrial { .. }) {
+            replacement.old_run = replaced_run(change.cluster, &path);
         }
         change.cluster.rollouts.set_process(&path, replacement);
         change.to_pace.insert(path);
@@ -100,6 +106,9 @@ pub(crate) fn advance_rollouts(change: &mut Transition<'_>, changed: &BTreeSet<P
     for scope in scopes {
         let wake = advance(change, &scope);
         change.cluster.rollouts.set_timer(&scope, wake);
+        // The end of a trial frees a turn, and a pool may no longer need its spare workers.
+        let turns = &change.cluster.index.turns;
+        change.to_turn.extend(within(&turns.spares, &scope).cloned().chain(within(&turns.due, &scope).cloned()));
     }
 }
 
@@ -119,7 +128,13 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
             (trial, Some(next)) if change.cluster.missing_for_update(&next).is_some() => {
                 return trial.into_iter().map(|(due, _)| due).chain([now + RECHECK]).min();
             }
-            (_, Some(next)) => replace(change, &next, policy),
+            (_, Some(next)) => {
+                if !has_turn(change, &next, policy) {
+                    let trial = change.cluster.rollouts.queues.get(scope).and_then(|queues| queues.on_trial.get_min());
+                    return trial.map(|(due, _)| *due).into_iter().chain([now + RECHECK]).min();
+                }
+                replace(change, &next, policy);
+            }
             (Some((due, _)), None) => return Some(due),
             (None, None) => {
                 change.cluster.rollouts.remove(scope);
@@ -134,6 +149,43 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
         }
         change.work += CHILD;
     }
+}
+
+/// Whether the pool of an outdated process can do without it. Its drains and restarts go first.
+fn has_turn(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) -> bool {
+    let Some(pool) = pool_of(change.cluster, path).filter(|_| change.cluster.follows(RULES_7)).cloned() else {
+        return true;
+    };
+    change.take_turns(&pool);
+    change.update_index();
+    if change.cluster.healthy_run(path).is_none() {
+        return true;
+    }
+    change.cluster.supervisor(&pool).is_some_and(|pool| pool.rests_until.is_none())
+        && busy_workers(change.cluster, &pool, policy.at_once).len() < policy.at_once as usize
+        && change.provide_spares(&pool, policy.extra)
+}
+
+/// The run at `path`, if it is being stopped and may take its time for that.
+fn replaced_run(cluster: &Cluster, path: &Path) -> Option<Incarnation> {
+    let run = cluster.run(path).filter(|run| run.stopping.is_some() && !cluster.is_unreachable(run))?;
+    cluster.follows(RULES_7).then_some(run.incarnation)
+}
+
+/// A run has ended with this class. It counts against its update if it was new and never ready.
+pub(crate) fn count_unready_run(change: &mut Transition<'_>, path: &Path, run: &Run, class: CauseClass) {
+    let cluster = &mut *change.cluster;
+    let Some(known) = cluster.rollouts.processes.get(path).filter(|_| cluster.follows(RULES_7)) else { return };
+    let is_new = matches!(known.stage, ReplacementStage::OnTrial { .. }) && known.old_run != Some(run.incarnation);
+    if !is_new || running(cluster, &known.scope).is_none() || cluster.missing_dependency(path).is_some() {
+        return;
+    }
+    let unready_runs = match (run.stage, class) {
+        (Stage::Ready { .. }, _) => 0,
+        (_, CauseClass::Crash | CauseClass::Unhealthy) => known.unready_runs + 1,
+        _ => return,
+    };
+    cluster.rollouts.set_process(path, Replacement { unready_runs, ..known.clone() });
 }
 
 /// The process itself, unless it waits for a dependency that this update has yet to replace.
@@ -162,12 +214,17 @@ pub(crate) fn note_passed_check(change: &mut Transition<'_>, path: &Path, run: &
     }
 }
 
-fn running<'c>(cluster: &'c Cluster, scope: &Path) -> Option<&'c Rollout> {
+pub(super) fn running<'c>(cluster: &'c Cluster, scope: &Path) -> Option<&'c Rollout> {
     cluster.rollouts.scopes.get(scope).filter(|rollout| rollout.halted.is_none())
 }
 
 /// Gives an outdated process its new spec, just as a spec without `update` would.
 fn replace(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) {
+    // The new run waits for all its dependencies.
+    if let Some(known) = change.cluster.rollouts.processes.get(path).filter(|known| !known.excused.is_empty()).cloned()
+    {
+        change.cluster.rollouts.set_process(path, Replacement { excused: BTreeSet::new(), ..known });
+    }
     let before = change.cluster.clone();
     if let (Some(member), Some(old), Some(new)) = (before.member(path), before.process(path), before.wanted_spec(path))
     {
@@ -183,13 +240,15 @@ fn replace(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) {
     }
     let cluster = &mut *change.cluster;
     let [old_check, new_check] =
-        [&before, &*cluster].map(|state| state.process(path).map(|process| &process.spec.alive));
+        [&before, &*cluster].map(|state| state.process(path).map(|process| (&process.spec.alive, &process.spec.files)));
     let is_unaffected = cluster.healthy_run(path).is_some() && old_check == new_check;
     let stage = match is_unaffected || !is_to_run(cluster, path) {
         true => ReplacementStage::Passed,
         false => ReplacementStage::OnTrial { deadline: cluster.head.now + policy.within, passes: None },
     };
-    cluster.rollouts.set_process(path, Replacement { stage, ..cluster.rollouts.processes[path].clone() });
+    let replacement =
+        Replacement { stage, old_run: replaced_run(cluster, path), ..cluster.rollouts.processes[path].clone() };
+    cluster.rollouts.set_process(path, replacement);
 }
 
 /// Brings the stage of a process up to date, and ends its update if it has failed.
@@ -237,6 +296,10 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
             replacement.stage = ReplacementStage::OnTrial { deadline: now + policy.within, passes: None };
         }
         ReplacementStage::OnTrial { deadline, passes } => {
+            if let Some(old) = replacement.old_run.take() {
+                *deadline = now + policy.within;
+                replacement.old_run = replaced_run(cluster, path).filter(|run| *run == old);
+            }
             let known = passes.filter(|(run, _)| Some(*run) == healthy);
             // A check that passes shortens this time. Version 5 took the deadline for such a check.
             let latest = if cluster.follows(RULES_6) { Duration::MAX } else { *deadline };
@@ -263,11 +326,14 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
     if replacement.relapses >= MAX_RELAPSES {
         return Some(format!("has failed {MAX_RELAPSES} times after it had been healthy"));
     }
+    if replacement.unready_runs >= MAX_UNREADY && healthy.is_none() {
+        return Some(format!("did not get ready in {MAX_UNREADY} runs"));
+    }
     gave_up.then(|| "has failed".into())
 }
 
 /// Whether a process has ended badly and will not start again by itself.
-fn has_given_up(member: &Member) -> bool {
+pub(crate) fn has_given_up(member: &Member) -> bool {
     match member.down_reason() {
         Some(DownReason::Failed | DownReason::Rule) => true,
         Some(DownReason::Finished) => !has_succeeded(member),
@@ -302,7 +368,7 @@ fn fail(change: &mut Transition<'_>, scope: &Path, rollout: Rollout, why: String
         return;
     }
     change.room_changed = true;
-    match revert(change, &tree, None, Leftover::Refuse) {
+    match revert(change, &tree, None, Leftover::Refuse, PoolSizes::Restored) {
         Ok(_) => change.cluster.edit_current_spec(&tree, |kept| kept.restored_because = Some(why.clone())),
         Err(refusal) => {
             // The text of a refusal may change between builds, so only texts of the rules go into the state.

@@ -43,12 +43,17 @@ impl Transition<'_> {
         ensure_room_for(self.cluster, 1)?;
         let id: ChildId = path.name().parse().unwrap_or_else(|_| unreachable!("a path consists of legal names"));
         let child = ChildSpec { id, work: Work::Process(process.clone()), ..*template };
-        self.put_child(path, &child);
-        self.supervisor(&parent).children.push(child.id);
         self.cluster.spawned.insert(path.clone(), Arc::new(values.clone()));
+        self.add_spawned(path, child);
+        Ok(vec![Difference::new(path.clone(), DifferenceKind::Added)])
+    }
+
+    /// Adds a child to the template above `path`, and starts it.
+    pub fn add_spawned(&mut self, path: &Path, child: ChildSpec) {
+        self.put_child(path, &child);
+        path.parent().into_iter().for_each(|parent| self.supervisor(&parent).children.push(child.id.clone()));
         self.event(EventKind::ChildSpawned, Some(path), None, format!("{path} was spawned"));
         start_if_wanted(self, path);
-        Ok(vec![Difference::new(path.clone(), DifferenceKind::Added)])
     }
 
     fn despawn(&mut self, path: &Path) -> Result<Vec<Difference>, Rejection> {
@@ -57,6 +62,7 @@ impl Transition<'_> {
             let why = format!("is not a spawned child: remove it from its spec, or stop it with `pando stop {path}`");
             return Err(Rejection::WrongState { path: path.clone(), why });
         }
+        path.parent().map_or(Ok(()), |parent| refuse_every_node(self.cluster, &parent))?;
         if self.cluster.member(path).is_none_or(|member| member.removed) {
             return Ok(Vec::new());
         }
@@ -69,6 +75,8 @@ impl Transition<'_> {
     /// Drops what the state keeps about a spawned child beside its member.
     pub fn forget_spawned(&mut self, path: &Path) {
         self.cluster.spawned.remove(path);
+        self.nodes_changed |=
+            path.parent().is_some_and(|above| self.cluster.index.links.on_every_node.contains(&above));
         leave_rollout(self, path);
         self.event(EventKind::ChildGone, Some(path), None, format!("{path} is gone"));
     }
@@ -77,12 +85,21 @@ impl Transition<'_> {
 /// The template at `path`, if it takes children. One that is only restarting does, and starts them when it is up again.
 fn open_template<'c>(cluster: &'c Cluster, path: &Path) -> Result<(&'c ChildSpec, &'c Pool), Rejection> {
     known(cluster, path)?;
+    refuse_every_node(cluster, path)?;
     let why = match cluster.child_spec(path).and_then(|child| Some((child, child.template()?))) {
         Some(found) if is_to_run(cluster, path) && !has_failed(cluster, &Path::root(&path.tree())) => return Ok(found),
         Some(_) => format!("is down, so it cannot start a child: `pando explain {path}` says why"),
         None => "is not a template: only a child with the key max_children can spawn children".into(),
     };
     Err(Rejection::WrongState { path: path.clone(), why })
+}
+
+fn refuse_every_node(cluster: &Cluster, template: &Path) -> Result<(), Rejection> {
+    if !cluster.index.links.on_every_node.contains(template) {
+        return Ok(());
+    }
+    let why = "has one child on every node: choose the nodes with place.require, or use `pando stop`".into();
+    Err(Rejection::WrongState { path: template.clone(), why })
 }
 
 fn ensure_same(cluster: &Cluster, path: &Path, values: &ParameterValues) -> Result<(), Rejection> {

@@ -15,7 +15,7 @@ use crate::mail::MAIL_RULES;
 use crate::placement::choice::can_return_alone;
 use crate::placement::drained::keeps_way_back;
 use crate::state::cluster::{
-    Body, Cluster, DownReason, Group, Handover, Hold, Member, Process, ProcessPhase, StopReason, Supervisor,
+    Body, Cluster, DownReason, Group, Handover, Hold, Member, Process, ProcessPhase, RunPlan, StopReason, Supervisor,
     SupervisorPhase, Then,
 };
 use crate::state::intensity::{Rate, Window};
@@ -96,6 +96,7 @@ impl Transition<'_> {
             }
             SpecOrigin::Revert(number) => {
                 self.cluster.make_current(&spec.name, number);
+                self.cluster.edit_current_spec(&spec.name, |kept| kept.spec = spec.clone());
                 self.event(
                     EventKind::TreeReverted,
                     Some(&root),
@@ -104,7 +105,9 @@ impl Transition<'_> {
                 );
             }
         }
-        self.cluster.trees.insert(spec.name.clone(), spec.clone());
+        let old = self.cluster.trees.insert(spec.name.clone(), spec.clone());
+        self.cluster.index.links.replace(old.as_deref(), Some(&spec));
+        self.nodes_changed = true;
         self.cluster.index.ports.put(&spec);
         let text =
             format!("tree {} applied: {}", spec.name, quantity(self.cluster, differences.len(), "difference[|s]"));
@@ -146,6 +149,9 @@ impl Transition<'_> {
                 Some(of) => format!("is a worker of the pool {of}: scale that"),
                 None if self.cluster.follows(RULES_4) && self.cluster.process(pool).is_some() => {
                     "is no pool: add the key count to its spec and apply that; a worker keeps its mailbox".into()
+                }
+                None if self.cluster.index.links.on_every_node.contains(pool) => {
+                    "has one child on every node: choose the nodes with place.require".into()
                 }
                 None => "is no pool: only a child with the key count is".into(),
             };
@@ -221,7 +227,10 @@ impl Transition<'_> {
         others.into_iter().for_each(|(below, child)| self.put_child(below, child));
         // Stopping walks the list of children, so all of them must exist by now.
         for id in self.put_children(path, spec).iter().rev() {
-            self.remove(&path.child(id), None);
+            // A spare worker may be the only one that serves. It goes when its pool no longer needs it.
+            if !self.cluster.member(&path.child(id)).is_some_and(Member::is_spare) {
+                self.remove(&path.child(id), None);
+            }
         }
         for (below, _) in converting {
             self.cancel_removal(below);
@@ -295,7 +304,11 @@ impl Transition<'_> {
             return self.add(path, Some(child), Body::Process(new_process(spec)));
         };
         let mut keys = own_keys(member, Some(child));
+        let was_spare = member.is_spare();
         let returns = member.removed && self.cancel_removal(path);
+        if was_spare {
+            self.process(path).is_spare = false;
+        }
         self.reindex(path); // Its supervisors may have changed even if it has not.
         if !keys.is_empty() {
             self.update_own(path, child);
@@ -310,6 +323,9 @@ impl Transition<'_> {
         if !restarts && !keys.is_empty() {
             self.process(path).spec = spec.clone();
             self.cluster.update_spread(path);
+            if keys.iter().any(|key| key == "files") {
+                self.edit_plan(path, RunPlan::forget_files);
+            }
             if let Some(outage) = self.outage(path) {
                 outage.allow_for(spec);
             }
@@ -478,7 +494,8 @@ impl Transition<'_> {
         }
         let Some(parent) = path.parent() else {
             let tree = path.tree();
-            self.cluster.trees.remove(&tree);
+            let old = self.cluster.trees.remove(&tree);
+            self.cluster.index.links.replace(old.as_deref(), None);
             self.cluster.index.ports.remove(&tree);
             self.cluster.spec_history.remove(&tree);
             return self.event(EventKind::TreeDeleted, Some(path), None, format!("tree {tree} is gone"));
@@ -515,7 +532,7 @@ impl Transition<'_> {
 }
 
 /// Refuses to add more members than the cluster can hold.
-pub(super) fn ensure_room_for(cluster: &Cluster, added: usize) -> Result<(), Rejection> {
+pub(crate) fn ensure_room_for(cluster: &Cluster, added: usize) -> Result<(), Rejection> {
     let paths = cluster.members.len() + added;
     if paths > MAX_PATHS {
         let what = format!("{paths} paths in the cluster (`pando delete` makes room)");
@@ -568,6 +585,7 @@ fn new_supervisor(spec: &SupervisorSpec, is_pool: bool) -> Supervisor {
         is_pool,
         max_children: None,
         recovery: None,
+        rests_until: None,
         children: Default::default(),
         window: Window::default(),
         phase: SupervisorPhase::Down(DownReason::Supervisor),
@@ -584,6 +602,7 @@ fn new_process(spec: &Arc<ProcessSpec>) -> Process {
         phase: ProcessPhase::Down(DownReason::Supervisor),
         job: None,
         passed_jobs: BTreeSet::new(),
+        is_spare: false,
     }
 }
 

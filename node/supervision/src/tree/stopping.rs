@@ -1,5 +1,7 @@
 //! Stopping: a run, a supervisor and all below it, the last started first.
 
+use std::collections::BTreeSet;
+
 use pando_protocol::ids::Path;
 use pando_protocol::spec::Restart;
 
@@ -11,8 +13,9 @@ use crate::state::groups::{colocated_by, is_taken_down, is_taken_down_with};
 use crate::state::index::Sought;
 use crate::state::queries::{is_drained, is_held_or_removed};
 use crate::state::steps::NEXT_STEP;
+use crate::state::subtree::name_below;
 use crate::state::transition::Transition;
-use crate::versions::RULES_3;
+use crate::versions::{RULES_3, RULES_7};
 
 impl Transition<'_> {
     /// Asks the run of a process to end. Says nothing twice.
@@ -113,7 +116,7 @@ impl Transition<'_> {
     /// Whether all children are down now; if not, the last that runs is being stopped.
     fn stop_children(&mut self, path: &Path) -> bool {
         while let Some(last) = self.find_child(path, Sought::LastUp) {
-            if !self.stop_child(&last, StopReason::Supervisor) {
+            if !self.stop_child(&first_to_stop(self.cluster, path, last), StopReason::Supervisor) {
                 return false;
             }
         }
@@ -219,6 +222,21 @@ impl Transition<'_> {
             self.cluster.timers.remove(&(until, path.clone()));
         }
     }
+}
+
+/// The child of `supervisor` that stops next. That is `last`, unless a sibling that still runs depends on it.
+pub(crate) fn first_to_stop(cluster: &Cluster, supervisor: &Path, mut last: Path) -> Path {
+    let mut seen = BTreeSet::new();
+    while cluster.follows(RULES_7) && cluster.dependents_of(&last).next().is_some() {
+        let runs = |holder: &&Path| cluster.member(holder).is_some_and(|member| !member.is_down());
+        let sibling = |holder: &Path| Some(supervisor.child(&name_below(holder, supervisor)?.parse().ok()?));
+        let mut siblings = cluster.dependents_of(&last).filter(runs).filter_map(sibling);
+        // Two supervisors can have children that depend on each other.
+        let Some(dependent) = siblings.find(|sibling| !seen.contains(sibling)) else { break };
+        drop(siblings);
+        seen.insert(std::mem::replace(&mut last, dependent));
+    }
+    last
 }
 
 /// Whether the children of a supervisor stop all at once. Those of a pool or template do, because none depends on another.

@@ -3,7 +3,7 @@
 use super::{Check, Written};
 use crate::ids::Path;
 use crate::on_demand::{MAX_PARAMETERS, MAX_SPAWNED, MAX_VALUE_BYTES, MIN_ABANDON_AFTER, Parameters};
-use crate::spec::{ChildSpec, Pool, TreeSpec, Work};
+use crate::spec::{ChildSpec, Pool, ProcessSpec, Restart, TreeSpec, Work};
 
 impl Check {
     pub(super) fn template(&mut self, at: &Path, child: &ChildSpec, Pool { count, intensity, process }: &Pool) {
@@ -14,13 +14,20 @@ impl Check {
             let what = format!("the templates of a tree may have {MAX_SPAWNED} children together: use several trees");
             self.refuse(at, "max_children", what);
         }
+        if process.on_every_node {
+            self.every_node(at, child, process);
+        }
         if child.significant {
             self.refuse(at, "significant", "a template cannot be significant, because it never ends by itself");
         }
         if process.mailbox.is_some() {
-            self.refuse(at, "mailbox", "a template cannot have a mailbox: use a pool, with the key count");
+            let kind = if process.on_every_node { "a child on every node" } else { "a template" };
+            let count = if process.on_every_node { "a number in count" } else { "the key count" };
+            self.refuse(at, "mailbox", format!("{kind} cannot have a mailbox: use a pool, with {count}"));
         }
-        if process.port.is_some() {
+        if process.on_every_node {
+            self.ports(at, process, Some(1));
+        } else if process.port.is_some() {
             self.refuse(at, "port", "all children of this template would get the same port: remove this key");
         } else if process.ports.iter().any(|port| port.number.is_some()) {
             self.refuse(at, "ports", "all children of this template would get the same port: use \"auto\"");
@@ -35,7 +42,32 @@ impl Check {
         self.process(at, process);
     }
 
+    fn every_node(&mut self, at: &Path, child: &ChildSpec, process: &ProcessSpec) {
+        if child.restart != Restart::Permanent {
+            self.refuse(at, "restart", "a child on every node is always restarted: remove this key");
+        }
+        if let Some(above) = self.colocated_by.clone().or(self.grouped_by.clone()) {
+            let what = format!(
+                "the children of {above} stay or restart together, so they cannot be on every node: move this child out of it"
+            );
+            self.refuse(at, "count", what);
+        }
+        if process.parameters().is_some_and(|parameters| !parameters.is_empty()) {
+            self.refuse(
+                at,
+                "parameters",
+                "nobody spawns a child on every node, so it has no parameters: remove this key",
+            );
+        }
+    }
+
     pub(super) fn stray_parameters(&mut self, at: &Path, child: &ChildSpec) {
+        if let Work::Process(process) | Work::Pool(Pool { process, .. }) = &child.work
+            && process.on_every_node
+            && child.template().is_none()
+        {
+            self.refuse(at, "count", "only the process of a template can run on every node");
+        }
         if matches!(&child.work, Work::Process(process) if process.parameters().is_some()) {
             self.refuse(at, "parameters", "only a template has parameters: add max_children, or remove this key");
         }

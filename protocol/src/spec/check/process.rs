@@ -9,6 +9,8 @@ use crate::spec::{Attempts, Command, Label, MAX_COMMAND_BYTES, MIN_BACKOFF, Proc
 
 /// Each message of a child is compared with these paths.
 const MAX_SENDS_TO: usize = 100;
+/// Each start reads these files.
+const MAX_VARIABLE_FILES: usize = 16;
 
 impl Check {
     pub(super) fn process(&mut self, at: &Path, spec: &ProcessSpec) {
@@ -16,7 +18,15 @@ impl Check {
             self.worker_on_disconnect(at, spec.on_disconnect);
             self.mailbox(at, mailbox);
         }
-        self.command(at, "command", &spec.command);
+        if !spec.runs_command_of_image() {
+            self.command(at, "command", &spec.command);
+        }
+        if let Some((key, what)) = spec.mistake_in_image() {
+            self.refuse(at, key, what);
+        }
+        if let Some(what) = spec.mistake_in_variable_files() {
+            self.refuse(at, "env_file", what);
+        }
         self.environment(at, spec);
         if spec.cwd.as_deref().is_some_and(leaves_its_folder) {
             let what =
@@ -31,6 +41,7 @@ impl Check {
         if let Some(what) = spec.mistake_in_files() {
             self.refuse(at, "files", what);
         }
+        self.has_packages |= spec.all_packages().next().is_some();
         self.files += spec.files.len();
         if self.files > MAX_TREE_FILES && self.files - spec.files.len() <= MAX_TREE_FILES {
             self.refuse(
@@ -148,6 +159,25 @@ impl Check {
 /// Whether a relative path would climb out of the folder that it begins in. What an absolute one means is the writer's affair.
 fn leaves_its_folder(cwd: &str) -> bool {
     !cwd.starts_with('/') && cwd.split('/').any(|part| part == "..")
+}
+
+impl ProcessSpec {
+    fn mistake_in_variable_files(&self) -> Option<String> {
+        if self.variable_files.len() > MAX_VARIABLE_FILES {
+            return Some(format!("a child may have at most {MAX_VARIABLE_FILES} files of variables"));
+        }
+        let is_bad = |path: &&String| !is_plain_path(path) || leaves_its_folder(path);
+        let bad = self.variable_files.iter().find(is_bad)?;
+        Some(format!(
+            "{:?} is not possible: write a whole path on the node, or a path below the child's own folder",
+            bad.chars().take(80).collect::<String>()
+        ))
+    }
+}
+
+/// Whether a path is not empty, has no control characters, and is not too long for the kernel.
+pub(in crate::spec) fn is_plain_path(path: &str) -> bool {
+    (1..1_024).contains(&path.len()) && !path.contains(char::is_control)
 }
 
 fn command_bytes(command: &Command) -> usize {

@@ -38,6 +38,6 @@ fn of_shell_text(text: &str) -> Option<String> {
     })?;
     Some(format!(
         "`{found}` leaves the program to another process, so Pando cannot be sure to stop it. After a restart or the loss \
-         of a node, two copies can run at once: run the program directly, or with runc or bwrap as docs/containers.md shows"
+         of a node, two copies can run at once: run the program directly, or use the key image as docs/containers.md shows"
     ))
 }

@@ -1,27 +1,62 @@
 //! The value of the key `files`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::super::document::{Element, ElementValue};
-use super::super::keys::{self, FileKeys};
+use super::super::keys::{self, FileKeys, SpecKey};
 use super::super::mistake::RawMistake;
-use super::super::sources::names_in;
+use super::super::scan::{Exclusion, names_in};
+use super::super::sources::Shipment;
 use super::super::spelling::nearest;
 use super::super::values::SpecReader;
 use crate::files::{Checksum, ChildFile};
 use crate::input::misleading_path;
+use crate::package::{Package, PackageKind};
+use crate::spec::{CheckHeaders, ProcessSpec};
 
 const ENTRY: &str = "a path such as \"app.py\", or a table such as { from = \"build/app\", to = \"bin/app\" }";
 /// The mode of a file that is not read from the client's disk.
 const DEFAULT_MODE: u32 = 0o644;
 
 impl SpecReader<'_> {
-    pub fn files(&mut self, element: &Element) -> Option<Box<[ChildFile]>> {
-        let items = self.array(element, "an array of paths such as [\"app.py\", \"templates\"]")?;
-        let mut files: Vec<ChildFile> = items.iter().filter_map(|item| self.file_entry(item)).flatten().collect();
-        // Another order must not restart the child.
+    pub fn files(&mut self, element: &Element, process: &mut ProcessSpec) {
+        let items = self.array(element, "an array of paths such as [\"app.py\", \"templates\"]").unwrap_or_default();
+        let (mut files, mut packages) = (Vec::new(), Vec::new());
+        for item in items {
+            let Some(entry) = self.entry_keys(item, "files", keys::FILES, ENTRY) else { continue };
+            let resolved = self.resolve_file(&entry, files.len());
+            match self.unless_refused(item, &entry, resolved) {
+                Some(Shipment::Files(more)) => {
+                    process.reloaded_files.extend(more.iter().filter(|_| entry.reload).map(|file| file.to.clone()));
+                    files.extend(more);
+                }
+                Some(Shipment::Package(package)) => packages.push(package),
+                None => continue,
+            }
+            process.download_headers.extend(entry.into_download_headers());
+        }
+        // Another order must not restart the child. Packages keep theirs, because a later one may replace files.
         files.sort_by(|a, b| a.to.cmp(&b.to));
-        Some(files.into())
+        (process.files, process.packages) = (files.into(), packages.into());
+    }
+
+    /// A single pattern needs no array.
+    pub fn patterns(&mut self, element: &Element) -> Option<Vec<Exclusion>> {
+        let texts = match &element.value {
+            ElementValue::Text(text) => vec![text.as_str()],
+            _ => self.texts(element, "an array of patterns such as [\".env\", \"*.log\"]")?,
+        };
+        texts
+            .into_iter()
+            .map(Exclusion::new)
+            .collect::<Result<_, _>>()
+            .map_err(|why| self.refuse(&element.span, why))
+            .ok()
+    }
+
+    pub fn pieces(&mut self, element: &Element) -> Option<Box<[Checksum]>> {
+        let items = self.array(element, "an array of checksums, as `pando spec` prints it")?;
+        items.iter().map(|item| self.checksum(item)).collect()
     }
 
     pub fn checksum(&mut self, element: &Element) -> Option<Checksum> {
@@ -31,7 +66,7 @@ impl SpecReader<'_> {
 
     /// Accepts `"755"`, `"0755"`, `755` and `0o755`, which all mean the same.
     pub fn file_mode(&mut self, element: &Element) -> Option<u32> {
-        let written = self.text.get(element.span.clone()).unwrap_or_default();
+        let written = if let ElementValue::Text(text) = &element.value { text } else { self.source(element) };
         let mode = u32::from_str_radix(written.trim_matches(['"', '\'']).trim_start_matches("0o"), 8).ok();
         if mode.is_none() {
             self.wrong(element, "an octal mode such as \"755\"");
@@ -39,57 +74,121 @@ impl SpecReader<'_> {
         mode
     }
 
-    fn file_entry(&mut self, element: &Element) -> Option<Vec<ChildFile>> {
+    /// The keys of an entry. A plain text stands for `from`.
+    pub(super) fn entry_keys(
+        &mut self,
+        element: &Element,
+        name: &str,
+        keys: &[SpecKey<FileKeys>],
+        expected: &str,
+    ) -> Option<FileKeys> {
         let earlier = self.findings.len();
         let entry = match &element.value {
             ElementValue::Text(from) => FileKeys { from: Some(from.clone()), ..FileKeys::default() },
-            _ => self.subtable(element, "files", keys::FILES, ENTRY)?.0,
+            _ => self.subtable(element, name, keys, expected)?.0,
         };
-        if self.findings.len() > earlier {
-            return None;
-        }
-        let checked = |files: Vec<ChildFile>| files.iter().find_map(ChildFile::mistake).map_or(Ok(files), Err);
-        match self.resolve_file(&entry).and_then(checked) {
-            Ok(files) => Some(files),
-            Err(what) => {
-                let path = self.sources.folder.as_ref().zip(entry.from).map(|(folder, from)| folder.join(from));
-                let nearest =
-                    path.filter(|path| !path.exists() && !path.is_symlink()).and_then(|path| similar_name(&path));
-                self.findings.push(RawMistake { nearest, ..RawMistake::new(element.span.clone(), what) });
-                None
-            }
-        }
+        (self.findings.len() == earlier).then_some(entry)
     }
 
-    fn resolve_file(&mut self, FileKeys { from, to, sha256, mode }: &FileKeys) -> Result<Vec<ChildFile>, String> {
-        let from = from.as_deref().unwrap_or_default();
-        if let Some(why) = to.as_deref().and_then(misleading_path) {
+    /// Notes why an entry could not be resolved, with a similar name if its file is missing.
+    pub(super) fn unless_refused<T>(
+        &mut self,
+        element: &Element,
+        entry: &FileKeys,
+        resolved: Result<T, String>,
+    ) -> Option<T> {
+        let refuse = |what| {
+            let path = self.sources.folder.as_ref().zip(entry.from.as_ref()).map(|(folder, from)| folder.join(from));
+            let nearest = path.filter(|path| !path.exists() && !path.is_symlink()).and_then(|path| similar_name(&path));
+            self.findings.push(RawMistake { nearest, ..RawMistake::new(element.span.clone(), what) });
+        };
+        resolved.map_err(refuse).ok()
+    }
+
+    /// The child has `earlier` files already.
+    fn resolve_file(&mut self, entry: &FileKeys, earlier: usize) -> Result<Shipment, String> {
+        let (from, to) = (entry.from.as_deref().unwrap_or_default(), entry.to.as_deref());
+        if let Some(why) = to.and_then(misleading_path) {
             let why = why.split(':').next().unwrap_or(why);
             return Err(format!("{why}: write a path below the child's own folder, such as to = \"bin/app\""));
         }
-        let url = from.contains("://").then(|| from.to_owned());
-        let local = self.sources.folder.as_ref().filter(|_| url.is_none() && !from.is_empty());
-        let Some(path) = local.map(|folder| folder.join(from)) else {
-            let checksum = sha256.ok_or_else(|| without_checksum(from))?;
-            let to = target(from.split(['?', '#']).next().unwrap_or(from), to.as_deref(), false);
-            return Ok(vec![ChildFile { to, checksum, mode: mode.unwrap_or(DEFAULT_MODE), url }]);
+        let shipment = if entry.unpack || entry.pieces.is_some() {
+            if entry.mode.is_some() || entry.keep_links || !entry.exclude.is_empty() {
+                return Err("an archive is unpacked as it is: remove mode, exclude and keep_links".into());
+            }
+            let kind = if entry.unpack { PackageKind::Archive } else { PackageKind::Files };
+            Shipment::Package(self.resolve_archive(entry, target(from, to.or(Some(".")), true), kind)?)
+        } else if let Some(path) = self.local_path(entry)? {
+            self.sources.read(&path, &target(from, to, path.is_dir()), entry, earlier)?
+        } else if entry.keep_links || !entry.exclude.is_empty() {
+            return Err("exclude and keep_links apply only to a local folder: remove them".into());
+        } else {
+            let checksum = entry.sha256.ok_or_else(|| without_checksum(from))?;
+            let to = target(from.split(['?', '#']).next().unwrap_or(from), to, false);
+            Shipment::Files(vec![ChildFile {
+                to,
+                checksum,
+                mode: entry.mode.unwrap_or(DEFAULT_MODE),
+                url: entry.url(),
+            }])
         };
-        if matches!(path.try_exists(), Ok(false)) {
-            if let Ok(target) = path.read_link() {
-                return Err(format!("{path:?} is a link to {target:?}, which does not exist: correct the link"));
+        let mistake = match &shipment {
+            Shipment::Files(files) => files.iter().find_map(ChildFile::mistake),
+            Shipment::Package(_) if entry.reload => Some(
+                "only small files can be reloaded: name them in an entry of their own, and exclude them here".into(),
+            ),
+            Shipment::Package(package) => package.mistake(),
+        };
+        mistake.map_or(Ok(shipment), Err)
+    }
+
+    /// A stream that is sent or downloaded as it is, or that the cluster has already.
+    pub(super) fn resolve_archive(
+        &mut self,
+        entry: &FileKeys,
+        to: String,
+        kind: PackageKind,
+    ) -> Result<Package, String> {
+        let pieces = match (&entry.pieces, self.local_path(entry)?) {
+            (Some(pieces), _) if entry.from.is_none() && entry.sha256.is_none() => pieces.clone(),
+            (Some(_), _) => {
+                return Err("pieces names what the cluster has already: remove it, or from and sha256".into());
             }
-            let pattern = from.contains('*').then_some("patterns are not expanded, but you can name a whole folder");
-            let why = misleading_path(from).or(pattern).unwrap_or("relative paths begin in the folder of the spec");
-            return Err(format!("there is no file {path:?} ({why})"));
-        }
-        let mut files = self.sources.read(&path, &target(from, to.as_deref(), path.is_dir()))?;
-        for file in &mut files {
-            file.mode = mode.unwrap_or(file.mode);
-            if sha256.is_some_and(|expected| expected != file.checksum) {
-                return Err(format!("{:?} has the checksum {}: correct sha256, or remove it", file.to, file.checksum));
+            (None, Some(path)) => self.sources.read_archive(&path, entry.sha256)?,
+            (None, None) => {
+                [entry.sha256.ok_or_else(|| without_checksum(entry.from.as_deref().unwrap_or_default()))?].into()
             }
+        };
+        Ok(Package { url: entry.url(), ..Package::new(to, kind, pieces) })
+    }
+
+    /// The file or folder that an entry names on the disk of the client, if it names one.
+    fn local_path(&self, entry: &FileKeys) -> Result<Option<PathBuf>, String> {
+        if !entry.headers.is_empty() && entry.url().is_none() {
+            return Err("headers go with a download: remove them, or give from a URL".into());
         }
-        Ok(files)
+        let from = entry.from.as_deref().filter(|from| !from.is_empty() && entry.url().is_none());
+        let Some((folder, from)) = self.sources.folder.as_ref().zip(from) else { return Ok(None) };
+        let path = folder.join(from);
+        if !matches!(path.try_exists(), Ok(false)) {
+            return Ok(Some(path));
+        }
+        if let Ok(target) = path.read_link() {
+            return Err(format!("{path:?} is a link to {target:?}, which does not exist: correct the link"));
+        }
+        let pattern = from.contains('*').then_some("patterns are not expanded, but you can name a whole folder");
+        let why = misleading_path(from).or(pattern).unwrap_or("relative paths begin in the folder of the spec");
+        Err(format!("there is no file {path:?} ({why})"))
+    }
+}
+
+impl FileKeys {
+    fn url(&self) -> Option<String> {
+        self.from.clone().filter(|from| from.contains("://"))
+    }
+
+    pub(super) fn into_download_headers(self) -> Option<(Checksum, CheckHeaders)> {
+        self.sha256.zip(Some(self.headers).filter(|headers| !headers.is_empty()))
     }
 }
 

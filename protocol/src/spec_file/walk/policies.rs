@@ -6,7 +6,7 @@ use super::super::document::{Element, ElementValue};
 use super::super::keys::{self, MemberKeys};
 use super::super::values::SpecReader;
 use crate::ids::Path;
-use crate::spec::UpdatePolicy;
+use crate::spec::{MAX_EXTRA, UpdatePolicy};
 
 impl SpecReader<'_> {
     pub fn update(&mut self, element: &Element) -> Option<UpdatePolicy> {
@@ -27,9 +27,24 @@ impl SpecReader<'_> {
         let text = self.text(element, "a path such as \"/db/postgres\", or the id of a sibling")?;
         let path = match self.at.parent().filter(|_| !text.contains('/')) {
             Some(parent) => text.parse().map(|id| parent.child(&id)),
-            None => format!("/{}", text.trim_matches('/')).parse::<Path>(),
+            None => format!("/{}", self.in_renamed_tree(text.trim_matches('/'))).parse::<Path>(),
         };
         path.map_err(|error| self.refuse(&element.span, error.to_string())).ok()
+    }
+
+    /// A path into the own tree follows that tree to its new name. `path` has no slash in front.
+    fn in_renamed_tree(&self, path: &str) -> String {
+        let (tree, below) = path.split_at(path.find('/').unwrap_or(path.len()));
+        let is_own = self.written_name.as_ref().is_some_and(|name| name.as_str() == tree);
+        if is_own { format!("{}{below}", self.at.tree()) } else { path.into() }
+    }
+
+    /// `true` stands for one spare worker.
+    pub fn extra(&mut self, element: &Element) -> Option<u32> {
+        match element.value {
+            ElementValue::Boolean(has_one) => Some(has_one.into()),
+            _ => self.integer(element, 0..=MAX_EXTRA),
+        }
     }
 
     /// Adds the policies of the current member to those of the tree.

@@ -13,7 +13,7 @@ impl SpecReader<'_> {
         for entry in self.table(element, "a table such as { http = \"auto\", admin = 9000 }")?.entries() {
             let number = match &entry.element.value {
                 ElementValue::Text(word) if word.eq_ignore_ascii_case("auto") => None,
-                ElementValue::Integer(number @ 1..=65_535) => u16::try_from(*number).ok(),
+                _ if let Some(number @ 1..=65_535) = self.number(&entry.element) => u16::try_from(number).ok(),
                 _ => {
                     self.wrong(&entry.element, "\"auto\", or a number from 1 to 65535 without quotes");
                     None
@@ -26,7 +26,7 @@ impl SpecReader<'_> {
     }
 
     pub fn service(&mut self, element: &Element, MemberKeys { process, .. }: &mut MemberKeys) -> Option<()> {
-        if let ElementValue::Integer(_) = element.value {
+        if self.number(element).is_some() {
             let port = self.integer(element, 1..=u16::MAX)?;
             process.service = Some(Box::new(ServiceSpec { port, ..Default::default() }));
             return Some(());

@@ -10,7 +10,22 @@ use crate::input::misleading_path;
 use crate::mail::MAX_MAIL_BYTES;
 use crate::spec::{Attempts, Command, ExitMatch, ExitRule, Label, MAX_ATTEMPTS, MailboxSpec, Place, Shutdown, Signal};
 
+/// Specs may have variables with these names, because they became keys later.
+const KEYS_THAT_MAY_BE_VARIABLES: [&str; 4] = ["image", "mounts", "variables", "env_file"];
+
 impl SpecReader<'_> {
+    /// A single path needs no array.
+    pub fn variable_files(&mut self, element: &Element) -> Option<Vec<String>> {
+        let paths = match &element.value {
+            ElementValue::Text(path) => vec![path.as_str()],
+            _ => self.texts(element, "a path such as \"/etc/shop/env\", or an array of paths")?,
+        };
+        if let Some(why) = paths.iter().find_map(|path| misleading_path(path)) {
+            self.refuse(&element.span, why);
+        }
+        Some(paths.into_iter().map(String::from).collect())
+    }
+
     pub fn command(&mut self, element: &Element) -> Option<Command> {
         let expected = "an array of texts such as [\"shop-web\", \"--port\", \"8080\"] (no shell is involved)";
         let mut words = self.texts(element, expected)?.into_iter().map(String::from);
@@ -24,11 +39,13 @@ impl SpecReader<'_> {
         let (mut environment, mut files) = (BTreeMap::new(), BTreeMap::new());
         for entry in fields.entries() {
             self.places.variable(&self.at, entry);
+            let is_misplaced =
+                keys::is_member_key(&entry.key) && !KEYS_THAT_MAY_BE_VARIABLES.contains(&entry.key.as_str());
             if let ElementValue::Table(table) = &entry.element.value
-                && (!keys::is_member_key(&entry.key) || table.iter().any(|inner| inner.key == "file"))
+                && (!is_misplaced || table.iter().any(|inner| inner.key == "file"))
             {
                 files.extend(self.variable_file(&entry.element).map(|file| (entry.key.clone(), file)));
-            } else if keys::is_member_key(&entry.key) && !matches!(entry.element.value, ElementValue::Text(_)) {
+            } else if is_misplaced && !matches!(entry.element.value, ElementValue::Text(_)) {
                 self.misplaced(entry, "env", element);
             } else if let Some(value) = self.plain_value(&entry.element, "a text such as \"8080\"") {
                 environment.insert(entry.key.clone(), value);
@@ -139,7 +156,7 @@ impl SpecReader<'_> {
 
     pub fn attempts(&mut self, element: &Element) -> Option<Attempts> {
         const EXPECTED: &str = "a number such as 3, or \"unlimited\"";
-        let ElementValue::Text(word) = &element.value else {
+        let (ElementValue::Text(word), None) = (&element.value, self.number(element)) else {
             return self.integer(element, 1..=MAX_ATTEMPTS).map(Attempts::Limited);
         };
         if word != "unlimited" {
@@ -151,7 +168,9 @@ impl SpecReader<'_> {
 
     pub fn node_losses(&mut self, element: &Element) -> Option<Attempts> {
         match element.value {
-            ElementValue::Text(_) => self.choice(element, &[("unlimited", Attempts::Unlimited)]),
+            ElementValue::Text(_) if self.number(element).is_none() => {
+                self.choice(element, &[("unlimited", Attempts::Unlimited)])
+            }
             _ => self.integer(element, crate::spec::NODE_LOSSES).map(Attempts::Limited),
         }
     }

@@ -1,9 +1,9 @@
-//! The keys `max_children` and `parameters`.
+//! The keys `count`, `max_children` and `parameters`.
 
-use super::super::document::Element;
+use super::super::document::{Element, ElementValue};
 use super::super::keys::MemberKeys;
 use super::super::values::{SpecReader, TableEntries};
-use crate::on_demand::{OnDemand, Parameters};
+use crate::on_demand::{MAX_EVERY_NODE, OnDemand, Parameters};
 use crate::spec::Restart;
 
 impl SpecReader<'_> {
@@ -32,6 +32,22 @@ impl SpecReader<'_> {
         if let Some(count) = fields.entry("count").filter(|_| member.process.on_demand.is_some()) {
             let what = "a child is either a pool with count, or a template with max_children and parameters";
             self.refuse(&count.key_span, what);
+        }
+        if member.process.on_every_node {
+            member.process.on_demand = Some(Box::new(OnDemand::Template(Parameters::new())));
+        }
+    }
+
+    /// A number, or `"every_node"` with any separator and in any case.
+    pub fn count(&mut self, element: &Element, member: &mut MemberKeys) {
+        let (ElementValue::Text(word), None) = (&element.value, self.number(element)) else {
+            member.count = self.integer(element, 0..=u32::MAX);
+            return;
+        };
+        if word.to_ascii_lowercase().replace(['_', '-', ' '], "") == "everynode" {
+            (member.count, member.process.on_every_node) = (Some(MAX_EVERY_NODE), true);
+        } else {
+            self.wrong(element, "a number without quotes, or \"every_node\"");
         }
     }
 }

@@ -15,7 +15,10 @@ fn is_outdated(cluster: &Cluster, path: &Path) -> bool {
 pub(super) fn updates_and_gates_lose_nothing(cluster: &Cluster) -> Result<(), Broken> {
     for (path, member, process) in processes(cluster) {
         // A job gets its new spec when its run ends.
-        let is_old = !member.removed && !process.runs_to_its_end() && cluster.wanted_spec(path) != Some(&process.spec);
+        let is_old = !member.removed
+            && !process.runs_to_its_end()
+            && !process.is_spare
+            && cluster.wanted_spec(path) != Some(&process.spec);
         if is_old != is_outdated(cluster, path) {
             return Err(format!(
                 "{path} has an old spec: {is_old}, and its stage is {:?}",
@@ -48,6 +51,9 @@ pub(super) fn updates_and_gates_lose_nothing(cluster: &Cluster) -> Result<(), Br
 pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     let has_new_spec = after.events.since(before.head.next_event).any(|event| event.kind.as_str() == "tree_applied");
     for (path, new) in after.rollouts.processes.iter().filter(|_| !has_new_spec) {
+        if after.process(path).is_some_and(|process| process.is_spare) {
+            continue;
+        }
         let (Some(old), Some(rollout)) = (before.rollouts.stage(path), before.rollouts.scopes.get(&new.scope)) else {
             return Err(format!("{path} joins an update without a new spec"));
         };
@@ -109,7 +115,9 @@ pub(super) fn a_run_starts_only_while_its_dependencies_are_ready(
     Ok(())
 }
 
-/// Whether a rolling update has given a process its new spec in this step. That follows all else that the step does.
+/// Whether a rolling update has given a process its new spec in this step, or has added it as a spare worker. That follows
+/// all else that the step does.
 pub(super) fn has_its_turn(before: &Cluster, after: &Cluster, path: &Path) -> bool {
-    is_outdated(before, path) && after.rollouts.stage(path).is_some() && !is_outdated(after, path)
+    let is_new_spare = before.member(path).is_none() && after.process(path).is_some_and(|process| process.is_spare);
+    is_new_spare || (is_outdated(before, path) && after.rollouts.stage(path).is_some() && !is_outdated(after, path))
 }

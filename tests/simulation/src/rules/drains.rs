@@ -7,7 +7,7 @@ use pando_supervision::{Applied, Command, Done};
 use super::payers::Step;
 
 /// A drain names everything that runs on its node, and everything for which room is kept there: it may start there again. Where an
-/// operator stopped that, nobody waits for it. A job does not move.
+/// operator stopped that, nobody waits for it. A job does not move, and neither does a child on every node.
 ///
 /// # Errors
 /// What it does not name.
@@ -27,7 +27,9 @@ pub fn check(step: Step<'_>, applied: &Applied) -> Result<(), String> {
     let sessions = || node.sessions.values();
     let runs = sessions().flat_map(|session| session.assigned.iter());
     let mut there = runs.chain(sessions().flat_map(|session| session.kept.iter().filter(is_wanted)));
-    match there.find(|path| !is_named(path) && !step.before.is_job(path)) {
+    let stays =
+        |path: &Path| step.before.process(path).is_some_and(|one| one.spec.job.is_some() || one.spec.on_every_node);
+    match there.find(|path| !is_named(path) && !stays(path)) {
         Some(path) => Err(format!("a drain names what may run on its node: that of {name} does not name {path}")),
         None => Ok(()),
     }

@@ -10,6 +10,7 @@ pub fn change_name(change: &Change) -> &'static str {
         Change::Delete(_) => "delete",
         Change::Revert { .. } => "revert",
         Change::OnDemand(_) => "on_demand",
+        Change::Planned(_) => "planned",
         Change::Job(..) => "job",
         Change::Start(_) => "start",
         Change::Stop(_) => "stop",

@@ -397,7 +397,9 @@ fn only_what_differs_is_updated(step: Step<'_>, applied: &Applied) -> Result<(),
             difference.path == *path
                 && matches!(difference.what, DifferenceKind::Restarted | DifferenceKind::Added | DifferenceKind::Moved)
         });
-        let has_its_turn = step.before.rollouts.stage(path).or(step.after.rollouts.stage(path)).is_some()
+        // What an operator has stopped passes its turn at once.
+        let has_its_turn = (step.before.rollouts.stage(path).or(step.after.rollouts.stage(path)).is_some()
+            || pando_supervision::check::is_held_or_removed(step.before, path))
             && step.before.process(path).map(|old| &old.spec) != step.after.wanted_spec(path);
         if old.stopping.is_none() && new.stopping == Some(StopReason::Update) && !restarts && !has_its_turn {
             return Err(format!("only changed children restart: {path} is stopped for an update"));

@@ -140,6 +140,7 @@ fn draw_policies(dice: &mut Dice, cluster: &Cluster, spec: &mut TreeSpec) {
                     healthy_for: ms([0, 50, 200][dice.below(3)]),
                     within: ms([1_000, 5_000][dice.below(2)]),
                     otherwise: [Otherwise::Halt, Otherwise::Revert][dice.below(2)],
+                    extra: 0,
                 };
                 update.insert(path.clone(), policy);
             }

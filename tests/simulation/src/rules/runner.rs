@@ -28,6 +28,8 @@ pub struct Runner {
     pub nonce: u64,
     /// Whether it told that it goes.
     pub leaving: bool,
+    /// Whether no run is ready as soon as it has started.
+    pub is_slow: bool,
     /// Its runs under the session.
     pub runs: BTreeMap<Incarnation, LocalRun>,
     /// Words not yet told, with their numbers.
@@ -97,6 +99,7 @@ impl Runner {
             session: None,
             nonce: 0,
             leaving: false,
+            is_slow: false,
             runs: BTreeMap::new(),
             outbox: VecDeque::new(),
             told: Vec::new(),
@@ -357,7 +360,7 @@ impl Runner {
         }
         (run.state, run.started) = (Local::Running, now);
         // Some have a measure of their own, and say it later.
-        let is_ready = incarnation.0.is_multiple_of(2);
+        let is_ready = incarnation.0.is_multiple_of(2) && !self.is_slow;
         run.ready = is_ready.then_some(now);
         let (path, pid) = (run.path.clone(), 1_000 + u32::try_from(incarnation.0).unwrap_or(0));
         self.say(Observation::Started { path, incarnation, pid, is_ready });

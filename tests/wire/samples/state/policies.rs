@@ -21,7 +21,7 @@ pub fn parts() -> Vec<Part> {
         halted: why(),
         wake: Some(time),
     };
-    let replacement = |stage| Replacement { scope: path(10), order: 3, stage, relapses: 1 };
+    let replacement = |stage| Replacement { relapses: 1, ..Replacement::new(path(10), 3, stage) };
     let scout = Some((path(11), Incarnation(5), time));
     vec![
         Part::KeptSpec(KeptSpec {

@@ -40,19 +40,15 @@ pub async fn store_file(request: ApiRequest, body: Body) -> ApiResult {
 pub async fn await_downloads(request: &ApiRequest, spec: &TreeSpec) -> ApiResult<()> {
     let begun = Instant::now();
     for (child, process) in spec.children_with_files() {
-        for file in process.files.iter().filter(|file| file.url.is_some()) {
+        for (name, call) in FileCall::ahead_of(&child, process) {
             let _waiting = request.may_linger()?;
-            let call = Call::Files(FileCall::Download {
-                child: child.clone(),
-                require: process.place.require.clone(),
-                file: file.clone(),
-            });
+            let call = Call::Files(call);
             while let Reply::Files(FileReply::Downloading(nodes)) =
                 request.api.reply(&request.caller, call.clone()).await?
                 && !nodes.is_empty()
             {
                 if begun.elapsed() > MAX_WAIT {
-                    let why = format!("{:?} is still being downloaded, so nothing was changed: apply again", file.to);
+                    let why = format!("{name} is still being downloaded, so nothing was changed: apply again");
                     return Err(ProblemKind::TimedOut.because(why));
                 }
             }

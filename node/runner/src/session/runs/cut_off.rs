@@ -202,5 +202,5 @@ impl SessionRuns {
 }
 
 fn fixed_ports<'a>(path: &'a Path, spec: &'a ProcessSpec) -> impl Iterator<Item = u16> + 'a {
-    spec.all_ports().filter_map(|port| port.number_at(path))
+    spec.all_ports().filter_map(|port| spec.port_at(&port, path))
 }

@@ -10,7 +10,7 @@ use pando_protocol::ids::{ChildId, Incarnation, NodeName, Path, SessionId};
 use pando_protocol::spec::{AutoShutdown, Backoff, Intensity, ProcessSpec, Restart, Shutdown, Signal, Strategy};
 use serde::{Deserialize, Serialize};
 
-use super::{Children, CutOffCopy, FailingCheck, JobState, PoolRecovery, RunOutage, Tail};
+use super::{Children, CutOffCopy, FailingCheck, JobState, PoolRecovery, RunOutage, RunPlan, Tail};
 use crate::state::gates::GateStage;
 use crate::state::intensity::{Rate, Window};
 use crate::state::suspicion::LossEvidence;
@@ -133,6 +133,9 @@ pub struct Process {
     /// The jobs in its `after` that had succeeded when this version of it started. Its restarts do not wait for them.
     #[serde(default, with = "added::PassedJobs")]
     pub passed_jobs: BTreeSet<Path>,
+    /// Whether it is a worker that its pool has only for the time of planned work.
+    #[serde(default, with = "added::SpareWorker")]
+    pub is_spare: bool,
 }
 
 /// Room on a node, kept for a child that has no run there yet.
@@ -223,6 +226,9 @@ pub struct Run {
     /// Set if it was assigned with `on_disconnect = "continue"` or with `stop_after`.
     #[serde(default, with = "added::RunOutage")]
     pub outage: Option<Box<RunOutage>>,
+    /// Set while it waits for a planned stop.
+    #[serde(default, with = "added::RunPlan")]
+    pub plan: Option<Box<RunPlan>>,
 }
 
 /// How far a run is, as reported.
@@ -271,6 +277,8 @@ pub enum StopReason {
     Disconnect,
     /// It is a job, and has run for longer than its `timeout`. Since version 7 of the rules.
     Timeout,
+    /// An operator has asked to move it, and a place on another node is kept for it. Since version 7 of the rules.
+    Rebalance,
 }
 
 /// Why something is down.
@@ -307,6 +315,9 @@ pub struct Supervisor {
     /// Set while workers of this pool fail their liveness check.
     #[serde(default, with = "added::PoolRecovering")]
     pub recovery: Option<Box<PoolRecovery>>,
+    /// Until this time, no further worker of this pool restarts or moves for planned work.
+    #[serde(default, with = "added::PoolRest")]
+    pub rests_until: Option<Duration>,
     /// Its children in start order; those being removed last.
     pub children: Children,
     /// The crashes that count against its budget.
@@ -465,6 +476,21 @@ impl Supervisor {
 }
 
 impl Member {
+    /// Its process, if it is one.
+    pub fn process(&self) -> Option<&Process> {
+        if let Body::Process(process) = &self.body { Some(process) } else { None }
+    }
+
+    /// Its supervisor's part, if it is one.
+    pub fn supervisor(&self) -> Option<&Supervisor> {
+        if let Body::Supervisor(supervisor) = &self.body { Some(supervisor) } else { None }
+    }
+
+    /// Its run, if one counts as running.
+    pub fn run(&self) -> Option<&Run> {
+        if let ProcessPhase::Assigned(run) = &self.process()?.phase { Some(run) } else { None }
+    }
+
     /// Why it is down; `None` if it is not, or if it is a failed root.
     pub(crate) fn down_reason(&self) -> Option<DownReason> {
         match self.body {
@@ -552,6 +578,7 @@ impl StopReason {
             Self::Move => "stopped to move with all that it stays together with",
             Self::Disconnect => "stopped because its node was cut off for longer than stop_after",
             Self::Timeout => "stopped by its timeout",
+            Self::Rebalance => "stopped to move to another node",
         }
     }
 }

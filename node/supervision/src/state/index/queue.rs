@@ -60,6 +60,10 @@ impl NeedQueue {
         self.entries.contains_key(path)
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
     pub(super) fn lines(&self) -> impl Iterator<Item = (&RoomNeed, &OrdSet<Ticket>)> {
         self.lines.iter().map(|(need, line)| (need.as_ref(), line))
     }

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use imbl::OrdMap;
 use pando_protocol::ids::{NodeName, Path};
 
-use crate::state::cluster::{Body, Cluster, Member, Node, ProcessPhase};
+use crate::state::cluster::{Body, Cluster, Member, Node, Process, ProcessPhase, Run};
+use crate::state::turns::pool_of;
+use crate::versions::RULES_7;
 
 /// A supervisor and a spread key.
 type Siblings = (Path, String);
@@ -15,10 +17,18 @@ type Siblings = (Path, String);
 pub(crate) struct Spread {
     children: OrdMap<Path, (Siblings, NodeName)>,
     counts: OrdMap<Siblings, OrdMap<NodeName, u32>>,
+    /// The node of each child whose name is a number, and how many of them each supervisor has on each node.
+    workers: OrdMap<Path, NodeName>,
+    worker_counts: OrdMap<(Path, NodeName), u32>,
+    /// The destinations of runs without a reservation, and how many each node is for.
+    destinations: OrdMap<Path, NodeName>,
+    incoming: OrdMap<NodeName, u32>,
 }
 
 impl Spread {
     pub(super) fn update(&mut self, path: &Path, member: &Member) {
+        self.update_worker(path, member);
+        self.update_destination(path, member);
         if let Some((siblings, node)) = self.children.get(path).cloned() {
             self.children.remove(path);
             let counts = self.counts.entry(siblings.clone()).or_default();
@@ -29,18 +39,77 @@ impl Spread {
             }
         }
         let Body::Process(process) = &member.body else { return };
-        let runs_on = if let ProcessPhase::Assigned(run) = &process.phase { Some(&run.node) } else { None };
         if let Some(key) = &process.spec.place.spread
-            && let Some(node) = process.place.as_ref().map(|place| &place.node).or(runs_on)
+            && let Some(node) = next_node(process)
             && let Some(parent) = path.parent()
         {
             *self.counts.entry((parent.clone(), key.clone())).or_default().entry(node.clone()).or_default() += 1;
             self.children.insert(path.clone(), ((parent, key.clone()), node.clone()));
         }
     }
+
+    fn update_worker(&mut self, path: &Path, member: &Member) {
+        let node = member.process().and_then(next_node).filter(|_| path.index().is_some());
+        if self.workers.get(path) == node {
+            return;
+        }
+        let Some(pool) = path.parent() else { return };
+        if let Some(former) = self.workers.remove(path) {
+            count_down(&mut self.worker_counts, (pool.clone(), former));
+        }
+        if let Some(node) = node {
+            self.workers.insert(path.clone(), node.clone());
+            *self.worker_counts.entry((pool, node.clone())).or_default() += 1;
+        }
+    }
+
+    fn update_destination(&mut self, path: &Path, member: &Member) {
+        let has_no_place = member.process().is_some_and(|process| process.place.is_none());
+        let node = member.run().filter(|_| has_no_place).and_then(planned_node);
+        if self.destinations.get(path) == node {
+            return;
+        }
+        if let Some(former) = self.destinations.remove(path) {
+            count_down(&mut self.incoming, former);
+        }
+        if let Some(node) = node {
+            self.destinations.insert(path.clone(), node.clone());
+            *self.incoming.entry(node.clone()).or_default() += 1;
+        }
+    }
+}
+
+/// The node on which a process counts.
+fn next_node(process: &Process) -> Option<&NodeName> {
+    let run = if let ProcessPhase::Assigned(run) = &process.phase { Some(run) } else { None };
+    process.place.as_ref().map(|place| &place.node).or(run.map(|run| planned_node(run).unwrap_or(&run.node)))
+}
+
+/// Whether a run is being stopped does not matter here, because that does not update the counts.
+fn planned_node(run: &Run) -> Option<&NodeName> {
+    Some(&run.plan.as_ref()?.destination.as_ref()?.node)
+}
+
+fn count_down<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K) {
+    let left = counts.remove(&key).filter(|count| *count > 1);
+    counts.extend(left.map(|count| (key, count - 1)));
 }
 
 impl Cluster {
+    /// For each of `nodes`, the other workers of the pool of a child on that node. Older rules do not count them.
+    pub(crate) fn workers_on(&self, path: &Path, nodes: &[(&NodeName, &Node)]) -> Vec<u32> {
+        let Some(pool) = pool_of(self, path).filter(|_| self.follows(RULES_7)) else { return vec![0; nodes.len()] };
+        let Spread { workers, worker_counts, .. } = &self.index.spread;
+        let own = workers.get(path);
+        let count = |name: &NodeName| worker_counts.get(&(pool.clone(), name.clone())).copied().unwrap_or(0);
+        nodes.iter().map(|(name, _)| count(name) - u32::from(own == Some(*name))).collect()
+    }
+
+    /// The runs that are to move to a node and have no reservation there yet.
+    pub(crate) fn incoming(&self, node: &NodeName) -> u32 {
+        self.index.spread.incoming.get(node).copied().unwrap_or(0)
+    }
+
     /// Must follow each change of the spec, the node or the reservation of a process: the next placement reads the counts.
     pub(crate) fn update_spread(&mut self, path: &Path) {
         if let Some(member) = self.members.get(path) {
@@ -50,7 +119,7 @@ impl Cluster {
 
     /// For each of `nodes`, the siblings of a child on all nodes with the same value of the label `key`.
     pub(crate) fn siblings_near(&self, path: &Path, key: &str, nodes: &[(&NodeName, &Node)]) -> Vec<u32> {
-        let Spread { children, counts } = &self.index.spread;
+        let Spread { children, counts, .. } = &self.index.spread;
         let own = children.get(path).map(|(_, node)| node);
         let mut by_value: BTreeMap<&str, u32> = BTreeMap::new();
         for (name, count) in

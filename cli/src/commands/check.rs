@@ -1,0 +1,32 @@
+//! `pando check`: finds the mistakes in a spec file without a cluster.
+
+use clap::Args;
+use pando_protocol::ids::Path;
+
+use crate::exit::Failure;
+use crate::spec_input::SpecInput;
+use crate::{advice, human, output, stderr};
+
+/// Checks a spec file and the files that it names; needs no cluster
+///
+/// Exits with 2 if the spec has mistakes. Conflicts with other trees and with the nodes show only in `pando diff`.
+#[derive(Debug, Args)]
+pub struct CheckCommand {
+    #[command(flatten)]
+    input: SpecInput,
+}
+
+impl CheckCommand {
+    /// Checks the file.
+    ///
+    /// # Errors
+    /// It cannot be read, or has mistakes.
+    pub fn run(self) -> Result<(), Failure> {
+        let spec = self.input.read()?.bundle.spec;
+        for (_, text) in advice::on_default_budgets(&spec).iter().take(2) {
+            stderr::say(format_args!("pando: warning: {text}"));
+        }
+        let members = human::count(spec.children().len() as u64, "member");
+        output::emit(&format!("the spec of {} is valid: it has {members}\n", Path::root(&spec.name)))
+    }
+}

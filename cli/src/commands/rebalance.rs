@@ -1,0 +1,52 @@
+//! `pando rebalance`: spreads children over the nodes again.
+
+use std::time::Duration;
+
+use clap::Args;
+use pando_protocol::deploy::MoveGoal;
+use pando_protocol::ids::Path;
+
+use crate::connection::{Reading, with};
+use crate::context::Target;
+use crate::exit::Failure;
+use crate::waiting::WaitLimit;
+use crate::{human, moving, output, values};
+
+/// Moves children to nodes that have returned or joined, one after the other
+///
+/// The workers of a pool move in turn, so the pool keeps serving. A single child is briefly down, and leaves its working
+/// folder behind. Jobs, temporary and spawned children, and children that restart or stay together do not move.
+#[derive(Debug, Args)]
+pub struct RebalanceCommand {
+    /// Move only children at and below this path
+    #[arg(value_parser = values::path)]
+    path: Option<Path>,
+    /// Print the moves, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// How long to wait for each pool or child [default: 60s for each worker, beyond the times in its spec]
+    #[arg(long, value_name = "DURATION", value_parser = human::parse_duration)]
+    timeout: Option<Duration>,
+}
+
+impl RebalanceCommand {
+    /// Makes the moves, or prints them.
+    ///
+    /// # Errors
+    /// The cluster refuses or cannot be reached, or a child does not get ready on its new node.
+    pub async fn run(self, target: &Target) -> Result<(), Failure> {
+        with(target, async |connection| {
+            let read = connection.moves(MoveGoal::Rebalance(self.path)).await?;
+            Reading::default().judge(&read.view)?;
+            if read.value.is_empty() {
+                return output::emit("no move would spread the children better\n");
+            }
+            if self.dry_run {
+                return output::emit(&moving::render(&read.value));
+            }
+            let count = moving::make(connection, &read.value, WaitLimit(self.timeout)).await?;
+            output::emit(&format!("made {}\n", human::count(count as u64, "move")))
+        })
+        .await
+    }
+}

@@ -1,0 +1,89 @@
+//! The spec file that a command is given, with the flags that adapt it to an environment.
+
+use std::collections::BTreeSet;
+use std::path::{Path as FilePath, PathBuf};
+
+use anyhow::anyhow;
+use clap::Args;
+use pando_protocol::ids::TreeName;
+use pando_protocol::message::Freshness;
+use pando_protocol::on_demand::assignments;
+use pando_protocol::rejection::Rejection;
+use pando_protocol::sentences;
+use pando_protocol::spec::{Pool, TreeSpec, Work};
+use pando_protocol::spec_file::{self, ReadOptions, SpecSources};
+
+use crate::connection::Connection;
+use crate::exit::{Code, Failure};
+use crate::{stderr, values};
+
+/// The arguments of every command that reads a spec file.
+#[derive(Debug, Args)]
+pub struct SpecInput {
+    /// Spec file, TOML or JSON; `-` reads standard input
+    file: PathBuf,
+    /// Use this name for the tree instead of the one in the file; paths into the own tree follow it
+    #[arg(long, value_name = "TREE", value_parser = values::tree_name)]
+    name: Option<TreeName>,
+    /// Set a variable that the file declares; may be repeated
+    #[arg(long = "var", value_name = "NAME=VALUE")]
+    variables: Vec<String>,
+}
+
+impl SpecInput {
+    /// Reads the spec and prints its warnings.
+    ///
+    /// # Errors
+    /// It cannot be read or has mistakes; the message names the place of each.
+    pub fn read(&self) -> Result<SpecSources, Failure> {
+        let mut options = ReadOptions::default();
+        options.name.clone_from(&self.name);
+        options.variables = assignments(&self.variables).map_err(|why| Failure::usage(anyhow!("--var: {why}")))?;
+        let read = match self.file == FilePath::new("-") {
+            true => spec_file::read_sources_from("standard input", std::io::stdin(), FilePath::new(""), &options),
+            false => spec_file::read_sources(&self.file, &options),
+        };
+        // Each line begins with the place of its mistake, which editors understand.
+        let sources = read.map_err(|error| {
+            stderr::say_lines(&format!("{:#}", anyhow::Error::new(error)));
+            Failure::said(Code::Usage)
+        })?;
+        for warning in sources.bundle.warnings().iter().map(sentences::warning) {
+            stderr::say(format_args!("pando: warning: {warning}"));
+        }
+        Ok(sources)
+    }
+}
+
+/// Gives the pools of a spec the sizes that they have in the cluster.
+///
+/// # Errors
+/// The cluster cannot be reached, or is too old to show its spec.
+pub async fn keep_sizes(connection: &Connection, spec: &mut TreeSpec) -> Result<(), Failure> {
+    match connection.spec(spec.name.clone(), None, false).await {
+        Err(failure) if matches!(failure.rejection(), Some(Rejection::NoSuchTree(_))) => {}
+        current => spec.keep_sizes_of(&current?.value),
+    }
+    Ok(())
+}
+
+/// Warns about each label in `spread` that no node has.
+pub async fn warn_about_labels(connection: &Connection, spec: &TreeSpec) {
+    let children = spec.children();
+    let spreads = children.iter().filter_map(|(path, child)| match &child.work {
+        Work::Process(process) | Work::Pool(Pool { process, .. }) => Some((path, process.place.spread.as_ref()?)),
+        Work::Supervisor(_) => None,
+    });
+    let mut spreads = spreads.peekable();
+    // This is only advice, so the command goes on without an answer.
+    let nodes = if spreads.peek().is_some() { connection.nodes(Freshness::Stale).await.ok() } else { None };
+    let Some(nodes) = nodes else { return };
+    let labels = nodes.value.iter().flat_map(|node| &node.labels);
+    let mut known: BTreeSet<&str> = labels.filter_map(|label| label.split('=').next()).collect();
+    for (path, key) in spreads.filter(|(_, key)| known.insert(key)) {
+        stderr::say(format_args!(
+            "pando: warning: {path}: no node has the label {key:?}, so place.spread does nothing: start the nodes with \
+             --label {key}=VALUE; the workers of a pool prefer different nodes anyway"
+        ));
+    }
+}

@@ -1,0 +1,47 @@
+//! The leader has the files of a child fetched at its next node, and tells the rules when they have arrived.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use pando_protocol::deploy::PlannedChange;
+use pando_protocol::message::Change;
+use pando_supervision::report::turns::{FileWish, file_wishes, has_file_wishes};
+use tokio::time::sleep;
+
+use super::Api;
+use crate::control::Control;
+use crate::peer::{PeerFileAnswer, PeerFileCall};
+
+/// The shortest time between two looks at the state, however busy the log is.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The questions to nodes that are open at the same time.
+const AT_ONCE: usize = 16;
+
+impl Api {
+    /// Follows the published state. This never returns.
+    pub async fn fetch_files_of_moves(self: Arc<Self>, mut control: Control) {
+        loop {
+            if !has_file_wishes(&control.published.borrow_and_update().cluster) {
+                _ = control.published.changed().await;
+            }
+            sleep(LOOK_EVERY).await;
+            if control.leadership.borrow().leader.as_ref().is_some_and(|leader| leader.name == self.own) {
+                let wishes = stream::iter(file_wishes(&control.cluster()));
+                wishes.for_each_concurrent(AT_ONCE, |wish| self.fetch(&control, wish)).await;
+            }
+        }
+    }
+
+    /// What fails here is tried again in the next round.
+    async fn fetch(self: &Arc<Self>, control: &Control, FileWish { node, spec, runs, problem: known }: FileWish) {
+        let Some(address) = control.cluster().nodes.get(&node).map(|node| node.address.clone()) else { return };
+        let problem = match self.ask_node(&node, &address, PeerFileCall::Prepare(spec)).await {
+            Some(PeerFileAnswer::Has(files)) if !files.is_empty() => None,
+            // Only the first failure enters the log, so that a server which stays down does not fill it.
+            Some(PeerFileAnswer::Failed(why)) if known.is_none() => Some(why),
+            _ => return,
+        };
+        _ = self.own_change(Change::Planned(PlannedChange::FilesFetched { node, runs, problem })).await;
+    }
+}

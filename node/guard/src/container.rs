@@ -1,0 +1,216 @@
+//! `pando-node container`: turns the main process of a run into runc. See `docs/containers.md`.
+//!
+//! ```text
+//!   reaper ── runc, in the foreground ── process 1 of the container
+//! ```
+//!
+//! No daemon stands between them, so the reaper and the guard end a container like any other tree of processes.
+#![expect(clippy::disallowed_methods, reason = "in the process of a run, which holds up only that run")]
+
+mod accounts;
+mod config;
+
+use std::convert::Infallible;
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, lchown, symlink};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use pando_protocol::package::Mount;
+use pando_protocol::spec::RunAs;
+use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create};
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
+use rustix::process::{Gid, Uid, geteuid};
+use rustix::thread::{CapabilitySet, capabilities};
+use serde::{Deserialize, Serialize};
+
+use self::accounts::Account;
+use crate::cgroups::RunCgroup;
+use crate::marks::limit_of;
+use crate::{MARK_VARIABLE, ownership, sys};
+
+/// The file with the [`ImageSettings`] in the folder of an unpacked image. Each container holds a shared lock on it.
+pub const SETTINGS_FILE: &str = "image.json";
+/// The root of the image in that folder.
+pub const CONTENT_FOLDER: &str = "content";
+/// The folder in which runc keeps its records.
+const RECORDS: &str = "/run/pando-runc";
+/// The exit code if the container cannot be prepared. Docker uses the same.
+const CANNOT_START: i32 = 125;
+
+/// What an image says about its process.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageSettings {
+    /// Its entry point, followed by its command.
+    pub command: Vec<String>,
+    /// Its variables, as `NAME=VALUE`.
+    pub env: Vec<String>,
+    /// Its working folder; empty for the root.
+    pub cwd: String,
+    /// `USER` or `USER:GROUP`; empty for root.
+    pub user: String,
+}
+
+/// What a run needs beside its command and its environment. It holds no secret, because it is an argument.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ContainerPlan {
+    /// The number of the run.
+    pub run: u64,
+    /// The folder of the unpacked image.
+    pub image: PathBuf,
+    /// The folder that holds the folders of all children.
+    pub work: PathBuf,
+    /// The child's own folder, relative to `work`.
+    pub own_folder: String,
+    /// The key `cwd`.
+    pub cwd: Option<String>,
+    /// The user and the group, as the image knows them.
+    pub run_as: RunAs,
+    /// The key `umask`.
+    pub umask: Option<u16>,
+    /// The key `mounts`.
+    pub mounts: Vec<Mount>,
+    /// The socket of a worker.
+    pub worker_socket: Option<PathBuf>,
+    /// The cgroup of the run, if the node has cgroups.
+    pub cgroup: Option<RunCgroup>,
+}
+
+impl ContainerPlan {
+    /// The command that runs `words` in a new container. A probe runs them in the container that exists.
+    pub fn command(&self, is_probe: bool, words: impl Iterator<Item = String>) -> Vec<String> {
+        let verb = if is_probe { "exec" } else { "run" };
+        // The reaper is a copy of this program, also if an upgrade has replaced the file.
+        let own = ["/proc/self/exe", "container", verb, &serde_json::to_string(self).unwrap_or_default()];
+        own.into_iter().map(String::from).chain(words).collect()
+    }
+}
+
+/// The folder for all that the container of a run writes, relative to `work`. It is deleted when the run has ended.
+pub fn changes_folder(run: u64) -> String {
+    format!(".runs/{run}-container")
+}
+
+/// The program runc, if this process can run containers with it.
+///
+/// # Errors
+/// A sentence that says what is missing.
+pub fn find_runc() -> Result<PathBuf, &'static str> {
+    let may_mount = capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_ADMIN));
+    if !geteuid().is_root() || !may_mount {
+        return Err("the node does not run as root with CAP_SYS_ADMIN");
+    }
+    let folders = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+    let found = folders.iter().map(|folder| Path::new(folder).join("runc")).find(|path| path.is_file());
+    found.ok_or("runc is not installed in /usr or /usr/local: install it, and restart the node")
+}
+
+/// Becomes runc, or says why not and exits. `arguments` follow the word `container`.
+pub fn main(arguments: impl Iterator<Item = OsString>) -> ! {
+    let Err(why) = become_runc(&Vec::from_iter(arguments.map(|word| word.to_string_lossy().into_owned())));
+    eprintln!("pando: the container cannot start: {why}");
+    std::process::exit(CANNOT_START)
+}
+
+fn become_runc(arguments: &[String]) -> Result<Infallible, String> {
+    const INTERNAL: &str = "this command is internal: give a child the key image";
+    let [verb, plan, words @ ..] = arguments else { return Err(INTERNAL.into()) };
+    let (plan, runc): (ContainerPlan, _) = (serde_json::from_str(plan).map_err(|_| INTERNAL)?, Runc::find()?);
+    let lock = File::open(plan.image.join(SETTINGS_FILE)).map_err(cannot("open its image"))?;
+    let settings: ImageSettings =
+        serde_json::from_reader(io::BufReader::new(&lock)).map_err(|error| error.to_string())?;
+    let account = Account::look_up(&plan.image.join(CONTENT_FOLDER), &plan.run_as, &settings.user)?;
+    let process = config::process(&plan, &settings, &account, words)?;
+    if verb == "exec" {
+        // The description holds secrets, so it goes to no disk.
+        let mut file = File::from(memfd_create("process", MemfdFlags::empty()).map_err(cannot("describe the probe"))?);
+        file.write_all(process.to_string().as_bytes()).map_err(cannot("describe the probe"))?;
+        let described = format!("/proc/self/fd/{}", file.as_raw_fd());
+        return Err(runc.command().args(["exec", "--process", &described, &runc.name(plan.run)]).exec().to_string());
+    }
+    flock(&lock, FlockOperation::LockShared)
+        .and_then(|()| fcntl_setfd(&lock, FdFlags::empty()))
+        .map_err(cannot("lock its image"))?;
+    runc.forget_ended(&plan);
+    hand_over(&plan, &account).map_err(cannot("give its folder to its user"))?;
+    let cgroup = plan
+        .cgroup
+        .as_ref()
+        .map(RunCgroup::make_room_for_container)
+        .transpose()
+        .map_err(cannot("divide its cgroup"))?;
+    let folder = plan.work.join(changes_folder(plan.run));
+    let config = config::container(&plan, process, &folder.join("root"), cgroup.as_deref())?;
+    mount_root(&folder, &plan.image.join(CONTENT_FOLDER)).map_err(cannot("mount its image with overlayfs"))?;
+    fs::write("bundle/config.json", config.to_string()).map_err(cannot("write its settings"))?;
+    Err(runc.command().args(["run", "--no-new-keyring", "--bundle", "bundle", &runc.name(plan.run)]).exec().to_string())
+}
+
+fn cannot<E: std::fmt::Display>(what: &str) -> impl Fn(E) -> String {
+    move |error| format!("cannot {what}: {error}")
+}
+
+/// Makes the user of the container the owner of the child's own folder and of its socket.
+fn hand_over(plan: &ContainerPlan, account: &Account) -> io::Result<()> {
+    let own_folder = ownership::open_way(&plan.work, &plan.own_folder)?;
+    ownership::give(&own_folder, Uid::from_raw(account.uid), Gid::from_raw(account.gid))?;
+    plan.worker_socket.iter().try_for_each(|socket| lchown(socket, Some(account.uid), None))
+}
+
+/// Enters `folder`, and mounts a writable view of the image at `root` and a file system in memory at `bundle`.
+fn mount_root(folder: &Path, image: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    std::env::set_current_dir(folder)?;
+    for name in ["changes", "scratch", "root", "bundle"] {
+        fs::create_dir(name)?;
+    }
+    fs::set_permissions("changes", fs::Permissions::from_mode(0o755))?;
+    // Relative names need no escaping in the options.
+    symlink(image, "image")?;
+    sys::unshare_mounts()?;
+    mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+    let overlay = |options| mount("overlay", "root", "overlay", MountFlags::empty(), Some(options));
+    // Without `volatile`, which Linux knows since 5.10, the end of a container waits until the whole disk is synced.
+    overlay(c"lowerdir=image,upperdir=changes,workdir=scratch,volatile")
+        .or_else(|_| overlay(c"lowerdir=image,upperdir=changes,workdir=scratch"))?;
+    Ok(mount("tmpfs", "bundle", "tmpfs", MountFlags::empty(), Some(c"mode=700"))?)
+}
+
+struct Runc {
+    program: PathBuf,
+    mark: String,
+}
+
+impl Runc {
+    fn find() -> Result<Self, String> {
+        Ok(Self { program: find_runc()?, mark: std::env::var(MARK_VARIABLE).unwrap_or_default() })
+    }
+
+    /// runc acts on variables such as `NOTIFY_SOCKET`, so it gets only the mark by which a sweep finds it.
+    fn command(&self) -> Command {
+        let mut command = Command::new(&self.program);
+        command.env_clear().env(MARK_VARIABLE, &self.mark).args(["--root", RECORDS]);
+        command
+    }
+
+    /// Several nodes may share a machine.
+    fn name(&self, run: impl std::fmt::Display) -> String {
+        format!("pando-{:x}-{run}", limit_of(self.mark.as_bytes()))
+    }
+
+    /// runc cannot delete its record if it is killed. It refuses to delete one of a container that still runs.
+    fn forget_ended(&self, plan: &ContainerPlan) {
+        for entry in fs::read_dir(RECORDS).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let run = name.strip_prefix(&self.name("")).and_then(|run| run.parse().ok());
+            if run.is_some_and(|run| !plan.work.join(changes_folder(run)).exists()) {
+                _ = self.command().args(["delete", &name]).stdin(Stdio::null()).stderr(Stdio::null()).status();
+            }
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Describes a container in the JSON of the OCI runtime specification.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use pando_protocol::package::{Mount, OWN_FOLDER_IN_CONTAINER};
+use serde_json::{Value, json};
+
+use super::accounts::Account;
+use super::{ContainerPlan, ImageSettings};
+
+const USUAL_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// What root may do in a container. Images use these to own their files and to change to their user.
+const CAPABILITIES: [&str; 10] = [
+    "CAP_CHOWN",
+    "CAP_DAC_OVERRIDE",
+    "CAP_FOWNER",
+    "CAP_FSETID",
+    "CAP_KILL",
+    "CAP_NET_BIND_SERVICE",
+    "CAP_SETGID",
+    "CAP_SETPCAP",
+    "CAP_SETUID",
+    "CAP_SYS_CHROOT",
+];
+
+/// The main process or a probe. Its variables are those of this process, on top of those of the image.
+pub(super) fn process(
+    plan: &ContainerPlan,
+    image: &ImageSettings,
+    account: &Account,
+    words: &[String],
+) -> Result<Value, String> {
+    let arguments = if words.is_empty() { &image.command } else { words };
+    if arguments.is_empty() {
+        return Err("its image names no program: add the key command".into());
+    }
+    let mut env = BTreeMap::from([("PATH".to_owned(), USUAL_PATH.to_owned()), ("HOME".into(), account.home.clone())]);
+    env.extend(
+        image.env.iter().filter_map(|entry| entry.split_once('=')).map(|(name, value)| (name.into(), value.into())),
+    );
+    for (name, value) in std::env::vars_os() {
+        let name = name.to_string_lossy().into_owned();
+        let value =
+            value.into_string().map_err(|_| format!("runc cannot pass on {name}, because its value is not UTF-8"))?;
+        env.insert(name, value);
+    }
+    let cwd = match &plan.cwd {
+        Some(cwd) => Path::new(OWN_FOLDER_IN_CONTAINER).join(cwd),
+        None => Path::new("/").join(&image.cwd),
+    };
+    let held: &[&str] = if account.uid == 0 { &CAPABILITIES } else { &[] };
+    Ok(json!({
+        "args": arguments,
+        "env": Vec::from_iter(env.iter().map(|(name, value)| format!("{name}={value}"))),
+        "cwd": cwd,
+        "user": { "uid": account.uid, "gid": account.gid, "additionalGids": account.groups, "umask": plan.umask },
+        "capabilities": { "bounding": CAPABILITIES, "effective": held, "permitted": held },
+        "noNewPrivileges": true,
+    }))
+}
+
+/// The whole container. It shares the network of its node.
+pub(super) fn container(
+    plan: &ContainerPlan,
+    process: Value,
+    root: &Path,
+    cgroup: Option<&Path>,
+) -> Result<Value, String> {
+    let special = [
+        ("/proc", "proc", "nosuid,noexec,nodev"),
+        ("/dev", "tmpfs", "nosuid,mode=755,size=65536k"),
+        ("/dev/pts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620"),
+        ("/dev/shm", "tmpfs", "nosuid,noexec,nodev,mode=1777"),
+        ("/sys", "sysfs", "nosuid,noexec,nodev,ro"),
+        // Runtimes such as the JVM size their heap by the limits that they find here.
+        ("/sys/fs/cgroup", "cgroup", "nosuid,noexec,nodev,ro"),
+    ];
+    let special = special.map(|(to, kind, options)| {
+        json!({ "destination": to, "type": kind, "source": kind, "options": Vec::from_iter(options.split(',')) })
+    });
+    let mut mounts = Vec::from(special);
+    let of_network = ["/etc/resolv.conf", "/etc/hosts"].map(Path::new).into_iter().filter(|file| file.exists());
+    mounts.extend(of_network.map(|file| bind(file, file, true)));
+    mounts.push(bind(&plan.work.join(&plan.own_folder), OWN_FOLDER_IN_CONTAINER.as_ref(), false));
+    mounts.extend(plan.worker_socket.iter().map(|socket| bind(socket, socket, false)));
+    // A mount must follow the one in which it lies.
+    let mut chosen: Vec<&Mount> = plan.mounts.iter().collect();
+    chosen.sort_by_key(|mount| Path::new(&mount.to).components().count());
+    for Mount { from, to, read_only, .. } in chosen {
+        Path::new(from).metadata().map_err(|error| format!("cannot mount {from:?} of this node: {error}"))?;
+        mounts.push(bind(from.as_ref(), to.as_ref(), *read_only));
+    }
+    Ok(json!({
+        "ociVersion": "1.0.2",
+        "process": process,
+        "root": { "path": root },
+        "mounts": mounts,
+        "linux": {
+            "namespaces": [{ "type": "pid" }, { "type": "ipc" }, { "type": "mount" }],
+            "cgroupsPath": cgroup.unwrap_or("".as_ref()),
+            "maskedPaths": ["/proc/acpi", "/proc/kcore", "/proc/keys", "/proc/scsi", "/proc/timer_list", "/sys/firmware"],
+            "readonlyPaths": ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"],
+        },
+    }))
+}
+
+/// A read-only mount leaves out the mounts below it, because those would stay writable.
+fn bind(from: &Path, to: &Path, read_only: bool) -> Value {
+    let options = if read_only { ["bind", "ro"] } else { ["rbind", "rw"] };
+    json!({ "destination": to, "type": "bind", "source": from, "options": options })
+}

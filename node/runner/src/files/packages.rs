@@ -1,0 +1,94 @@
+//! Gets packages and images onto a node, and into the folders of its children.
+
+use std::sync::Arc;
+
+use pando_protocol::codec::{self, FRAME_LIMIT};
+use pando_protocol::files::{Checksum, ChildFile};
+use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::package::{Package, PackageKind};
+use pando_protocol::spec::ProcessSpec;
+
+use super::unpacked::{self, unpacked_folder};
+use super::{NodeFiles, on_own_thread};
+use crate::threads::DiskThreads;
+
+impl NodeFiles {
+    /// Gets all files of a spec onto this node before a run needs them. If the caller gives up, the work continues.
+    pub(super) async fn prepare(&self, spec: Arc<ProcessSpec>) -> Result<(), String> {
+        let (files, key) = (self.clone(), Checksum::of(&codec::encode::<FRAME_LIMIT>(&spec).unwrap_or_default()));
+        let work = async move {
+            for file in &spec.files {
+                files.source(file, &spec).await?;
+            }
+            for package in spec.all_packages() {
+                files.unpack(package, &spec).await?;
+            }
+            Ok(())
+        };
+        self.preparing.finish(key, work).await
+    }
+
+    /// Makes sure that a run has its image, and that its own folder has its packages.
+    pub(super) async fn install_packages(
+        &self,
+        (path, run): (&Path, Incarnation),
+        child: &str,
+        spec: &Arc<ProcessSpec>,
+    ) -> Result<(), String> {
+        let cannot_write = |error| format!("cannot write its files: {error}");
+        let (data, known) = (self.data.clone(), spec.clone());
+        let look = move |folder: super::ChildFolder| {
+            Ok(unpacked::are_installed(&data, &known.packages, &mut folder.writer().map_err(cannot_write)?))
+        };
+        let are_installed = self.in_folder(child, look).await?;
+        for package in spec.all_packages().filter(|package| !are_installed || package.kind == PackageKind::Image) {
+            let _shown = self.awaited.add(path, run, name_of(package));
+            self.unpack(package, spec).await?;
+        }
+        if are_installed {
+            return Ok(());
+        }
+        let (data, spec) = (self.data.clone(), spec.clone());
+        let install = move |folder: super::ChildFolder| {
+            folder
+                .writer()
+                .and_then(|mut child| unpacked::install(&data, &spec.packages, &mut child))
+                .map_err(cannot_write)
+        };
+        self.in_folder(child, install).await
+    }
+
+    /// Returns when this node has a package unpacked. Children that need the same one share the work.
+    async fn unpack(&self, package: &Package, spec: &Arc<ProcessSpec>) -> Result<(), String> {
+        let (files, package, spec) = (self.clone(), package.clone(), spec.clone());
+        let target = unpacked_folder(&self.data, &package);
+        let key = target.clone();
+        let work = async move {
+            let known = target.clone();
+            if DiskThreads::Bulk.run(move || unpacked::renew(&known)).await {
+                return Ok(());
+            }
+            let (name, mut pieces) = (name_of(&package).to_owned(), Vec::new());
+            for checksum in package.pieces {
+                let piece = ChildFile { to: name.clone(), checksum, mode: 0, url: package.url.clone() };
+                pieces.push((checksum, files.source(&piece, &spec).await?));
+            }
+            let _turn = files.unpacking_turn.lock().await;
+            let unpack = move || {
+                unpacked::unpack(package.kind, &pieces, &target)
+                    .map_err(|error| format!("cannot unpack {name:?}: {error}"))
+            };
+            on_own_thread(unpack).await
+        };
+        self.unpacking.finish(key, work).await
+    }
+}
+
+/// What messages call a package.
+fn name_of(package: &Package) -> &str {
+    match package.kind {
+        PackageKind::Image => "image",
+        PackageKind::Files | PackageKind::Archive if package.to.is_empty() => "files",
+        PackageKind::Files | PackageKind::Archive => &package.to,
+    }
+}

@@ -1,0 +1,52 @@
+//! Long work that several callers may need at once. It is done once, and goes on if they give up.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::watch;
+
+use super::QUESTION_LIMIT;
+use crate::threads::Pool;
+
+type Outcome = Option<Result<(), String>>;
+
+/// The work that is under way, by its key. Clones share it.
+#[derive(Clone)]
+pub(super) struct SharedWork<K>(Arc<Mutex<BTreeMap<K, watch::Receiver<Outcome>>>>);
+
+impl<K> Default for SharedWork<K> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+impl<K: Ord + Clone + Send + 'static> SharedWork<K> {
+    /// Waits for the work with this key. `work` runs only if none is under way.
+    pub async fn finish(
+        &self,
+        key: K,
+        work: impl Future<Output = Result<(), String>> + Send + 'static,
+    ) -> Result<(), String> {
+        let begin = || {
+            let ((report, outcome), all, key) = (watch::channel(None), self.clone(), key.clone());
+            Pool::Work.handle().spawn(async move {
+                let result = work.await;
+                if result.is_err() {
+                    // A client that polls must see the failure instead of starting the work again.
+                    report.send_replace(Some(result.clone()));
+                    tokio::time::sleep(QUESTION_LIMIT).await;
+                }
+                all.under_way().remove(&key);
+                report.send_replace(Some(result));
+            });
+            outcome
+        };
+        let mut outcome = self.under_way().entry(key.clone()).or_insert_with(begin).clone();
+        let result = outcome.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
+        result.unwrap_or_else(|| Err("the node is stopping".into()))
+    }
+
+    fn under_way(&self) -> MutexGuard<'_, BTreeMap<K, watch::Receiver<Outcome>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,148 @@
+//! The packages that a node has unpacked, and their copies in the folders of children. All functions block.
+//!
+//! None of this is synced to disk. Instead, the name of an unpacked package includes the boot of the machine, so nothing
+//! counts that a power failure may have cut short.
+#![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+use std::time::{Duration, SystemTime};
+
+use pando_protocol::files::Checksum;
+use pando_protocol::package::{Package, PackageKind};
+use rustix::fs::{FlockOperation, flock};
+
+use super::archive::Unpacker;
+use super::folder::{FileFolder, SparingWriter, ensure_room};
+use super::image;
+use super::writer::{FolderWriter, below};
+use crate::guard::container::{CONTENT_FOLDER, SETTINGS_FILE};
+
+/// An unpacked package that nothing has used for this long goes when the next one is unpacked.
+const UNUSED: Duration = Duration::from_secs(60 * 60);
+/// The file in a child's own folder that names its packages, and then all paths that they have brought.
+const LIST: &str = ".pando-packages";
+/// The most bytes that are read of that file, which the child can change.
+const MAX_LIST: u64 = 256 << 20;
+
+static BOOT: LazyLock<Vec<u8>> = LazyLock::new(|| fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default());
+
+/// The folder in which a node with the data folder `data` has this package unpacked.
+pub fn unpacked_folder(data: &Path, package: &Package) -> PathBuf {
+    let pieces = package.pieces.iter().flat_map(|piece| piece.0);
+    let named: Vec<u8> = BOOT.iter().copied().chain([package.kind as u8]).chain(pieces).collect();
+    data.join("files/unpacked").join(Checksum::of(&named).to_string())
+}
+
+/// Marks an unpacked package as used now, and returns whether it exists.
+pub(super) fn renew(folder: &Path) -> bool {
+    File::open(folder).inspect(|open| _ = open.set_modified(SystemTime::now())).is_ok()
+}
+
+/// Unpacks the pieces, each from the folder that has it.
+pub(super) fn unpack(kind: PackageKind, pieces: &[(Checksum, FileFolder)], target: &Path) -> io::Result<()> {
+    let (all, partial) = (target.parent().unwrap_or(target), target.with_extension("partial"));
+    DirBuilder::new().recursive(true).mode(0o700).create(all)?;
+    remove_unused(all);
+    _ = fs::remove_dir_all(&partial);
+    let archive = tempfile::tempfile_in(all)?;
+    pieces.iter().try_for_each(|(piece, folder)| folder.copy_to(*piece, &mut SparingWriter(&archive)))?;
+    let unpacked = match kind {
+        PackageKind::Files | PackageKind::Archive => {
+            Unpacker::new(&partial.join(CONTENT_FOLDER), false).and_then(|mut unpacker| unpacker.unpack(archive))
+        }
+        PackageKind::Image => image::unpack(archive, &partial),
+    };
+    unpacked.and_then(|()| fs::rename(&partial, target)).inspect_err(|_| _ = fs::remove_dir_all(&partial))
+}
+
+fn remove_unused(all: &Path) {
+    for folder in fs::read_dir(all).into_iter().flatten().flatten().map(|entry| entry.path()) {
+        let used = folder.metadata().and_then(|metadata| metadata.modified());
+        let has_container = File::open(folder.join(SETTINGS_FILE))
+            .is_ok_and(|settings| flock(settings, FlockOperation::NonBlockingLockExclusive).is_err());
+        if used.is_ok_and(|at| at.elapsed().unwrap_or_default() >= UNUSED) && !has_container {
+            // A folder under its own name must be whole.
+            let aside = folder.with_extension("removed");
+            _ = fs::rename(&folder, &aside).and_then(|()| fs::remove_dir_all(&aside));
+        }
+    }
+}
+
+/// Whether the folder of a child has exactly these packages already.
+pub(super) fn are_installed(data: &Path, packages: &[Package], child: &mut FolderWriter) -> bool {
+    let heading = heading(data, packages);
+    match child.read(LIST.as_ref()) {
+        Ok(list) => io::read_to_string(list.take(heading.len() as u64)).is_ok_and(|found| found == heading),
+        Err(_) => packages.is_empty(),
+    }
+}
+
+/// Removes what earlier packages have brought, and copies these packages into the folder of a child.
+pub(super) fn install(data: &Path, packages: &[Package], child: &mut FolderWriter) -> io::Result<()> {
+    let mut entries = Vec::new();
+    for package in packages {
+        list(&unpacked_folder(data, package).join(CONTENT_FOLDER), package.to.as_ref(), &mut entries)?;
+    }
+    let paths: BTreeSet<&Path> = entries.iter().map(|(_, path)| path.as_path()).collect();
+    // A folder stays if the child has put something into it.
+    for old in earlier_paths(child).iter().rev().filter(|old| !paths.contains(old.as_path())) {
+        _ = child.remove(old);
+    }
+    // The heading comes last, so an interrupted copy is done again.
+    let (mut list, heading) = (child.file(LIST.as_ref())?, heading(data, packages));
+    let names = paths.iter().flat_map(|path| path.as_os_str().as_bytes().iter().copied().chain([0]));
+    list.write_all(&Vec::from_iter("-".repeat(heading.len() - 1).bytes().chain([0]).chain(names)))?;
+    for (from, path) in entries.iter().filter(|(_, path)| path != Path::new(LIST)) {
+        copy(from, path, child).map_err(|error| io::Error::other(format!("{path:?}: {error}")))?;
+    }
+    if packages.is_empty() {
+        return child.remove(LIST.as_ref());
+    }
+    std::os::unix::fs::FileExt::write_all_at(&list, heading.as_bytes(), 0)
+}
+
+fn heading(data: &Path, packages: &[Package]) -> String {
+    let named: String =
+        packages.iter().map(|one| format!("{:?}{}\0", unpacked_folder(data, one).file_name(), one.to)).collect();
+    format!("{}\0", Checksum::of(named.as_bytes()))
+}
+
+fn earlier_paths(child: &mut FolderWriter) -> BTreeSet<PathBuf> {
+    let Ok(list) = child.read(LIST.as_ref()) else { return BTreeSet::new() };
+    let names = BufReader::new(list.take(MAX_LIST)).split(0).skip(1).map_while(Result::ok);
+    names.filter_map(|name| below(OsStr::from_bytes(&name).as_ref()).ok()).collect()
+}
+
+/// Adds all that lies below `from`, each with its path below `to`. A folder comes before its content.
+fn list(from: &Path, to: &Path, entries: &mut Vec<(PathBuf, PathBuf)>) -> io::Result<()> {
+    entries.extend(to.file_name().map(|_| (from.to_owned(), to.to_owned())));
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if entry.file_type()?.is_dir() { list(&from, &to, entries)? } else { entries.push((from, to)) }
+    }
+    Ok(())
+}
+
+fn copy(from: &Path, to: &Path, child: &mut FolderWriter) -> io::Result<()> {
+    let metadata = from.symlink_metadata()?;
+    if metadata.is_symlink() {
+        return child.link(to, &from.read_link()?);
+    }
+    if metadata.is_dir() {
+        return child.folder(to)?.set_permissions(metadata.permissions());
+    }
+    let mut target = child.file(to)?;
+    ensure_room(&target, metadata.len())?;
+    // The kernel copies, and shares the blocks if the file system can.
+    io::copy(&mut File::open(from)?, &mut target)?;
+    target.set_modified(metadata.modified()?)?;
+    target.set_permissions(metadata.permissions())
+}

@@ -1,0 +1,157 @@
+//! Writes files, folders and links below one folder, and never outside it. All functions block.
+//!
+//! Names come from archives, and a child can change its own folder at any time. So no symbolic link is followed, and
+//! nothing is written in place.
+#![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Component, Path, PathBuf};
+
+use rustix::fs::{AtFlags, Mode, OFlags, chownat, linkat, mkdirat, openat, symlinkat, unlinkat};
+use rustix::io::Errno;
+use rustix::process::{Gid, Uid};
+
+const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+/// The most parts in a path. Each level takes a descriptor when the folder is deleted.
+const MAX_DEPTH: usize = 100;
+
+/// A folder, and the means to write below it. Paths are those that [`below`] returns.
+pub(super) struct FolderWriter {
+    root: OwnedFd,
+    /// The folder that was opened last. Most entries lie beside the one before.
+    last: Option<(PathBuf, OwnedFd)>,
+    /// Whether a file may take the place of a folder that is not empty. A child's folder may hold its data.
+    replaces_folders: bool,
+}
+
+/// A name from an archive as a relative path. A slash in front is dropped, as tar does.
+pub(super) fn below(name: &Path) -> io::Result<PathBuf> {
+    if name.components().any(|part| part == Component::ParentDir) {
+        return Err(io::Error::other("its path leaves the folder through .."));
+    }
+    if name.components().count() > MAX_DEPTH {
+        return Err(io::Error::other(format!("its path has more than {MAX_DEPTH} parts")));
+    }
+    Ok(name.components().filter(|part| matches!(part, Component::Normal(_))).collect())
+}
+
+impl FolderWriter {
+    /// Creates a folder that only the node uses.
+    pub fn create(root: &Path) -> io::Result<Self> {
+        fs::create_dir_all(root)?;
+        Ok(Self { root: File::open(root)?.into(), last: None, replaces_folders: true })
+    }
+
+    /// Writes into the own folder of a child.
+    pub fn of_child(root: OwnedFd) -> Self {
+        Self { root, last: None, replaces_folders: false }
+    }
+
+    /// Makes a folder unless it is there, and opens it.
+    pub fn folder(&mut self, path: &Path) -> io::Result<File> {
+        let (above, name) = self.parent(path, true)?;
+        if let Ok(folder) = openat(above, name, FOLDER, Mode::empty()) {
+            return Ok(folder.into());
+        }
+        _ = unlinkat(above, name, AtFlags::empty());
+        mkdirat(above, name, Mode::from_raw_mode(0o755))?;
+        Ok(openat(above, name, FOLDER, Mode::empty())?.into())
+    }
+
+    /// Makes a new, empty file that only its owner can read.
+    pub fn file(&mut self, path: &Path) -> io::Result<File> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        self.replace(path, |above, name| openat(above, name, flags, Mode::RUSR | Mode::WUSR)).map(File::from)
+    }
+
+    /// Opens a file for reading.
+    pub fn read(&mut self, path: &Path) -> io::Result<File> {
+        let (above, name) = self.parent(path, false)?;
+        Ok(openat(above, name, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?.into())
+    }
+
+    /// Makes a symbolic link. It may point anywhere, because nothing is written through it.
+    pub fn link(&mut self, path: &Path, target: &Path) -> io::Result<()> {
+        self.replace(path, |above, name| symlinkat(target, above, name))
+    }
+
+    /// Gives a file below the folder a second name.
+    pub fn hard_link(&mut self, path: &Path, first: &Path) -> io::Result<()> {
+        let (source, source_name) = self.parent(first, false)?;
+        let source = source.try_clone()?;
+        self.replace(path, |above, name| linkat(&source, source_name, above, name, AtFlags::empty()))
+    }
+
+    /// Changes the owner of an entry.
+    pub fn set_owner(&mut self, path: &Path, uid: Uid, gid: Gid) -> io::Result<()> {
+        let (above, name) = self.parent(path, false)?;
+        Ok(chownat(above, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?)
+    }
+
+    /// The names in a folder.
+    pub fn names_in(&mut self, folder: &Path) -> io::Result<Vec<PathBuf>> {
+        let pinned = pinned(self.open(folder, true)?);
+        fs::read_dir(pinned)?.map(|entry| Ok(entry?.file_name().into())).collect()
+    }
+
+    /// Removes an entry if it is there.
+    pub fn remove(&mut self, path: &Path) -> io::Result<()> {
+        let replaces_folders = self.replaces_folders;
+        let removed =
+            self.parent(path, false).and_then(|(above, name)| match unlinkat(above, name, AtFlags::empty()) {
+                Err(Errno::ISDIR) if replaces_folders => fs::remove_dir_all(pinned(above).join(name)),
+                Err(Errno::ISDIR) => Ok(unlinkat(above, name, AtFlags::REMOVEDIR)?),
+                other => Ok(other?),
+            });
+        removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    }
+
+    fn replace<T>(&mut self, path: &Path, make: impl Fn(&OwnedFd, &OsStr) -> Result<T, Errno>) -> io::Result<T> {
+        let (above, name) = self.parent(path, true)?;
+        match make(above, name) {
+            Err(Errno::EXIST) => self.remove(path)?,
+            made => return Ok(made?),
+        }
+        let (above, name) = self.parent(path, true)?;
+        Ok(make(above, name)?)
+    }
+
+    /// Opens the folder that holds `path`, and also returns the last part of `path`.
+    fn parent<'p>(&mut self, path: &'p Path, creates: bool) -> io::Result<(&OwnedFd, &'p OsStr)> {
+        let (above, name) = path.parent().zip(path.file_name()).ok_or_else(|| io::Error::other("it has no name"))?;
+        Ok((self.open(above, creates)?, name))
+    }
+
+    fn open(&mut self, folder: &Path, creates: bool) -> io::Result<&OwnedFd> {
+        let opened = match self.last.take().filter(|(known, _)| known == folder) {
+            Some(known) => known,
+            None => (
+                folder.into(),
+                folder.iter().try_fold(self.root.try_clone()?, |above, part| enter(&above, part, creates))?,
+            ),
+        };
+        Ok(&self.last.insert(opened).1)
+    }
+}
+
+/// Opens the folder `name` in `above`.
+pub(super) fn enter(above: &OwnedFd, name: &OsStr, creates: bool) -> io::Result<OwnedFd> {
+    match openat(above, name, FOLDER, Mode::empty()) {
+        Err(Errno::NOENT) if creates => match mkdirat(above, name, Mode::from_raw_mode(0o755)) {
+            Ok(()) | Err(Errno::EXIST) => enter(above, name, false),
+            Err(error) => Err(error.into()),
+        },
+        Err(Errno::NOTDIR | Errno::LOOP) => {
+            Err(io::Error::other(format!("{name:?} is a file or a symbolic link: remove it")))
+        }
+        opened => Ok(opened?),
+    }
+}
+
+/// A path that leads to this very folder, whatever becomes of its name.
+fn pinned(folder: &OwnedFd) -> PathBuf {
+    format!("/proc/self/fd/{}", folder.as_raw_fd()).into()
+}

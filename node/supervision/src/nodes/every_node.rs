@@ -1,0 +1,49 @@
+//! `count = "every_node"`: a template whose children follow the nodes. Each child has the name of its node.
+
+use pando_protocol::ids::{ChildId, NodeName, Path};
+use pando_protocol::spec::{ChildSpec, Work};
+
+use crate::placement::fit::has_labels;
+use crate::state::cluster::{Member, Node};
+use crate::state::transition::Transition;
+use crate::tree::rollouts::leave_rollout;
+use crate::tree::specs::ensure_room_for;
+
+impl Transition<'_> {
+    /// Adds and removes such children if a node or a spec has changed.
+    pub fn follow_nodes(&mut self) {
+        while std::mem::take(&mut self.nodes_changed) {
+            for at in &self.cluster.index.links.on_every_node.clone() {
+                self.match_nodes(at);
+            }
+        }
+    }
+
+    fn match_nodes(&mut self, at: &Path) {
+        let is_there = self.cluster.member(at).is_some_and(|member| !member.removed && member.is_template());
+        let Some(child) = self.cluster.child_spec(at).filter(|_| is_there).cloned() else { return };
+        let Some(template) = child.template() else { return };
+        let is_wanted = |node: &Node| node.current.is_some() && !node.drained && has_labels(node, &template.process);
+        let nodes = self.cluster.nodes.clone();
+        for id in Vec::from_iter(self.cluster.spawned_below(at).cloned()) {
+            let (path, node) = (at.child(&id), id.as_str().parse().ok().and_then(|name| nodes.get::<NodeName>(&name)));
+            // A node that shuts down stops its runs in order, and a run on a silent node may come back.
+            let is_up_to_its_node =
+                node.is_some_and(|node| node.current.is_none()) && self.cluster.run(&path).is_some();
+            // What an operator has stopped must not start again when its node returns.
+            let is_held = node.is_some() && self.cluster.member(&path).is_some_and(Member::is_held);
+            if !node.is_some_and(|node| is_wanted(node)) && !is_up_to_its_node && !is_held {
+                leave_rollout(self, &path);
+                self.remove(&path, None);
+            }
+        }
+        for (name, _) in nodes.iter().filter(|(_, node)| is_wanted(node)) {
+            let Ok(id) = name.as_str().parse::<ChildId>() else { continue };
+            let path = at.child(&id);
+            let is_full = self.cluster.supervisor(at).is_none_or(|all| all.children.len() >= template.count as usize);
+            if self.cluster.member(&path).is_none() && !is_full && ensure_room_for(self.cluster, 1).is_ok() {
+                self.add_spawned(&path, ChildSpec { id, work: Work::Process(template.process.clone()), ..child });
+            }
+        }
+    }
+}

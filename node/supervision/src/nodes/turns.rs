@@ -1,0 +1,242 @@
+//! Restarts and moves the workers of a pool in turn. See `docs/rolling-updates.md#planned-work`.
+//!
+//! Drains, restarts, rebalancing and updates share one rule. A worker that serves is stopped only while fewer than
+//! `at_once` workers of its pool are away, and while the spare workers serve. `state/turns.rs` answers these questions.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use pando_protocol::deploy::{Move, PlannedChange};
+use pando_protocol::ids::{Incarnation, NodeName, Path};
+use pando_protocol::message::{Difference, DifferenceKind};
+use pando_protocol::rejection::Rejection;
+
+use crate::endings::causes::MAX_WHY;
+use crate::placement::balance::may_move_alone;
+use crate::placement::fit::takes;
+use crate::state::cluster::{Destination, FileArrival, ProcessPhase, Refusal, Run, RunPlan, StopReason, Wish};
+use crate::state::groups::is_taken_down_with;
+use crate::state::queries::{goes_on, is_drained};
+use crate::state::steps::{CHILD, NEXT_STEP};
+use crate::state::subtree::within;
+use crate::state::text::clipped;
+use crate::state::transition::Transition;
+use crate::state::turns::{
+    Obstacle, awaited_files, busy_workers, on_trial, own_obstacle, pace_of, pool_of, turn_taker,
+};
+use crate::tree::revert::{PoolSizes, revert};
+use crate::versions::RULES_7;
+
+/// A pool looks past so many runs that wait for a dependent.
+const MAX_SKIPPED: usize = 16;
+
+/// What came of offering a turn to a run.
+#[derive(PartialEq, Eq)]
+enum Offer {
+    Taken,
+    /// The run cannot have what was planned for it, so the next one is asked.
+    Dropped,
+    /// The other runs that wait need the same.
+    Blocked,
+    /// A run on another node may be able to go.
+    BlockedOnItsNode,
+}
+
+impl Transition<'_> {
+    /// Does what a request about planned work says.
+    pub fn change_plans(&mut self, change: &PlannedChange) -> Result<Vec<Difference>, Rejection> {
+        match change {
+            PlannedChange::Move(moves) => Ok(moves.iter().filter_map(|one| self.plan_move(one)).collect()),
+            PlannedChange::FilesFetched { node, runs, problem } => {
+                runs.iter().for_each(|(path, run)| self.note_files(path, *run, node, problem.as_deref()));
+                Ok(Vec::new())
+            }
+            PlannedChange::RevertKeepingSizes { tree, to, leftover } => {
+                revert(self, tree, *to, *leftover, PoolSizes::Kept)
+            }
+            _ => Err(Rejection::BadRequest("this node does not know this request about planned work".into())),
+        }
+    }
+
+    fn plan_move(&mut self, Move { path, from, to }: &Move) -> Option<Difference> {
+        self.cluster.healthy_run(path).filter(|run| run.node == *from && from != to)?;
+        if !may_move_alone(self.cluster, path) || !self.cluster.nodes.contains_key(to) {
+            return None;
+        }
+        self.edit_plan(path, |plan| plan.wish = Some(Wish::Move));
+        self.aim_at(path, to);
+        self.to_turn.insert(path.clone());
+        Some(Difference::new(path.clone(), DifferenceKind::Moved))
+    }
+
+    fn note_files(&mut self, path: &Path, run: Incarnation, node: &NodeName, problem: Option<&str>) {
+        let Some(run) = self.cluster.run(path).filter(|known| known.incarnation == run) else { return };
+        if !run.destination().is_some_and(|to| to.node == *node && to.files != FileArrival::Arrived) {
+            return;
+        }
+        let is_optional = run.wish() == Some(Wish::Move) && problem.is_some();
+        let why = problem.map(|why| clipped(why, MAX_WHY).to_owned());
+        let files = why.clone().map_or(FileArrival::Arrived, FileArrival::Failed);
+        self.edit_plan(path, |plan| match is_optional {
+            true => *plan = RunPlan::default(),
+            false => plan.destination = Some(Destination { node: node.clone(), files }),
+        });
+        // A failure counts like a failed start, so the next choice prefers another node.
+        if let Some(why) = why {
+            let at = self.now();
+            let refusals = &mut self.process(path).refusals;
+            let count = refusals.get(node).map_or(0, |refusal| refusal.count_at(at)).saturating_add(1);
+            refusals.insert(node.clone(), Refusal { count, at, why, failing_for: Duration::ZERO });
+            self.cluster.update_refused(path);
+        }
+    }
+
+    /// Makes a node the destination of a run, and returns whether that node has the files of the child.
+    pub fn aim_at(&mut self, path: &Path, node: &NodeName) -> bool {
+        let Some((process, run)) = self.cluster.process(path).zip(self.cluster.run(path)) else { return true };
+        if run.destination().is_none_or(|known| known.node != *node) {
+            // An older node cannot be asked to fetch files ahead.
+            let must_fetch = process.spec.has_files() && self.cluster.nodes[node].rules >= RULES_7;
+            let files = if must_fetch { FileArrival::Awaited } else { FileArrival::Arrived };
+            if must_fetch || run.plan.is_some() {
+                self.edit_plan(path, |plan| plan.destination = Some(Destination { node: node.clone(), files }));
+            }
+        }
+        awaited_files(self.cluster, path).is_none()
+    }
+
+    /// Lets the pools take their turns that the changed members belong to, or that wait for them.
+    pub fn advance_turns(&mut self) {
+        let changed = std::mem::take(&mut self.to_turn);
+        if !self.cluster.follows(RULES_7) {
+            return;
+        }
+        self.update_index();
+        if self.cluster.index.turns.is_idle() && self.cluster.index.leaving.is_empty() {
+            return;
+        }
+        let mut takers = BTreeSet::new();
+        for path in &changed {
+            match self.cluster.run(path).filter(|run| !run.serves()).and_then(Run::wish) {
+                Some(Wish::Restart) => self.stop_run(path, StopReason::Restart),
+                Some(Wish::Move) => self.edit_plan(path, |plan| *plan = RunPlan::default()),
+                None => {}
+            }
+            // A worker that no longer serves leaves a drained node without a turn.
+            self.room_changed |= self.cluster.index.is_leaving(path)
+                || self.cluster.dependents_of(path).any(|holder| self.cluster.index.has_planned_stop(holder));
+            let pool = path.parent().filter(|above| self.cluster.supervisor(above).is_some_and(|pool| pool.is_pool));
+            takers.insert(pool.unwrap_or_else(|| path.clone()));
+        }
+        for at in takers {
+            self.take_turns(&at);
+            self.dismiss_spares(&at);
+        }
+    }
+
+    /// Offers a turn in every pool that has one to give.
+    pub fn take_due_turns(&mut self) {
+        self.update_index();
+        for at in &self.cluster.index.turns.due.clone() {
+            if self.is_step_over() {
+                return self.pause_queue(NEXT_STEP);
+            }
+            self.take_turns(at);
+        }
+    }
+
+    /// Stops as many of the waiting runs of a pool as its pace allows. `at` may also be a single child.
+    pub fn take_turns(&mut self, at: &Path) {
+        self.update_index();
+        let turns = self.cluster.index.turns.clone();
+        let rests = self.cluster.supervisor(at).is_some_and(|pool| pool.rests_until.is_some());
+        if !turns.due.contains(at) || rests || !goes_on(self.cluster, at) || is_taken_down_with(self.cluster, at) {
+            return;
+        }
+        let at_once = pace_of(self.cluster, at).at_once;
+        let mut free = at_once as usize - busy_workers(self.cluster, at, at_once).len();
+        for waiting in [&turns.restarts, &turns.leavers, &turns.moves] {
+            let mut skipped = 0;
+            for path in within(waiting, at) {
+                if free == 0 {
+                    return;
+                }
+                match self.offer_turn(path) {
+                    Offer::Taken => free -= 1,
+                    Offer::Dropped => {}
+                    Offer::BlockedOnItsNode if skipped < MAX_SKIPPED => skipped += 1,
+                    Offer::Blocked | Offer::BlockedOnItsNode => break,
+                }
+            }
+        }
+    }
+
+    fn offer_turn(&mut self, path: &Path) -> Offer {
+        let Some(run) = self.cluster.healthy_run(path).cloned() else { return Offer::Dropped };
+        match own_obstacle(self.cluster, path) {
+            Some(Obstacle::Dependent(_)) => return Offer::BlockedOnItsNode,
+            Some(_) => return Offer::Blocked,
+            None => {}
+        }
+        let is_leaving = is_drained(self.cluster, &run.node) && may_move_alone(self.cluster, path);
+        let place = match (run.wish(), run.destination()) {
+            _ if is_leaving && let Ok(place) = self.choose_node_once(path) => Some(place),
+            (Some(Wish::Restart), _) => None,
+            (Some(Wish::Move), Some(Destination { node, .. })) if !is_leaving => {
+                let process = self.cluster.process(path).filter(|_| may_move_alone(self.cluster, path));
+                let known = self.cluster.nodes.get(node).filter(|known| process.is_some_and(|one| takes(known, one)));
+                let Some(session) = known.and_then(|known| known.current) else {
+                    self.edit_plan(path, |plan| *plan = RunPlan::default());
+                    return Offer::Dropped;
+                };
+                Some((node.clone(), session))
+            }
+            _ => return Offer::Blocked,
+        };
+        let has_files = place.as_ref().is_none_or(|(node, _)| self.aim_at(path, node));
+        if !has_files || !self.has_stand_in(path) {
+            return Offer::Blocked;
+        }
+        self.work += CHILD;
+        let Some((node, session)) = place else {
+            self.stop_run(path, StopReason::Restart);
+            return Offer::Taken;
+        };
+        self.reserve(path, node, session);
+        // Temporary members of its group may have stayed on the drained node only for its sake.
+        self.room_changed |= is_leaving;
+        self.stop_run(path, if is_leaving { StopReason::Drain } else { StopReason::Rebalance });
+        Offer::Taken
+    }
+
+    fn has_stand_in(&mut self, worker: &Path) -> bool {
+        let Some(pool) = pool_of(self.cluster, worker).cloned() else { return true };
+        self.cluster.index.turns.spares.contains(worker)
+            || self.provide_spares(&pool, pace_of(self.cluster, &pool).extra)
+    }
+
+    /// A worker has become ready. If others wait for their turn, it must first stay so for `healthy_for`.
+    pub fn begin_rest(&mut self, worker: &Path) {
+        let turns = &self.cluster.index.turns;
+        if turns.is_idle() {
+            return;
+        }
+        let pool = turn_taker(self.cluster, worker);
+        let time = pace_of(self.cluster, &pool).healthy_for;
+        let is_awaited = turns.waiting(&pool).chain(within(&turns.spares, &pool)).next().is_some();
+        // An update judges its own workers.
+        let is_updated = on_trial(self.cluster, &pool).any(|other| other == worker);
+        if pool != *worker && is_awaited && !time.is_zero() && !is_updated {
+            self.supervisor(&pool).rests_until = Some(self.now() + time);
+        }
+    }
+
+    /// Changes what is planned for the run at `path`.
+    pub fn edit_plan(&mut self, path: &Path, edit: impl FnOnce(&mut RunPlan)) {
+        if let ProcessPhase::Assigned(run) = &mut self.process(path).phase {
+            edit(run.plan.get_or_insert_default());
+            run.plan.take_if(|plan| **plan == RunPlan::default());
+        }
+        self.cluster.update_spread(path);
+    }
+}

@@ -1,0 +1,69 @@
+//! What a pipeline needs to know: the spec that runs, and whether it has worked.
+
+use std::time::Duration;
+
+use pando_protocol::cause::CauseClass;
+use pando_protocol::deploy::Deployment;
+use pando_protocol::ids::{Path, TreeName};
+use pando_protocol::rejection::Rejection;
+use pando_protocol::spec::{Pool, TreeSpec, Work};
+
+use crate::report::turns::wishes;
+use crate::report::views::settled;
+use crate::state::cluster::{Cluster, DownReason};
+use crate::state::policies::last_class;
+use crate::state::queries::is_held_or_removed;
+use crate::state::subtree::entries_within;
+use crate::state::turns::update_policy;
+use crate::tree::revert::spec_to_restore;
+
+/// The default of `ready.within`. The default time of a wait covers it.
+const USUAL_START: Duration = Duration::from_secs(10);
+
+/// The spec of a tree with this number, or its current one.
+///
+/// # Errors
+/// There is no such tree or spec.
+pub fn kept_spec(cluster: &Cluster, tree: &TreeName, number: Option<u64>) -> Result<TreeSpec, Rejection> {
+    let spec = match number {
+        Some(_) => spec_to_restore(cluster, tree, number)?.spec,
+        None => cluster.trees.get(tree).ok_or_else(|| Rejection::NoSuchTree(tree.clone()))?.clone(),
+    };
+    Ok(spec.as_ref().clone())
+}
+
+/// How far the work at and below `path` is.
+pub fn deployment(cluster: &Cluster, path: &Path) -> Option<Deployment> {
+    let (mut deployment, spec) = (Deployment::new(settled(cluster, path)?), cluster.trees.get(&path.tree())?);
+    deployment.spec = cluster.current_spec(&spec.name).map_or(1, |kept| kept.number);
+    deployment.fingerprint = spec.fingerprint();
+    deployment.turns_left = wishes(cluster, path).count() as u64;
+    deployment.allowance = allowance(spec);
+    let processes = entries_within(&cluster.members, path).filter(|(_, member)| member.process().is_some());
+    for (at, member) in processes {
+        let restarts = member.own_restarts();
+        if restarts > 0 && update_policy(cluster, at).is_some() {
+            deployment.crashes += restarts;
+        }
+        let has_ended = matches!(member.down_reason(), Some(DownReason::Finished | DownReason::Rule));
+        let is_bad = || !matches!(last_class(member), None | Some(CauseClass::Normal | CauseClass::Stopped));
+        if has_ended && is_bad() && !cluster.is_cron_job(at) && !is_held_or_removed(cluster, at) {
+            let cause = member.last_cause().map(ToString::to_string).unwrap_or_default();
+            deployment.failure.get_or_insert_with(|| {
+                format!("{at} has failed and is not restarted: {cause}; `pando start {at}` or a corrected spec starts it again")
+            });
+        }
+    }
+    Some(deployment)
+}
+
+/// Children may start one after the other, so their times add up.
+fn allowance(spec: &TreeSpec) -> Duration {
+    let of_children = spec.children().into_iter().filter_map(|(_, child)| {
+        let (Work::Process(process) | Work::Pool(Pool { process, .. })) = &child.work else { return None };
+        let timeout = process.job.as_ref().filter(|job| job.schedule.is_none()).and_then(|job| job.timeout);
+        timeout.or(process.ready.within().filter(|within| *within > USUAL_START))
+    });
+    let healthy_for = spec.policies.update.values().map(|policy| policy.healthy_for).max();
+    of_children.chain(healthy_for).fold(Duration::ZERO, Duration::saturating_add)
+}

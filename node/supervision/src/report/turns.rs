@@ -1,0 +1,98 @@
+//! What people see of planned work, and what the leader has to do for it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use pando_protocol::ids::{Incarnation, NodeName, Path};
+use pando_protocol::spec::ProcessSpec;
+
+use crate::placement::choice::choose;
+use crate::state::cluster::{Cluster, FileArrival, Member, Run, Wish};
+use crate::state::queries::is_drained;
+use crate::state::subtree::within;
+use crate::state::text::human;
+use crate::state::turns::{
+    Obstacle, awaited_files, leaves_in_turn, missing_spare, obstacle_in_pool, own_obstacle, pace_of, pool_of,
+};
+
+/// Files that a node has to get before runs can move there.
+#[derive(Debug, Clone)]
+pub struct FileWish {
+    /// The node.
+    pub node: NodeName,
+    /// The spec that names the files.
+    pub spec: Arc<ProcessSpec>,
+    /// The runs that wait for them.
+    pub runs: Vec<(Path, Incarnation)>,
+    /// The failure that the state already has for all of these runs.
+    pub problem: Option<String>,
+}
+
+/// Whether any run waits for its files at another node.
+pub fn has_file_wishes(cluster: &Cluster) -> bool {
+    !cluster.index.turns.fetching.is_empty()
+}
+
+/// All files that runs wait for at other nodes.
+pub fn file_wishes(cluster: &Cluster) -> Vec<FileWish> {
+    let mut wishes: BTreeMap<_, FileWish> = BTreeMap::new();
+    for path in &cluster.index.turns.fetching {
+        let Some((process, run)) = cluster.process(path).zip(cluster.run(path)) else { continue };
+        let Some(to) = run.destination() else { continue };
+        let problem = if let FileArrival::Failed(why) = &to.files { Some(why.clone()) } else { None };
+        let (node, spec) = (to.node.clone(), process.spec.clone());
+        // The workers of a pool share one spec.
+        let key = (node.clone(), Arc::as_ptr(&spec), problem.clone());
+        let wish = wishes.entry(key).or_insert(FileWish { node, spec, runs: Vec::new(), problem });
+        wish.runs.push((path.clone(), run.incarnation));
+    }
+    wishes.into_values().collect()
+}
+
+/// Why a run that is to restart or move keeps serving. It is `None` if the run only lacks room, or has no such plan.
+pub(super) fn what_a_turn_waits_for(cluster: &Cluster, path: &Path, run: &Run) -> Option<String> {
+    let goal = match (run.wish(), run.destination()) {
+        _ if is_drained(cluster, &run.node) && run.wish().is_none() => format!("leave {}, which is drained", run.node),
+        (Some(Wish::Move), Some(to)) => format!("move to {}", to.node),
+        (Some(_), _) => "restart".into(),
+        (None, _) => return None,
+    };
+    let pool = pool_of(cluster, path).filter(|_| run.wish().is_some() || leaves_in_turn(cluster, path, run));
+    let obstacle = (own_obstacle(cluster, path).or_else(|| awaited_files(cluster, path)))
+        .or_else(|| obstacle_in_pool(cluster, pool?));
+    if obstacle.is_none() && run.wish().is_none() && (pool.is_none() || choose(cluster.into(), path).is_err()) {
+        return None;
+    }
+    let spare = || missing_spare(cluster, pool?, pace_of(cluster, pool?).extra).map(Obstacle::Spare);
+    let reason = obstacle.or_else(spare).map(|obstacle| format!(": {}", describe(cluster, &obstacle)));
+    Some(format!("its turn to {goal}{}", reason.unwrap_or_default()))
+}
+
+pub(super) fn describe(cluster: &Cluster, obstacle: &Obstacle) -> String {
+    match obstacle {
+        Obstacle::Away(worker) if cluster.member(worker).is_some_and(Member::has_failed_alone) => {
+            format!("{worker} has failed; start it again, or go on without it after `pando stop {worker}`")
+        }
+        Obstacle::Away(worker) => format!("{worker} must be healthy first"),
+        Obstacle::Rest(until) => {
+            format!("the last worker must stay healthy for {} more", human(until.saturating_sub(cluster.head.now)))
+        }
+        Obstacle::Spare(spare) => format!("the spare worker {spare} must be healthy first"),
+        Obstacle::Dependency(missing) => format!("it could not start again, because {missing} is not ready"),
+        Obstacle::Dependent(dependent) => format!("{dependent} depends on it, and leaves first"),
+        Obstacle::Files(_, node, None) => format!("{node} is getting its files"),
+        Obstacle::Files(_, node, Some(why)) => format!("{node} lacks its files, and tries again: {why}"),
+    }
+}
+
+/// The runs at and below `top` that an operator has asked to restart or move.
+pub(super) fn wishes<'c>(cluster: &'c Cluster, top: &'c Path) -> impl Iterator<Item = &'c Path> {
+    within(&cluster.index.turns.restarts, top).chain(within(&cluster.index.turns.moves, top))
+}
+
+/// A run or spare worker at or below `top` that shows that a restart or move has not finished. A drain does not count.
+pub(super) fn unfinished<'c>(cluster: &'c Cluster, top: &'c Path) -> Option<&'c Path> {
+    let turns = &cluster.index.turns;
+    let is_on_its_way_out = |spare: &&Path| spare.parent().is_some_and(|pool| turns.waiting(&pool).next().is_none());
+    wishes(cluster, top).next().or_else(|| within(&turns.spares, top).find(is_on_its_way_out))
+}

@@ -1,0 +1,68 @@
+//! What is planned for a run that still serves. `nodes/turns.rs` has the rules.
+
+use pando_protocol::ids::NodeName;
+use serde::{Deserialize, Serialize};
+
+use super::{Run, Stage};
+
+/// The planned stop of a run. It ends with that run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunPlan {
+    /// What an operator has asked for. It is `None` if the run only has to leave a drained node.
+    pub wish: Option<Wish>,
+    /// The node that is to take the next run.
+    pub destination: Option<Destination>,
+}
+
+/// What an operator has asked of a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Wish {
+    /// It is to restart when its turn comes.
+    Restart,
+    /// It is to move to its destination when its turn comes.
+    Move,
+}
+
+/// The node that is to take the next run of a child.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Destination {
+    /// The node.
+    pub node: NodeName,
+    /// Whether that node has the files of the child.
+    pub files: FileArrival,
+}
+
+/// Whether a node has the files of a child.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FileArrival {
+    /// The node is asked to get them.
+    Awaited,
+    /// The node has failed to get them for this reason, and is asked again.
+    Failed(String),
+    /// The node has them, or the child needs none.
+    Arrived,
+}
+
+impl RunPlan {
+    /// The child has got other files, which its destination has to fetch too.
+    pub(crate) fn forget_files(&mut self) {
+        self.destination.iter_mut().for_each(|destination| destination.files = FileArrival::Awaited);
+    }
+}
+
+impl Run {
+    /// Whether it is ready, passes its checks and is not being stopped.
+    pub fn serves(&self) -> bool {
+        matches!(self.stage, Stage::Ready { .. }) && self.stopping.is_none() && !self.fails_a_check()
+    }
+
+    /// What an operator has asked of it, unless it is being stopped already.
+    pub fn wish(&self) -> Option<Wish> {
+        self.plan.as_ref().filter(|_| self.stopping.is_none())?.wish
+    }
+
+    /// The node that is to take the next run, unless this one is being stopped already.
+    pub fn destination(&self) -> Option<&Destination> {
+        self.plan.as_ref().filter(|_| self.stopping.is_none())?.destination.as_ref()
+    }
+}

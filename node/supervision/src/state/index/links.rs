@@ -1,0 +1,57 @@
+//! What the specs of all trees say about other members and about the nodes.
+
+use imbl::{OrdMap, OrdSet};
+use pando_protocol::ids::Path;
+use pando_protocol::spec::TreeSpec;
+
+use crate::state::cluster::Cluster;
+use crate::state::subtree::{entries_within, upwards};
+
+/// It is derived from the specs of the trees.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Links {
+    /// For each dependency, the members whose `after` names it.
+    dependents: OrdMap<Path, OrdSet<Path>>,
+    /// The templates with a child on every node.
+    pub on_every_node: OrdSet<Path>,
+}
+
+impl Links {
+    /// Follows a tree from its old spec to its new one.
+    pub fn replace(&mut self, old: Option<&TreeSpec>, new: Option<&TreeSpec>) {
+        for (holder, needed) in old.into_iter().flat_map(links) {
+            let holders = self.dependents.entry(needed.clone()).or_default();
+            holders.remove(holder);
+            if holders.is_empty() {
+                self.dependents.remove(needed);
+            }
+        }
+        for (holder, needed) in new.into_iter().flat_map(links) {
+            self.dependents.entry(needed.clone()).or_default().insert(holder.clone());
+        }
+        if !self.on_every_node.is_empty() {
+            old.into_iter().flat_map(on_every_node).for_each(|path| _ = self.on_every_node.remove(&path));
+        }
+        self.on_every_node.extend(new.into_iter().flat_map(on_every_node));
+    }
+}
+
+fn links(spec: &TreeSpec) -> impl Iterator<Item = (&Path, &Path)> {
+    spec.policies.after.iter().flat_map(|(holder, all)| all.iter().map(move |needed| (holder, needed)))
+}
+
+fn on_every_node(spec: &TreeSpec) -> impl Iterator<Item = Path> {
+    let children = spec.children().into_iter();
+    children.filter(|(_, child)| child.template().is_some_and(|pool| pool.process.on_every_node)).map(|(path, _)| path)
+}
+
+impl Cluster {
+    /// The members outside `member` whose `after` names it, something below it, or a supervisor above it.
+    pub(crate) fn dependents_of<'c>(&'c self, member: &'c Path) -> impl Iterator<Item = &'c Path> {
+        let all = &self.index.links.dependents;
+        let above = (!all.is_empty()).then(|| upwards(member).skip(1)).into_iter().flatten();
+        let holders =
+            entries_within(all, member).map(|(_, holders)| holders).chain(above.filter_map(|at| all.get(&at)));
+        holders.flatten().filter(|holder| !holder.is_within(member))
+    }
+}

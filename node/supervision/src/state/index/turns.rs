@@ -1,0 +1,100 @@
+//! Finds the workers that wait for a turn, and those that are away, without visiting the rest of their pool.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use imbl::{OrdMap, OrdSet};
+use pando_protocol::ids::Path;
+
+use crate::state::cluster::{Cluster, DownReason, FileArrival, Member, ProcessPhase, Run, Wish};
+use crate::state::subtree::within;
+use crate::state::turns::{leaves_in_turn, pace_of, pool_of, turn_taker};
+
+/// What planned work needs to know. Each entry follows from one member, and `due` from the other entries.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Turns {
+    /// The workers of pools that should serve and do not.
+    pub away: OrdSet<Path>,
+    /// The runs that wait for their turn to restart.
+    pub restarts: OrdSet<Path>,
+    /// The runs that wait for their turn to move, because an operator has asked for that.
+    pub moves: OrdSet<Path>,
+    /// The workers that wait for their turn to leave a drained node.
+    pub leavers: OrdSet<Path>,
+    /// The spare workers that are not being removed.
+    pub spares: OrdSet<Path>,
+    /// The runs whose files have not arrived at their destination.
+    pub fetching: OrdSet<Path>,
+    /// The pools and single children that have a run which waits, and few enough workers away.
+    pub due: OrdSet<Path>,
+    /// When the rest of a pool ends.
+    pub timers: OrdSet<(Duration, Path)>,
+    rests: OrdMap<Path, Duration>,
+}
+
+impl Turns {
+    /// The runs at and below `top` that wait for a turn. Restarts come first, because they need no room.
+    pub fn waiting<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Path> {
+        [&self.restarts, &self.leavers, &self.moves].into_iter().flat_map(|set| within(set, top))
+    }
+
+    /// Whether no planned work is under way.
+    pub fn is_idle(&self) -> bool {
+        [&self.restarts, &self.moves, &self.leavers, &self.spares].iter().all(|set| set.is_empty())
+    }
+
+    pub(super) fn update<'a>(&mut self, cluster: &Cluster, changed: impl Iterator<Item = &'a Path> + Clone) {
+        changed.clone().for_each(|path| self.update_member(cluster, path));
+        if self.is_idle() && self.due.is_empty() {
+            return;
+        }
+        // A worker that is gone no longer knows its pool.
+        let takers = changed.flat_map(|path| [Some(path.clone()), path.parent()]).flatten();
+        for at in BTreeSet::from_iter(takers) {
+            let has_room = || within(&self.away, &at).nth(pace_of(cluster, &at).at_once as usize - 1).is_none();
+            let is_due = self.waiting(&at).next().is_some_and(|first| turn_taker(cluster, first) == at) && has_room();
+            set(&mut self.due, &at, is_due);
+        }
+    }
+
+    fn update_member(&mut self, cluster: &Cluster, path: &Path) {
+        let member = cluster.member(path).filter(|member| !member.removed);
+        let (process, run) = member.map_or((None, None), |member| (member.process(), member.run()));
+        let is_away = process.is_some_and(|process| match &process.phase {
+            ProcessPhase::Assigned(run) => !run.serves() || cluster.is_unreachable(run),
+            ProcessPhase::Pending(_) => true,
+            ProcessPhase::Down(reason) => *reason == DownReason::Failed,
+        });
+        let is_held = member.is_some_and(Member::is_held);
+        set(&mut self.away, path, is_away && !is_held && pool_of(cluster, path).is_some());
+        set(&mut self.restarts, path, run.and_then(Run::wish) == Some(Wish::Restart));
+        set(&mut self.moves, path, run.and_then(Run::wish) == Some(Wish::Move));
+        set(&mut self.leavers, path, run.is_some_and(|run| leaves_in_turn(cluster, path, run)));
+        set(&mut self.spares, path, process.is_some_and(|process| process.is_spare));
+        let destination = run.and_then(|run| run.destination());
+        set(&mut self.fetching, path, destination.is_some_and(|to| to.files != FileArrival::Arrived));
+        self.set_rest(path, member.and_then(|member| member.supervisor()?.rests_until));
+    }
+
+    pub fn set_rest(&mut self, pool: &Path, until: Option<Duration>) {
+        if self.rests.get(pool) == until.as_ref() {
+            return;
+        }
+        if let Some(former) = self.rests.remove(pool) {
+            self.timers.remove(&(former, pool.clone()));
+        }
+        if let Some(until) = until {
+            self.rests.insert(pool.clone(), until);
+            self.timers.insert((until, pool.clone()));
+        }
+    }
+}
+
+/// Changes the set only if that is needed, because a change copies parts of it.
+fn set(paths: &mut OrdSet<Path>, path: &Path, is_in: bool) {
+    match (paths.contains(path), is_in) {
+        (false, true) => _ = paths.insert(path.clone()),
+        (true, false) => _ = paths.remove(path),
+        (true, true) | (false, false) => {}
+    }
+}

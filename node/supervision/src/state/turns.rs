@@ -1,0 +1,150 @@
+//! Whether planned work may stop a run that serves. See `docs/rolling-updates.md#planned-work`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use pando_protocol::ids::{ChildId, NodeName, Path};
+use pando_protocol::spec::UpdatePolicy;
+
+use crate::state::cluster::{Cluster, FileArrival, Member, Run};
+use crate::state::groups::{colocated_by, group_of};
+use crate::state::queries::{is_drained, is_temporary};
+use crate::state::rollouts::ReplacementStage;
+use crate::state::subtree::{entries_within, within};
+use crate::versions::RULES_7;
+
+/// A search for members that wait for each other gives up after so many.
+const MAX_WAITERS: usize = 64;
+
+/// Why a run that serves is not stopped yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    /// This worker of its pool does not serve, or is on trial.
+    Away(Path),
+    /// The last worker that had its turn must stay healthy until this time.
+    Rest(Duration),
+    /// This spare worker does not serve yet.
+    Spare(Path),
+    /// Its next run could not start, because this dependency is not ready.
+    Dependency(Path),
+    /// This run depends on it, and leaves the drained node first.
+    Dependent(Path),
+    /// The files of this child have not arrived at this node, perhaps for a reason.
+    Files(Path, NodeName, Option<String>),
+}
+
+/// The pool of which this is a worker.
+pub(crate) fn pool_of<'c>(cluster: &'c Cluster, worker: &Path) -> Option<&'c Path> {
+    worker.index()?;
+    cluster.above(worker).next().filter(|(_, above)| above.is_pool).map(|(pool, _)| pool)
+}
+
+/// The pool of a worker, or else the child itself.
+pub(crate) fn turn_taker(cluster: &Cluster, path: &Path) -> Path {
+    pool_of(cluster, path).unwrap_or(path).clone()
+}
+
+/// The key `update` that covers a member.
+pub(crate) fn update_policy(cluster: &Cluster, path: &Path) -> Option<UpdatePolicy> {
+    cluster.policies(path)?.update_of(path).copied()
+}
+
+/// The pace of restarts and moves. Without the key `update`, one worker goes at a time, and being ready is enough.
+pub(crate) fn pace_of(cluster: &Cluster, pool: &Path) -> UpdatePolicy {
+    update_policy(cluster, pool).unwrap_or(UpdatePolicy { healthy_for: Duration::ZERO, ..UpdatePolicy::default() })
+}
+
+/// Whether this run has to leave a drained node, and must wait for its turn in its pool.
+pub(crate) fn leaves_in_turn(cluster: &Cluster, path: &Path, run: &Run) -> bool {
+    run.serves()
+        && cluster.follows(RULES_7)
+        && is_drained(cluster, &run.node)
+        && pool_of(cluster, path).is_some()
+        && colocated_by(cluster, path).is_none()
+        && !is_temporary(cluster, path)
+}
+
+/// The workers of a pool that are on trial in an update which has not halted.
+pub(crate) fn on_trial<'c>(cluster: &'c Cluster, pool: &'c Path) -> impl Iterator<Item = &'c Path> {
+    let scope = entries_within(&cluster.rollouts.processes, pool).next().map(|(_, replacement)| &replacement.scope);
+    let scope = scope.filter(|scope| cluster.rollouts.scopes.get(*scope).is_some_and(|one| one.halted.is_none()));
+    let queue = scope.and_then(|scope| cluster.rollouts.queues.get(scope)).into_iter().flat_map(|all| &all.on_trial);
+    queue.map(|(_, path)| path).filter(|path| path.is_within(pool))
+}
+
+/// The workers that take up the turns of a pool. It lists at most `most`.
+pub(crate) fn busy_workers<'c>(cluster: &'c Cluster, pool: &'c Path, most: u32) -> Vec<&'c Path> {
+    let away = &cluster.index.turns.away;
+    let others = on_trial(cluster, pool).filter(|path| !away.contains(*path));
+    within(away, pool).chain(others).take(most as usize).collect()
+}
+
+/// The paths under which a pool with this `extra` has its spare workers.
+pub(crate) fn spare_paths(cluster: &Cluster, pool: &Path, extra: u32) -> Vec<Path> {
+    let Some(count) = (extra > 0).then(|| cluster.pool_size(pool)).flatten() else { return Vec::new() };
+    (count..count + extra).map(|index| pool.child(&ChildId::index(index))).collect()
+}
+
+/// The first spare worker that cannot stand in for another yet. An operator who stops it does without it.
+pub(crate) fn missing_spare(cluster: &Cluster, pool: &Path, extra: u32) -> Option<Path> {
+    let is_wanted = |spare: &Path| !cluster.member(spare).is_some_and(Member::is_held);
+    spare_paths(cluster, pool, extra).into_iter().filter(is_wanted).find(|spare| {
+        let is_on_trial = matches!(cluster.rollouts.stage(spare), Some(ReplacementStage::OnTrial { .. }));
+        cluster.healthy_run(spare).is_none() || (is_on_trial && on_trial(cluster, pool).any(|path| path == spare))
+    })
+}
+
+/// What keeps the next worker of a pool from its turn to restart or move.
+pub(crate) fn obstacle_in_pool(cluster: &Cluster, pool: &Path) -> Option<Obstacle> {
+    let pace = pace_of(cluster, pool);
+    let busy = busy_workers(cluster, pool, pace.at_once);
+    if busy.len() == pace.at_once as usize {
+        return busy.first().map(|path| Obstacle::Away((*path).clone()));
+    }
+    cluster.supervisor(pool)?.rests_until.map(Obstacle::Rest)
+}
+
+/// What keeps a run from being stopped, whatever the rest of its pool does.
+pub(crate) fn own_obstacle(cluster: &Cluster, path: &Path) -> Option<Obstacle> {
+    let run = cluster.run(path).filter(|run| run.serves() && cluster.follows(RULES_7))?;
+    if let Some(missing) = cluster.missing_dependency(path) {
+        return Some(Obstacle::Dependency(missing));
+    }
+    is_drained(cluster, &run.node).then(|| awaited_dependent(cluster, path, run))?.map(Obstacle::Dependent)
+}
+
+/// The wait for the files of a run at its destination.
+pub(crate) fn awaited_files(cluster: &Cluster, path: &Path) -> Option<Obstacle> {
+    let destination = cluster.run(path).filter(|run| run.serves())?.destination()?;
+    let problem = match &destination.files {
+        FileArrival::Arrived => return None,
+        FileArrival::Awaited => None,
+        FileArrival::Failed(why) => Some(why.clone()),
+    };
+    Some(Obstacle::Files(path.clone(), destination.node.clone(), problem))
+}
+
+/// A run on the same node that depends on this one. Groups can depend on each other, and then none of them waits.
+fn awaited_dependent(cluster: &Cluster, path: &Path, run: &Run) -> Option<Path> {
+    cluster.dependents_of(path).next()?;
+    let here = &cluster.session(&run.node, run.session)?.assigned;
+    let unit = |path: &Path| group_of(cluster, path).unwrap_or_else(|| path.clone());
+    let runs_of_dependents = |of: &Path| -> Option<Path> {
+        let mut runs = cluster.dependents_of(of).flat_map(|holder| within(here, holder));
+        runs.find(|other| cluster.run(other).is_some_and(|run| !run.is_gated()) && unit(other) != unit(of)).cloned()
+    };
+    let dependent = runs_of_dependents(path)?;
+    let Some(group) = group_of(cluster, path) else { return Some(dependent) };
+    let (mut seen, mut open) = (BTreeSet::new(), vec![group.clone()]);
+    while let Some(at) = open.pop() {
+        for waiter in cluster.dependents_of(&at).flat_map(|holder| within(here, holder).take(1)).map(unit) {
+            if (waiter == group && at != group) || seen.len() > MAX_WAITERS {
+                return None;
+            }
+            if seen.insert(waiter.clone()) {
+                open.push(waiter);
+            }
+        }
+    }
+    Some(dependent)
+}

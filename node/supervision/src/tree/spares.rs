@@ -1,0 +1,105 @@
+//! `update.extra`: a pool has spare workers for the time of planned work.
+
+use std::sync::Arc;
+
+use pando_protocol::ids::{ChildId, Path};
+use pando_protocol::spec::{ChildSpec, ProcessSpec, Work};
+
+use crate::state::cluster::{Cluster, Run};
+use crate::state::event_facts::EventFacts;
+use crate::state::queries::goes_on;
+use crate::state::rollouts::{Replacement, ReplacementStage};
+use crate::state::subtree::{entries_within, within};
+use crate::state::transition::Transition;
+use crate::state::turns::{busy_workers, missing_spare, spare_paths};
+use crate::tree::isolation::start_if_wanted;
+use crate::tree::rollouts::{leave_rollout, running};
+use crate::tree::specs::ensure_room_for;
+
+impl Transition<'_> {
+    /// Starts the spare workers that a pool lacks, and returns whether all of them can stand in for other workers.
+    pub fn provide_spares(&mut self, pool: &Path, extra: u32) -> bool {
+        let paths = spare_paths(self.cluster, pool, extra);
+        let Some(spec) = spec_of_spares(self.cluster, pool).filter(|_| !paths.is_empty()).cloned() else { return true };
+        let mut has_version = true;
+        for path in &paths {
+            if self.cluster.member(path).is_none() && goes_on(self.cluster, pool) {
+                self.add_spare(pool, path, &spec);
+            }
+            let is_right = self.cluster.member(path).is_some_and(|member| !member.removed && member.is_spare())
+                && self.cluster.process(path).is_some_and(|process| process.spec == spec);
+            if is_right {
+                self.put_spare_on_trial(pool, path);
+            }
+            has_version &= is_right;
+        }
+        has_version && missing_spare(self.cluster, pool, extra).is_none()
+    }
+
+    fn add_spare(&mut self, pool: &Path, path: &Path, spec: &Arc<ProcessSpec>) {
+        let (Some(of_pool), Some(index)) = (self.cluster.child_spec(pool), path.index()) else { return };
+        if ensure_room_for(self.cluster, 1).is_err() {
+            return;
+        }
+        let child = ChildSpec { id: ChildId::index(index), work: Work::Process(spec.clone()), ..*of_pool };
+        self.put_child(path, &child);
+        self.process(path).is_spare = true;
+        self.cluster.index.siblings.forget(pool);
+        self.supervisor(pool).children.push(child.id);
+        self.report(path, None, EventFacts::SpareAdded);
+        start_if_wanted(self, path);
+    }
+
+    /// A spare worker of the new version is the first one that an update tries.
+    fn put_spare_on_trial(&mut self, pool: &Path, spare: &Path) {
+        let Some(scope) = unfinished_update(self.cluster, pool).cloned() else { return };
+        let Some(rollout) = running(self.cluster, &scope).filter(|_| self.cluster.rollouts.stage(spare).is_none())
+        else {
+            return;
+        };
+        let stage = ReplacementStage::OnTrial { deadline: self.now() + rollout.policy.within, passes: None };
+        self.cluster.rollouts.set_process(spare, Replacement::new(scope, u32::MAX, stage));
+        self.to_pace.insert(spare.clone());
+    }
+
+    /// Removes the spare workers of a pool that stand in for nobody, and that no further turn can use.
+    pub fn dismiss_spares(&mut self, pool: &Path) {
+        self.update_index();
+        let (cluster, turns) = (&*self.cluster, &self.cluster.index.turns);
+        let Some(supervisor) = cluster.supervisor(pool).filter(|supervisor| supervisor.is_pool) else { return };
+        let spares: Vec<&Path> = within(&turns.spares, pool).collect();
+        if spares.is_empty() {
+            return;
+        }
+        let is_regular = |worker: &Path| !turns.spares.contains(worker);
+        let stands_in = supervisor.rests_until.is_some()
+            || busy_workers(cluster, pool, spares.len() as u32 + 1).into_iter().any(is_regular);
+        let has_work = turns.waiting(pool).any(is_regular)
+            || unfinished_update(cluster, pool).is_some_and(|scope| running(cluster, scope).is_some());
+        let spec = spec_of_spares(cluster, pool);
+        let is_of_use = |spare: &Path| {
+            let has_version = cluster.process(spare).map(|process| &process.spec) == spec;
+            (stands_in && cluster.run(spare).is_some_and(Run::serves)) || (has_work && has_version)
+        };
+        let useless: Vec<Path> = spares.into_iter().filter(|spare| !is_of_use(spare)).cloned().collect();
+        for spare in useless {
+            self.report(&spare, None, EventFacts::SpareRemoved);
+            leave_rollout(self, &spare);
+            self.remove(&spare, None);
+        }
+    }
+}
+
+/// The scope of the update that has yet to replace a worker of this pool.
+fn unfinished_update<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Path> {
+    let mut workers = entries_within(&cluster.rollouts.processes, pool).map(|(_, replacement)| replacement);
+    workers.find(|one| matches!(one.stage, ReplacementStage::Outdated { .. })).map(|one| &one.scope)
+}
+
+/// The newest spec of a pool. If its update has halted, this is the spec of the workers that were left as they were.
+fn spec_of_spares<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<&'c Arc<ProcessSpec>> {
+    let mut workers = entries_within(&cluster.rollouts.processes, pool).peekable();
+    let has_halted = workers.peek().is_some_and(|(_, first)| running(cluster, &first.scope).is_none());
+    let old = has_halted.then(|| workers.find(|(_, one)| matches!(one.stage, ReplacementStage::Outdated { .. })));
+    old.flatten().and_then(|(path, _)| Some(&cluster.process(path)?.spec)).or_else(|| cluster.wanted_spec(pool))
+}

@@ -1,0 +1,160 @@
+//! Turns local files into the pieces of a package, without holding more than one piece in memory.
+//!
+//! A piece ends at a place that depends on the name of a file and on the position in it. So a change to one file
+//! changes only the pieces around it, and the others need not be sent again.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use tar::{Builder, EntryType, Header};
+
+use super::scan::{Entry, EntryKind, unreadable};
+use crate::files::{Checksum, MAX_SENT_FILE};
+
+/// A piece ends at the first suitable place after so many bytes.
+const SHORTEST_PIECE: usize = MAX_SENT_FILE / 2;
+/// Within a file, a piece may end at each multiple of this.
+const BLOCK: u64 = 512 << 10;
+/// A piece may end before one in so many small files.
+const FILES_BETWEEN_PLACES: u8 = 16;
+
+/// A package whose content is on the disk of the client.
+#[derive(Debug, Clone)]
+pub struct LocalPackage {
+    /// The file or folder that the spec names.
+    pub path: PathBuf,
+    /// The checksum and the length of each piece.
+    pub pieces: Vec<(Checksum, usize)>,
+    /// What is packed into a tar archive. It is `None` if the file is sent as it is.
+    pub(super) entries: Option<Vec<Entry>>,
+}
+
+impl LocalPackage {
+    /// Reads the files once, to learn the checksums.
+    pub(super) fn new(path: PathBuf, entries: Option<Vec<Entry>>) -> Result<Self, String> {
+        let (mut package, mut pieces) = (Self { path, pieces: Vec::new(), entries }, Vec::new());
+        package.cut(&mut |piece| {
+            pieces.push((Checksum::of(&piece), piece.len()));
+            Ok(())
+        })?;
+        package.pieces = pieces;
+        Ok(package)
+    }
+
+    /// Reads the files again, and passes each piece to `take` until that returns false. This blocks.
+    ///
+    /// # Errors
+    /// A file cannot be read, or has changed since the spec was read.
+    pub fn read(&self, mut take: impl FnMut(Checksum, Bytes) -> bool) -> Result<(), String> {
+        let (mut expected, mut is_stopped) = (self.pieces.iter(), false);
+        let read = self.cut(&mut |piece| {
+            let checksum = Checksum::of(&piece);
+            if expected.next().map(|(known, _)| *known) != Some(checksum) {
+                return Err(io::Error::other(CHANGED));
+            }
+            is_stopped = !take(checksum, piece.into());
+            if is_stopped { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
+        });
+        if is_stopped { Ok(()) } else { read }
+    }
+
+    fn cut(&self, take: &mut dyn FnMut(Vec<u8>) -> io::Result<()>) -> Result<(), String> {
+        let mut cutter = Cutter { piece: Vec::new(), take, has_failed: false };
+        let whole = |error| unreadable(&self.path, &error);
+        match &self.entries {
+            None => {
+                File::open(&self.path).and_then(|mut file| io::copy(&mut file, &mut cutter)).map_err(whole)?;
+            }
+            Some(entries) => {
+                let mut archive = Builder::new(&mut cutter);
+                for entry in entries {
+                    append(&mut archive, entry).map_err(|error| match archive.get_ref().has_failed {
+                        true => whole(error),
+                        false => unreadable(&entry.path, &error),
+                    })?;
+                }
+                archive.finish().map_err(whole)?;
+            }
+        }
+        cutter.end_piece().map_err(whole)
+    }
+}
+
+const CHANGED: &str = "it has changed while it was sent: run the command again";
+
+fn append(archive: &mut Builder<&mut Cutter<'_>>, Entry { path, name, mode, kind }: &Entry) -> io::Result<()> {
+    let mut header = Header::new_gnu();
+    header.set_mode(*mode);
+    header.set_size(0);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(0);
+    let is_large = matches!(kind, EntryKind::File { bytes } if *bytes >= BLOCK);
+    if is_large || Checksum::of(name.as_bytes()).0[0].is_multiple_of(FILES_BETWEEN_PLACES) {
+        archive.get_mut().may_end_piece()?;
+    }
+    match kind {
+        EntryKind::Folder { .. } => {
+            header.set_entry_type(EntryType::Directory);
+            archive.append_data(&mut header, name, io::empty())
+        }
+        EntryKind::Link { target } => {
+            header.set_entry_type(EntryType::Symlink);
+            archive.append_link(&mut header, name, target)
+        }
+        EntryKind::File { bytes } => {
+            // The header goes first, and the content follows in blocks between which a piece may end.
+            header.set_size(*bytes);
+            archive.append_data(&mut header, name, io::empty())?;
+            let (mut file, cutter, mut left) = (File::open(path)?, archive.get_mut(), *bytes);
+            while left > 0 {
+                match io::copy(&mut (&mut file).take(left.min(BLOCK)), cutter)? {
+                    0 => return Err(io::Error::other(CHANGED)),
+                    copied => left -= copied,
+                }
+                if left > 0 {
+                    cutter.may_end_piece()?;
+                }
+            }
+            cutter.write_all(&[0; 512][..(bytes.next_multiple_of(512) - bytes) as usize])
+        }
+    }
+}
+
+/// Collects a stream into pieces.
+struct Cutter<'t> {
+    piece: Vec<u8>,
+    take: &'t mut dyn FnMut(Vec<u8>) -> io::Result<()>,
+    /// Whether a piece was refused. The archive writes its end when it is dropped, which must not make another piece.
+    has_failed: bool,
+}
+
+impl Cutter<'_> {
+    fn may_end_piece(&mut self) -> io::Result<()> {
+        if self.piece.len() >= SHORTEST_PIECE { self.end_piece() } else { Ok(()) }
+    }
+
+    fn end_piece(&mut self) -> io::Result<()> {
+        if self.piece.is_empty() || self.has_failed {
+            return Ok(());
+        }
+        (self.take)(std::mem::take(&mut self.piece)).inspect_err(|_| self.has_failed = true)
+    }
+}
+
+impl Write for Cutter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.piece.len() == MAX_SENT_FILE {
+            self.end_piece()?;
+        }
+        let length = bytes.len().min(MAX_SENT_FILE - self.piece.len());
+        self.piece.extend_from_slice(&bytes[..length]);
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

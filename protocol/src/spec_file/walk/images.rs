@@ -1,0 +1,59 @@
+//! The keys `image` and `mounts`.
+
+use super::super::document::{Element, ElementValue};
+use super::super::keys::{self, MemberKeys};
+use super::super::values::{SpecReader, TableEntries};
+use crate::package::{Image, Mount, PackageKind};
+use crate::spec::{Command, ProcessSpec};
+
+impl SpecReader<'_> {
+    pub fn image(&mut self, element: &Element, process: &mut ProcessSpec) -> Option<()> {
+        let expected = "the path of an archive such as \"app.tar\", or a table such as { from = \"https://...\", sha256 = \"...\" }";
+        let entry = self.entry_keys(element, "image", keys::IMAGE, expected)?;
+        let resolved = self.resolve_archive(&entry, String::new(), PackageKind::Image).map_err(|why| {
+            let advice = "; Pando does not pull from registries, so save the image first: docker save -o app.tar NAME";
+            if why.starts_with("there is no file") { why + advice } else { why }
+        });
+        process.image = Some(Box::new(Image::new(self.unless_refused(element, &entry, resolved)?)));
+        process.download_headers.extend(entry.into_download_headers());
+        Some(())
+    }
+
+    pub fn mounts(&mut self, element: &Element) -> Option<Vec<Mount>> {
+        let items = self.array(element, "an array of mounts such as [\"/srv/data:/data\"]")?;
+        Some(items.iter().filter_map(|item| self.mount(item)).collect())
+    }
+
+    /// A text is written as for Docker. Without a second path, the container has the same one as the node.
+    fn mount(&mut self, element: &Element) -> Option<Mount> {
+        const EXPECTED: &str = "a text such as \"/srv/data:/data:ro\", or a table with from, to and read_only";
+        let ElementValue::Text(text) = &element.value else {
+            let (mount, fields) = self.subtable(element, "mounts", keys::MOUNT, EXPECTED)?;
+            return Some(if fields.get("to").is_some() { mount } else { Mount { to: mount.from.clone(), ..mount } });
+        };
+        let (from, to, access) = match Vec::from_iter(text.split(':').map(str::trim))[..] {
+            [both] => (both, both, "rw"),
+            [both, access @ ("ro" | "rw")] => (both, both, access),
+            [from, to] => (from, to, "rw"),
+            [from, to, access @ ("ro" | "rw")] => (from, to, access),
+            _ => {
+                self.wrong(element, EXPECTED);
+                return None;
+            }
+        };
+        Some(Mount { from: from.into(), to: to.into(), read_only: access == "ro" })
+    }
+
+    /// Gives the image its mounts, and lets it say what to run if the child has no command.
+    pub fn complete_image(&mut self, fields: TableEntries<'_>, MemberKeys { process, mounts, .. }: &mut MemberKeys) {
+        if let Some(entry) = fields.entry("mounts").filter(|_| fields.get("image").is_none()) {
+            self.refuse(&entry.key_span, "only a container has mounts: add image, or remove this key");
+        }
+        if let Some(image) = &mut process.image {
+            image.mounts = std::mem::take(mounts);
+            if fields.get("command").is_none() {
+                process.command = Command { program: String::new(), args: Vec::new() };
+            }
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! What pipelines learn about a deploy, and programs that are sent with their spec.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use pando_protocol::client::identity::Role;
+
+use super::{Ran, one_node, pando, spec_file};
+
+const SITE: &str = r#"
+name = "site"
+variables = { key = { required = true } }
+
+[[children]]
+id = "web"
+command = ["sleep", "infinity"]
+env = { KEY = "${var.key}" }
+count = 2
+update = { healthy_for = "100ms" }
+"#;
+
+#[tokio::test]
+async fn one_spec_is_checked_applied_compared_and_printed_under_another_name() {
+    let cluster = one_node().await;
+    spec_file(&cluster, "site.toml", SITE);
+    pando(&cluster, "check site.toml").with_code(2);
+    pando(&cluster, "apply site.toml --name staging --var key=first --wait").with_code(0);
+    let diff = pando(&cluster, "diff site.toml --name staging --var key=second --exit-code").with_code(1);
+    assert!(diff.stdout.contains(r#"env.KEY: "first" -> "second""#), "{diff:#?}");
+    spec_file(&cluster, "printed.toml", &pando(&cluster, "spec staging").with_code(0).stdout);
+    pando(&cluster, "diff printed.toml --exit-code").with_code(0);
+
+    pando(&cluster, "scale staging/web 3").with_code(0);
+    pando(&cluster, "apply site.toml --name staging --var key=second --keep-size --wait").with_code(0);
+    pando(&cluster, "restart staging/web --wait").with_code(0);
+    assert_eq!(cluster.history("/staging/web/2").await.len(), 2);
+
+    cluster.issue("eve", Role::Viewer);
+    let viewer = cluster.folder().join("eve").display().to_string();
+    let shown = Ran::of(&cluster.cli(&["--identity", &viewer, "spec", "staging"])).with_code(0).stdout;
+    assert!(shown.contains("KEY") && !shown.contains("second"), "{shown}");
+}
+
+#[tokio::test]
+async fn apply_fails_with_the_cause_if_a_child_ends_abnormally_for_good() {
+    let cluster = one_node().await;
+    let migrate = "id = 'migrate'\ncommand = ['sh', '-c', 'exit 3']\nrestart = 'temporary'\nready.notify = true";
+    for dependent in ["", "[[children]]\nid = 'web'\ncommand = ['sleep', 'infinity']\nafter = 'migrate'"] {
+        spec_file(&cluster, "t.toml", &format!("name = 't'\n[[children]]\n{migrate}\n{dependent}"));
+        let failed = pando(&cluster, "apply t.toml --wait").with_code(1);
+        assert!(failed.stderr.contains("exit code 3"), "{failed:#?}");
+        pando(&cluster, "delete t --wait").with_code(0);
+    }
+}
+
+#[tokio::test]
+async fn a_large_folder_arrives_with_its_links_and_empty_folders_and_without_what_is_excluded() {
+    let cluster = one_node().await;
+    let app = cluster.folder().join("app");
+    fs::create_dir_all(app.join("tmp/pids")).unwrap();
+    fs::write(app.join("large"), Vec::from_iter((0..1_500_000_u32).flat_map(u32::to_le_bytes))).unwrap();
+    fs::write(app.join(".env"), "secret").unwrap();
+    symlink("large", app.join("link")).unwrap();
+    let test = format!("test -d app/tmp/pids -a -L app/link -a ! -e app/.env && cmp app/large {}/large", app.display());
+    let files = "files = [{ from = 'app', exclude = '.env', keep_links = true }]";
+    let child = format!("id = 'test'\njob = true\ncommand = ['sh', '-c', {test:?}]\n{files}");
+    spec_file(&cluster, "t.toml", &format!("name = 't'\n[[children]]\n{child}"));
+    pando(&cluster, "apply t.toml --wait").with_code(0);
+}

@@ -1,0 +1,68 @@
+//! Random sequences with planned work: spare workers, restarts in turn, moves, files, and pools on every node.
+
+use std::sync::Arc;
+
+use pando_protocol::deploy::{MoveGoal, PlannedChange};
+use pando_protocol::ids::Path;
+use pando_protocol::mail::Leftover;
+use pando_protocol::message::Change;
+use pando_protocol::on_demand::{OnDemand, Parameters};
+use pando_protocol::spec::{Pool, SupervisorSpec, Work};
+use pando_supervision::Cluster;
+use pando_supervision::placement::balance;
+
+use super::dice::Dice;
+use super::policies::{run_with, with_policies};
+use super::sim::Sim;
+
+/// Runs one sequence of at least `commands` commands, and then heals the cluster.
+///
+/// # Errors
+/// What does not hold, with the evidence.
+pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
+    run_with(seed, commands, |generator| {
+        generator.rewrite = with_planned_work;
+        generator.sim.announces_versions = true;
+    })
+}
+
+fn with_planned_work(dice: &mut Dice, cluster: &Cluster, change: Change) -> Change {
+    let is_pool = |path: &&Path| cluster.supervisor(path).is_some_and(|supervisor| supervisor.is_pool);
+    let pools: Vec<&Path> = cluster.members.keys().filter(is_pool).collect();
+    let nodes: Vec<_> = cluster.nodes.keys().collect();
+    let moves = |goal| Change::Planned(PlannedChange::Move(balance::moves(cluster, &goal)));
+    match (dice.below(12), dice.pick(&pools), dice.pick(&nodes)) {
+        (0 | 1, Some(pool), _) => return Change::Restart((*pool).clone()),
+        (2, Some(_), _) => return moves(MoveGoal::Rebalance(None)),
+        (3, Some(_), Some(node)) => return moves(MoveGoal::Leave((*node).clone())),
+        (4, Some(_), Some(node)) => return Change::Drain((*node).clone()),
+        _ => {}
+    }
+    match with_policies(dice, cluster, change) {
+        Change::Apply(mut spec) => {
+            let valid = spec.clone();
+            spec.policies.update.values_mut().for_each(|policy| policy.extra = [0, 1, 1, 2][dice.below(4)]);
+            put_pools_on_every_node(dice, &mut spec.root);
+            Change::Apply(if spec.check().is_ok() { spec } else { valid })
+        }
+        Change::Revert { tree, to, .. } if dice.once_in(2) => {
+            Change::Planned(PlannedChange::RevertKeepingSizes { tree, to, leftover: Leftover::Refuse })
+        }
+        other => other,
+    }
+}
+
+fn put_pools_on_every_node(dice: &mut Dice, spec: &mut SupervisorSpec) {
+    for child in &mut spec.children {
+        match &mut child.work {
+            Work::Supervisor(below) => put_pools_on_every_node(dice, below),
+            Work::Pool(Pool { process, count, .. }) if dice.once_in(5) => {
+                *count = 10;
+                let process = Arc::make_mut(process);
+                process.on_demand = Some(Box::new(OnDemand::Template(Parameters::default())));
+                process.on_every_node = true;
+            }
+            Work::Pool(_) | Work::Process(_) => {}
+        }
+    }
+}
