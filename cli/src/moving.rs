@@ -1,14 +1,16 @@
 //! Carries out moves: one pool or single child after the other, each until it serves again.
 
+use std::collections::BTreeMap;
+
 use pando_protocol::deploy::{Move, PlannedChange};
 use pando_protocol::ids::Path;
-use pando_protocol::message::Change;
+use pando_protocol::message::{Change, Freshness};
 use tokio::time::Instant;
 
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::waiting::WaitLimit;
-use crate::{output, waiting};
+use crate::{output, stderr, waiting};
 
 /// One line for each move.
 pub fn render(moves: &[Move]) -> String {
@@ -19,21 +21,29 @@ pub fn render(moves: &[Move]) -> String {
         .collect()
 }
 
-/// Makes the moves, and returns how many were asked for. The cluster itself lets the workers of a pool take turns.
+/// Makes the moves, and returns how many were made. The cluster itself lets the workers of a pool take turns.
 ///
 /// # Errors
 /// The cluster cannot be reached or refuses, or a child does not get ready within `limit`.
 pub async fn make(connection: &Connection, moves: &[Move], limit: WaitLimit) -> Result<usize, Failure> {
     let mut count = 0;
     for together in moves.chunk_by(|one, other| unit(&one.path) == unit(&other.path)) {
-        let changed = connection.change(Change::Planned(PlannedChange::Move(together.to_vec()))).await?;
-        let is_planned = |one: &&Move| changed.differences.iter().any(|planned| planned.path == one.path);
-        let planned: Vec<Move> = together.iter().filter(is_planned).cloned().collect();
-        if let Some(first) = planned.first() {
-            output::emit(&render(&planned))?;
-            waiting::until_whole(connection, &unit(&first.path), Instant::now(), limit).await?;
+        let at = unit(&together[0].path);
+        connection.change(Change::Planned(PlannedChange::Move(together.to_vec()))).await?;
+        output::emit(&render(together))?;
+        waiting::until_whole(connection, &at, Instant::now(), limit).await?;
+        let rows = connection.tree(Some(at), Freshness::Linearizable).await?.value;
+        let nodes: BTreeMap<&Path, _> = rows.iter().map(|row| (&row.path, row.node.as_ref())).collect();
+        for Move { path, from, to } in together {
+            if nodes.get(path) == Some(&Some(from)) {
+                stderr::say(format_args!(
+                    "pando: warning: {path} stays on {from}, because {to} could not take it or get its files: see \
+                     `pando explain {path}`"
+                ));
+            } else {
+                count += 1;
+            }
         }
-        count += planned.len();
     }
     Ok(count)
 }

@@ -5,6 +5,7 @@ use std::path::{Path as FilePath, PathBuf};
 
 use anyhow::anyhow;
 use clap::Args;
+use pando_protocol::added::DEPLOYING;
 use pando_protocol::ids::TreeName;
 use pando_protocol::message::Freshness;
 use pando_protocol::on_demand::assignments;
@@ -53,6 +54,18 @@ impl SpecInput {
         }
         Ok(sources)
     }
+}
+
+/// Leaves out the empty folders of small entries if the cluster cannot take them, so that such a spec still applies.
+///
+/// # Errors
+/// The cluster cannot be reached.
+pub async fn fit_to_rules(connection: &Connection, sources: &mut SpecSources) -> Result<(), Failure> {
+    if sources.has_empty_folders() && connection.cluster(Freshness::Stale).await?.value.rules < Some(DEPLOYING.since) {
+        sources.leave_out_empty_folders();
+        stderr::say(format_args!("pando: warning: empty folders are left out until all nodes are upgraded"));
+    }
+    Ok(())
 }
 
 /// Gives the pools of a spec the sizes that they have in the cluster.

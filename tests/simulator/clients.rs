@@ -8,9 +8,10 @@ use std::time::Duration;
 use pando_protocol::client::Client;
 use pando_protocol::client::identity::Identity;
 use pando_protocol::client::quic::{self, Tuning};
+use pando_protocol::deploy::{MoveGoal, PlannedChange};
 use pando_protocol::ids::NodeName;
 use pando_protocol::mail::NewMessage;
-use pando_protocol::message::{Call, Change, MemberChange};
+use pando_protocol::message::{Call, Change, Found, Freshness, MemberChange, Query, Reply};
 use pando_protocol::spec_file::{self, Format};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -29,6 +30,7 @@ pub const MAX_ATTEMPTS: u32 = 2;
 pub const MAX_NODE_LOSSES: u32 = 2;
 /// The children that must run at the end: three servers and two workers.
 pub const STEADY_CHILDREN: usize = 5;
+pub const SERVERS: &str = "/site/server";
 pub const MAILBOX: &str = "/mail/worker";
 
 const CALL_LIMIT: Duration = Duration::from_secs(5);
@@ -62,6 +64,8 @@ pub struct Clients {
     process: Process,
     client: Arc<Client>,
     tasks: Vec<JoinHandle<()>>,
+    /// The version of the servers that was deployed last.
+    version: Option<u64>,
     /// The names of acknowledged messages.
     acknowledged: (Sender<String>, Receiver<String>),
 }
@@ -78,7 +82,7 @@ impl Clients {
             Client::new(identity, endpoints).expect("endpoints").with_socket(endpoint)
         });
         let client = Arc::new(process.result(connect).expect("a client"));
-        Self { process, client, tasks: Vec::new(), acknowledged: channel() }
+        Self { process, client, tasks: Vec::new(), version: None, acknowledged: channel() }
     }
 
     pub fn apply_specs(&mut self, seconds: u64) {
@@ -116,6 +120,29 @@ impl Clients {
         self.act(async move |client| {
             if client.change(change, CALL_LIMIT).await.is_ok() {
                 _ = acknowledged.send(name);
+            }
+        });
+    }
+
+    /// Gives the servers the key `update`, and a new version if one is named. The pool then restarts if none is.
+    pub fn deploy(&mut self, version: Option<u64>, extra: u64) {
+        self.version = version.or(self.version);
+        let env = self.version.map(|version| format!("env.VERSION = {version}")).unwrap_or_default();
+        let text = format!("{}\nupdate = {{ healthy_for = '100ms', extra = {extra} }}\n{env}", specs(0)[0]);
+        let spec = spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|wrong| panic!("{wrong}"));
+        self.act(async move |client| {
+            if client.change(Change::Apply(spec), CALL_LIMIT).await.is_ok() && version.is_none() {
+                _ = client.change(Change::Restart(SERVERS.parse().expect("a path")), CALL_LIMIT).await;
+            }
+        });
+    }
+
+    pub fn move_servers_off(&mut self, node: usize) {
+        self.act(async move |client| {
+            let call = Call::Read { query: Query::Moves(MoveGoal::Leave(name(node))), freshness: Freshness::Stale };
+            if let Ok(Reply::Found { found: Found::Moves(mut moves), .. }) = client.call(call, CALL_LIMIT).await {
+                moves.retain(|one| one.path.as_str().starts_with(SERVERS));
+                _ = client.change(Change::Planned(PlannedChange::Move(moves)), CALL_LIMIT).await;
             }
         });
     }

@@ -18,6 +18,7 @@ mod machine;
 mod mail;
 mod network;
 mod obituaries;
+mod planned;
 mod process;
 mod random;
 mod safety;

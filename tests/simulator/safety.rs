@@ -62,6 +62,9 @@ impl Safety {
             if let Err(broken) = invariants::check(cluster) {
                 violate("the state is consistent", format!("at entry {applied}: {}", broken.join("; ")));
             }
+            if let Some((_, (_, earlier))) = self.states.range(..applied.index).next_back() {
+                crate::planned::takes_turns(earlier, cluster);
+            }
             self.mail.check(cluster, books);
             self.charges.note(cluster);
             self.states.insert(applied.index, (applied, cluster.clone()));

@@ -89,9 +89,15 @@ pub enum FaultKind {
     Drain,
     /// An operator makes the agent a voter, and removes it again at the end.
     Promote,
+    /// An operator deploys a new version of the servers, with `value` - 1 spare workers.
+    Update,
+    /// An operator restarts the pool of servers.
+    Restart,
+    /// An operator moves the servers off the machine, as before its upgrade.
+    Move,
 }
 
-const KINDS: [(FaultKind, &str); 20] = [
+const KINDS: [(FaultKind, &str); 23] = [
     (FaultKind::Kill, "kill"),
     (FaultKind::KillGuard, "kill-guard"),
     (FaultKind::Power, "power"),
@@ -112,6 +118,9 @@ const KINDS: [(FaultKind, &str); 20] = [
     (FaultKind::Transfer, "transfer"),
     (FaultKind::Drain, "drain"),
     (FaultKind::Promote, "promote"),
+    (FaultKind::Update, "update"),
+    (FaultKind::Restart, "restart"),
+    (FaultKind::Move, "move"),
 ];
 
 /// The machines that a fault hits.
@@ -167,6 +176,7 @@ pub fn draw(seed: u64, seconds: u64, only: &[FaultKind]) -> Vec<Fault> {
             SlowDisk => random.pick(&[40, 120, 250]),
             ClockJump => random.pick(&[2, 7_200]),
             Large => random.pick(&[200, 1_000]),
+            Update => random.pick(&[1, 2]),
             _ => 0,
         };
         faults.push(Fault { at, lasts, kind, target, value });
@@ -235,6 +245,7 @@ impl FaultKind {
         match self {
             Self::Cut | Self::OneWay | Self::Loss => 100,
             Self::Large => 1_000,
+            Self::Update => 3,
             Self::Thin | Self::SlowDisk | Self::ClockJump => 1_000_000,
             _ => 0,
         }

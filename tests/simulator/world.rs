@@ -16,7 +16,7 @@ use crate::random::Random;
 use crate::safety::Safety;
 use crate::schedule::{Fault, FaultKind, Setup, Target};
 use crate::surroundings::{Played, PlayedDisk, now, shared, trace, violate};
-use crate::{c_library, mail};
+use crate::{c_library, mail, planned};
 
 /// After its start, and after the last fault has ended, a cluster must be well within this many milliseconds.
 const RECOVERY_MS: u64 = 15_000;
@@ -119,6 +119,7 @@ impl World {
         for (name, _) in cluster.nodes.iter().filter(|(_, node)| node.drained) {
             self.availability.excuse(name.as_str()[1..].parse::<usize>().expect("a number") - 1, now());
         }
+        self.books.interrupted.retain(|(_, path)| !planned::is_stopped_for_it(cluster, path));
         self.availability.check(&self.machines, applied, is_sending, &mut self.books);
     }
 
@@ -162,6 +163,7 @@ impl World {
             () if voters < self.machines.len() - 1 => format!("{voters} voters have caught up"),
             () if phase == Phase::Joining => return None,
             () if steady.len() != STEADY_CHILDREN => format!("{} of {STEADY_CHILDREN} children run", steady.len()),
+            () if planned::is_under_way(cluster) => "planned work has not finished".into(),
             () if !self.clients.is_idle() => "a client still waits".into(),
             () if waiting > 0 => format!("{waiting} messages are not handled"),
             () if is_last && crashes <= MAX_RESTARTS => {
@@ -175,7 +177,7 @@ impl World {
     fn begin(&mut self, fault: Fault) {
         let (nodes, lasts) = (self.machines.len(), Duration::from_millis(fault.lasts));
         let targets = match fault.target {
-            _ if fault.kind == FaultKind::Large => 0..1,
+            _ if matches!(fault.kind, FaultKind::Large | FaultKind::Update | FaultKind::Restart) => 0..1,
             _ if fault.kind == FaultKind::Promote => nodes - 1..nodes,
             Target::Machine(index) => index..index + 1,
             Target::Leader => self.availability.leader..self.availability.leader + 1,
@@ -193,6 +195,10 @@ impl World {
                 FaultKind::Large => self.clients.send("large", fault.value as usize * 1_000, &mut self.books),
                 FaultKind::Drain => self.clients.drain(index, lasts),
                 FaultKind::Promote => self.clients.promote(index, lasts),
+                FaultKind::Update => self.clients.deploy(Some(fault.at), fault.value - 1),
+                // Older rules would restart all servers at once.
+                FaultKind::Restart if self.books.has_keys => self.clients.deploy(None, 0),
+                FaultKind::Move => self.clients.move_servers_off(index),
                 FaultKind::Transfer => {
                     self.clients.transfer(index);
                     if machine.votes() && index != self.availability.leader {
@@ -237,7 +243,10 @@ impl World {
                 | FaultKind::Large
                 | FaultKind::Transfer
                 | FaultKind::Drain
-                | FaultKind::Promote => {}
+                | FaultKind::Promote
+                | FaultKind::Update
+                | FaultKind::Restart
+                | FaultKind::Move => {}
             }
         }
     }

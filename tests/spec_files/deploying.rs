@@ -111,3 +111,14 @@ fn a_change_to_one_file_of_a_large_folder_leaves_most_pieces_as_they_are() {
     let new = pieces().into_iter().filter(|piece| !before.contains(piece)).count();
     assert!(before.len() > 6 && (1..=2).contains(&new), "{new} of {}", before.len());
 }
+
+#[test]
+fn a_small_folder_without_its_empty_folders_is_what_older_clusters_take() {
+    let (folder, text) = (tempfile::tempdir().unwrap(), format!("{CHILD}files = ['app']"));
+    fs::create_dir_all(folder.path().join("app/tmp/pids")).unwrap();
+    fs::write(folder.path().join("app/main.py"), "code").unwrap();
+    let mut sources = read(&folder, &text, &ReadOptions::default()).unwrap();
+    assert!(sources.has_empty_folders() && process(&sources.bundle.spec).packages.len() == 1);
+    sources.leave_out_empty_folders();
+    assert_eq!(sources.bundle.spec, spec_file::read(&folder.path().join("shop.toml")).unwrap());
+}

@@ -274,3 +274,45 @@ fn a_stopped_child_on_every_node_stays_stopped_when_its_node_returns() {
     world.advance(ms(5_000));
     assert_eq!(serving(&world), ["n1:a"]);
 }
+
+#[test]
+fn a_child_on_every_node_ends_on_a_drained_node_only_after_its_dependents() {
+    let spec = written("name = 't'", &[("proxy", "count = 'every_node'"), ("app", "after = 'proxy'")]);
+    let mut world = cluster(&["n1"], &spec);
+    drain(&mut world, "n1");
+    world.advance(ms(60_000));
+    assert!(world.is_ready("/t/proxy/n1") && world.is_ready("/t/app"));
+    world.join("n2", 100, &[]);
+    world.advance(ms(60_000));
+    assert_eq!(world.node_of("/t/app").as_deref(), Some("n2"));
+    assert!(world.sim.cluster.member(&path("/t/proxy/n1")).is_none());
+}
+
+#[test]
+fn a_node_that_joins_during_a_halted_update_gets_the_old_version() {
+    let spec = |version: &str| {
+        let keys = format!("count = 'every_node'\nready.notify = true\nenv.V = '{version}'\nupdate = {{}}");
+        written("name = 't'", &[("web", &keys)])
+    };
+    let mut world = cluster(&["n1", "n2"], &spec("a"));
+    world.change(Change::Apply(spec(BROKEN))).unwrap();
+    fewest_serving(&mut world, 60);
+    world.join("n3", 100, &[]);
+    fewest_serving(&mut world, 20);
+    assert_eq!(serving(&world), ["n2:a", "n3:a"]);
+    world.change(Change::Apply(spec("b"))).unwrap();
+    fewest_serving(&mut world, 120);
+    assert_eq!(serving(&world), ["n1:b", "n2:b", "n3:b"]);
+}
+
+#[test]
+fn a_spare_worker_of_the_old_version_does_not_wait_for_a_dependency_of_the_new_one() {
+    let mut world = cluster(&["n1"], &web("a", 1, "update.extra = 1"));
+    let new = format!("count = 1\nready.notify = true\nenv.V = '{BROKEN}'\nupdate.extra = 1\nafter = 'cache'");
+    world.change(Change::Apply(written("name = 't'", &[("cache", "env.V = 'a'"), ("web", &new)]))).unwrap();
+    fewest_serving(&mut world, 60);
+    world.stop("/t/cache");
+    world.join("n2", 100, &[]);
+    drain(&mut world, "n1");
+    assert_eq!((fewest_serving(&mut world, 60), serving(&world)), (1, vec!["n2:a".to_owned()]));
+}

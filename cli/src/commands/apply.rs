@@ -13,7 +13,7 @@ use crate::commands::job::NextTimes;
 use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::spec_input::{SpecInput, keep_sizes, warn_about_labels};
+use crate::spec_input::{SpecInput, fit_to_rules, keep_sizes, warn_about_labels};
 use crate::values::LeftoverFlags;
 use crate::waiting::WaitLimit;
 use crate::{advice, differences, human, output, stderr, waiting};
@@ -47,8 +47,9 @@ impl ApplyCommand {
     /// # Errors
     /// The file is wrong, or the cluster refuses it, cannot be reached, or does not become whole.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let sources = self.input.read()?;
+        let mut sources = self.input.read()?;
         with(target, async |connection| {
+            fit_to_rules(connection, &mut sources).await?;
             if self.dry_run {
                 show_differences(connection, sources.bundle.spec, self.keep_size, Reading::default()).await.map(drop)
             } else {

@@ -15,7 +15,7 @@ use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::output::OutputFormat;
-use crate::spec_input::{SpecInput, keep_sizes, warn_about_labels};
+use crate::spec_input::{SpecInput, fit_to_rules, keep_sizes, warn_about_labels};
 use crate::{differences, output};
 
 /// Shows what applying a spec file would change, with the old and the new values
@@ -46,9 +46,11 @@ impl DiffCommand {
     /// # Errors
     /// The file is wrong, or the cluster cannot be reached. With `--exit-code`, also if something differs.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
-        let spec = self.input.read()?.bundle.spec;
-        let differs =
-            with(target, async |connection| show_differences(connection, spec, self.keep_size, self.reading).await);
+        let mut sources = self.input.read()?;
+        let differs = with(target, async |connection| {
+            fit_to_rules(connection, &mut sources).await?;
+            show_differences(connection, sources.bundle.spec, self.keep_size, self.reading).await
+        });
         if differs.await? && self.exit_code { Err(Failure::said(Code::Failed)) } else { Ok(()) }
     }
 }

@@ -61,6 +61,7 @@ impl RunCommand {
     }
 
     async fn attempts(&self, connection: &Connection, mut sources: SpecSources, time: Duration) -> Result<u8, Failure> {
+        crate::spec_input::fit_to_rules(connection, &mut sources).await?;
         connection.send_files(&sources).await?;
         let mut interrupts = Interrupts::catch().map_err(Failure::failed)?;
         let most = self.retry.unwrap_or(0);

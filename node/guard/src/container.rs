@@ -42,6 +42,10 @@ pub const CONTENT_FOLDER: &str = "content";
 const RECORDS: &str = "/run/pando-runc";
 /// The exit code if the container cannot be prepared. Docker uses the same.
 const CANNOT_START: i32 = 125;
+/// The first byte of a report to the reaper. A sentence follows.
+pub(crate) const FAILURE_TAG: u8 = u8::MAX;
+/// The beginning of the names of the variables that are meant for the container.
+const INSIDE: &str = "INSIDE_";
 
 /// What an image says about its process.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,9 +116,18 @@ pub fn find_runc() -> Result<PathBuf, &'static str> {
 
 /// Becomes runc, or says why not and exits. `arguments` follow the word `container`.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ! {
+    let reaper = sys::take_handed_on();
     let Err(why) = become_runc(&Vec::from_iter(arguments.map(|word| word.to_string_lossy().into_owned())));
-    eprintln!("pando: the container cannot start: {why}");
+    if reaper.is_none_or(|pipe| rustix::io::write(pipe, &[&[FAILURE_TAG], why.as_bytes()].concat()).is_err()) {
+        eprintln!("pando: the container cannot start: {why}");
+    }
     std::process::exit(CANNOT_START)
+}
+
+/// Renames the variables of a container, so that one such as `LD_PRELOAD` has no effect outside it. The mark stays too.
+pub(crate) fn wrap_variables(environment: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+    let mark = environment.iter().find(|entry| entry.starts_with(format!("{MARK_VARIABLE}=").as_bytes())).cloned();
+    environment.into_iter().map(|entry| [INSIDE.as_bytes(), &entry].concat()).chain(mark).collect()
 }
 
 fn become_runc(arguments: &[String]) -> Result<Infallible, String> {

@@ -10,6 +10,7 @@ use std::path::Path;
 use rustix::process::{Pid, Resource, Rlimit, Signal};
 
 use super::confinement::PreparedConfinement;
+use super::container;
 use super::marks::{self, MARK_VARIABLE};
 use super::messages::StartOrder;
 use super::sys::{self, Strings};
@@ -31,6 +32,7 @@ pub struct PreparedProgram {
     mark: u64,
     confinement: PreparedConfinement,
     is_probe: bool,
+    is_container: bool,
 }
 
 /// The search path for a program whose name has no slash.
@@ -84,6 +86,9 @@ impl PreparedProgram {
         let name = order.command.first().filter(|name| !name.is_empty()).ok_or("the command is empty")?;
         let mut environment = order.environment.clone();
         let confinement = PreparedConfinement::prepare(order, output, &mut environment)?;
+        if order.confinement.is_container {
+            environment = container::wrap_variables(environment);
+        }
         let search_path = (!name.contains('/')).then(|| variable(&environment, b"PATH="));
         let candidates = match search_path {
             None => vec![text(name.as_bytes())?],
@@ -103,6 +108,7 @@ impl PreparedProgram {
             make_folder: order.make_folder,
             confinement,
             is_probe: order.run.probe > 0,
+            is_container: order.confinement.is_container,
             mark: marks::limit_of(variable(&order.environment, format!("{MARK_VARIABLE}=").as_bytes())),
         })
     }
@@ -138,6 +144,12 @@ impl PreparedProgram {
         }
         self.confinement.apply_umask();
         sys::reset_signals();
+        // The start of a container has succeeded only when `pando-node container` has become runc.
+        if self.is_container
+            && let Err(error) = sys::hand_on(surroundings.failure)
+        {
+            return (ExecStep::Isolation, error);
+        }
         let mut worst = io::Error::from_raw_os_error(libc::ENOENT);
         for candidate in &self.candidates {
             let error = sys::exec(candidate, &self.arguments, &self.environment);
@@ -182,6 +194,9 @@ impl PreparedProgram {
     /// Turns the report of [`PreparedProgram::become_it`] into an error message. Returns `None` for an empty report.
     pub fn failure(&self, report: &[u8]) -> Option<String> {
         let (step, errno) = report.split_first()?;
+        if *step == container::FAILURE_TAG {
+            return Some(format!("the container cannot start: {}", String::from_utf8_lossy(errno)));
+        }
         let errno = i32::from_ne_bytes(errno.get(..4)?.try_into().ok()?);
         let error = io::Error::from_raw_os_error(errno);
         let (name, hint) = (quoted_if_needed(&self.name), shell_hint(&self.name));

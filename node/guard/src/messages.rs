@@ -214,6 +214,8 @@ pub struct Confinement {
     pub variable_files: Vec<String>,
     /// The variables that only come from the node's own environment, so that such a file may replace them.
     pub inherited: Vec<String>,
+    /// Whether the command is `pando-node container`.
+    pub is_container: bool,
     /// The limits. A probe has none.
     pub limits: ResourceLimits,
     /// The cgroup to create. A probe has none.

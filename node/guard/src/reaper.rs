@@ -269,7 +269,7 @@ impl<'a> Reaper<'a> {
     /// Checks the result of the exec. The pipe closes if the program runs, and carries the reason if it does not.
     fn look_for_failure(&mut self) {
         let Some(failure) = &self.failure else { return };
-        let mut report = [0; 8];
+        let mut report = [0; 1_024];
         match rustix::io::read(failure, &mut report) {
             Err(_) => return,
             Ok(0) => {

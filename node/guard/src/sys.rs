@@ -19,6 +19,23 @@ pub(crate) fn unshare_mounts() -> io::Result<()> {
     if unsafe { libc::unshare(libc::CLONE_NEWNS) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// The descriptor that [`hand_on`] passes to the next program.
+const HANDED_ON: RawFd = 3;
+
+/// Lets a descriptor survive the next exec. Call this only directly before that exec.
+pub(crate) fn hand_on(descriptor: &OwnedFd) -> io::Result<()> {
+    // SAFETY: the exec would close whatever has this number now.
+    let is_done =
+        unsafe { libc::dup2(descriptor.as_raw_fd(), HANDED_ON) >= 0 && libc::fcntl(HANDED_ON, libc::F_SETFD, 0) == 0 };
+    if is_done { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Takes what [`hand_on`] has passed, so that the next exec closes it. Call this once, before any file is opened.
+pub(crate) fn take_handed_on() -> Option<OwnedFd> {
+    // SAFETY: the first call fails unless the descriptor is open, and nothing else in this process owns it yet.
+    unsafe { (libc::fcntl(HANDED_ON, libc::F_SETFD, libc::FD_CLOEXEC) == 0).then(|| OwnedFd::from_raw_fd(HANDED_ON)) }
+}
+
 /// Which side of a fork this is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fork {

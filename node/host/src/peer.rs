@@ -192,7 +192,7 @@ impl Peers {
         );
         let lane = match call {
             _ if is_routine => Lane::Session,
-            PeerCall::Task(_) => Lane::Bulk,
+            PeerCall::Task(_) | PeerCall::Files(PeerFileCall::Put(_) | PeerFileCall::Get(_)) => Lane::Bulk,
             _ => Lane::Call,
         };
         self.call(lane, Channel::Peer, name, address, call, limit).await

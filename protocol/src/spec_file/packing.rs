@@ -60,6 +60,10 @@ impl LocalPackage {
         if is_stopped { Ok(()) } else { read }
     }
 
+    pub(super) fn has_only_folders(&self) -> bool {
+        self.entries.as_ref().is_some_and(|all| all.iter().all(|one| matches!(one.kind, EntryKind::Folder { .. })))
+    }
+
     fn cut(&self, take: &mut dyn FnMut(Vec<u8>) -> io::Result<()>) -> Result<(), String> {
         let mut cutter = Cutter { piece: Vec::new(), take, has_failed: false };
         let whole = |error| unreadable(&self.path, &error);

@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::SpecSources;
 use super::keys::FileKeys;
 use super::packing::LocalPackage;
 use super::scan::{Entry, EntryKind, scan, unreadable};
 use crate::files::{Checksum, ChildFile, MAX_CHILD_FILES, MAX_SENT_BYTES, MAX_SENT_FILE, MAX_TREE_FILES};
 use crate::package::{Package, PackageKind};
+use crate::spec::{Pool, Work};
 
 /// The write permissions of group and others are dropped, because they depend on the umask of whoever applies the spec.
 const KEPT_MODE: u32 = 0o755;
@@ -32,9 +35,15 @@ pub(super) struct FileSources {
 }
 
 /// What an entry of `files` stands for.
-pub(super) enum Shipment {
-    Files(Vec<ChildFile>),
-    Package(Package),
+pub(super) struct Shipment {
+    pub files: Vec<ChildFile>,
+    pub package: Option<Package>,
+}
+
+impl From<Package> for Shipment {
+    fn from(package: Package) -> Self {
+        Self { files: Vec::new(), package: Some(package) }
+    }
 }
 
 impl FileSources {
@@ -42,7 +51,15 @@ impl FileSources {
     pub fn read(&mut self, from: &Path, to: &str, keys: &FileKeys, earlier: usize) -> Result<Shipment, String> {
         let mut entries = scan(from, &keys.exclude, keys.keep_links)?;
         if !self.may_pack || self.fit_one_by_one(&entries, earlier) {
-            return self.read_one_by_one(from, to, &entries, keys).map(Shipment::Files);
+            let files = self.read_one_by_one(to, &entries, keys)?;
+            // The files stay single ones, because a cluster with older rules can take only those.
+            entries.retain(|entry| self.may_pack && entry.kind == EntryKind::Folder { is_empty: true });
+            if files.is_empty() && entries.iter().all(|entry| entry.name.is_empty()) {
+                return Err(format!("the folder {from:?} has no files"));
+            }
+            let pieces = (!entries.is_empty()).then(|| self.pack(from, Some(entries))).transpose()?;
+            let package = pieces.map(|pieces| Package::new(to.into(), PackageKind::Files, pieces));
+            return Ok(Shipment { files, package });
         }
         if let Some(expected) = keys.sha256 {
             ensure_checksum(from, expected)?;
@@ -59,7 +76,7 @@ impl FileSources {
             entries[0].name = name.into();
             folder
         };
-        Ok(Shipment::Package(Package::new(to.into(), PackageKind::Files, self.pack(from, Some(entries))?)))
+        Ok(Package::new(to.into(), PackageKind::Files, self.pack(from, Some(entries))?).into())
     }
 
     /// Reads an archive or an image, which is sent as it is.
@@ -86,7 +103,7 @@ impl FileSources {
         Ok(self.packages[known.unwrap_or(self.packages.len() - 1)].pieces.iter().map(|(piece, _)| *piece).collect())
     }
 
-    /// Whether a list of single files says the same, and stays within the limits of such lists.
+    /// Whether a list of single files can hold these, and stays within the limits of such lists.
     fn fit_one_by_one(&self, entries: &[Entry], earlier: usize) -> bool {
         let (mut files, mut new_bytes) = (0, 0);
         for entry in entries {
@@ -95,8 +112,8 @@ impl FileSources {
                     files += 1;
                     new_bytes += if self.checksums.contains_key(&entry.path) { 0 } else { bytes as usize };
                 }
-                EntryKind::Folder { is_empty: false } => {}
-                EntryKind::File { .. } | EntryKind::Folder { .. } | EntryKind::Link { .. } => return false,
+                EntryKind::Folder { .. } => {}
+                EntryKind::File { .. } | EntryKind::Link { .. } => return false,
             }
         }
         earlier + files <= MAX_CHILD_FILES
@@ -104,13 +121,7 @@ impl FileSources {
             && self.bytes + new_bytes <= MAX_SENT_BYTES
     }
 
-    fn read_one_by_one(
-        &mut self,
-        from: &Path,
-        to: &str,
-        entries: &[Entry],
-        keys: &FileKeys,
-    ) -> Result<Vec<ChildFile>, String> {
+    fn read_one_by_one(&mut self, to: &str, entries: &[Entry], keys: &FileKeys) -> Result<Vec<ChildFile>, String> {
         let mut files = Vec::new();
         for Entry { path, name, mode, kind } in entries {
             match kind {
@@ -128,7 +139,7 @@ impl FileSources {
             }
             files.push(ChildFile { to, checksum, mode: keys.mode.unwrap_or(mode & KEPT_MODE), url: None });
         }
-        if files.is_empty() { Err(format!("the folder {from:?} has no files")) } else { Ok(files) }
+        Ok(files)
     }
 
     fn checksum(&mut self, path: &Path) -> Result<Checksum, String> {
@@ -151,6 +162,27 @@ impl FileSources {
         self.checksums.insert(path.to_owned(), checksum);
         self.contents.insert(checksum, content.into());
         Ok(checksum)
+    }
+}
+
+impl SpecSources {
+    /// Whether a package brings nothing but the empty folders of an entry whose files are sent one by one.
+    pub fn has_empty_folders(&self) -> bool {
+        self.packages.iter().any(LocalPackage::has_only_folders)
+    }
+
+    /// Drops such packages, for a cluster that takes none.
+    pub fn leave_out_empty_folders(&mut self) {
+        let dropped = Vec::from_iter(self.packages.extract_if(.., |package| package.has_only_folders()));
+        let is_dropped = |package: &Package| {
+            dropped.iter().any(|local| local.pieces.iter().map(|(piece, _)| piece).eq(&package.pieces))
+        };
+        self.bundle.spec.edit_work(&mut |_, work| {
+            if let Work::Process(process) | Work::Pool(Pool { process, .. }) = work {
+                Arc::make_mut(process).packages =
+                    process.packages.iter().filter(|one| !is_dropped(one)).cloned().collect();
+            }
+        });
     }
 }
 

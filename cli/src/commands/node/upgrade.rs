@@ -1,5 +1,6 @@
 //! `pando node upgrade`: the steps of `docs/upgrading.md` for one node.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -19,13 +20,13 @@ use crate::context::Target;
 use crate::exit::Failure;
 use crate::output::emit;
 use crate::waiting::{WaitLimit, WaitProgress};
-use crate::{human, moving, waiting};
+use crate::{human, moving, stderr, waiting};
 
 /// Restarts a node with the program that is installed on its machine, and waits until the cluster has recovered
 ///
 /// Install the new package or replace pando-node first. The command checks the new program, moves the workers of
-/// pools away in turn, moves leadership away and restarts the node. It returns when the node has caught up and all trees that were whole are whole again. If the node
-/// already runs the installed program, nothing happens.
+/// pools away in turn, moves leadership away and restarts the node. It returns when the node has caught up and all
+/// trees that were whole are whole again. If the node already runs the installed program, nothing happens.
 #[derive(Debug, Args)]
 pub struct UpgradeCommand {
     /// The node
@@ -103,20 +104,26 @@ async fn installed_build(
     }
 }
 
-/// A tree that is broken before the upgrade must not hold it up.
+/// Workers that cannot move stop with their node, as all other children do.
 async fn move_workers_away(connection: &Connection, node: &NodeName) -> Result<(), Failure> {
     let moves = confirmed(connection.moves(MoveGoal::Leave(node.clone())).await?)?;
     for of_pool in moves.chunk_by(|one, other| one.path.parent() == other.path.parent()) {
         let Some(pool) = of_pool[0].path.parent() else { continue };
-        if confirmed(connection.settled(pool.clone()).await?)?.whole {
+        if confirmed(connection.settled(pool).await?)?.whole {
             moving::make(connection, of_pool, WaitLimit(None)).await?;
-        } else {
-            emit(&format!("{pool} is not whole, so its workers on {node} stop together\n"))?;
         }
+    }
+    let rows = confirmed(connection.tree(None, Linearizable).await?)?;
+    let staying = rows.iter().filter(|row| row.node.as_ref() == Some(node) && row.path.index().is_some());
+    for pool in BTreeSet::from_iter(staying.filter_map(|row| row.path.parent())) {
+        stderr::say(format_args!(
+            "pando: warning: workers of {pool} stop with {node}, because the pool is not whole or they cannot move"
+        ));
     }
     Ok(())
 }
 
+/// A tree that is broken before the upgrade must not hold it up.
 async fn whole_trees(connection: &Connection) -> Result<Vec<Path>, Failure> {
     let mut whole = Vec::new();
     for root in confirmed(connection.roots(Linearizable).await?)? {

@@ -7,7 +7,7 @@ use pando_protocol::package::{Mount, OWN_FOLDER_IN_CONTAINER};
 use serde_json::{Value, json};
 
 use super::accounts::Account;
-use super::{ContainerPlan, ImageSettings};
+use super::{ContainerPlan, INSIDE, ImageSettings};
 
 const USUAL_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// What root may do in a container. Images use these to own their files and to change to their user.
@@ -24,7 +24,7 @@ const CAPABILITIES: [&str; 10] = [
     "CAP_SYS_CHROOT",
 ];
 
-/// The main process or a probe. Its variables are those of this process, on top of those of the image.
+/// The main process or a probe. The variables of the child win over those of the image.
 pub(super) fn process(
     plan: &ContainerPlan,
     image: &ImageSettings,
@@ -40,7 +40,7 @@ pub(super) fn process(
         image.env.iter().filter_map(|entry| entry.split_once('=')).map(|(name, value)| (name.into(), value.into())),
     );
     for (name, value) in std::env::vars_os() {
-        let name = name.to_string_lossy().into_owned();
+        let Some(name) = name.to_string_lossy().strip_prefix(INSIDE).map(str::to_owned) else { continue };
         let value =
             value.into_string().map_err(|_| format!("runc cannot pass on {name}, because its value is not UTF-8"))?;
         env.insert(name, value);

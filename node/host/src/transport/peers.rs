@@ -47,7 +47,7 @@ pub enum Lane {
     Session,
     /// Single requests between nodes.
     Call,
-    /// Logs and relayed reads, which a slow client may hold up.
+    /// Logs and relayed reads, which a slow client may hold up, and the content of files.
     Bulk,
     /// Questions about one address. No other address of the node is tried.
     Probe,

@@ -67,6 +67,7 @@ impl RunSetup {
                 umask: spec.umask.filter(|_| is_plain),
                 variable_files: spec.variable_files.to_vec(),
                 inherited: inherited(spec),
+                is_container: !is_plain,
                 env_files: spec.env_files.clone(),
                 limits: spec.resource_limits(),
                 cgroup: cgroups.of_run(run.incarnation),

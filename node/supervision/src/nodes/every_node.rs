@@ -5,7 +5,9 @@ use pando_protocol::spec::{ChildSpec, Work};
 
 use crate::placement::fit::has_labels;
 use crate::state::cluster::{Member, Node};
+use crate::state::rollouts::{Replacement, ReplacementStage};
 use crate::state::transition::Transition;
+use crate::state::turns::{has_dependent_on_its_node, old_worker};
 use crate::tree::rollouts::leave_rollout;
 use crate::tree::specs::ensure_room_for;
 
@@ -32,7 +34,8 @@ impl Transition<'_> {
                 node.is_some_and(|node| node.current.is_none()) && self.cluster.run(&path).is_some();
             // What an operator has stopped must not start again when its node returns.
             let is_held = node.is_some() && self.cluster.member(&path).is_some_and(Member::is_held);
-            if !node.is_some_and(|node| is_wanted(node)) && !is_up_to_its_node && !is_held {
+            let is_needed = node.is_some_and(|node| node.drained) && has_dependent_on_its_node(self.cluster, &path);
+            if !node.is_some_and(|node| is_wanted(node)) && !is_up_to_its_node && !is_held && !is_needed {
                 leave_rollout(self, &path);
                 self.remove(&path, None);
             }
@@ -42,7 +45,16 @@ impl Transition<'_> {
             let path = at.child(&id);
             let is_full = self.cluster.supervisor(at).is_none_or(|all| all.children.len() >= template.count as usize);
             if self.cluster.member(&path).is_none() && !is_full && ensure_room_for(self.cluster, 1).is_ok() {
-                self.add_spawned(&path, ChildSpec { id, work: Work::Process(template.process.clone()), ..child });
+                // A new node must not get a version that has yet to prove itself.
+                let old = old_worker(self.cluster, at).map(|(spec, part)| (spec.clone(), part.clone()));
+                let spec = old.as_ref().map_or(&template.process, |(spec, _)| spec).clone();
+                if let Some((_, Replacement { scope, excused, .. })) = old {
+                    let stage = ReplacementStage::Outdated { is_down: false, is_unproven: false };
+                    let part = Replacement { excused, ..Replacement::new(scope, u32::MAX, stage) };
+                    self.cluster.rollouts.set_process(&path, part);
+                    self.to_pace.insert(path.clone());
+                }
+                self.add_spawned(&path, ChildSpec { id, work: Work::Process(spec), ..child });
             }
         }
     }

@@ -9,8 +9,9 @@ use pando_protocol::spec::{Intensity, TreePolicies, WhenSpent, Work};
 use crate::state::cluster::{Body, Cluster, Member, Run, Stage};
 use crate::state::groups::is_group;
 use crate::state::queries::is_finished;
+use crate::state::rollouts::Replacement;
 use crate::state::subtree::{ByText, upwards, within};
-use crate::state::turns::pool_of;
+use crate::state::turns::{old_worker, pool_of};
 
 impl Cluster {
     pub(crate) fn policies(&self, path: &Path) -> Option<&TreePolicies> {
@@ -22,7 +23,7 @@ impl Cluster {
         let mut needed = self.named_in_after(path);
         let has_passed = |job: &Path| self.process(path).is_some_and(|process| process.passed_jobs.contains(job));
         needed.retain(|job| !has_passed(job) || !self.is_job(job));
-        if let Some(replacement) = self.rollouts.processes.get(path) {
+        if let Some(replacement) = self.rollouts.processes.get(path).or_else(|| self.part_of_old_spare(path)) {
             needed.retain(|dependency| !replacement.excused.contains(dependency));
         }
         needed
@@ -31,6 +32,15 @@ impl Cluster {
     /// The first dependency that keeps a new version of a process from starting.
     pub(crate) fn missing_for_update(&self, path: &Path) -> Option<Path> {
         self.named_in_after(path).into_iter().find(|needed| !self.is_available(needed))
+    }
+
+    /// A spare worker of the old version has no part in the update. It needs what the old workers need.
+    fn part_of_old_spare(&self, path: &Path) -> Option<&Replacement> {
+        if self.rollouts.processes.is_empty() {
+            return None;
+        }
+        let spare = self.process(path).filter(|process| process.is_spare)?;
+        old_worker(self, pool_of(self, path)?).filter(|(spec, _)| **spec == spare.spec).map(|(_, part)| part)
     }
 
     pub(crate) fn named_in_after(&self, path: &Path) -> BTreeSet<Path> {

@@ -1,15 +1,16 @@
 //! Whether planned work may stop a run that serves. See `docs/rolling-updates.md#planned-work`.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::{ChildId, NodeName, Path};
-use pando_protocol::spec::UpdatePolicy;
+use pando_protocol::spec::{ProcessSpec, UpdatePolicy};
 
 use crate::state::cluster::{Cluster, FileArrival, Member, Run};
 use crate::state::groups::{colocated_by, group_of};
 use crate::state::queries::{is_drained, is_temporary};
-use crate::state::rollouts::ReplacementStage;
+use crate::state::rollouts::{Replacement, ReplacementStage};
 use crate::state::subtree::{entries_within, within};
 use crate::versions::RULES_7;
 
@@ -122,6 +123,19 @@ pub(crate) fn awaited_files(cluster: &Cluster, path: &Path) -> Option<Obstacle> 
         FileArrival::Failed(why) => Some(why.clone()),
     };
     Some(Obstacle::Files(path.clone(), destination.node.clone(), problem))
+}
+
+/// Whether a run serves, and a run on the same node depends on it.
+pub(crate) fn has_dependent_on_its_node(cluster: &Cluster, path: &Path) -> bool {
+    cluster.healthy_run(path).is_some_and(|run| awaited_dependent(cluster, path, run).is_some())
+}
+
+/// The spec of a worker that an update has not replaced yet and that is known to work, with its part in that update.
+pub(crate) fn old_worker<'c>(cluster: &'c Cluster, pool: &'c Path) -> Option<(&'c Arc<ProcessSpec>, &'c Replacement)> {
+    let mut workers = entries_within(&cluster.rollouts.processes, pool);
+    let (path, part) =
+        workers.find(|(_, part)| matches!(part.stage, ReplacementStage::Outdated { is_unproven: false, .. }))?;
+    Some((&cluster.process(path)?.spec, part))
 }
 
 /// A run on the same node that depends on this one. Groups can depend on each other, and then none of them waits.

@@ -25,14 +25,10 @@ impl SpecReader<'_> {
         for item in items {
             let Some(entry) = self.entry_keys(item, "files", keys::FILES, ENTRY) else { continue };
             let resolved = self.resolve_file(&entry, files.len());
-            match self.unless_refused(item, &entry, resolved) {
-                Some(Shipment::Files(more)) => {
-                    process.reloaded_files.extend(more.iter().filter(|_| entry.reload).map(|file| file.to.clone()));
-                    files.extend(more);
-                }
-                Some(Shipment::Package(package)) => packages.push(package),
-                None => continue,
-            }
+            let Some(Shipment { files: more, package }) = self.unless_refused(item, &entry, resolved) else { continue };
+            process.reloaded_files.extend(more.iter().filter(|_| entry.reload).map(|file| file.to.clone()));
+            files.extend(more);
+            packages.extend(package);
             process.download_headers.extend(entry.into_download_headers());
         }
         // Another order must not restart the child. Packages keep theirs, because a later one may replace files.
@@ -117,7 +113,7 @@ impl SpecReader<'_> {
                 return Err("an archive is unpacked as it is: remove mode, exclude and keep_links".into());
             }
             let kind = if entry.unpack { PackageKind::Archive } else { PackageKind::Files };
-            Shipment::Package(self.resolve_archive(entry, target(from, to.or(Some(".")), true), kind)?)
+            self.resolve_archive(entry, target(from, to.or(Some(".")), true), kind)?.into()
         } else if let Some(path) = self.local_path(entry)? {
             self.sources.read(&path, &target(from, to, path.is_dir()), entry, earlier)?
         } else if entry.keep_links || !entry.exclude.is_empty() {
@@ -125,20 +121,16 @@ impl SpecReader<'_> {
         } else {
             let checksum = entry.sha256.ok_or_else(|| without_checksum(from))?;
             let to = target(from.split(['?', '#']).next().unwrap_or(from), to, false);
-            Shipment::Files(vec![ChildFile {
-                to,
-                checksum,
-                mode: entry.mode.unwrap_or(DEFAULT_MODE),
-                url: entry.url(),
-            }])
+            let file = ChildFile { to, checksum, mode: entry.mode.unwrap_or(DEFAULT_MODE), url: entry.url() };
+            Shipment { files: vec![file], package: None }
         };
-        let mistake = match &shipment {
-            Shipment::Files(files) => files.iter().find_map(ChildFile::mistake),
-            Shipment::Package(_) if entry.reload => Some(
-                "only small files can be reloaded: name them in an entry of their own, and exclude them here".into(),
-            ),
-            Shipment::Package(package) => package.mistake(),
-        };
+        if entry.reload && shipment.files.is_empty() {
+            return Err(
+                "only small files can be reloaded: name them in an entry of their own, and exclude them here".into()
+            );
+        }
+        let mistake =
+            shipment.files.iter().find_map(ChildFile::mistake).or_else(|| shipment.package.as_ref()?.mistake());
         mistake.map_or(Ok(shipment), Err)
     }
 
