@@ -11,6 +11,7 @@ mod addresses;
 mod backups;
 mod bank;
 mod changing;
+mod containers;
 mod deploying;
 mod dev;
 mod dns;

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use pando_protocol::package::Mount;
-use pando_protocol::spec::RunAs;
+use pando_protocol::spec::{ResourceLimits, RunAs};
 use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
@@ -83,6 +83,8 @@ pub struct ContainerPlan {
     pub worker_socket: Option<PathBuf>,
     /// The cgroup of the run, if the node has cgroups.
     pub cgroup: Option<RunCgroup>,
+    /// The limits of that cgroup.
+    pub limits: ResourceLimits,
 }
 
 impl ContainerPlan {

@@ -99,6 +99,11 @@ pub(super) fn container(
         "linux": {
             "namespaces": [{ "type": "pid" }, { "type": "ipc" }, { "type": "mount" }],
             "cgroupsPath": cgroup.unwrap_or("".as_ref()),
+            // The cgroup of the run enforces these. The container sees only its own cgroup, so that repeats them.
+            "resources": {
+                "memory": plan.limits.memory.map(|bytes| json!({ "limit": bytes })),
+                "cpu": plan.limits.millicores.map(|milli| json!({ "quota": u64::from(milli) * 100, "period": 100_000 })),
+            },
             "maskedPaths": ["/proc/acpi", "/proc/kcore", "/proc/keys", "/proc/scsi", "/proc/timer_list", "/sys/firmware"],
             "readonlyPaths": ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"],
         },

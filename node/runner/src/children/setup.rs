@@ -50,6 +50,7 @@ impl RunSetup {
                 mounts: image.mounts.clone(),
                 worker_socket: sockets.worker.map(Into::into),
                 cgroup: cgroups.of_run(run.incarnation),
+                limits: spec.resource_limits(),
             })
         });
         // runc needs root. It changes the user and the umask inside the container.
