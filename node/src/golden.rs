@@ -133,6 +133,7 @@ fn words_between_nodes(golden: &mut Golden) {
     let call = Call::Kill { path: path.clone(), signal: Signal::KILL };
     let checksum = Checksum([7; 32]);
     let file = ChildFile { to: "app".into(), checksum, mode: 0o755, url: Some("https://example.com/app".into()) };
+    let command = pando_protocol::spec::Command { program: "app".into(), args: Vec::new() };
     let calls = [
         PeerCall::Lead(call),
         PeerCall::Signal { path: path.clone(), signal: Signal(10) },
@@ -154,6 +155,7 @@ fn words_between_nodes(golden: &mut Golden) {
         task(StreamStep::Write(300, vec![0, 255].into())),
         task(StreamStep::Close),
         PeerCall::Replies,
+        PeerCall::Files(PeerFileCall::Prepare(pando_protocol::spec::ProcessSpec::new(command).into())),
     ];
     golden.values("PeerCall", &calls);
     let awaited = AwaitedReply { of: "/shop/orders".parse().unwrap(), number: 300, by: "till".parse().unwrap() };

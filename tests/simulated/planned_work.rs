@@ -7,7 +7,7 @@ fn an_update_and_a_drain_take_turns_although_the_leader_is_lost() {
     for update in ["update:all:1", "update:all:2"] {
         let faults = format!("0+1:{update} 60+2500:drain:n2 200+2500:power:leader");
         let trace = simulate(&format!("--seeds 2 --seconds 3 --faults {faults}"));
-        assert_in_order(&trace, &["taking over", "all faults have ended", "all is well"]);
+        assert_in_order(&trace, &["this node leads", "all faults have ended", "all is well"]);
     }
 }
 

@@ -69,7 +69,7 @@ impl Transition<'_> {
         }
         let class = cause.class;
         count_unready_run(self, path, &run, class);
-        self.nodes_changed |= spec.on_every_node;
+        self.nodes_changed |= spec.on_every_node || self.cluster.nodes.get(&run.node).is_some_and(|node| node.drained);
         // One ending, one payer: where a rule says what follows from it, no message pays.
         let rule = action_for(&cause, &spec);
         let is_ruled = matches!(rule, Some(ExitAction::Stop | ExitAction::Escalate));

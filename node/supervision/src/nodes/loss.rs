@@ -124,8 +124,6 @@ impl Transition<'_> {
             && let Some(session) = self.session(name, *id)
         {
             session.silent = true; // A silent session is removed with its last run.
-            let silenced = Vec::from_iter(session.assigned.iter().cloned());
-            self.unindexed.extend(silenced);
         }
         let (kept, ended): (Vec<_>, Vec<_>) =
             runs.iter().partition(|path| has_expired && outlives_lease(self.cluster, path));

@@ -76,8 +76,14 @@ pub(crate) fn on_trial<'c>(cluster: &'c Cluster, pool: &'c Path) -> impl Iterato
 /// The workers that take up the turns of a pool. It lists at most `most`.
 pub(crate) fn busy_workers<'c>(cluster: &'c Cluster, pool: &'c Path, most: u32) -> Vec<&'c Path> {
     let away = &cluster.index.turns.away;
-    let others = on_trial(cluster, pool).filter(|path| !away.contains(*path));
-    within(away, pool).chain(others).take(most as usize).collect()
+    let silent = cluster.nodes.values().flat_map(|node| node.sessions.values()).filter(|session| session.silent);
+    let unreachable = silent.flat_map(|session| within(&session.assigned, pool));
+    let unreachable = unreachable.filter(|path| *path != pool && cluster.run(path).is_some_and(Run::serves));
+    let is_listed = |path: &Path| {
+        away.contains(path) || cluster.run(path).is_some_and(|run| run.serves() && cluster.is_unreachable(run))
+    };
+    let others = on_trial(cluster, pool).filter(|path| !is_listed(path));
+    within(away, pool).chain(unreachable).chain(others).take(most as usize).collect()
 }
 
 /// The paths under which a pool with this `extra` has its spare workers.

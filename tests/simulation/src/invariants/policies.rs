@@ -1,7 +1,7 @@
 //! What must hold of rolling updates, dependencies and isolated children.
 
 use pando_protocol::ids::Path;
-use pando_supervision::cluster::{Cluster, Run, Stage, StopReason};
+use pando_supervision::cluster::{Cluster, Process, Run, Stage, StopReason};
 use pando_supervision::state::gates::GateStage;
 use pando_supervision::state::rollouts::ReplacementStage;
 use pando_supervision::state::spec_history::SPECS_KEPT;
@@ -51,7 +51,8 @@ pub(super) fn updates_and_gates_lose_nothing(cluster: &Cluster) -> Result<(), Br
 pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     let has_new_spec = after.events.since(before.head.next_event).any(|event| event.kind.as_str() == "tree_applied");
     for (path, new) in after.rollouts.processes.iter().filter(|_| !has_new_spec) {
-        if after.process(path).is_some_and(|process| process.is_spare) {
+        let has_new_node = |process: &Process| process.spec.on_every_node && before.rollouts.stage(path).is_none();
+        if after.process(path).is_some_and(|process| process.is_spare || has_new_node(process)) {
             continue;
         }
         let (Some(old), Some(rollout)) = (before.rollouts.stage(path), before.rollouts.scopes.get(&new.scope)) else {

@@ -212,7 +212,7 @@ fn fits(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         && node.too_old_for(&process.spec).is_none()
 }
 
-fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> (bool, i64, u32, usize, usize) {
+fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> (bool, i64, u32, [usize; 3]) {
     let Some(process) = cluster.process(path) else { return Default::default() };
     let place = &process.spec.place;
     let preferred = place.prefer.iter().filter(|label| node.labels.contains(label)).count();
@@ -233,7 +233,16 @@ fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         there.filter(|other| value(other, key) == value(node, key)).count()
     });
     let preferred = -i64::try_from(preferred).unwrap_or(0);
-    (process.refused_by.contains(name), preferred, penalty, crowd, others(node, name, run).1)
+    let is_counted = cluster.head.rules >= 7 && cluster.supervisor(&parent).is_some_and(|above| above.is_pool);
+    let is_fellow = |other: &&Path| is_counted && *other != path && other.parent().as_ref() == Some(&parent);
+    let destination = |other: &Path| {
+        let plan = cluster.run(other).filter(|_| cluster.process(other).is_some_and(|one| one.place.is_none()))?;
+        Some(&plan.plan.as_ref()?.destination.as_ref()?.node)
+    };
+    let fellows = cluster.members.keys().filter(is_fellow);
+    let workers = fellows.filter(|other| destination(other).or(whereabouts(cluster, other)) == Some(name)).count();
+    let incoming = cluster.members.keys().filter(|other| destination(other) == Some(name)).count();
+    (process.refused_by.contains(name), preferred, penalty, [crowd, workers, others(node, name, run).1 + incoming])
 }
 
 /// A temporary child that a node could not start is not over while another node, the first to be tried after it, could.

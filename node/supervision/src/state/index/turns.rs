@@ -13,7 +13,7 @@ use crate::state::turns::{leaves_in_turn, pace_of, pool_of, turn_taker};
 /// What planned work needs to know. Each entry follows from one member, and `due` from the other entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Turns {
-    /// The workers of pools that should serve and do not.
+    /// The workers of pools that should serve and do not. Those on a silent node are missing.
     pub away: OrdSet<Path>,
     /// The runs that wait for their turn to restart.
     pub restarts: OrdSet<Path>,
@@ -61,7 +61,7 @@ impl Turns {
         let member = cluster.member(path).filter(|member| !member.removed);
         let (process, run) = member.map_or((None, None), |member| (member.process(), member.run()));
         let is_away = process.is_some_and(|process| match &process.phase {
-            ProcessPhase::Assigned(run) => !run.serves() || cluster.is_unreachable(run),
+            ProcessPhase::Assigned(run) => !run.serves(),
             ProcessPhase::Pending(_) => true,
             ProcessPhase::Down(reason) => *reason == DownReason::Failed,
         });
