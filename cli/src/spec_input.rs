@@ -13,6 +13,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::sentences;
 use pando_protocol::spec::{Pool, TreeSpec, Work};
 use pando_protocol::spec_file::{self, ReadOptions, SpecSources};
+use pando_protocol::view::NodeRow;
 
 use crate::connection::Connection;
 use crate::exit::{Code, Failure};
@@ -80,23 +81,32 @@ pub async fn keep_sizes(connection: &Connection, spec: &mut TreeSpec) -> Result<
     Ok(())
 }
 
-/// Warns about each label in `spread` that no node has.
+/// Warns about each label in `spread` that no node has, and about children on every node that no node matches.
 pub async fn warn_about_labels(connection: &Connection, spec: &TreeSpec) {
     let children = spec.children();
-    let spreads = children.iter().filter_map(|(path, child)| match &child.work {
-        Work::Process(process) | Work::Pool(Pool { process, .. }) => Some((path, process.place.spread.as_ref()?)),
+    let processes = children.iter().filter_map(|(path, child)| match &child.work {
+        Work::Process(process) | Work::Pool(Pool { process, .. }) => Some((path, process)),
         Work::Supervisor(_) => None,
     });
-    let mut spreads = spreads.peekable();
+    let processes = Vec::from_iter(processes.filter(|(_, one)| one.place.spread.is_some() || one.on_every_node));
     // This is only advice, so the command goes on without an answer.
-    let nodes = if spreads.peek().is_some() { connection.nodes(Freshness::Stale).await.ok() } else { None };
+    let nodes = if processes.is_empty() { None } else { connection.nodes(Freshness::Stale).await.ok() };
     let Some(nodes) = nodes else { return };
     let labels = nodes.value.iter().flat_map(|node| &node.labels);
     let mut known: BTreeSet<&str> = labels.filter_map(|label| label.split('=').next()).collect();
-    for (path, key) in spreads.filter(|(_, key)| known.insert(key)) {
-        stderr::say(format_args!(
-            "pando: warning: {path}: no node has the label {key:?}, so place.spread does nothing: start the nodes with \
-             --label {key}=VALUE; the workers of a pool prefer different nodes anyway"
-        ));
+    for (path, process) in processes {
+        if let Some(key) = process.place.spread.as_ref().filter(|key| known.insert(key)) {
+            stderr::say(format_args!(
+                "pando: warning: {path}: no node has the label {key:?}, so place.spread does nothing: start the nodes \
+                 with --label {key}=VALUE; the workers of a pool prefer different nodes anyway"
+            ));
+        }
+        let matches = |node: &NodeRow| process.place.require.iter().all(|one| node.labels.contains(&one.to_string()));
+        if process.on_every_node && !nodes.value.iter().any(matches) {
+            stderr::say(format_args!(
+                "pando: warning: {path} runs nowhere, because no node has the labels of its place.require: `pando \
+                 node ls` shows the labels"
+            ));
+        }
     }
 }

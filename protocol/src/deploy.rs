@@ -71,7 +71,7 @@ pub struct Deployment {
     pub spec: u64,
     /// The [fingerprint](TreeSpec::fingerprint) of that spec.
     pub fingerprint: u64,
-    /// A sentence about a child that has ended abnormally and is not restarted.
+    /// A sentence about a child that has ended abnormally and is not restarted, or about a stopped tree or job.
     pub failure: Option<String>,
     /// How often the children that `update` covers have crashed.
     pub crashes: u64,

@@ -2,6 +2,8 @@
 //!
 //! Each is one stream of bytes that is cut into pieces. The pieces are stored and fetched like the small files of a spec.
 
+use std::io::{self, Read};
+
 use serde::{Deserialize, Serialize};
 
 use crate::files::Checksum;
@@ -47,6 +49,37 @@ pub enum PackageKind {
     Archive,
     /// An OCI archive, or the output of `docker save`.
     Image,
+}
+
+/// The formats of archives that nodes unpack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ArchiveFormat {
+    /// Plain tar.
+    Tar,
+    /// Tar, compressed with gzip.
+    Gzip,
+    /// Tar, compressed with zstd.
+    Zstd,
+    /// Zip.
+    Zip,
+}
+
+impl ArchiveFormat {
+    /// Tells the format from the first bytes of a stream.
+    ///
+    /// # Errors
+    /// The stream cannot be read, or has none of these formats.
+    pub fn of(stream: impl Read) -> io::Result<Self> {
+        let mut start = Vec::new();
+        stream.take(512).read_to_end(&mut start)?;
+        match start.as_slice() {
+            [0x1f, 0x8b, 8, ..] => Ok(Self::Gzip),
+            [0x28, 0xb5, 0x2f, 0xfd, ..] => Ok(Self::Zstd),
+            [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] => Ok(Self::Zip),
+            _ if start.get(257..262) == Some(b"ustar") || start == [0; 512] => Ok(Self::Tar),
+            _ => Err(io::Error::other("it is not a tar, tar.gz, tar.zst or zip archive: pack it as one of these")),
+        }
+    }
 }
 
 /// The container in which a child runs.

@@ -67,3 +67,18 @@ async fn a_large_folder_arrives_with_its_links_and_empty_folders_and_without_wha
     spec_file(&cluster, "t.toml", &format!("name = 't'\n[[children]]\n{child}"));
     pando(&cluster, "apply t.toml --wait").with_code(0);
 }
+
+#[tokio::test]
+async fn apply_says_so_if_nothing_runs_its_spec() {
+    let cluster = one_node().await;
+    let job = |program| format!("name = 't'\n[[children]]\nid = 'j'\njob = true\ncommand = ['{program}']");
+    spec_file(&cluster, "t.toml", &job("true"));
+    pando(&cluster, "apply t.toml --wait").with_code(0);
+    pando(&cluster, "stop t").with_code(0);
+    spec_file(&cluster, "t.toml", &job("false"));
+    assert!(pando(&cluster, "apply t.toml --wait").with_code(1).stderr.contains("`pando start /t`"));
+
+    let child = "id = 'a'\ncommand = ['true']\ncount = 'every_node'\nplace.require = ['zone=typo']";
+    spec_file(&cluster, "u.toml", &format!("name = 'u'\n[[children]]\n{child}"));
+    assert!(pando(&cluster, "apply u.toml").with_code(0).stderr.contains("/u/a runs nowhere"));
+}

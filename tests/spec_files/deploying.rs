@@ -122,3 +122,11 @@ fn a_small_folder_without_its_empty_folders_is_what_older_clusters_take() {
     sources.leave_out_empty_folders();
     assert_eq!(sources.bundle.spec, spec_file::read(&folder.path().join("shop.toml")).unwrap());
 }
+
+#[test]
+fn a_file_that_is_no_archive_is_refused_by_its_name() {
+    for key in ["image = 'shop.toml'", "files = [{ from = 'shop.toml', unpack = true }]"] {
+        let error = read(&tempfile::tempdir().unwrap(), &format!("{CHILD}{key}"), &ReadOptions::default()).unwrap_err();
+        assert!(error.to_string().contains("shop.toml\": it is not a tar"), "{error}");
+    }
+}

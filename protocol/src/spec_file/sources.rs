@@ -13,7 +13,7 @@ use super::keys::FileKeys;
 use super::packing::LocalPackage;
 use super::scan::{Entry, EntryKind, scan, unreadable};
 use crate::files::{Checksum, ChildFile, MAX_CHILD_FILES, MAX_SENT_BYTES, MAX_SENT_FILE, MAX_TREE_FILES};
-use crate::package::{Package, PackageKind};
+use crate::package::{ArchiveFormat, Package, PackageKind};
 use crate::spec::{Pool, Work};
 
 /// The write permissions of group and others are dropped, because they depend on the umask of whoever applies the spec.
@@ -87,9 +87,9 @@ impl FileSources {
         if from.is_dir() {
             return Err(format!("{from:?} is a folder, but an archive is expected here"));
         }
-        if scan(from, &[], false)?[0].kind == (EntryKind::File { bytes: 0 }) {
-            return Err(format!("{from:?} is empty, but an archive is expected here"));
-        }
+        // This refuses pipes, and files above the limit.
+        scan(from, &[], false)?;
+        File::open(from).and_then(ArchiveFormat::of).map_err(|error| unreadable(from, &error))?;
         sha256.map_or(Ok(()), |expected| ensure_checksum(from, expected))?;
         self.pack(from, None)
     }

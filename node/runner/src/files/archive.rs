@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use flate2::read::MultiGzDecoder;
+use pando_protocol::package::ArchiveFormat;
 use rustix::process::{Gid, Uid};
 use ruzstd::decoding::StreamingDecoder;
 use tar::EntryType;
@@ -46,18 +47,16 @@ impl Unpacker {
 
     /// Unpacks an archive. Its first bytes say what kind it is.
     pub fn unpack(&mut self, mut file: File) -> io::Result<()> {
-        let mut start = Vec::new();
         file.rewind()?;
-        (&file).take(512).read_to_end(&mut start)?;
+        let format = ArchiveFormat::of(&file)?;
         file.rewind()?;
         self.of_layer.clear();
         let file = BufReader::with_capacity(256 << 10, file);
-        match start.as_slice() {
-            [0x1f, 0x8b, 8, ..] => self.tar(MultiGzDecoder::new(file)),
-            [0x28, 0xb5, 0x2f, 0xfd, ..] => self.tar(StreamingDecoder::new(file).map_err(io::Error::other)?),
-            [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] => self.zip(file),
-            _ if start.get(257..262) == Some(b"ustar") || start.iter().all(|byte| *byte == 0) => self.tar(file),
-            _ => Err(io::Error::other("it is not a tar, tar.gz, tar.zst or zip archive: pack it as one of these")),
+        match format {
+            ArchiveFormat::Gzip => self.tar(MultiGzDecoder::new(file)),
+            ArchiveFormat::Zstd => self.tar(StreamingDecoder::new(file).map_err(io::Error::other)?),
+            ArchiveFormat::Zip => self.zip(file),
+            ArchiveFormat::Tar => self.tar(file),
         }
     }
 

@@ -88,7 +88,8 @@ impl NodeFiles {
 fn name_of(package: &Package) -> &str {
     match package.kind {
         PackageKind::Image => "image",
-        PackageKind::Files | PackageKind::Archive if package.to.is_empty() => "files",
+        PackageKind::Archive if package.to.is_empty() => "archive",
+        PackageKind::Files if package.to.is_empty() => "files",
         PackageKind::Files | PackageKind::Archive => &package.to,
     }
 }

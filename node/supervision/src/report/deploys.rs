@@ -10,10 +10,10 @@ use pando_protocol::spec::{Pool, TreeSpec, Work};
 
 use crate::report::turns::wishes;
 use crate::report::views::settled;
-use crate::state::cluster::{Cluster, DownReason};
-use crate::state::policies::last_class;
+use crate::state::cluster::{Cluster, DownReason, Member};
+use crate::state::policies::{has_succeeded, last_class};
 use crate::state::queries::is_held_or_removed;
-use crate::state::subtree::entries_within;
+use crate::state::subtree::{entries_within, upwards};
 use crate::state::turns::update_policy;
 use crate::tree::revert::spec_to_restore;
 
@@ -39,11 +39,17 @@ pub fn deployment(cluster: &Cluster, path: &Path) -> Option<Deployment> {
     deployment.fingerprint = spec.fingerprint();
     deployment.turns_left = wishes(cluster, path).count() as u64;
     deployment.allowance = allowance(spec);
+    let stopped = |at: &Path| format!("{at} is stopped, so it does not run this spec: `pando start {at}` starts it");
+    let is_held = |at: &Path| cluster.member(at).is_some_and(Member::is_held);
+    deployment.failure = is_held(path).then(|| stopped(path));
     let processes = entries_within(&cluster.members, path).filter(|(_, member)| member.process().is_some());
     for (at, member) in processes {
         let restarts = member.own_restarts();
         if restarts > 0 && update_policy(cluster, at).is_some() {
             deployment.crashes += restarts;
+        }
+        if cluster.is_job(at) && !cluster.is_cron_job(at) && !member.removed && !has_succeeded(member) {
+            deployment.failure = deployment.failure.or_else(|| upwards(at).find(is_held).map(|held| stopped(&held)));
         }
         let has_ended = matches!(member.down_reason(), Some(DownReason::Finished | DownReason::Rule));
         let is_bad = || !matches!(last_class(member), None | Some(CauseClass::Normal | CauseClass::Stopped));

@@ -126,10 +126,13 @@ pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], sett
     if let Some(next) = unfinished(cluster, path) {
         let waits = rows.iter().find(|row| row.path == *next).and_then(|row| row.waiting.as_ref());
         settled.whole = false;
-        settled.missing.push(match waits {
+        let line = match waits {
             Some(reason) => format!("{next} waits: {reason}"),
             None => format!("the spare worker {next} is still needed"),
-        });
+        };
+        if !settled.missing.contains(&line) {
+            settled.missing.push(line);
+        }
     }
     settled.updating = updates.iter().any(|(scope, rollout)| rollout.halted.is_none() && has_trial(scope));
     settled.reverted = cluster.current_spec(&path.tree()).and_then(|kept| kept.restored_because.clone());

@@ -80,7 +80,10 @@ pub(super) fn describe(cluster: &Cluster, obstacle: &Obstacle) -> String {
         Obstacle::Spare(spare) => format!("the spare worker {spare} must be healthy first"),
         Obstacle::Dependency(missing) => format!("it could not start again, because {missing} is not ready"),
         Obstacle::Dependent(dependent) => format!("{dependent} depends on it, and leaves first"),
-        Obstacle::Files(_, node, None) => format!("{node} is getting its files"),
+        Obstacle::Files(path, node, None) => match cluster.process(path).and_then(|one| one.refusals.get(node)) {
+            Some(last) => format!("{node} is getting its files; its last try failed: {}", last.why),
+            None => format!("{node} is getting its files"),
+        },
         Obstacle::Files(_, node, Some(why)) => format!("{node} lacks its files, and tries again: {why}"),
     }
 }
