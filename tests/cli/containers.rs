@@ -97,9 +97,9 @@ async fn a_container_never_runs_twice_if_its_node_is_killed_or_hangs() {
         }
         lives(before + 1).await;
         if fault == "pause" {
-            node.signal(Signal::CONT)
+            node.signal(Signal::CONT);
         } else {
-            node.start()
+            node.start();
         }
         cluster.all_up().await;
     }

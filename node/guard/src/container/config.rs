@@ -91,13 +91,14 @@ pub(super) fn container(
         Path::new(from).metadata().map_err(|error| format!("cannot mount {from:?} of this node: {error}"))?;
         mounts.push(bind(from.as_ref(), to.as_ref(), *read_only));
     }
+    let namespaces = ["pid", "ipc", "mount"].into_iter().chain(cgroup.map(|_| "cgroup"));
     Ok(json!({
         "ociVersion": "1.0.2",
         "process": process,
         "root": { "path": root },
         "mounts": mounts,
         "linux": {
-            "namespaces": [{ "type": "pid" }, { "type": "ipc" }, { "type": "mount" }],
+            "namespaces": Vec::from_iter(namespaces.map(|kind| json!({ "type": kind }))),
             "cgroupsPath": cgroup.unwrap_or("".as_ref()),
             // The cgroup of the run enforces these. The container sees only its own cgroup, so that repeats them.
             "resources": {
