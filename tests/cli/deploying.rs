@@ -1,9 +1,11 @@
 //! What pipelines learn about a deploy, and programs that are sent with their spec.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
 
 use pando_protocol::client::identity::Role;
+use pando_tests::cluster::{Cluster, Options};
 
 use super::{Ran, one_node, pando, spec_file};
 
@@ -81,4 +83,22 @@ async fn apply_says_so_if_nothing_runs_its_spec() {
     let child = "id = 'a'\ncommand = ['true']\ncount = 'every_node'\nplace.require = ['zone=typo']";
     spec_file(&cluster, "u.toml", &format!("name = 'u'\n[[children]]\n{child}"));
     assert!(pando(&cluster, "apply u.toml").with_code(0).stderr.contains("/u/a runs nowhere"));
+}
+
+#[tokio::test]
+async fn workers_move_with_their_files_in_a_drain_and_come_back_with_a_rebalance() {
+    let cluster = Cluster::with(Options { voters: 1, agents: 1, ..Options::default() }).await;
+    let agent = cluster.others("n1").remove(0);
+    fs::write(cluster.folder().join("large"), vec![7; 3 << 20]).unwrap();
+    let child =
+        "id = 'w'\ncount = 2\nfiles = ['large']\ncommand = ['sh', '-c', 'test -s large && exec sleep infinity']";
+    spec_file(&cluster, "t.toml", &format!("name = 't'\n[[children]]\n{child}"));
+    pando(&cluster, "apply t.toml --wait").with_code(0);
+    let homes = async || BTreeSet::from([cluster.home("/t/w/0").await, cluster.home("/t/w/1").await]);
+    pando(&cluster, "node drain n1").with_code(0);
+    pando(&cluster, "node undrain n1").with_code(0);
+    let plan = pando(&cluster, "rebalance --dry-run").with_code(0).stdout;
+    assert!(plan.contains(&format!("moves from {agent} to n1")) && homes().await.len() == 1, "{plan}");
+    assert!(pando(&cluster, "rebalance").with_code(0).stdout.contains("made 1 move"));
+    assert_eq!(homes().await.len(), 2);
 }
