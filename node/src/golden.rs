@@ -56,7 +56,7 @@ async fn golden_bytes_of_what_nodes_send_and_keep_are_written_and_read_as_they_w
     identity_file(&mut golden);
     session_file(&mut golden).await;
     members_file(&mut golden);
-    golden.surveyed_elsewhere(&["Call", "Rejection", "Command"]);
+    golden.surveyed_elsewhere(&["Call", "Rejection", "Command", "PeerFileCall"]);
     golden.finish();
 }
 
@@ -133,7 +133,6 @@ fn words_between_nodes(golden: &mut Golden) {
     let call = Call::Kill { path: path.clone(), signal: Signal::KILL };
     let checksum = Checksum([7; 32]);
     let file = ChildFile { to: "app".into(), checksum, mode: 0o755, url: Some("https://example.com/app".into()) };
-    let command = pando_protocol::spec::Command { program: "app".into(), args: Vec::new() };
     let calls = [
         PeerCall::Lead(call),
         PeerCall::Signal { path: path.clone(), signal: Signal(10) },
@@ -155,9 +154,13 @@ fn words_between_nodes(golden: &mut Golden) {
         task(StreamStep::Write(300, vec![0, 255].into())),
         task(StreamStep::Close),
         PeerCall::Replies,
-        PeerCall::Files(PeerFileCall::Prepare(pando_protocol::spec::ProcessSpec::new(command).into())),
     ];
     golden.values("PeerCall", &calls);
+    // The test `wire` has samples of everything in a spec, so this call is compared without a survey.
+    let command = pando_protocol::spec::Command { program: "app".into(), args: Vec::new() };
+    let prepare = PeerCall::Files(PeerFileCall::Prepare(pando_protocol::spec::ProcessSpec::new(command).into()));
+    let bytes = codec::encode::<{ codec::FRAME_LIMIT }>(&prepare).unwrap();
+    golden.bytes("PeerPrepare", &[("the files of a process".into(), bytes)]);
     let awaited = AwaitedReply { of: "/shop/orders".parse().unwrap(), number: 300, by: "till".parse().unwrap() };
     golden.values("AwaitedReply", &[awaited]);
     let limits = ResourceLimits { memory: Some(1), millicores: Some(2), processes: Some(3), open_files: Some(4) };

@@ -8,7 +8,6 @@ use pando_protocol::json::DifferenceJson;
 use pando_protocol::message::Difference;
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::spec_file::{ChangedValue, changed_values};
-use serde::Serialize;
 
 use crate::commands::job::NextTimes;
 use crate::connection::{Connection, Reading, with};
@@ -31,13 +30,6 @@ pub struct DiffCommand {
     exit_code: bool,
     #[command(flatten)]
     reading: Reading,
-}
-
-#[derive(Serialize)]
-struct DifferenceWithValues {
-    #[serde(flatten)]
-    difference: DifferenceJson,
-    values: Vec<ChangedValue>,
 }
 
 impl DiffCommand {
@@ -70,23 +62,20 @@ pub async fn show_differences(
     }
     let read = connection.diff(spec.clone(), reading.freshness()).await?;
     let differs = !read.value.is_empty();
-    let mut values = if differs && !reading.stale { changed(connection, spec.clone()).await } else { BTreeMap::new() };
-    // The values of a pool stand with the first of its workers.
-    let mut values_of = |one: &Difference| {
-        let of_pool = one.path.parent().filter(|_| one.path.index().is_some());
-        values.remove(&one.path).or_else(|| values.remove(&of_pool?)).unwrap_or_default()
-    };
     match reading.output {
         OutputFormat::Table => {
+            let has_values = differs && !reading.stale;
+            let mut values = if has_values { changed(connection, spec.clone()).await } else { BTreeMap::new() };
+            // The values of a pool stand with the first of its workers.
+            let below = |one: &Difference| {
+                let of_pool = one.path.parent().filter(|_| one.path.index().is_some());
+                values.remove(&one.path).or_else(|| values.remove(&of_pool?)).iter().flatten().map(line).collect()
+            };
             let same = format!("{} already matches the spec: apply would change nothing", Path::root(&spec.name));
-            let below = |one: &Difference| values_of(one).iter().map(line).collect();
             output::emit(&differences::render_with(&read.value, &same, output::wants_colour(), below))?;
             NextTimes::of(&spec).show(connection).await?;
         }
-        OutputFormat::Json => {
-            let with_values = |one| DifferenceWithValues { values: values_of(&one), difference: one.into() };
-            output::emit_json(&Vec::from_iter(read.value.into_iter().map(with_values)))?;
-        }
+        OutputFormat::Json => output::emit_json(&Vec::from_iter(read.value.into_iter().map(DifferenceJson::from)))?,
     }
     warn_about_labels(connection, &spec).await;
     reading.judge(&read.view).map(|()| differs)

@@ -385,8 +385,8 @@ async fn a_burst_on_a_fresh_connection_waits_for_no_answer() {
     let folder = TempDir::new().unwrap();
     let (_writer, _reader, _, (_near, _far, ours, theirs)) = stream_pair(folder.path()).await;
     for end in [ours, theirs] {
-        let cwnd = end.stats().path.cwnd;
-        assert!(cwnd >= 65_000, "{cwnd} bytes may be under way: less than ten of the largest packets");
+        let path = end.stats().path;
+        assert!(path.cwnd >= 10 * u64::from(path.current_mtu), "less than ten packets may be under way: {path:?}");
     }
 }
 
