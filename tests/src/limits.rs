@@ -33,7 +33,7 @@ const LIMITS: [(&str, usize, Attempt); 22] = [
         ("send /t/b --lines input.toml".into(), "x\n".repeat((n - 1) % 100_000 + 1))
     }),
     ("workers of a scaled pool", 9_998, |n| plain(format!("scale /limit/pool {n}"))),
-    ("bytes of a file that is sent", 2 << 20, |n| diff(&format!("files = ['{n}.bin']"))),
+    ("bytes of a file that is sent", 1 << 30, |n| diff(&format!("files = ['{n}.bin']"))),
 ];
 
 const DIFF: &str = "diff input.toml";
@@ -47,8 +47,10 @@ pub async fn try_all(cluster: &Cluster) -> Vec<Duration> {
     let template = child("template", "max_children = 2, parameters = ['p']");
     let children = [child("a", "mailbox = {}"), child("b", "mailbox = {}"), template].join(", ");
     cluster.apply_once_rules_are_raised(&format!("name = 't'\nchildren = [{children}]")).await;
-    for bytes in [2 << 20, (2 << 20) + 1] {
-        std::fs::write(cluster.folder().join(format!("{bytes}.bin")), x(bytes)).expect("a file");
+    for bytes in [1 << 30, (1 << 30) + 1] {
+        // The file is sparse, so it takes no space.
+        let file = std::fs::File::create(cluster.folder().join(format!("{bytes}.bin")));
+        file.and_then(|file| file.set_len(bytes)).expect("a file");
     }
     let run = |(line, input): (String, String)| {
         std::fs::write(cluster.folder().join("input.toml"), input).expect("a file");
