@@ -79,8 +79,9 @@ fn a_node_that_has_slept_kills_its_children_although_its_guard_hangs() {
 
 #[test]
 fn a_node_keeps_a_guard_whose_late_answers_have_arrived() {
+    // The guard of n4 continues just before its node would look at it again.
     let trace = simulate(
-        "--seeds 300471 --seconds 3 --faults 1109+1891:pause-guard:leader 1216+1784:suspend:n2 1898+1102:pause-guard:n4",
+        "--seeds 300471 --seconds 3 --faults 1109+1891:pause-guard:leader 1216+1784:suspend:n2 1898+1066:pause-guard:n4",
     );
     assert_eq!(trace.matches("the guard is killed").count(), 1, "{trace}");
 }
