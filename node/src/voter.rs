@@ -207,7 +207,7 @@ async fn start_raft(
     let log = VotingLog::new(log.clone(), folder.raft_id(), election.clone(), times.election_max);
     Raft::new(folder.raft_id(), Arc::new(raft_config), network, log, machine.noting(instruments.clone()))
         .await
-        .map_err(|fatal| anyhow!("raft does not start: {}", reason(&fatal)))
+        .map_err(|error| anyhow!("raft does not start: {}", error.fatal().map_or_else(|| error.to_string(), reason)))
 }
 
 /// Starts the tasks that work beside Raft.

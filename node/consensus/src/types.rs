@@ -1,6 +1,5 @@
 //! The types that configure openraft.
 
-pub mod runtime;
 pub mod sealed;
 
 use std::fmt;
@@ -28,7 +27,7 @@ pub type LogId = openraft::LogId<CommittedLeaderId>;
 /// A vote.
 pub type Vote = openraft::impls::Vote<LeaderId>;
 /// What a log entry carries.
-pub type Payload = openraft::EntryPayload<Sealed, RaftId, Voter>;
+pub type Payload = openraft::EntryPayload<Sealed, Membership>;
 /// A log entry.
 pub type Entry = openraft::impls::Entry<CommittedLeaderId, Payload>;
 /// The voters and learners.
@@ -55,9 +54,11 @@ impl openraft::RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::impls::ChangeMembers<RaftId, Voter>;
     type Payload = Payload;
     type Entry = Entry;
-    type AsyncRuntime = runtime::Runtime;
+    type AsyncRuntime = openraft::impls::TokioRuntime;
     type Responder<T>
         = OneshotResponder<Self, T>
     where

@@ -24,9 +24,7 @@ pub fn raft_config(cluster: &str, times: &RaftTimes) -> Config {
         heartbeat_interval: milliseconds(times.heartbeat),
         election_timeout_min: milliseconds(times.election_min),
         election_timeout_max: election_max,
-        // By default, a restarted leader continues in its old term. But a leader sends entries before they are on its
-        // own disk. After a crash it could use one log id for two entries, and the voters would then differ in
-        // acknowledged writes.
+        // By default, a restarted leader campaigns at once. It could depose the leader that has replaced it.
         enable_leader_restore: Some(false),
         // A node that was cut off must not depose a healthy leader when it returns.
         enable_pre_vote: Some(true),

@@ -41,8 +41,8 @@ pub async fn follow(
     silence: Duration,
     state_ended: CancellationToken,
 ) -> Result<(), String> {
-    // The server metrics change only with the leader or the members. The full metrics change with every entry and
-    // heartbeat.
+    // On a leader, the server metrics change only with the leadership or the members. The full metrics change with
+    // every entry and heartbeat.
     let mut server_metrics = raft.server_metrics();
     let mut metrics = raft.metrics();
     let mut own_term = OwnTerm::default();
@@ -306,6 +306,7 @@ mod tests {
             vote: Vote::new(3, 1),
             state: ServerState::Leader,
             current_leader: Some(1),
+            last_leader_contact: None,
             membership_config: Arc::default(),
             committed_membership_config: Arc::default(),
         };

@@ -22,7 +22,7 @@ pub mod wire;
 #[cfg(test)]
 mod fixture;
 
-pub use crate::types::{self, runtime, sealed};
+pub use crate::types::{self, sealed};
 
 /// Raft with the state machine of the node.
 pub type Raft = openraft::Raft<types::Types, state_machine::StateMachine>;

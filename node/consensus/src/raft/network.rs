@@ -7,6 +7,8 @@
 //!   snapshot   one stream, in chunks of at most 1 MiB; its deadline counts from the last progress
 //! ```
 //!
+//! Openraft keeps a call alive past its own deadline, so each call here needs a limit.
+//!
 //! The server side is [`super::service`].
 
 use std::future::Future;
@@ -23,8 +25,8 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{AnyError, EntryPayload, OptionalSend};
 use pando_protocol::client::frames::{FrameReader, FrameWriter, Traffic};
@@ -35,8 +37,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::runtime::with_own_limit;
-use super::types::{CommittedLeaderId, Entry, LogId, RaftId, Types, Vote, Voter};
+use super::types::{CommittedLeaderId, Entry, Membership, RaftId, Types, Vote, Voter};
 use super::votes::Election;
 use super::wire::{self, Answer, AppendAnswer, Chunk, Envelope, Request, SnapshotHeader, SnapshotProgress};
 use crate::instruments::Progress;
@@ -121,7 +122,7 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 type RpcError = RPCError<Types>;
-type Appended = StreamAppendResult<Types>;
+type Appended = AppendResult<Types>;
 
 impl Link {
     fn name(&self) -> io::Result<&NodeName> {
@@ -204,7 +205,7 @@ impl Link {
         }));
         let sending =
             AbortOnDropHandle::new(tokio::spawn(send_appends(self.to, requests, writer, sent.clone(), self.deadlines)));
-        let answers = AppendAnswers { reader, sent, received: 0, withheld: None, watch, _sending: sending };
+        let answers = AppendAnswers { reader, sent, received: 0, watch, _sending: sending };
         Ok(Box::pin(stream::unfold(Some(answers), |answers| async { answers?.next().await })))
     }
 
@@ -294,21 +295,9 @@ async fn send_appends(
     // The stream may end while an empty append waits, and it is polled again afterwards.
     let mut requests = requests.fuse();
     let mut next = requests.next().await;
-    let mut sent_last = Instant::now();
     while let Some(request) = next.take() {
-        let before = sent.requests.load(Ordering::SeqCst);
-        let owes = sent.answered.load(Ordering::SeqCst) < before;
-        // This empty append asks for a fresh proof that the follower still follows. Earlier answers must not serve as
-        // that proof, unless uncommitted entries are waiting for them. Even then they must not if they are long
-        // overdue: this process may have been paused, and another leader may have been elected since they were sent.
-        let is_old = sent_last.elapsed() >= deadlines.open / 4;
-        if request.entries.is_empty() && (request.leader_commit >= request.prev_log_id || is_old) {
-            sent.outdated.store(before, Ordering::SeqCst);
-        }
-        if before > 0 && request.entries.is_empty() {
-            // If an answer is outstanding, the empty append is sent after all. Its answer names all that the follower
-            // has, and so replaces a withheld one.
-            let later = match deadlines.heartbeats_carry_commits && !owes {
+        if request.entries.is_empty() && sent.requests.load(Ordering::SeqCst) > 0 {
+            let later = match deadlines.heartbeats_carry_commits {
                 true => Ok(requests.next().await),
                 false => timeout(COMMIT_WAITS, requests.next()).await,
             };
@@ -317,7 +306,6 @@ async fn send_appends(
                 continue;
             }
         }
-        sent_last = Instant::now();
         // Count the request before it is written, so that no answer can arrive for an uncounted request.
         sent.requests.fetch_add(1, Ordering::SeqCst);
         sent.another.notify_one();
@@ -354,12 +342,6 @@ struct AppendCounts {
     requests: AtomicU64,
     /// Signals each request.
     another: Notify,
-    /// The number of answers up to the last one that openraft was given.
-    answered: AtomicU64,
-    /// The answers up to this number are withheld from openraft. It has since sent a request whose answer names the
-    /// same entry, and it matches answers only by that entry. It would take an old answer as proof that the follower
-    /// still follows now.
-    outdated: AtomicU64,
 }
 
 /// The answers to a stream of appends.
@@ -367,9 +349,6 @@ struct AppendAnswers {
     reader: FrameReader,
     sent: Arc<AppendCounts>,
     received: u64,
-    /// The entry that the last withheld answer named. If a later answer names another entry, the follower still
-    /// followed after openraft asked for this one, so the withheld answer can be passed on.
-    withheld: Option<Option<LogId>>,
     watch: TransferWatch,
     _sending: AbortOnDropHandle<()>,
 }
@@ -395,19 +374,6 @@ impl AppendAnswers {
                         Ok(result) => result,
                         Err(why) => return Some((Err(unreachable(&io::Error::other(why))), None)),
                     };
-                    let is_outdated = self.received <= self.sent.outdated.load(Ordering::SeqCst);
-                    let (result, through) = match result {
-                        Ok(named) if is_outdated => match self.withheld.replace(named) {
-                            Some(earlier) if earlier != named => (Ok(earlier), self.received - 1),
-                            _ => continue,
-                        },
-                        other => {
-                            self.withheld = None; // This one names as much or more.
-                            (other, self.received)
-                        }
-                    };
-                    // A withheld answer still counts as outstanding.
-                    self.sent.answered.store(through, Ordering::SeqCst);
                     // After a conflict or a higher vote, the follower reads nothing more from this stream.
                     let rest = result.is_ok().then_some(self);
                     return Some((Ok(result), rest));
@@ -433,8 +399,7 @@ impl NetStreamAppend<Types> for Link {
             let answers: BoxStream<'s, _> = match self.lane {
                 Lane::Heartbeat => Box::pin(stream::unfold((self, input), |(link, mut input)| async {
                     let request = input.next().await?;
-                    let answer =
-                        with_own_limit(link.send_heartbeat(&request)).await.map_err(|error| unreachable(&error));
+                    let answer = link.send_heartbeat(&request).await.map_err(|error| unreachable(&error));
                     Some((answer, (link, input)))
                 })),
                 _ => self.append(input).await.map_err(|error| unreachable(&error))?,
@@ -446,25 +411,19 @@ impl NetStreamAppend<Types> for Link {
 
 impl NetVote<Types> for Link {
     async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
-        with_own_limit(async {
-            let answer = self.vote_call(Request::Vote(request.into()), self.deadlines.silence).await;
-            // A winner would wait for its own vote anyway, and openraft would count that time as lost contact with its
-            // majority.
-            self.election.written().await;
-            answer
-        })
-        .await
+        let answer = self.vote_call(Request::Vote(request.into()), self.deadlines.silence).await;
+        // A winner would wait for its own vote anyway, and openraft would count that time as lost contact with its
+        // majority.
+        self.election.written().await;
+        answer
     }
 
     async fn pre_vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
         if !self.election.may_campaign() {
             return Err(unreachable(&io::Error::other("the last election has not had its time yet")));
         }
-        with_own_limit(async {
-            let limit = self.prompt_limit().await.map_err(|error| unreachable(&error))?;
-            self.vote_call(Request::PreVote(request.into()), limit).await
-        })
-        .await
+        let limit = self.prompt_limit().await.map_err(|error| unreachable(&error))?;
+        self.vote_call(Request::PreVote(request.into()), limit).await
     }
 }
 
@@ -474,7 +433,7 @@ impl NetTransferLeader<Types> for Link {
         request: TransferLeaderRequest<Types>,
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RpcError> {
-        match with_own_limit(self.call(Request::Transfer((&request).into()), self.deadlines.open)).await? {
+        match self.call(Request::Transfer((&request).into()), self.deadlines.open).await? {
             Answer::Transfer(answer) => Ok(wire::transfer_response(answer)),
             other => Err(misunderstood(&other)),
         }
@@ -494,7 +453,7 @@ impl NetSnapshot<Types> for Link {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: openraft::Snapshot<CommittedLeaderId, RaftId, Voter, Snapshot>,
+        snapshot: openraft::Snapshot<CommittedLeaderId, Membership, Snapshot>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {

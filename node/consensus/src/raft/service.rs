@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse, VoteRequest};
 use openraft::{RaftState, Snapshot};
 use pando_protocol::client::frames::{FrameReader, FrameWriter};
 use pando_protocol::client::identity::PeerName;
@@ -29,7 +29,8 @@ use super::Raft;
 use super::types::{LogId, Membership, RaftId, Types, Vote};
 use super::votes::Election;
 use super::wire::{
-    self, Answer, AppendAnswer, AppendHeader, Chunk, Envelope, Introduction, Request, SnapshotHeader, SnapshotProgress,
+    self, Answer, AppendAnswer, AppendHeader, Ballot, Chunk, Envelope, Introduction, Request, SnapshotHeader,
+    SnapshotProgress,
 };
 use crate::directory::Directory;
 use crate::storage::log::LogStore;
@@ -140,7 +141,7 @@ impl Service {
                 return Ok(AppendAnswer::Matches(previous.map(Into::into)));
             }
         };
-        Ok(wire::append_answer(response.map_err(io::Error::other)?.into_stream_result(previous, previous)))
+        Ok(wire::append_answer(response.map_err(io::Error::other)?))
     }
 
     /// Serves one stream of [`pando_protocol::message::Channel::RaftCall`].
@@ -195,7 +196,7 @@ impl Service {
         match request {
             Request::Vote(ballot) => {
                 self.check(peer, ballot.vote.leader.node, to)?;
-                let response = self.raft.vote(ballot.into()).await.map_err(io::Error::other)?;
+                let response = self.raft.vote(self.vote_request(ballot).await?).await.map_err(io::Error::other)?;
                 Ok(Answer::Vote(response.into()))
             }
             Request::PreVote(ballot) => {
@@ -219,6 +220,17 @@ impl Service {
             Request::HaveYouTakenPart => Ok(Answer::TakenPart(self.has_taken_part())),
             Request::Snapshot(_) => Err(senseless("expected a request, got a snapshot".to_owned())),
         }
+    }
+
+    /// A transfer overrides the lease of whichever leader this voter follows. That is safe, because Pando confirms
+    /// reads and leases with a majority, and never with openraft's lease.
+    async fn vote_request(&self, ballot: Ballot) -> io::Result<VoteRequest<Types>> {
+        let mut request = VoteRequest::from(ballot);
+        if ballot.transfer {
+            let followed = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(io::Error::other)?;
+            request.leadership_transfer_from = Some(followed);
+        }
+        Ok(request)
     }
 
     /// Openraft drops a transfer unless the leader's last entry is on disk here within an election timeout. It is

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::sealed::Sealed;
-use super::types::{CommittedLeaderId, Entry, LogId, Outcomes, RaftId, Types, Voter};
+use super::types::{CommittedLeaderId, Entry, LogId, Membership, Outcomes, Types};
 use crate::control::{EventFeed, Published};
 use crate::instruments::{Durations, Instruments};
 use crate::storage::StorageError;
@@ -62,7 +62,7 @@ impl Rules {
 }
 
 /// A snapshot in openraft's form.
-pub type RaftSnapshot = openraft::storage::Snapshot<CommittedLeaderId, RaftId, Voter, Snapshot>;
+pub type RaftSnapshot = openraft::storage::Snapshot<CommittedLeaderId, Membership, Snapshot>;
 
 /// Writes failed trees, and who did what, into the log of the node, which outlives the events.
 ///

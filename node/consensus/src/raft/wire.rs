@@ -27,10 +27,10 @@ pub use self::conversions::{
     append_answer, append_header, append_request, append_result, entry_frame, entry_in, transfer_answer,
     transfer_response,
 };
-use super::types::{self, RaftId, Voter};
+use super::types::{self, RaftId};
 
 /// The last entry and the membership of a snapshot.
-pub type SnapshotMeta = openraft::storage::SnapshotMeta<types::CommittedLeaderId, RaftId, Voter>;
+pub type SnapshotMeta = openraft::storage::SnapshotMeta<types::CommittedLeaderId, types::Membership>;
 
 /// A message that could be decoded, but whose content is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

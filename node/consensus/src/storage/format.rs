@@ -20,9 +20,9 @@ use crate::types::sealed::Sealed;
 use crate::types::{CommittedLeaderId, LeaderId, LogId, Membership, Payload, RaftId, Vote, Voter};
 
 /// A membership, and where in the log it stands.
-pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, RaftId, Voter>;
+pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
 /// What openraft says of a snapshot beside its content.
-pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, RaftId, Voter>;
+pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
 
 /// A log id as it is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -26,12 +26,12 @@ async fn a_node_whose_addition_was_never_committed_still_counts_as_empty() {
     let has_data = async || meet(&old.peers, &new.name, &new.address).await.unwrap().initialised;
 
     let append = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };
-    new.raft.append_entries(append).await.unwrap();
+    new.raft.append_entries(append).await.unwrap().unwrap();
     assert!(new.raft.is_initialized().await.unwrap());
     assert!(!has_data().await);
 
     let commit = AppendEntriesRequest { vote, prev_log_id: Some(log_id), entries: vec![], leader_commit: Some(log_id) };
-    new.raft.append_entries(commit).await.unwrap();
+    new.raft.append_entries(commit).await.unwrap().unwrap();
     new.raft.wait(Some(LIMIT)).applied_index(Some(0), "the addition").await.unwrap();
     assert!(has_data().await);
 }

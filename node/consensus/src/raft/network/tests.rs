@@ -25,11 +25,6 @@ fn at(index: u64) -> LogId {
     LogId { leader_id: LeaderId { term: 1, node_id: 1 }.to_committed(), index }
 }
 
-/// An append of this entry alone.
-fn with(index: u64) -> AppendEntriesRequest<Types> {
-    AppendEntriesRequest { entries: vec![Entry { log_id: at(index), payload: EntryPayload::Blank }], ..heartbeat() }
-}
-
 fn heartbeat() -> AppendEntriesRequest<Types> {
     let leader_id = LeaderId { term: 1, node_id: 1 };
     let vote = Vote { leader_id, committed: true };
@@ -78,71 +73,7 @@ async fn what_is_committed_goes_with_the_next_entries_or_soon_alone() {
 }
 
 #[tokio::test]
-async fn an_answer_to_an_earlier_question_proves_nothing_for_a_later_one() {
-    let cluster = Cluster::new("grove");
-    let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
-    let input = stream::iter([heartbeat(), heartbeat()]).chain(stream::pending());
-    let mut answers = link.stream_append(input.boxed(), RPCOption::new(LIMIT)).await.unwrap();
-    let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
-    for _ in 0..2 {
-        follower.reader.expect::<wire::AppendHeader>().await.unwrap();
-    }
-    follower.writer.send(&AppendAnswer::Matches(None)).await.unwrap();
-    let first = timeout(Duration::from_millis(100), answers.next()).await;
-    assert!(first.is_err(), "it was given before the second question: {first:?}");
-    follower.writer.send(&AppendAnswer::Matches(None)).await.unwrap();
-    assert!(matches!(timeout(LIMIT, answers.next()).await, Ok(Some(Ok(Ok(None))))));
-}
-
-#[tokio::test]
-async fn an_outdated_answer_is_passed_on_once_the_follower_has_answered_for_a_later_entry() {
-    let cluster = Cluster::new("grove");
-    let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
-    let input = stream::iter([with(1), heartbeat(), with(2), heartbeat(), with(3)]).chain(stream::pending());
-    let mut answers = link.stream_append(input.boxed(), RPCOption::new(LIMIT)).await.unwrap();
-    let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
-    for _ in 1..=3 {
-        follower.reader.expect::<wire::AppendHeader>().await.unwrap();
-        follower.reader.next_body().await.unwrap();
-    }
-    for index in 1..=3 {
-        follower.writer.send(&AppendAnswer::Matches(Some(at(index).into()))).await.unwrap();
-    }
-    for index in [1, 3] {
-        let answer = timeout(LIMIT, answers.next()).await.unwrap();
-        assert!(matches!(answer, Some(Ok(Ok(Some(matching)))) if matching == at(index)), "{answer:?}");
-    }
-}
-
-#[tokio::test]
-async fn no_answer_names_less_than_one_before_it() {
-    let cluster = Cluster::new("grove");
-    let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
-    let (requests, queue) = tokio::sync::mpsc::channel(4);
-    let input = stream::unfold(queue, |mut queue| async move { Some((queue.recv().await?, queue)) }).boxed();
-    let mut answers = link.stream_append(input, RPCOption::new(LIMIT)).await.unwrap();
-    let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
-    for first in [1, 3] {
-        // The answer for the first one is outdated once the second one is sent.
-        for request in [with(first), heartbeat(), with(first + 1)] {
-            requests.send(request).await.unwrap();
-        }
-        for index in [first, first + 1] {
-            follower.reader.expect::<wire::AppendHeader>().await.unwrap();
-            follower.reader.next_body().await.unwrap();
-            if index > first {
-                for index in [first, first + 1] {
-                    follower.writer.send(&AppendAnswer::Matches(Some(at(index).into()))).await.unwrap();
-                }
-            }
-        }
-        let answer = timeout(LIMIT, answers.next()).await.unwrap();
-        assert!(matches!(answer, Some(Ok(Ok(Some(matching)))) if matching == at(first + 1)), "{answer:?}");
-    }
-}
-
-#[tokio::test]
-async fn where_heartbeats_tell_what_is_committed_only_a_follower_that_owes_an_answer_is_told_beside_them() {
+async fn an_empty_append_is_held_if_heartbeats_tell_what_is_committed() {
     let cluster = Cluster::new("grove");
     let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
     link.deadlines.heartbeats_carry_commits = true;
@@ -150,13 +81,9 @@ async fn where_heartbeats_tell_what_is_committed_only_a_follower_that_owes_an_an
     let input = stream::unfold(queue, |mut queue| async move { Some((queue.recv().await?, queue)) }).boxed();
     let mut answers = link.stream_append(input, RPCOption::new(LIMIT)).await.unwrap();
     let mut follower = timeout(LIMIT, far.streams.recv()).await.unwrap().unwrap();
-    for _ in 0..2 {
-        requests.send(heartbeat()).await.unwrap();
-        timeout(LIMIT, follower.reader.expect::<wire::AppendHeader>()).await.expect("it owes an answer").unwrap();
-    }
-    for _ in 0..2 {
-        follower.writer.send(&AppendAnswer::Matches(None)).await.unwrap();
-    }
+    requests.send(heartbeat()).await.unwrap();
+    timeout(LIMIT, follower.reader.expect::<wire::AppendHeader>()).await.expect("the first one is sent").unwrap();
+    follower.writer.send(&AppendAnswer::Matches(None)).await.unwrap();
     assert!(matches!(timeout(LIMIT, answers.next()).await, Ok(Some(Ok(Ok(None))))));
     requests.send(heartbeat()).await.unwrap();
     let told = timeout(COMMIT_WAITS * 20, follower.reader.expect::<wire::AppendHeader>()).await;
@@ -213,7 +140,7 @@ async fn heartbeats_share_a_stream_until_one_is_given_up() {
 }
 
 /// A snapshot of several chunks.
-fn large_snapshot() -> openraft::Snapshot<CommittedLeaderId, RaftId, Voter, Snapshot> {
+fn large_snapshot() -> openraft::Snapshot<CommittedLeaderId, Membership, Snapshot> {
     let mut state = pando_supervision::Cluster::default();
     for sequence in 1..=40 {
         let argument = format!("{sequence}{}", "x".repeat(60_000));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{AnyError, Raft, ServerState, StorageError as RaftStorageError};
 use pando_supervision::{Done, apply};
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::raft::config::{RaftTimes, raft_config};
-use crate::raft::types::{Types, Vote};
+use crate::raft::types::{RaftId, Types, Vote, Voter};
 use crate::storage::log::{LogOptions, LogStore};
 use crate::storage::retention::{Limits, OnDisk, Retention};
 
@@ -103,7 +103,7 @@ impl RaftNetworkV2<Types> for Alone {
         &mut self,
         _: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         Err(RPCError::Unreachable(nobody()))
     }
     async fn vote(&mut self, _: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
@@ -324,7 +324,7 @@ async fn a_snapshot_is_installed_whole_or_not_at_all() {
 }
 
 /// An entry as a leader of the first term writes it.
-fn entry(index: u64, payload: EntryPayload<Sealed, RaftId, Voter>) -> Entry {
+fn entry(index: u64, payload: EntryPayload<Sealed, Membership>) -> Entry {
     Entry { log_id: LogId::new(crate::raft::types::LeaderId { term: 1, node_id: 1 }, index), payload }
 }
 
@@ -340,7 +340,7 @@ fn cluster_time_goes_on_from_the_newest_stamp_whatever_is_applied_after_it() {
             published.cluster.head.now + published.at.elapsed()
         };
         let tick = |seconds| EntryPayload::Normal(batch(seconds, vec![Command::Tick]));
-        let membership = || EntryPayload::Membership(crate::raft::types::Membership::default());
+        let membership = || EntryPayload::Membership(Membership::default());
         let entries = [(1, tick(100)), (2, EntryPayload::Blank), (3, membership()), (4, tick(50))];
         for (index, payload) in entries {
             machine.apply(futures_util::stream::iter([Ok((entry(index, payload), None))])).await.unwrap();

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, StoredMembership};
@@ -112,13 +112,14 @@ impl TryFrom<Membership> for types::Membership {
 }
 
 impl From<VoteRequest<Types>> for Ballot {
-    fn from(VoteRequest { vote, last_log_id, leadership_transfer }: VoteRequest<Types>) -> Self {
-        Self { vote: vote.into(), last: last_log_id.map(LogId::from), transfer: leadership_transfer }
+    fn from(VoteRequest { vote, last_log_id, leadership_transfer_from }: VoteRequest<Types>) -> Self {
+        Self { vote: vote.into(), last: last_log_id.map(LogId::from), transfer: leadership_transfer_from.is_some() }
     }
 }
+/// The request of an ordinary election. A ballot does not name the leader that began a transfer.
 impl From<Ballot> for VoteRequest<Types> {
-    fn from(Ballot { vote, last, transfer }: Ballot) -> Self {
-        Self { vote: vote.into(), last_log_id: last.map(Into::into), leadership_transfer: transfer }
+    fn from(Ballot { vote, last, transfer: _ }: Ballot) -> Self {
+        Self::new(vote.into(), last.map(Into::into))
     }
 }
 
@@ -172,11 +173,11 @@ pub fn transfer_response(answer: TransferAnswer) -> TransferLeaderResponse<Types
 }
 
 /// An append's outcome for the wire.
-pub fn append_answer(result: StreamAppendResult<Types>) -> AppendAnswer {
+pub fn append_answer(result: AppendResult<Types>) -> AppendAnswer {
     match result {
         Ok(matching) => AppendAnswer::Matches(matching.map(LogId::from)),
-        Err(StreamAppendError::Conflict(at)) => AppendAnswer::Conflict(at.into()),
-        Err(StreamAppendError::HigherVote(vote)) => AppendAnswer::HigherVote(vote.into()),
+        Err(AppendError::Conflict { log_id, .. }) => AppendAnswer::Conflict(log_id.into()),
+        Err(AppendError::HigherVote(vote)) => AppendAnswer::HigherVote(vote.into()),
     }
 }
 
@@ -184,11 +185,11 @@ pub fn append_answer(result: StreamAppendResult<Types>) -> AppendAnswer {
 ///
 /// # Errors
 /// The follower refused the append, for this reason.
-pub fn append_result(answer: AppendAnswer) -> Result<StreamAppendResult<Types>, String> {
+pub fn append_result(answer: AppendAnswer) -> Result<AppendResult<Types>, String> {
     Ok(match answer {
         AppendAnswer::Matches(matching) => Ok(matching.map(Into::into)),
-        AppendAnswer::Conflict(at) => Err(StreamAppendError::Conflict(at.into())),
-        AppendAnswer::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
+        AppendAnswer::Conflict(at) => Err(AppendError::Conflict { log_id: at.into(), hint: None }),
+        AppendAnswer::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
         AppendAnswer::Refused(why) => return Err(why),
     })
 }
@@ -352,11 +353,11 @@ mod tests {
     #[test]
     fn answers_come_back_equal() {
         let vote = types::Vote { leader_id: types::LeaderId { term: 3, node_id: 9 }, committed: false };
-        let results: [StreamAppendResult<Types>; 4] = [
+        let results: [AppendResult<Types>; 4] = [
             Ok(None),
             Ok(Some(log_id(4))),
-            Err(StreamAppendError::Conflict(log_id(4))),
-            Err(StreamAppendError::HigherVote(vote)),
+            Err(AppendError::Conflict { log_id: log_id(4), hint: None }),
+            Err(AppendError::HigherVote(vote)),
         ];
         for result in results {
             assert_eq!(append_result(over_the_wire(&append_answer(result.clone()))), Ok(result));
@@ -366,7 +367,8 @@ mod tests {
         for response in responses {
             assert_eq!(transfer_response(over_the_wire(&transfer_answer(response.clone()))), response);
         }
-        let ballot = VoteRequest::<Types> { vote, last_log_id: None, leadership_transfer: true };
+        let ballot = VoteRequest::<Types> { vote, last_log_id: None, leadership_transfer_from: None };
+        assert!(Ballot::from(VoteRequest { leadership_transfer_from: Some(vote), ..ballot.clone() }).transfer);
         assert_eq!(VoteRequest::from(over_the_wire(&Ballot::from(ballot.clone()))), ballot);
     }
 }
